@@ -12,7 +12,7 @@ client does not keep the program from exiting.
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -85,11 +85,15 @@ def open_local(
 
 
 def open_node(
-    cluster: ClusterFile | str | os.PathLike[str],
-    node: NodeId,
+    cluster: ClusterFile | str | os.PathLike[str] | None = None,
+    node: NodeId | None = None,
     *,
-    machines: Mapping[str, StateMachine] | None = None,
+    data: str | os.PathLike[str] | None = None,
     url: str | None = None,
+    peers: str | Sequence[str] | None = None,
+    listen: str | None = None,
+    http: str | None = None,
+    machines: Mapping[str, StateMachine] | None = None,
     exit_on_failure: bool = False,
 ) -> BlockingNode:
     """Run a node in a background thread. Use the result in ``with``, or call its ``close``.
@@ -100,5 +104,13 @@ def open_node(
     from paxos import embedding  # lazy: programs with only a client do not need it
 
     return embedding.open_blocking(
-        cluster, node, machines=machines, url=url, exit_on_failure=exit_on_failure
+        cluster,
+        node,
+        machines=machines,
+        url=url,
+        exit_on_failure=exit_on_failure,
+        data=data,
+        peers=peers,
+        listen=listen,
+        http=http,
     )

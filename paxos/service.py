@@ -9,8 +9,8 @@ from __future__ import annotations
 import gc
 import os
 import secrets
-from collections.abc import AsyncIterator, Callable, Mapping
-from contextlib import AsyncExitStack, asynccontextmanager
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from functools import partial
 from pathlib import Path
 from random import Random
@@ -98,6 +98,8 @@ async def open_node(
     wall_clock_us: Callable[[], int] | None = None,
     url: str | None = None,
     prepare: Callable[[node_runtime.Node], None] = lambda _: None,
+    on_loaded: Callable[[], None] = lambda: None,
+    why_waiting: Callable[[], str] = lambda: "",
 ) -> AsyncIterator[node_runtime.Node]:
     """Run a node in this process for the duration of the context.
 
@@ -117,6 +119,8 @@ async def open_node(
             cluster file keeps that member's original address. In a secure cluster, ``tcp://`` and
             ``ws://`` also use TLS.
         prepare: Called with the node before it starts listening.
+        on_loaded: Called once the log is loaded, before any state machine is changed.
+        why_waiting: Returns why the node has not joined its cluster yet, for ``/readyz``.
 
     Raises:
         ConfigurationInvalid: The cluster file or a state machine is invalid, or a state machine
@@ -126,6 +130,8 @@ async def open_node(
     """
     # Imported lazily, because most CLI commands need only a client.
     from paxos.cluster.startup import open_checked
+    from paxos.formation import probes
+    from paxos.formation.records import record_of
     from paxos.logging.flight_recorder import FlightRecorder
     from paxos.runtime import node as node_runtime
     from paxos.runtime.connections import Member
@@ -145,6 +151,7 @@ async def open_node(
     transport_for = transports_for(cluster, transport_for, node)
     directory = cluster.data_directory(node)
     members = {entry.id: Member(entry.url, entry.incarnation) for entry in cluster.entries}
+    answer_probe = partial(probes.answer_of, record_of(cluster), *members[node])
     members[node] = members[node]._replace(url=url)
     setup = node_runtime.NodeSetup(
         identity=cluster.identity(node),
@@ -162,11 +169,13 @@ async def open_node(
         recorder=FlightRecorder(directory) if directory.is_dir() else None,
         recording=recording,
         prepare=prepare,
+        on_loaded=on_loaded,
+        answer_probe=answer_probe,
         node_status=discovery.node_status,
     )
     async with (
         node_runtime.running(setup) as running,
-        _monitored(running, cluster, machines, transport_for),
+        _monitored(running, cluster, machines, transport_for, why_waiting),
     ):
         yield running
 
@@ -177,6 +186,7 @@ async def _monitored(
     cluster: ClusterFile,
     machines: Mapping[str, StateMachine],
     transport_for: TransportFor,
+    why_waiting: Callable[[], str],
 ) -> AsyncIterator[None]:
     """Serve the monitoring endpoints and the dashboard, if an HTTP address is configured."""
     where = cluster.http(running.id)
@@ -196,7 +206,7 @@ async def _monitored(
     async with (
         dashboard.looking(running, machines, transport_for, values) as page,
         endpoints.serving(
-            where, running.figures, directory if is_on_disk else None, running.id, page
+            where, running.figures, directory if is_on_disk else None, running.id, page, why_waiting
         ),
     ):
         yield
@@ -225,17 +235,26 @@ async def serve(
     """
     gc.collect()
     async with open_node(cluster, node, url=url) as running:
-        # Objects created during startup are long-lived, so exclude them from garbage collection.
-        # Running a collection now would pause this node while the other nodes wait for it.
-        gc.freeze()
-        gc.set_threshold(*GC_THRESHOLDS)
-        running.has_process()
-        ready(running)
-        tell_service_manager("READY=1", f"STATUS=listens on {running.url}")
-        try:
+        with as_main_task(running, ready):
             return await running.released()
-        finally:
-            tell_service_manager("STOPPING=1")
+
+
+@contextmanager
+def as_main_task(
+    running: node_runtime.Node, ready: Callable[[node_runtime.Node], None]
+) -> Iterator[None]:
+    """Tune this process for one node, and report the node's start and stop to systemd."""
+    # Objects created during startup are long-lived, so exclude them from garbage collection.
+    # Running a collection now would pause this node while the other nodes wait for it.
+    gc.freeze()
+    gc.set_threshold(*GC_THRESHOLDS)
+    running.has_process()
+    ready(running)
+    tell_service_manager("READY=1", f"STATUS=listens on {running.url}")
+    try:
+        yield
+    finally:
+        tell_service_manager("STOPPING=1")
 
 
 # --- in-memory clusters -------------------------------------------------------------------------

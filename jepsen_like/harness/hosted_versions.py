@@ -70,7 +70,7 @@ class HostedTyped(HostedVersioned):
         at = self._oracle.time.shifted(at)
         try:
             return list(self._described.rehearse(version, at))
-        except Exception as error:  # noqa: BLE001 - reported as a violation
+        except Exception as error:
             self._failed(Migration(at.at_version(version)), error)
             raise
 

@@ -158,6 +158,29 @@ storage_option = click.option(
 )
 
 
+def machines_option(text: str) -> Callable[[F], F]:
+    """Return the ``--machine NAME=MODULE:CLASS`` option, which is passed as a dictionary."""
+    return click.option(
+        "--machine",
+        "machines",
+        multiple=True,
+        callback=lambda _ctx, _param, values: dict(map(_named_machine, values)),
+        metavar="NAME=MODULE:CLASS",
+        help=text,
+    )
+
+
+def _named_machine(text: str) -> tuple[str, str]:
+    name, separator, where = text.partition("=")
+    if not separator or not name or not where:
+        raise CommandError(
+            Exit.USAGE,
+            f"--machine {text!r} is not NAME=MODULE:CLASS",
+            "Write it like --machine drafts=statemachines.edge_config:EdgeConfig.",
+        )
+    return name, where
+
+
 def json_option(command: F) -> F:
     """Add ``--json`` to a command."""
     return click.option("--json", "as_json", is_flag=True, help="Print one JSON object per line.")(

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import importlib
 from collections.abc import Mapping
-from typing import TYPE_CHECKING
 
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.state_machine import StateMachine
 
-if TYPE_CHECKING:
-    pass
+DEFAULT_MACHINES: Mapping[str, str] = {
+    "config": "statemachines.edge_config:EdgeConfig",
+    "tasks": "statemachines.task_log:TaskLog",
+}
+"""The state machines of a new cluster, by their ``--machine`` name."""
 
 
 class MachineInvalid(ConfigurationInvalid):
@@ -27,6 +29,11 @@ def load_machines(machines: Mapping[str, str]) -> dict[str, StateMachine]:
 
 
 def _load_machine(name: str, where: str) -> StateMachine:
+    if not where:
+        raise MachineInvalid(
+            f"state machine {name!r} has no class in cluster.toml, because an application passes an"
+            f" instance: add --machine {name}=MODULE:CLASS, or name it in [machines]"
+        )
     module_name, _, class_name = where.partition(":")
     what = f"state machine {name!r} ({where})"
     try:

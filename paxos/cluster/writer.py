@@ -28,7 +28,10 @@ def dump(cluster: ClusterFile) -> str:
         lines += ["", "[[nodes]]", *_entries("nodes", _values(entry), comments=position == 0)]
     for position, entry in enumerate(cluster.joined):
         lines += ["", "[[joined]]", *_entries("joined", _values(entry), comments=position == 0)]
-    lines += ["", '# The replicated state machines: name = "module:Class".', "[machines]"]
+    lines += ["", '# The replicated state machines: name = "module:Class".']
+    if "" in cluster.machines.values():
+        lines.append('# "" means that the application passes an instance.')
+    lines.append("[machines]")
     lines += [f"{_toml(name, key=True)} = {_toml(kind)}" for name, kind in cluster.machines.items()]
     if cluster.tls is not None:
         lines += ["", _TLS_TITLE, "[tls]"]

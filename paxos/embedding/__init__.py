@@ -11,25 +11,27 @@ import logging
 import os
 import sys
 import traceback
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from random import Random
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
 
 import transports
 from paxos import cluster as cluster_file
-from paxos import service
+from paxos import peer_node, service
 from paxos.client.entry_points import async_entry_point
 from paxos.cluster import ClusterFile
 from paxos.connect import in_trio
 from paxos.core.config import Part
+from paxos.core.errors import ConfigurationInvalid
 from paxos.core.ids import NodeId
 from paxos.core.state_machine import StateMachine
 from paxos.embedding import interface
 from paxos.embedding.direct import direct_to
+from paxos.formation.settings import NodeSettings, read_settings
 from paxos.logging.setup import logger
 from paxos.runtime.node import Node
 from paxos.storage.base import Storage
@@ -40,18 +42,28 @@ if TYPE_CHECKING:
 
 @async_entry_point
 async def open_node(
-    cluster: ClusterFile | str | os.PathLike[str],
-    node: NodeId,
+    cluster: ClusterFile | str | os.PathLike[str] | None = None,
+    node: NodeId | None = None,
     *,
+    data: str | os.PathLike[str] | None = None,
+    url: str | None = None,
+    peers: str | Sequence[str] | None = None,
+    listen: str | None = None,
+    http: str | None = None,
     machines: Mapping[str, StateMachine] | None = None,
     storage: Storage | None = None,
     transport_for: service.TransportFor = transports.transport_for,
     rng: Random | None = None,
     wall_clock_us: Callable[[], int] | None = None,
-    url: str | None = None,
     exit_on_failure: bool = False,
 ) -> AsyncIterator[interface.Node]:
     """Run a node in this process for the duration of the context.
+
+    Pass ``data``, ``url`` and ``peers``, the same on every start. The node forms a cluster with its
+    peers, restarts, joins, or replaces its former self after a lost or corrupt disk. A new node
+    waits until it votes, and logs what it waits for. ``data``, ``url``, ``peers``, ``listen``,
+    ``http`` and ``cluster`` default to environment variables, such as ``PAXOS_DATA``.
+    Alternatively, pass a cluster file and a node ID.
 
     On entry, the node has recovered from its write-ahead log and accepts requests. Its ``client``
     attribute is a client of the cluster. On exit, the node stops and releases its resources.
@@ -61,78 +73,119 @@ async def open_node(
     In an asyncio program, the node runs in a background thread.
 
     Args:
-        cluster: The cluster file or its path.
-        node: The ID of the node to run.
+        cluster: With ``node``, the cluster file or its path. Otherwise, the ID of the only cluster
+            that the node may join. A node with a cluster ID never forms a new cluster.
+        node: The ID of the node to run from the cluster file.
+        data: The node's own directory. It is created if it is absent.
+        url: The URL at which peers and clients reach the node. With a cluster file, it overrides
+            the listen address, because the file keeps an initial member's original address.
+        peers: The URLs of all nodes, as a list or separated by commas. Without any, the node is a
+            durable cluster of one.
+        listen: The URL to listen on, if it differs from ``url``, like ``tcp://0.0.0.0:7001``.
+        http: ``host:port`` for ``/healthz``, ``/readyz``, ``/metrics`` and the dashboard.
         machines: State machines by name. They must be new instances, because the log is replayed
             into them. None creates them from the ``module:Class`` entries in the cluster file.
         storage: Overrides the storage in the cluster file. It is closed on exit.
         transport_for: Returns the transport for a URL.
         rng: The only source of randomness. None uses a generator seeded by the operating system.
         wall_clock_us: Returns the Unix time in microseconds. None uses the system clock.
-        url: Overrides the listen address. Use it after an initial member has moved, because the
-            cluster file keeps that member's original address.
         exit_on_failure: If the node fails after it has started, log the error and end the process
             at once with status 1, so that a supervisor restarts it. No ``finally`` block or exit
             handler runs. Use it in a web server, which keeps serving after an error in a lifespan.
 
     Raises:
-        ConfigurationInvalid: The cluster file or a state machine is invalid.
+        ConfigurationInvalid: An argument, the cluster file or a state machine is invalid.
         StorageError: The log belongs to another node, is in use, is corrupt, or failed at run time.
         TransportError: The node cannot listen on its URL.
         InvariantBroken: The node detected a violation of its own invariants and stopped.
         TimeoutError: The node did not stop within ``STOP_TIMEOUT_S`` (asyncio only).
     """
-    if not isinstance(cluster, ClusterFile):
-        cluster = cluster_file.load(Path(cluster))
-    opening = partial(
-        _open_with_client,
-        cluster,
-        node,
-        transport_for,
-        rng,
-        exit_on_failure,
-        machines=machines,
-        storage=storage,
-        wall_clock_us=wall_clock_us,
-        url=url,
-    )
+    source = _source(cluster, node, url, data=data, peers=peers, listen=listen, http=http)
+    more: dict[str, Any] = {"machines": machines, "wall_clock_us": wall_clock_us}
+    if storage is not None:
+        if isinstance(source, NodeSettings):
+            raise ConfigurationInvalid("storage needs a cluster file and a node ID; omit it")
+        more["storage"] = storage
+    opening = partial(_open_with_client, source, transport_for, rng, exit_on_failure, **more)
     if in_trio():
         async with opening() as running:
             yield running
     else:
         from paxos.embedding import node_thread  # lazy: trio programs do not need asyncio
 
-        service.for_threads(cluster)
+        _check_for_threads(source)
         async with node_thread.beside_asyncio(opening) as beside:
             yield beside
 
 
 def open_blocking(
-    cluster: ClusterFile | str | os.PathLike[str],
-    node: NodeId,
+    cluster: ClusterFile | str | os.PathLike[str] | None = None,
+    node: NodeId | None = None,
     *,
     machines: Mapping[str, StateMachine] | None = None,
     url: str | None = None,
     exit_on_failure: bool = False,
+    **peer_options: Any,
 ) -> BlockingNode:
-    """Run a node in a background thread. Use the result in ``with``, or call its ``close``.
-
-    The arguments and errors are those of ``paxos.open_node``. If the node fails, every later call
-    on it raises the error, and so does leaving the ``with`` block.
-    """
-    if not isinstance(cluster, ClusterFile):
-        cluster = cluster_file.load(Path(cluster))
+    """Run a node in a background thread; see ``paxos.blocking.open_node``."""
     from paxos.embedding.node_thread import BlockingNode
 
-    service.for_threads(cluster)
-    opening = partial(_open_with_client, cluster, node, transports.transport_for, None)
-    return BlockingNode(partial(opening, exit_on_failure, machines=machines, url=url))
+    source = _source(cluster, node, url, **peer_options)
+    _check_for_threads(source)
+    opening = partial(_open_with_client, source, transports.transport_for, None)
+    return BlockingNode(partial(opening, exit_on_failure, machines=machines))
+
+
+class _FromFile(NamedTuple):
+    """A node of a cluster file, and the URL that overrides its listen address."""
+
+    file: ClusterFile
+    node: NodeId
+    url: str | None
+
+
+def _source(
+    cluster: ClusterFile | str | os.PathLike[str] | None,
+    node: NodeId | None,
+    url: str | None,
+    **peer_options: Any,
+) -> _FromFile | NodeSettings:
+    """Validate the arguments of either way to start a node."""
+    if node is None:
+        if not isinstance(cluster, str | None) or (cluster or "").endswith(".toml"):
+            raise ConfigurationInvalid("a cluster file needs a node ID: open_node(file, 1)")
+        return read_settings(url=url, cluster=cluster, **peer_options)
+    if cluster is None or any(value is not None for value in peer_options.values()):
+        raise ConfigurationInvalid(
+            "pass either data, url and peers, or a cluster file and a node ID. With a peer list,"
+            " the cluster assigns the node ID"
+        )
+    file = cluster if isinstance(cluster, ClusterFile) else cluster_file.load(Path(cluster))
+    return _FromFile(file, node, url)
+
+
+def _check_for_threads(source: _FromFile | NodeSettings) -> None:
+    service.for_threads(source.file if isinstance(source, _FromFile) else source.placement.peers)
+
+
+@asynccontextmanager
+async def _open(
+    source: _FromFile | NodeSettings, transport_for: service.TransportFor, **more: Any
+) -> AsyncIterator[tuple[Node, ClusterFile]]:
+    if isinstance(source, NodeSettings):
+        async with peer_node.open_node(source, transport_for=transport_for, **more) as opened:
+            yield opened.node, opened.file
+    else:
+        file, node, url = source
+        async with service.open_node(
+            file, node, transport_for=transport_for, url=url, **more
+        ) as running:
+            yield running, file
 
 
 @asynccontextmanager
 async def _open_with_client(
-    cluster: ClusterFile,
-    node: NodeId,
+    source: _FromFile | NodeSettings,
     transport_for: service.TransportFor,
     rng: Random | None,
     exit_on_failure: bool,
@@ -140,12 +193,10 @@ async def _open_with_client(
 ) -> AsyncIterator[Node]:
     # A custom transport may authenticate, record or partition, so it is never bypassed.
     is_custom = transport_for is not transports.transport_for
-    transport_for = service.transports_for(cluster, transport_for, node)  # also used by the client
-    async with service.open_node(
-        cluster, node, transport_for=transport_for, rng=rng, **more
-    ) as running:
-        here = replace(cluster.node(node), url=running.url)
-        others = (entry for entry in cluster.entries if entry.id != node)
+    async with _open(source, transport_for, rng=rng, **more) as (running, cluster):
+        transport_for = service.transports_for(cluster, transport_for, running.id)
+        here = replace(cluster.node(running.id), url=running.url)
+        others = (entry for entry in cluster.entries if entry.id != running.id)
         known = replace(cluster, nodes=(here, *others), joined=())
         near = None if running.part is Part.WITNESS else running.url
         if not is_custom:

@@ -6,7 +6,7 @@ The event loop only collects the values. The metrics are rendered in a worker th
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Mapping
-from contextlib import asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -14,7 +14,7 @@ import trio
 
 from paxos.core.ids import NodeId
 from paxos.exception_groups import plain_errors
-from paxos.logging.setup import logger
+from paxos.logging.setup import NodeLog, logger
 from paxos.monitoring.http import HttpServer, Page
 from transports.address import parse
 
@@ -34,9 +34,16 @@ class NodePages:
     Args:
         figures: Returns the node's current metrics without blocking.
         metrics: Renders the metrics, or None if ``prometheus_client`` is not installed.
+        why_waiting: Returns why the node has not joined its cluster yet, or an empty string.
     """
 
-    def __init__(self, figures: Callable[[], NodeMetrics], metrics: StatusMetrics | None) -> None:
+    def __init__(
+        self,
+        figures: Callable[[], NodeMetrics],
+        metrics: StatusMetrics | None,
+        why_waiting: Callable[[], str] = lambda: "",
+    ) -> None:
+        self._why_waiting = why_waiting
         self._figures = figures
         self._metrics = metrics
         self._one_at_a_time = trio.CapacityLimiter(1)
@@ -48,7 +55,7 @@ class NodePages:
 
     async def readiness(self) -> Page:
         """Readiness probe: return 200 if the node can serve clients, else 503 with the reason."""
-        why = why_not_ready(self._figures())
+        why = self._why_waiting() or why_not_ready(self._figures())
         return Page(503, f"{why}\n".encode()) if why else Page(200, b"ready\n")
 
     async def metrics(self) -> Page:
@@ -96,6 +103,7 @@ async def serving(
     directory: Path | None,
     node: NodeId,
     cluster: ClusterPage,
+    why_waiting: Callable[[], str] = lambda: "",
 ) -> AsyncIterator[str]:
     """Serve a node's HTTP endpoints for the duration of the context, and yield their URL.
 
@@ -105,6 +113,7 @@ async def serving(
         directory: The node's data directory, or None if its log is not on disk.
         node: The node's ID, for logging.
         cluster: The dashboard.
+        why_waiting: See ``NodePages``.
 
     Raises:
         TransportError: Listening on the address failed.
@@ -113,7 +122,7 @@ async def serving(
     metrics = _metrics_or_none(directory)
     if metrics is None:
         log.warning("no metrics", why=NO_CLIENT_LIBRARY)
-    pages = NodePages(figures, metrics)
+    pages = NodePages(figures, metrics, why_waiting)
     server = HttpServer(
         {
             "/": cluster.page,
@@ -124,6 +133,30 @@ async def serving(
         },
         log,
     )
+    async with _listening(server, where, log) as url:
+        yield url
+
+
+def waiting(where: str, reason: Callable[[], str]) -> AbstractAsyncContextManager[str]:
+    """Serve the endpoints of a node that has no log yet. It is alive, but not ready.
+
+    Raises:
+        TransportError: Listening on the address failed.
+    """
+
+    async def alive() -> Page:
+        return Page(200, b"ok\n")
+
+    async def not_ready() -> Page:
+        return Page(503, f"{reason()}\n".encode())
+
+    log = logger()
+    pages = {"/": not_ready, "/metrics": not_ready, "/healthz": alive, "/readyz": not_ready}
+    return _listening(HttpServer(dict(pages), log), where, log)
+
+
+@asynccontextmanager
+async def _listening(server: HttpServer, where: str, log: NodeLog) -> AsyncIterator[str]:
     with plain_errors():
         async with trio.open_nursery() as nursery:
             url = await nursery.start(server.run, parse(f"http://{where}", "http"))

@@ -8,10 +8,9 @@ name by which connections are grouped.
 
 from __future__ import annotations
 
-from collections.abc import Hashable
 from typing import Generic, TypeVar
 
-Holder = TypeVar("Holder", bound=Hashable)
+Holder = TypeVar("Holder")
 
 
 class ConnectionQuota(Generic[Holder]):

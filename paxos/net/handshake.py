@@ -19,6 +19,9 @@ Version 2 has these optional fields after the feature level, and ignores any oth
 - the last known end of the receiver's log, for rollback detection (see
   ``paxos.core.peer_log_positions``)
 - the settings that must be the same on all nodes
+
+A node that looks for its cluster sends a *probe* instead of a ``Hello``. The other side answers and
+closes the connection; ``paxos.formation.messages`` defines the answer's body.
 """
 
 from __future__ import annotations
@@ -59,7 +62,7 @@ _VERSION_FIRST = 1
 
 _MAGIC = b"mpaxos"
 _PREFIX = struct.Struct(">6sHB")
-_HELLO, _WELCOME, _REJECTED = 1, 2, 3
+_HELLO, _WELCOME, _REJECTED, _PROBE, _PROBE_ANSWER = 1, 2, 3, 4, 5
 _NUMBER_MAX = 2**63 - 1
 
 
@@ -265,6 +268,43 @@ def decode_answer(frame: bytes) -> Welcome:
     raise HandshakeInvalid("the answer to a Hello must be Welcome or Rejected")
 
 
+def encode_probe(*, may_form: bool) -> bytes:
+    """Return a probe. ``may_form`` says whether its sender may form a new cluster."""
+    return _PREFIX.pack(_MAGIC, PROTOCOL_VERSION, _PROBE) + bytes([may_form])
+
+
+def decode_probe(frame: bytes) -> bool | None:
+    """Return the ``may_form`` of a probe, or None if the frame is not a probe."""
+    return frame[_PREFIX.size :].startswith(b"\x01") if _kind(frame) == _PROBE else None
+
+
+def encode_probe_answer(body: bytes) -> bytes:
+    """Return the frame that answers a probe."""
+    return _PREFIX.pack(_MAGIC, PROTOCOL_VERSION, _PROBE_ANSWER) + body
+
+
+def decode_probe_answer(frame: bytes) -> bytes:
+    """Return the body of the answer to a probe.
+
+    Raises:
+        HandshakeRefused: The response is a ``Rejected``.
+        HandshakeInvalid: The frame is neither.
+    """
+    if _kind(frame) == _PROBE_ANSWER:
+        return frame[_PREFIX.size :]
+    said = decode(frame)
+    if not isinstance(said, Rejected):
+        raise HandshakeInvalid("not the answer to a probe")
+    if said.reason == f"unknown kind of handshake {_PROBE}":
+        raise HandshakeRefused("its release does not support peer lists; upgrade it")
+    raise HandshakeRefused(said.reason)
+
+
+def _kind(frame: bytes) -> int | None:
+    is_handshake = len(frame) >= _PREFIX.size and frame.startswith(_MAGIC)
+    return frame[_PREFIX.size - 1] if is_handshake else None
+
+
 def late_refusal(frame: bytes) -> str | None:
     """Return the reason if the frame is a ``Rejected``, otherwise None.
 
@@ -323,9 +363,12 @@ def impostor(frame: bytes, who: Identity) -> str:
 
     Both sides apply this to the first frame that they receive. A sender that claims a node ID must
     hold that node's certificate, except that a proxy may relay a ``Welcome``. Any identity,
-    including a node, may connect as a client. A frame that is not a handshake claims no identity,
-    so it passes.
+    including a node, may connect as a client. Only nodes may send or answer a probe. A frame
+    that is not a handshake claims no identity, so it passes.
     """
+    if _kind(frame) in (_PROBE, _PROBE_ANSWER):
+        is_node = who.role is Role.NODE
+        return "" if is_node else f"{who} is not a node: only nodes may form or join a cluster"
     try:
         said = decode(frame)
     except HandshakeInvalid:

@@ -14,6 +14,7 @@ from __future__ import annotations
 import math
 from collections import Counter
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
@@ -281,6 +282,7 @@ class Handshakes:
         drop: Closes a connection for a reason.
         fail: Like ``drop``, but also records the reason for the node's status.
         emit: Queues a rollback event for the node.
+        answer_probe: Returns the answer to a probe, or None if this node answers none.
         log: The node's logger.
         repeats: The rate-limited log.
 
@@ -304,6 +306,7 @@ class Handshakes:
         drop: Callable[[Connection, str], None],
         fail: Callable[[Connection, str], None],
         emit: Callable[[WentBack | PeerWentBack], None],
+        answer_probe: Callable[[], bytes | None],
         log: NodeLog,
         repeats: LogRateLimiter,
     ) -> None:
@@ -319,6 +322,7 @@ class Handshakes:
         self._drop = drop
         self._fail = fail
         self._emit = emit
+        self._answer_probe = answer_probe
         self._log = log
         self._repeats = repeats
         self._next_node: NodeId | None = None
@@ -361,6 +365,11 @@ class Handshakes:
 
     def _greet_inbound(self, connection: Connection, frame: bytes) -> bool:
         """Validate the ``Hello`` of an inbound connection and respond. Return True if admitted."""
+        if handshake.decode_probe(frame) is not None and (body := self._answer_probe()):
+            with suppress(ChannelClosed):  # the sender needs no answer any more
+                connection.channel.send_nowait([handshake.encode_probe_answer(body)])
+            self._drop(connection, "the probe was answered")
+            return False
         try:
             hello = handshake.decode_hello(frame)
         except handshake.HandshakeInvalid as error:

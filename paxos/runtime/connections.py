@@ -247,6 +247,7 @@ class Connections:
             for rollback detection.
         lacks: Returns whether this node's log lacks a batch that a peer has seen in it.
         is_waiting: Returns whether a client has a request that may wait indefinitely.
+        answer_probe: Returns the answer to a probe, or None if this node answers none.
     """
 
     def __init__(
@@ -265,6 +266,7 @@ class Connections:
         log_of: Callable[[Voter], LogEnd] = lambda _: NO_LOG_END,
         lacks: Callable[[LogEnd], bool] = lambda _: False,
         is_waiting: Callable[[ClientId], bool] = lambda _: False,
+        answer_probe: Callable[[], bytes | None] = lambda: None,
     ) -> None:
         self._node = identity.node
         self._members: dict[NodeId, Member] = {}
@@ -326,6 +328,7 @@ class Connections:
             drop=self._drop,
             fail=self._fail,
             emit=lambda event: self._events.append(event),
+            answer_probe=answer_probe,
             log=self._log,
             repeats=self._repeats,
         )
@@ -401,7 +404,9 @@ class Connections:
         member = self._members.get(peer.node)
         if member is None:
             return None  # just removed
-        url = member.url
+        url, me = member.url, self._members.get(self._node)
+        if me is not None and url == me.url:
+            return None  # this node's predecessor
         try:
             channel = await self._transport_for(url).connect(url, self._poller, nursery)
         except TransportError as error:

@@ -170,6 +170,8 @@ class NodeSetup:
         recorder: An optional flight recorder for the node's log events.
         recording: Where to record results for the replay check, if at all.
         prepare: Called with the node before it starts listening.
+        on_loaded: Called once the log is loaded, before any state machine is changed.
+        answer_probe: Returns the node's answer to a probe, or None to refuse it.
         node_status: Requests another node's status. The node uses it to learn of its own removal.
     """
 
@@ -188,6 +190,8 @@ class NodeSetup:
     recorder: FlightRecorder | None = None
     prepare: Callable[[Node], None] = lambda _: None
     recording: Recording | None = None
+    on_loaded: Callable[[], None] = lambda: None
+    answer_probe: Callable[[Node], bytes | None] = lambda _: None
     node_status: Callable[..., Awaitable[dict[str, Any]]] = field(kw_only=True)
 
 
@@ -208,6 +212,7 @@ async def running(setup: NodeSetup) -> AsyncIterator[Node]:
         try:
             _check_interpreter()
             recovery = await trio.to_thread.run_sync(recover, setup.storage, setup.identity)
+            setup.on_loaded()
             with Poller() as poller:
                 # Loggers that are created during construction pick up the recorder.
                 before = log_setup.recorder.set(setup.recorder)
@@ -342,6 +347,7 @@ class Node(StepOrder):
             log_of=self._log_of,
             lacks=self._lacks,
             is_waiting=self._is_waiting,
+            answer_probe=lambda: setup.answer_probe(self),
         )
 
     def _make_results_recorder(self, recovery: Recovery) -> ResultsRecorder | None:

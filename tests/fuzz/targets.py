@@ -30,6 +30,8 @@ from paxos.core.config import Governing
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.snapshot import Snapshot, SnapshotHead, SnapshotPart
 from paxos.core.state_machine import CommandFailed, Stamp, StateMachine
+from paxos.formation import messages as formation
+from paxos.formation.records import file_of, record_of
 from paxos.gateway.wire.rpc import RpcError
 from paxos.input import quantities
 from paxos.input.text import InputInvalid, decode_text
@@ -275,6 +277,22 @@ HISTORIES = {
     "a.txt": b'{:process 0, :type :invoke, :f :get, :key "0", :value nil}\n',
 }
 
+_ANSWER = formation.Answer(
+    "tcp://a:1",
+    7,
+    ("tcp://a:1",),
+    record_of(_cluster),
+    formation.View(1, CONFIGURATION, 1, True, (2,), 9),
+)
+
+
+def _probe_answer(frame: bytes) -> None:
+    handshake.decode_probe(frame)
+    answer = formation.decode_answer(handshake.decode_probe_answer(frame))
+    if answer.record is not None:
+        file_of(answer.record, _cluster, answer.view.configuration.members if answer.view else ())
+
+
 TARGETS: dict[str, Target] = {
     "frames": Target(_frames, (), [wrap(_messages[:9])]),
     "messages": Target(
@@ -337,6 +355,21 @@ TARGETS: dict[str, Target] = {
     },
     "cluster files": _text_target(
         lambda text: parse(text, Path("cluster.toml")), (ClusterFileInvalid,), dump(_cluster)
+    ),
+    "probe answers": Target(
+        _probe_answer,
+        (
+            ConfigurationInvalid,
+            formation.FormatInvalid,
+            handshake.HandshakeInvalid,
+            handshake.HandshakeRefused,
+        ),
+        [handshake.encode_probe_answer(formation.encode_answer(_ANSWER))],
+    ),
+    "candidate files": _text_target(
+        lambda text: formation.decode_candidate(f"{text}\ncrc32 {zlib.crc32(text.encode()):08x}"),
+        (formation.FormatInvalid,),
+        formation.encode_candidate(formation.Candidate(7, _ANSWER.record)).splitlines()[0],
     ),
     "transactions": _text_target(
         parse_transaction,

@@ -9,15 +9,14 @@ import click
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.hosts import hosts_option
-from paxos.cli.options import base_port_option, json_option, storage_option, transport_option
+from paxos.cli.options import (
+    base_port_option,
+    json_option,
+    machines_option,
+    storage_option,
+    transport_option,
+)
 from paxos.cli.output import print_json, print_line, serve_line
-
-MACHINES = {
-    "config": "statemachines.edge_config:EdgeConfig",
-    "tasks": "statemachines.task_log:TaskLog",
-}
-"""The default state machines of a new cluster, by their ``--machine`` name."""
-
 
 EXAMPLES = [
     ("three replicas on this machine, ports 7001 to 7003", "paxos init ./cluster --replicas 3"),
@@ -52,13 +51,7 @@ EXAMPLES = [
 @transport_option
 @base_port_option
 @storage_option
-@click.option(
-    "--machine",
-    "machines",
-    multiple=True,
-    metavar="NAME=MODULE:CLASS",
-    help="Add a state machine to the same log. Repeatable.",
-)
+@machines_option("Add a state machine to the same log. Repeatable.")
 @click.option(
     "--http",
     default="",
@@ -81,7 +74,7 @@ def init(
     transport: str,
     base_port: int,
     storage: str,
-    machines: tuple[str, ...],
+    machines: dict[str, str],
     http: str,
     secure: bool,
     as_json: bool,
@@ -95,6 +88,7 @@ def init(
     move the directory. Never copy it.
     """
     from paxos import cluster
+    from paxos.cluster.machines import DEFAULT_MACHINES
     from paxos.core.errors import ConfigurationInvalid
     from paxos.operations.host_bundles import part_by_machine
     from paxos.storage.base import StorageError
@@ -105,7 +99,7 @@ def init(
         made = cluster.found(
             directory,
             replicas=replicas or len(hosts),
-            machines=MACHINES | dict(map(_named_machine, machines)),
+            machines={**DEFAULT_MACHINES, **machines},
             transport=transport,
             base_port=base_port,
             storage="sqlite" if storage == "sqlite" else "segments",
@@ -137,14 +131,3 @@ def init(
         print_line(
             f"connections are encrypted; anyone with {key} can join, so keep it off the nodes"
         )
-
-
-def _named_machine(text: str) -> tuple[str, str]:
-    name, separator, where = text.partition("=")
-    if not separator or not name or not where:
-        raise CommandError(
-            Exit.USAGE,
-            f"--machine {text!r} is not NAME=MODULE:CLASS",
-            "Write it like --machine drafts=statemachines.edge_config:EdgeConfig.",
-        )
-    return name, where

@@ -7,12 +7,14 @@ cluster and is no longer needed.
 
 from __future__ import annotations
 
+import dataclasses
 import ipaddress
 import json
 import os
 import signal
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 from urllib.parse import urlsplit
@@ -20,22 +22,32 @@ from urllib.parse import urlsplit
 import click
 import trio
 
-from paxos import service
+from paxos import peer_node, service
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
-from paxos.cli.options import config_option, read_cluster, use_certificate
+from paxos.cli.options import (
+    ENVIRONMENT,
+    config_option,
+    machines_option,
+    read_cluster,
+    use_certificate,
+)
 from paxos.cli.output import print_json
 from paxos.cli.service_streams import serve_streams
-from paxos.cluster import ClusterFile
 from paxos.core.errors import ConfigurationInvalid, InvariantBroken, StatesDiffer
 from paxos.exception_groups import plain_errors
+from paxos.formation.settings import read_settings
 from paxos.logging import setup as log_setup
 from paxos.runtime.node import Node
+from paxos.runtime.removal import Removal
 from paxos.storage.base import DataDamaged, StorageError, StorageFailed, WrongIdentity
 from paxos.transport import TransportError
 from transports import ENCRYPTED_AS
 
 F = TypeVar("F", bound=Callable[..., Any])
+
+Run = Callable[[], Awaitable[tuple[int, Removal]]]
+"""Runs a node until it is removed, and returns its ID and its removal."""
 
 STOP_TIMEOUT_S = 4.0
 """Maximum time from a stop signal to exit.
@@ -45,7 +57,12 @@ Acknowledged writes are already durable, so a node that cannot shut down in time
 
 EXAMPLES = [
     (
-        "run node 1; start the other nodes the same way",
+        "run one of three nodes; start the others with their own --data and --url",
+        "paxos serve --data a --url tcp://127.0.0.1:7001"
+        " --peers tcp://127.0.0.1:7001,tcp://127.0.0.1:7002,tcp://127.0.0.1:7003",
+    ),
+    (
+        "run node 1 of a cluster file",
         "paxos serve --config c/cluster.toml --node 1",
     ),
     (
@@ -75,23 +92,62 @@ def log_options(command: F) -> F:
 
 
 @click.command(cls=CommandWithExamples, examples=EXAMPLES)
-@config_option()
-@click.option("--node", type=int, required=True, metavar="N", help="ID of the node to run.")
+@click.option(
+    "--data",
+    metavar="DIR",
+    help="This node's own directory, created if it is absent. Default: $PAXOS_DATA.",
+)
 @click.option(
     "--url",
     metavar="URL",
-    help="Override the listen address in the cluster file, after `paxos member update N --url "
+    help="The URL at which peers and clients reach this node. Default: $PAXOS_URL. With --node, "
+    "it overrides the listen address in the cluster file, after `paxos member update N --url "
     "URL`. On a secure cluster, tcp:// and ws:// use TLS too.",
+)
+@click.option(
+    "--peers",
+    metavar="URL,...",
+    help="The URLs of all nodes. Without any, the node is a cluster of one. Default: $PAXOS_PEERS.",
+)
+@click.option(
+    "--listen",
+    metavar="URL",
+    help="The address to listen on, such as tcp://0.0.0.0:7001. Default: $PAXOS_LISTEN, or --url.",
+)
+@click.option(
+    "--cluster",
+    metavar="ID",
+    help="Join only this cluster, and never form a new one. Set it in production after the first "
+    "start. Default: $PAXOS_CLUSTER.",
+)
+@click.option(
+    "--http",
+    metavar="HOST:PORT",
+    help="Address of the HTTP monitoring endpoints, such as 0.0.0.0:9101. Default: $PAXOS_HTTP.",
+)
+@machines_option("Add a state machine to the built-in ones. Repeatable.")
+@config_option(required=False)
+@click.option(
+    "--node", type=int, metavar="N", help="Run this node of a cluster file, instead of --data."
 )
 @log_options
 def serve(
-    config_file: Path,
-    node: int,
+    *,
     url: str | None,
+    machines: dict[str, str],
+    config_file: Path | None,
+    node: int | None,
     log_format: log_setup.LogFormat,
     log_level: str,
+    **peer_options: str | None,
 ) -> None:
     """Run one replica until it is stopped.
+
+    Give --data, --url and --peers, the same on every start. The nodes form a cluster once all peers
+    are running. After that, a node with an empty or corrupt directory joins as a new member, and
+    takes over the vote of its former self. A node that cannot proceed waits, and logs why.
+
+    For a cluster that `paxos init` created, give --config and --node instead.
 
     When the node is ready for clients, it prints one line of JSON to standard output, with the
     fields "event" ("ready"), "node", "listen" (its URL) and "applied_through" (a slot). Logs go to
@@ -104,10 +160,22 @@ def serve(
 
     Killing the process never loses an acknowledged write. If a disk write or fsync fails, the node
     exits with status 1; fix the disk and restart the node. If corruption may have destroyed the
-    record of a Paxos promise, the node refuses to start, with status 5. With any other corruption,
-    it starts and repairs its log from its peers.
+    record of a Paxos promise, a node with peers replaces itself, and any other refuses to start,
+    with status 5. With any other corruption, it starts and repairs its log from its peers.
     """
-    cluster = read_cluster(config_file)
+    if node is None:
+        run = _from_peers(config_file, url, machines, peer_options)
+        damaged = lost = ""
+    else:
+        if machines or any(peer_options.values()):
+            given = next((name for name, value in peer_options.items() if value), "machine")
+            raise click.UsageError(f"give --node or --{given}, not both")
+        run = _from_file(config_file, node, url)
+        replace = f"paxos member replace {node} --url URL NEW_DIR"
+        damaged = f"`paxos inspect DATA_DIR` shows the remaining data. Replace the node: {replace}"
+        lost = (
+            f"If this node's data is lost, replace the node, on this machine or another: {replace}"
+        )
     serve_streams(
         lambda lines, why: json.dumps({"event": "lost", "lines": lines, "detail": why}),
         lambda lines, why: log_setup.log_line(
@@ -115,20 +183,44 @@ def serve(
         ),
     )
     log_setup.configure(log_format, log_level)
+    with exit_statuses(damaged, lost):
+        trio.run(_serve_until_stopped, run)
+
+
+def _from_peers(
+    config_file: Path | None,
+    url: str | None,
+    machines: dict[str, str],
+    options: dict[str, str | None],
+) -> Run:
+    has_data = options["data"] or os.environ.get("PAXOS_DATA")
+    if config_file is not None or (os.environ.get(ENVIRONMENT) and not has_data):
+        raise click.UsageError("a cluster file needs --node N; a peer list needs --data instead")
+    try:
+        settings = read_settings(url=url, **options)
+    except ConfigurationInvalid as error:
+        raise click.UsageError(str(error)) from error
+    return partial(peer_node.serve, dataclasses.replace(settings, classes=machines), _print_ready)
+
+
+def _from_file(config_file: Path | None, node: int, url: str | None) -> Run:
+    named = config_file or os.environ.get(ENVIRONMENT)
+    if not named:
+        raise click.UsageError(f"--node needs a cluster file: give --config or set {ENVIRONMENT}")
+    cluster = read_cluster(Path(named))
     use_certificate(cluster, node)
-    replace = f"paxos member replace {node} --url URL NEW_DIR"
-    with exit_statuses(
-        f"`paxos inspect DATA_DIR` shows the remaining data. Replace the node: {replace}",
-        f"If this node's data is lost, replace the node, on this machine or another: {replace}",
-    ):
-        trio.run(_serve_until_stopped, cluster, node, url)
+
+    async def run() -> tuple[int, Removal]:
+        return node, await service.serve(cluster, node, _print_ready, url)
+
+    return run
 
 
-async def _serve_until_stopped(cluster: ClusterFile, node: int, url: str | None) -> None:
+async def _serve_until_stopped(run: Run) -> None:
     with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(stop_on_signal, signals, nursery.cancel_scope)
-            removal = await service.serve(cluster, node, _print_ready, url)
+            node, removal = await run()
             print_json(
                 {
                     "event": "removed",

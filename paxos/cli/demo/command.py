@@ -17,13 +17,13 @@ import click
 import trio
 
 from paxos import cluster, service
-from paxos.cli.cluster.init import MACHINES
 from paxos.cli.connect import ask_statuses, exit_statuses
 from paxos.cli.demo.narrator import Narrator
 from paxos.cli.demo.scenario import STEPS, ScenarioFailed, Stage, Step, tell
 from paxos.cli.exits import Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target, target_of
+from paxos.cluster.machines import DEFAULT_MACHINES
 from paxos.exception_groups import plain_errors
 from paxos.testing.processes import (
     ReplicaProcessFailed,
@@ -119,7 +119,7 @@ async def _perform(
     founded = cluster.found(
         directory / "cluster",
         replicas=REPLICAS,
-        machines=MACHINES,
+        machines=DEFAULT_MACHINES,
         transport=transport,
         base_port=free_base_port(REPLICAS),
     )

@@ -1,0 +1,214 @@
+"""The directory of a node that starts from a peer list, and the order of its durable writes.
+
+| entry             | meaning                                                              |
+|-------------------|----------------------------------------------------------------------|
+| ``candidate``     | the node has no log to open; holds its incarnation and its record    |
+| ``cluster.toml``  | as ``paxos member add`` writes it                                    |
+| ``node-N``        | the log                                                              |
+| ``joining``       | the node has a log, and has yet to get its vote                      |
+| ``node-N.old``    | the log of a predecessor, kept for ``paxos recover``                 |
+
+Invariant: a log is created only while ``candidate`` exists, and opened only after it is gone.
+Otherwise, deleting ``node-N`` would yield a voter that has forgotten its votes.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import replace
+from random import Random
+
+from paxos.cluster import FILE_NAME, ClusterFile, dump
+from paxos.core.errors import ConfigurationInvalid
+from paxos.core.ids import NodeId
+from paxos.formation.files import Files
+from paxos.formation.messages import (
+    Candidate,
+    FormatInvalid,
+    Record,
+    decode_candidate,
+    encode_candidate,
+)
+from paxos.formation.records import file_of, record_of, settings_of
+from paxos.formation.rules import Formation, Install, Placement, address
+from paxos.storage.base import DataDamaged, StorageError, WrongIdentity
+from paxos.storage.directory import IDENTITY_NAME
+
+CANDIDATE = "candidate"
+JOINING = "joining"
+OLD_SUFFIX = ".old"
+
+OLD_LOGS_MAX = 2
+"""A node with this many old logs stops instead of replacing itself: its disk is probably faulty."""
+
+_LOG = re.compile(r"node-\d+")
+
+
+class NodeDirectory:
+    """The durable state of one node. It reads the directory, and gives an empty one an incarnation.
+
+    Args:
+        files: The locked directory.
+        placement: The node's URL and peers.
+        defaults: A file without nodes. It supplies the path, and the settings until the directory
+            has a ``cluster.toml``.
+        rng: The source of incarnations and cluster IDs.
+
+    Attributes:
+        file: The directory's cluster file, or ``defaults``.
+        node: The ID of the log to open, or None while the node is a candidate.
+        me: The node's incarnation and record.
+
+    Raises:
+        ConfigurationInvalid: The directory belongs to another cluster or to several nodes.
+        StorageError: The directory is corrupt or cannot be written.
+    """
+
+    def __init__(
+        self, files: Files, placement: Placement, defaults: ClusterFile, rng: Random
+    ) -> None:
+        self._files = files
+        self._placement = placement
+        self._rng = rng
+        self._path = defaults.path.parent
+        self.file = files.load() if files.exists(FILE_NAME) else defaults
+        self.node: NodeId | None = None
+        self._check_cluster(self.file.cluster)
+        if files.exists(CANDIDATE):
+            self.me = self._read_candidate()
+            self._check_candidate()
+        elif not self.file.nodes:
+            self._refuse_orphans()
+            self._store(Candidate(self._new_incarnation()))
+        elif (node := self._find_log()) is not None:
+            self._adopt(node)
+        else:
+            self.abandon_log(
+                WrongIdentity(
+                    f"{self._path} has a {FILE_NAME}, but its log is gone. Restore a backup, or"
+                    " empty the directory to start a new, empty cluster"
+                )
+            )
+
+    @property
+    def is_joining(self) -> bool:
+        """Whether the node has a log, and has yet to get its vote."""
+        return self.node is not None and self._files.exists(JOINING)
+
+    def formation(self) -> Formation:
+        """Return the rules for the current state, without any answers."""
+        settings = settings_of(self.file)
+        return Formation(self._placement, self.me, settings, self._rng, is_joining=self.is_joining)
+
+    def bind(self, record: Record) -> None:
+        """Bind the candidate to a cluster for good."""
+        file_of(record, self.file)  # an invalid record must not be stored
+        self._store(self.me._replace(record=record))
+
+    def install(self, step: Install) -> None:
+        """Turn the candidate into a node with a log. After a crash, this starts over."""
+        assert self.me.record is not None
+        files, node = self._files, step.member.node
+        file = file_of(self.me.record, self.file, step.members)
+        own = file.node(node).data
+        for name in files.names():
+            if name == own:
+                files.remove(name)  # from an interrupted attempt, so it was never opened
+            elif _LOG.fullmatch(name):
+                files.rename(name, f"{name}{OLD_SUFFIX}")
+        files.create_log(file, node)
+        files.write(FILE_NAME, dump(file))
+        files.rename(CANDIDATE, JOINING)
+        self.file = file
+        self._adopt(node)
+
+    def finish_joining(self) -> None:
+        """Record that the node has got its vote."""
+        self._files.remove(JOINING)
+
+    def abandon_log(self, cause: StorageError) -> None:
+        """Become a candidate with a new incarnation, in the same cluster. The log is kept.
+
+        Raises:
+            StorageError: ``cause``, if the node has no peers, or has done this too often.
+        """
+        if len(self._placement.peers) == 1:
+            raise cause
+        old = [name for name in self._files.names() if name.endswith(OLD_SUFFIX)]
+        if len(old) >= OLD_LOGS_MAX:
+            raise DataDamaged(
+                f"{self._path}: this node has already replaced itself {len(old)} times, so check"
+                f" its disk. To let it do so again, delete {' and '.join(old)}. The cause: {cause}"
+            ) from cause
+        own = address(self._placement.url)
+        was_member = any(address(entry.url) == own for entry in self.file.entries)
+        self._store(Candidate(self._new_incarnation(), record_of(self.file), was_member))
+        self.node = None
+
+    def record_machines(self, machines: dict[str, str]) -> None:
+        """Update ``[machines]``, from which ``paxos recover`` learns what the log needs."""
+        if machines != self.file.machines:
+            self.file = replace(self.file, machines=machines)
+            self._files.write(FILE_NAME, dump(self.file))
+
+    def _adopt(self, node: NodeId) -> None:
+        self.node = node
+        self.me = Candidate(self.file.node(node).incarnation, record_of(self.file))
+
+    def _store(self, candidate: Candidate) -> None:
+        self._files.write(CANDIDATE, encode_candidate(candidate))
+        self.me = candidate
+
+    def _new_incarnation(self) -> int:
+        return self._rng.getrandbits(62) + 1
+
+    def _read_candidate(self) -> Candidate:
+        try:
+            return decode_candidate(self._files.read(CANDIDATE))
+        except FormatInvalid as error:
+            raise DataDamaged(
+                f"{self._path / CANDIDATE} is corrupt ({error}). This node has not voted since it"
+                " wrote the file: delete it, and restart the node"
+            ) from error
+
+    def _check_candidate(self) -> None:
+        """Refuse a directory into which another node's files were copied, such as a restore."""
+        cluster = self.me.record.cluster if self.me.record else ""
+        self._check_cluster(cluster)
+        if self.file.nodes and self.file.cluster != cluster:
+            raise ConfigurationInvalid(
+                f"{self._path} has the {FILE_NAME} of cluster {self.file.cluster}, and a file"
+                f" '{CANDIDATE}' from before: delete that file to use the cluster's data"
+            )
+        if not cluster:
+            self._refuse_orphans()
+
+    def _check_cluster(self, cluster: str) -> None:
+        wanted = self._placement.cluster
+        if wanted and cluster and cluster != wanted:
+            raise ConfigurationInvalid(
+                f"{self._path} belongs to cluster {cluster}, not to {wanted}: correct the cluster"
+                " ID, or empty the directory to join that cluster"
+            )
+
+    def _refuse_orphans(self) -> None:
+        """Refuse to treat a directory as empty while it has data."""
+        if self._files.exists(IDENTITY_NAME):
+            raise ConfigurationInvalid(
+                f"{self._path} is the log of a node: use the directory that has its {FILE_NAME},"
+                " usually the parent directory"
+            )
+        if logs := list(filter(_LOG.fullmatch, self._files.names())):
+            raise ConfigurationInvalid(
+                f"{self._path} has the log {logs[0]}, but no {FILE_NAME}: put that file back, or"
+                f" move {logs[0]} elsewhere to start as an empty node"
+            )
+
+    def _find_log(self) -> NodeId | None:
+        found = [e for e in self.file.entries if self._files.exists(f"{e.data}/{IDENTITY_NAME}")]
+        if len(found) > 1:
+            raise ConfigurationInvalid(
+                f"{self._path} has the logs of several nodes ({', '.join(e.data for e in found)})."
+                f" Give each node a directory of its own, with its log and a copy of {FILE_NAME}"
+            )
+        return found[0].id if found else None

@@ -1,0 +1,111 @@
+"""The loop that runs the formation rules: probe the peers, decide, and ask the leader."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import trio
+
+from paxos.client.admin.requests import AdminRefused, ask_leader
+from paxos.connect import TransportFor
+from paxos.core.messages import Reconfigure
+from paxos.errors import NoReplicaReachable, OutcomeUnknown
+from paxos.exception_groups import plain_errors
+from paxos.formation import probes
+from paxos.formation.messages import View
+from paxos.formation.rules import Formation, Propose, Step, Wait
+from paxos.logging.setup import logger
+
+PAUSE_FIRST_S = 0.05
+PAUSE_MAX_S = 0.5
+"""The interval between rounds of probes doubles up to this while the node waits."""
+
+CHANGE_TIMEOUT_S = 10.0
+"""The timeout of a membership change, after which the node probes again and plans anew."""
+
+QUIET_S = 2.0
+"""A wait is logged once it has lasted this long. Shorter ones are part of every start."""
+
+REPEAT_S = 30.0
+"""An unchanged reason to wait is logged again at this interval."""
+
+
+class Driver:
+    """Runs the steps of ``Formation`` that need the network.
+
+    Attributes:
+        reason: Why the node is waiting, or empty if it is not.
+    """
+
+    def __init__(self, transport_for: TransportFor) -> None:
+        self._transport_for = transport_for
+        self._log = logger()
+        self._logged = ("", 0.0)  # the last reason in the log, and when it was written
+        self.reason = ""
+
+    async def next_step(
+        self, formation: Formation, cluster: str, own: Callable[[], View | None] = lambda: None
+    ) -> Step:
+        """Probe, wait and make membership changes, until another kind of step is due.
+
+        Args:
+            formation: The rules.
+            cluster: The ID of the node's cluster, if it has one.
+            own: Returns the node's view, once it runs.
+        """
+        self.reason = self.reason or "looking for its peers"
+        self._logged = ("", trio.current_time())
+        in_flight: set[str] = set()
+        all_answered = trio.Event()
+
+        async def ask(url: str) -> None:
+            epoch = formation.epoch
+            answer = await probes.probe(url, self._transport_for, may_form=formation.may_form)
+            formation.hear(url, epoch, answer)
+            in_flight.remove(url)
+            if not in_flight:
+                all_answered.set()
+
+        pause_s = PAUSE_FIRST_S
+        with plain_errors():
+            async with trio.open_nursery() as nursery:
+                while True:
+                    all_answered, until = trio.Event(), trio.current_time() + pause_s
+                    for url in formation.targets(own()):
+                        if url not in in_flight:
+                            in_flight.add(url)
+                            nursery.start_soon(ask, url)
+                    with trio.move_on_at(until):
+                        await all_answered.wait()
+                    step = formation.decide(own())
+                    if isinstance(step, Propose):
+                        step = await self._propose(step, cluster) or step
+                        formation.forget_leader()
+                    if isinstance(step, Propose):
+                        pause_s = PAUSE_FIRST_S
+                    elif isinstance(step, Wait):
+                        self._note(step.reason)
+                        await trio.sleep_until(until)
+                        pause_s = min(2 * pause_s, PAUSE_MAX_S)
+                    else:
+                        nursery.cancel_scope.cancel()
+                        return step
+
+    async def _propose(self, step: Propose, cluster: str) -> Wait | None:
+        request = Reconfigure(1, step.configuration)
+        try:
+            await ask_leader(
+                [step.url], self._transport_for, request, cluster=cluster, timeout=CHANGE_TIMEOUT_S
+            )
+        except (AdminRefused, NoReplicaReachable, OutcomeUnknown) as error:
+            return Wait(f"cannot {step.text}: {error.reason}")
+        self._log.info("membership changed", what=step.text, version=step.configuration.version)
+        return None
+
+    def _note(self, reason: str) -> None:
+        self.reason = reason
+        before, since = self._logged
+        now = trio.current_time()
+        if now - since >= (REPEAT_S if reason == before else QUIET_S):
+            self._logged = (reason, now)
+            self._log.warning("waiting", why=reason)

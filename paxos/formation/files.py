@@ -1,0 +1,125 @@
+"""The file operations of formation. Each is durable when it returns."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Protocol
+
+from paxos.cluster import FILE_NAME, ClusterFile, create_data_directory, load
+from paxos.core.ids import NodeId
+from paxos.storage.base import StorageError
+from paxos.storage.directory import TEMPORARY_SUFFIX
+from paxos.storage.disk import RealDisk, create_private, rename_durably, sync_names, sync_written
+
+
+class Files(Protocol):
+    """The contents of a node's directory, by relative name. The simulator has its own."""
+
+    def names(self) -> list[str]:
+        """Return the directory's entries, sorted."""
+
+    def exists(self, name: str) -> bool:
+        """Return whether a file or directory exists."""
+
+    def read(self, name: str) -> str:
+        """Return a file's text."""
+
+    def load(self) -> ClusterFile:
+        """Read and validate ``cluster.toml``."""
+
+    def write(self, name: str, text: str) -> None:
+        """Create or replace a file atomically."""
+
+    def rename(self, old: str, new: str) -> None:
+        """Rename a file or directory atomically."""
+
+    def remove(self, name: str) -> None:
+        """Delete a file, or a directory and its contents."""
+
+    def create_log(self, file: ClusterFile, node: NodeId) -> None:
+        """Create the data directory of ``node``. A crash may leave it incomplete."""
+
+
+@contextmanager
+def locked_files(directory: Path) -> Iterator[Files]:
+    """Create a directory if it is absent, and lock it for the duration of the context.
+
+    Raises:
+        StorageError: The directory is in use, or cannot be written.
+    """
+    disk = RealDisk()
+    with _storage_errors(directory):
+        disk.make_directory(directory)
+        lock = disk.lock(directory)
+    try:
+        with _storage_errors(directory):
+            # A killed process may have renamed a file without making the new name durable.
+            sync_names(directory)
+        yield _RealFiles(directory)
+    finally:
+        lock.release()
+
+
+class _RealFiles:
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+
+    def names(self) -> list[str]:
+        with _storage_errors(self._directory):
+            return sorted(os.listdir(self._directory))
+
+    def exists(self, name: str) -> bool:
+        # Only absence counts: a failing disk must not look like a lost one.
+        with _storage_errors(self._directory / name):
+            try:
+                (self._directory / name).stat()
+            except FileNotFoundError:
+                return False
+        return True
+
+    def read(self, name: str) -> str:
+        with _storage_errors(self._directory / name):
+            return (self._directory / name).read_text(encoding="utf-8", errors="replace")
+
+    def load(self) -> ClusterFile:
+        return load(self._directory / FILE_NAME)
+
+    def write(self, name: str, text: str) -> None:
+        beside = self._directory / f"{name}{TEMPORARY_SUFFIX}"
+        with _storage_errors(beside):
+            beside.unlink(missing_ok=True)
+            with create_private(beside) as file:
+                file.write(text.encode())
+                sync_written(file)
+            rename_durably(beside, self._directory / name)
+
+    def rename(self, old: str, new: str) -> None:
+        with _storage_errors(self._directory / old):
+            rename_durably(self._directory / old, self._directory / new)
+
+    def remove(self, name: str) -> None:
+        path = self._directory / name
+        with _storage_errors(path):
+            if path.is_dir():
+                shutil.rmtree(path)
+            else:
+                path.unlink()
+            sync_names(self._directory)
+
+    def create_log(self, file: ClusterFile, node: NodeId) -> None:
+        create_data_directory(file, node)
+
+
+@contextmanager
+def _storage_errors(path: Path) -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        raise StorageError(
+            f"{path}: cannot be used: {error.strerror or error}; the node needs a writable"
+            " directory on a working disk"
+        ) from error

@@ -1,0 +1,140 @@
+"""Probes on the network: sending one, and the listener of a node that has no log yet."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+
+import trio
+
+from paxos.connect import TransportFor
+from paxos.exception_groups import plain_errors
+from paxos.formation.messages import (
+    Answer,
+    FormatInvalid,
+    Record,
+    View,
+    decode_answer,
+    encode_answer,
+)
+from paxos.net import handshake
+from paxos.net.connection_quota import ConnectionQuota, host_of
+from paxos.net.poller import Poller
+from paxos.runtime.admission import PENDING_HANDSHAKES_MAX
+from paxos.runtime.connections import HANDSHAKE_TIMEOUT_S
+from paxos.runtime.node import Node
+from paxos.transport import Channel, ChannelClosed, TransportError
+
+TIMEOUT_S = 3.0
+"""The timeout of a probe. A silent peer does not delay the probes of the others."""
+
+
+async def probe(url: str, transport_for: TransportFor, *, may_form: bool) -> Answer | str:
+    """Return the answer of the node at ``url``, or the reason that there is none."""
+    try:
+        with trio.move_on_after(TIMEOUT_S):
+            frame = await _exchange(url, transport_for, handshake.encode_probe(may_form=may_form))
+            return decode_answer(handshake.decode_probe_answer(frame))
+    except (ChannelClosed, TransportError, handshake.HandshakeRefused) as error:
+        return str(error)
+    except (FormatInvalid, handshake.HandshakeInvalid) as error:
+        return f"the answer is malformed: {error}"
+    return f"no answer within {TIMEOUT_S:g} s"
+
+
+async def _exchange(url: str, transport_for: TransportFor, request: bytes) -> bytes:
+    with plain_errors(), Poller() as poller:
+        async with trio.open_nursery() as nursery:
+            channel = await transport_for(url).connect(url, poller, nursery)
+            try:
+                channel.send_nowait([request])
+                while not (frames := channel.receive_nowait()):
+                    await poller.wait(float("inf"))
+            finally:
+                channel.close()
+                nursery.cancel_scope.cancel()
+    return frames[0]
+
+
+def view_of(node: Node) -> View:
+    """Return what a running node knows about its cluster."""
+    replica, runtime = node.figures()
+    return View(
+        node.id,
+        runtime.governing.configuration,
+        replica.leader,
+        replica.settled,
+        runtime.peers,
+        replica.applied_through,
+    )
+
+
+def answer_of(record: Record, url: str, incarnation: int, node: Node) -> bytes:
+    """Return a running node's answer. ``url`` applies unless the configuration has another."""
+    view = view_of(node)
+    member = view.configuration.member(node.id)
+    url = member.url if member and member.url else url
+    return encode_answer(Answer(url, incarnation, (), record, view))
+
+
+async def listen(
+    url: str,
+    transport_for: TransportFor,
+    answer: Callable[[bool], Answer],
+    reason: Callable[[], str],
+    *,
+    task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
+) -> None:
+    """Answer probes until canceled, and refuse every other connection with ``reason``.
+
+    Args:
+        url: The URL to listen on.
+        transport_for: Returns the transport for a URL.
+        answer: Returns the answer, given the probe's ``may_form``.
+        reason: Returns why the node is waiting.
+        task_status: For ``nursery.start``.
+
+    Raises:
+        TransportError: Listening on the URL failed.
+    """
+    deadlines: dict[Channel, float] = {}
+    quota: ConnectionQuota[Channel] = ConnectionQuota(PENDING_HANDSHAKES_MAX)
+
+    def close(channel: Channel) -> None:
+        del deadlines[channel]
+        quota.leave(channel)
+        channel.close()
+
+    def accept(channel: Channel) -> None:
+        deadlines[channel] = trio.current_time() + HANDSHAKE_TIMEOUT_S
+        poller.ring(channel)
+        if (evicted := quota.take(channel, host_of(channel.remote))) is not None:
+            close(evicted)
+
+    def respond(channel: Channel) -> None:
+        with suppress(ChannelClosed):  # the other side needs no response any more
+            frames = channel.receive_nowait()
+            if not frames and getattr(channel, "held_bytes", 0) <= handshake.HANDSHAKE_BYTES_MAX:
+                return
+            may_form = handshake.decode_probe(frames[0]) if frames else None
+            if may_form is None:
+                frame = handshake.encode(handshake.Rejected(f"waiting: {reason()}"))
+            else:
+                frame = handshake.encode_probe_answer(encode_answer(answer(may_form)))
+            channel.send_nowait([frame])
+        close(channel)
+
+    with Poller() as poller:
+        try:
+            async with transport_for(url).listen(url, poller, accept):
+                task_status.started()
+                while True:
+                    for channel in await poller.wait(min(deadlines.values(), default=float("inf"))):
+                        if channel in deadlines:
+                            respond(channel)
+                    now = trio.current_time()
+                    for channel in [each for each, due in deadlines.items() if due <= now]:
+                        close(channel)
+        finally:
+            for channel in list(deadlines):
+                close(channel)

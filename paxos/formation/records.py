@@ -1,0 +1,63 @@
+"""Conversion between a founding record and a node's ``cluster.toml``."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import asdict, replace
+from typing import Any
+
+from paxos.cluster import ClusterFile, NodeEntry, PartName, dump, parse
+from paxos.core.config import Member, Part
+from paxos.core.limits import Limits, Timing
+from paxos.formation.messages import Record, Setting
+
+_TOP_KEYS = ("alpha", "feature", "storage")
+_PARTS: Mapping[Part, PartName] = {
+    Part.LEARNER: "learner",
+    Part.VOTER: "voter",
+    Part.WITNESS: "witness",
+}
+
+
+def settings_of(file: ClusterFile) -> dict[str, Setting]:
+    """Return the settings that a new node inherits from its peers."""
+    top = {key: getattr(file, key) for key in _TOP_KEYS}
+    return top | asdict(file.limits) | asdict(file.timing)
+
+
+def record_of(file: ClusterFile) -> Record:
+    """Return the record of the cluster in a file."""
+    return Record(file.cluster, file.configurations().latest.members, settings_of(file))
+
+
+def file_of(record: Record, local: ClusterFile, members: Iterable[Member] = ()) -> ClusterFile:
+    """Return a validated cluster file.
+
+    Args:
+        record: Supplies the cluster ID, the founders and the shared settings.
+        local: Supplies the path, the state machines, ``[tls]`` and ``[serving]``.
+        members: The current members, which the node contacts at startup.
+
+    Raises:
+        ConfigurationInvalid: The record is invalid, or needs a later release.
+    """
+
+    def inherited(defaults: Mapping[str, Any]) -> dict[str, Any]:
+        given = record.settings
+        return {k: given[k] for k, v in defaults.items() if type(given.get(k)) is type(v)}
+
+    founders = len(record.founders)
+    wanted = replace(
+        local,
+        cluster=record.cluster,
+        nodes=tuple(_entry(each, _PARTS[each.part]) for each in record.founders),
+        joined=tuple(_entry(m, "voter") for m in members if m.node > founders and m.url),
+        limits=Limits(**inherited(asdict(local.limits))),
+        timing=Timing(**inherited(asdict(local.timing))),
+        **inherited({key: getattr(local, key) for key in _TOP_KEYS}),
+    )
+    return parse(dump(wanted), wanted.path)
+
+
+def _entry(member: Member, part: PartName) -> NodeEntry:
+    return NodeEntry(member.node, member.url, f"node-{member.node}", member.incarnation, part)

@@ -1,0 +1,422 @@
+"""The rules by which nodes form a cluster, join it, and replace their former selves.
+
+This module does no I/O. A driver probes the URLs in ``Formation.targets``, reports the answers to
+``hear``, and carries out the step that ``decide`` returns.
+
+Two clusters never share a disk, because a disk stores one record for good, and a cluster starts
+only after the disks at all its URLs have stored its record. Silence never counts as an answer. A
+node without a log never votes under an old identity: it has a new incarnation, and enters through
+membership changes that need a quorum.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, replace
+from random import Random
+from typing import NamedTuple
+
+from paxos.core.config import Configuration, Member, Part
+from paxos.formation.messages import Answer, Candidate, Record, Setting, View
+from paxos.net.urls import plain, troubles_text
+from paxos.operations import membership_plans as plans
+
+LAG_SLOTS_MAX = 64
+"""A learner asks for a vote once it is this close to the leader, which then checks for itself."""
+
+
+def address(url: str) -> str:
+    """Return what identifies a node in a URL. A cluster that enables TLS changes only schemes."""
+    return plain(url).partition("://")[2]
+
+
+class Placement(NamedTuple):
+    """A node's place in its deployment.
+
+    Attributes:
+        url: The URL at which the others reach this node.
+        peers: The URLs of all nodes, including this one, sorted by ``address``.
+        cluster: The only cluster that this node may join. If set, it never forms one.
+    """
+
+    url: str
+    peers: tuple[str, ...]
+    cluster: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Bind:
+    """Store ``record`` durably, before any further probe is answered."""
+
+    record: Record
+
+
+@dataclass(frozen=True, slots=True)
+class Install:
+    """Create the log of ``member``, and start it. ``members`` are the nodes that it contacts."""
+
+    member: Member
+    members: tuple[Member, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Propose:
+    """Ask the leader, at ``url``, for a membership change. ``text`` describes it."""
+
+    url: str
+    configuration: Configuration
+    text: str
+
+
+@dataclass(frozen=True, slots=True)
+class Done:
+    """The running node has its place in the cluster."""
+
+
+@dataclass(frozen=True, slots=True)
+class Replaced:
+    """The running node has lost its place to a successor at its URL, and must join anew."""
+
+
+@dataclass(frozen=True, slots=True)
+class Removed:
+    """An operator removed the running node, so it stays out."""
+
+
+@dataclass(frozen=True, slots=True)
+class Wait:
+    """Nothing can be done yet. ``reason`` names the cause and the fix."""
+
+    reason: str
+
+
+Step = Bind | Install | Propose | Done | Replaced | Removed | Wait
+
+
+class Formation:
+    """The decisions of one node, from an empty directory until it votes.
+
+    Create a new instance after each durable step, so that the next decision uses new answers.
+
+    Args:
+        placement: The node's URL and peers.
+        me: The node's durable state.
+        settings: The settings of a cluster that this node forms.
+        rng: The source of a new cluster's ID.
+        is_joining: Whether the running node has yet to get its vote. Only such a node promotes
+            itself, so a restart cannot undo an operator's demotion.
+
+    Attributes:
+        epoch: Read it before sending a probe, and pass it to ``hear`` with the answer.
+    """
+
+    def __init__(
+        self,
+        placement: Placement,
+        me: Candidate,
+        settings: Mapping[str, Setting],
+        rng: Random,
+        *,
+        is_joining: bool = False,
+    ) -> None:
+        self._placement = placement
+        self._address = address(placement.url)
+        self._me = me
+        self._settings = settings
+        self._rng = rng
+        self._is_joining = is_joining
+        self._answers: dict[str, Answer] = {}  # all three by address
+        self._errors: dict[str, str] = {}
+        self._epochs: dict[str, int] = {}
+        self.epoch = 0
+
+    # --- probes -----------------------------------------------------------------------------------
+
+    @property
+    def may_form(self) -> bool:
+        """Whether this node is the one that would write a new record. Its probes say so."""
+        url, peers, cluster = self._placement
+        return self._me.record is None and not cluster and url == peers[0]
+
+    def answer(self, *, may_form: bool) -> Answer:
+        """Answer a probe while this node has no log. ``may_form`` is that of the sender."""
+        if may_form and not self.may_form:
+            # The sender may now write a record. A record that is still on its way to this node may
+            # be from the sender's previous disk, and binding to it would split the founders.
+            self.epoch += 1
+        url, peers, _ = self._placement
+        return Answer(url, self._me.incarnation, peers, self._me.record)
+
+    def targets(self, own: View | None = None) -> tuple[str, ...]:
+        """Return the URLs to probe. ``own`` is this node's view, once it runs."""
+        record, latest = self._me.record, self._latest(own)
+        members = latest.members if latest else record.founders if record else ()
+        urls = (*(each.url for each in members if each.url), *self._placement.peers)
+        return tuple({address(url): url for url in urls}.values())
+
+    def hear(self, url: str, epoch: int, answer: Answer | str) -> None:
+        """Record the answer from ``url``, or the reason that there was none."""
+        key = address(url)
+        mine = self._me.incarnation
+        if isinstance(answer, Answer) and answer.incarnation != mine and address(answer.url) != key:
+            answer = f"the node there calls itself {answer.url}; use one spelling everywhere"
+        if isinstance(answer, str):
+            self._answers.pop(key, None)
+            self._errors[key] = answer
+        else:
+            self._answers[key], self._epochs[key] = answer, epoch
+
+    def forget_leader(self) -> None:
+        """Discard the leader's answer, which is out of date after a ``Propose``."""
+        if (leader := self._leader()) is not None:
+            del self._answers[address(leader[0])]
+
+    # --- decisions --------------------------------------------------------------------------------
+
+    def decide(self, own: View | None = None) -> Step:
+        """Return the next step. ``own`` is this node's view, once it runs."""
+        record = self._me.record
+        if record is None:
+            return self._decide_undecided()
+        if own is not None:
+            return self._decide_running(record, own)
+        founder = self._find_me(record.founders)
+        if founder is not None:
+            return self._decide_founder(record, founder)
+        return self._decide_newcomer(record)
+
+    def _decide_undecided(self) -> Step:
+        peers, cluster = self._placement.peers, self._placement.cluster
+        for key, answer in self._answers.items():
+            if answer.record and self._epochs[key] == self.epoch and self._may_bind(answer):
+                return Bind(answer.record)
+        obstacles = self._obstacles_to_forming()
+        if cluster:
+            return Wait(
+                f"no peer is a node of cluster {cluster} ({troubles_text(obstacles) or 'all are'}"
+                f"{'' if obstacles else ' empty'}). Start a node that has its data, or restore a"
+                " backup. To form a new, empty cluster instead, start without a cluster ID"
+            )
+        if obstacles:
+            return Wait(
+                "a new cluster forms only when every peer is running, empty and has the same peer"
+                f" list, and no peer has a cluster to join ({troubles_text(obstacles)})"
+            )
+        if not self.may_form:
+            return Wait(f"every peer is empty, and {peers[0]} is about to form the cluster")
+        return Bind(self._new_record())
+
+    def _may_bind(self, answer: Answer) -> bool:
+        """Whether a peer's cluster is ours, and not a stranger's at a reused address."""
+        assert answer.record is not None
+        if self._placement.cluster:
+            return answer.record.cluster == self._placement.cluster
+        members = answer.view.configuration.members if answer.view else answer.record.founders
+        listed = [address(url) for url in self._placement.peers]
+        voters = [address(each.url) in listed for each in members if each.part and each.url]
+        return self._holder(members) is not None or 2 * sum(voters) > len(voters)
+
+    def _obstacles_to_forming(self) -> dict[str, str]:
+        peers = self._placement.peers
+        obstacles = {}
+        for url in peers if len(peers) > 1 else ():
+            answer = self._answers.get(address(url))
+            if url == self._placement.url:
+                if why := self._why_unreachable():
+                    obstacles[url] = why
+            elif answer is None:
+                obstacles[url] = self._error(url)
+            elif answer.record is not None:
+                obstacles[url] = f"is in cluster {answer.record.cluster}" + (
+                    "" if self._may_bind(answer) else ", which is not this node's; check the peers"
+                )
+            elif list(map(address, answer.peers)) != list(map(address, peers)):
+                obstacles[url] = f"has another peer list: {','.join(answer.peers)}"
+        return obstacles
+
+    def _new_record(self) -> Record:
+        known = {key: answer.incarnation for key, answer in self._answers.items()}
+        known[self._address] = self._me.incarnation
+        founders = tuple(
+            Member(node, known[address(url)], Part.VOTER, url)
+            for node, url in enumerate(self._placement.peers, 1)
+        )
+        return Record(f"{self._rng.getrandbits(128):032x}", founders, self._settings)
+
+    def _decide_founder(self, record: Record, founder: Member) -> Step:
+        # If two founders served and were then wiped, a third that had never stored the record
+        # would form a second cluster with them.
+        unbound = self._absent(each for each in record.founders if each != founder)
+        if unbound and self._latest() is None:
+            return Wait(
+                f"cluster {record.cluster} starts when every founder has stored its ID"
+                f" ({troubles_text(unbound)})"
+            )
+        return Install(founder, record.founders)
+
+    def _decide_newcomer(self, record: Record) -> Step:
+        latest = self._latest()
+        if latest is not None and (member := self._find_me(latest.members)) is not None:
+            return Install(member, latest.members)
+        leader = self._leader()
+        if leader is None:
+            return self._wait_for_leader(record, latest)
+        url, view = leader
+        holder = self._holder(view.configuration.members)
+        if holder is None and self._me.was_member:
+            return Wait(
+                f"no member of cluster {record.cluster} has the URL {self._placement.url}, so this"
+                " node was removed. To join as a new node, empty its data directory"
+            )
+        if why := self._why_not_take_url(view):
+            return Wait(why)
+        node = view.configuration.next_node
+        learner = Member(node, self._me.incarnation, Part.LEARNER, self._placement.url)
+        wanted = plans.with_joined(self._vacated(view.configuration), learner)
+        return Propose(url, wanted, f"add this node as learner {node}")
+
+    def _decide_running(self, record: Record, own: View) -> Step:
+        leader = self._leader()
+        if leader is None:
+            return self._wait_for_leader(record, self._latest(own))
+        url, view = leader
+        latest = view.configuration
+        me = self._find_me(latest.members)
+        if me is None:
+            if own.node >= latest.next_node or not view.is_settled:
+                return Wait(f"configuration {latest.version} does not list this node")
+            return Removed() if self._holder(latest.members) is None else Replaced()
+        if leftovers := [each.node for each in latest.members if not (each.part or each.url)]:
+            text = f"remove the replaced node {', '.join(map(str, leftovers))}"
+            return Propose(url, plans.without(latest, leftovers), text)
+        if not me.url:
+            # This disk was away, and a successor began to replace it.
+            if why := self._why_not_take_url(view):
+                return Wait(why)
+            back = [me._replace(url=self._placement.url)]
+            return Propose(url, plans.with_changed(self._vacated(latest), back), "restore its URL")
+        if self._is_joining and not me.part:
+            return self._ask_for_vote(url, view, own, me)
+        if self._is_joining and not view.is_settled:
+            return Wait(f"configuration {latest.version} is not settled yet")
+        return Done()
+
+    def _ask_for_vote(self, url: str, view: View, own: View, me: Member) -> Step:
+        latest = view.configuration
+        if me.node not in view.connected:
+            return Wait(f"node {me.node} has no connection to the leader; the log gives the cause")
+        if own.applied_through + LAG_SLOTS_MAX < view.applied_through:
+            return Wait(f"node {me.node} is catching up with the leader")
+        for each in latest.members:
+            if each.part is Part.VOTER and not each.url:
+                wanted = plans.with_replaced(latest, {each.node: me})
+                return Propose(url, wanted, f"take over the vote of node {each.node}")
+        try:
+            wanted = plans.with_changed(latest, [me._replace(part=Part.VOTER)])
+        except plans.PlanRefused as error:
+            return Wait(f"{error.reason}: run `paxos member promote {me.node}` with new quorums")
+        return Propose(url, wanted, "promote this node to a voter")
+
+    def _wait_for_leader(self, record: Record, latest: Configuration | None) -> Wait:
+        voters = [each for each in (latest.members if latest else record.founders) if each.part]
+        absent = {
+            each.url or f"node {each.node}": why
+            for each in voters
+            if (why := self._why_not_running(each))
+        }
+        if 2 * len(absent) < len(voters):
+            return Wait(f"cluster {record.cluster} has no leader yet")
+        return Wait(
+            f"cluster {record.cluster} has no quorum: {len(voters) - len(absent)} of {len(voters)}"
+            f" voters are running ({troubles_text(absent)}). Start the others. If their data is"
+            " lost for good, see `paxos recover --help`"
+        )
+
+    # --- URLs -------------------------------------------------------------------------------------
+
+    def _holder(self, members: Iterable[Member]) -> Member | None:
+        return next((each for each in members if address(each.url) == self._address), None)
+
+    def _vacated(self, latest: Configuration) -> Configuration:
+        """Take this node's URL from its holder. A voter keeps its vote until it is succeeded.
+
+        A learner is dropped. Otherwise, repeated wipes would leave dead learners behind.
+        """
+        holder = self._holder(latest.members)
+        members = (each._replace(url="") if each == holder else each for each in latest.members)
+        return replace(latest, members=tuple(each for each in members if each.part or each.url))
+
+    def _why_not_take_url(self, leader: View) -> str:
+        """Keep two live processes from replacing each other. Safety does not depend on this."""
+        url = self._placement.url
+        if why := self._why_unreachable():
+            return f"this node joins once its URL reaches it ({troubles_text({url: why})})"
+        holder = self._holder(leader.configuration.members)
+        if holder is not None and holder.part is Part.WITNESS:
+            return f"{url} is a witness: run `paxos member replace {holder.node}`"
+        if holder is not None and holder.node in (leader.node, *leader.connected):
+            return f"node {holder.node} has the URL {url} and is still running; stop one of the two"
+        return ""
+
+    def _why_unreachable(self) -> str:
+        for key, answer in self._answers.items():
+            if answer.incarnation == self._me.incarnation and key != self._address:
+                return f"this node is also listed as {key}; use one spelling everywhere"
+        own = self._answers.get(self._address)
+        if own is None:
+            return self._error(self._placement.url)
+        return "" if own.incarnation == self._me.incarnation else "another process answers there"
+
+    # --- answers ----------------------------------------------------------------------------------
+
+    def _find_me(self, members: Iterable[Member]) -> Member | None:
+        return next((each for each in members if each.incarnation == self._me.incarnation), None)
+
+    def _error(self, url: str) -> str:
+        return self._errors.get(address(url), "no answer yet")
+
+    def _is_ours(self, answer: Answer) -> bool:
+        mine, theirs = self._me.record, answer.record
+        return mine is not None and theirs is not None and mine.cluster == theirs.cluster
+
+    def _absent(self, members: Iterable[Member]) -> dict[str, str]:
+        """Return why each member's URL is not bound to this node's cluster, if it is not."""
+        absent = {}
+        for member in members:
+            answer = self._answers.get(address(member.url))
+            if answer is None:
+                absent[member.url] = self._error(member.url)
+            elif answer.record is None:
+                absent[member.url] = "is empty"
+            elif not self._is_ours(answer):
+                absent[member.url] = (
+                    f"is in cluster {answer.record.cluster}; to join that one, empty this node's"
+                    " data directory"
+                )
+        return absent
+
+    def _why_not_running(self, member: Member) -> str:
+        if not member.url:
+            return "is being replaced"
+        if absent := self._absent([member]):
+            return absent[member.url]
+        answer = self._answers[address(member.url)]
+        if answer.incarnation != member.incarnation:
+            return "has lost its data"
+        return "" if answer.view else "is starting"
+
+    def _views(self) -> list[tuple[str, View]]:
+        return [(a.url, a.view) for a in self._answers.values() if a.view and self._is_ours(a)]
+
+    def _latest(self, own: View | None = None) -> Configuration | None:
+        known = [view.configuration for _, view in self._views()]
+        known += [own.configuration] if own else []
+        return max(known, key=lambda each: each.version, default=None)
+
+    def _leader(self) -> tuple[str, View] | None:
+        """Return the URL and view of a leader that knows the latest configuration."""
+        latest = self._latest()
+        for url, view in self._views():
+            if latest and view.leader == view.node and view.configuration.version == latest.version:
+                return url, view
+        return None

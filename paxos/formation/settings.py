@@ -1,0 +1,104 @@
+"""The arguments of a node that starts from a peer list: environment defaults and validation."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from urllib.parse import urlsplit
+
+from paxos.cluster import FOUNDERS_MAX
+from paxos.cluster.reader import check_cluster_id, check_http, check_url
+from paxos.core.errors import ConfigurationInvalid
+from paxos.formation.rules import Placement, address
+from paxos.net.urls import plain
+from paxos.security.settings import TlsSettings
+
+_WILDCARDS = ("0.0.0.0", "::")  # noqa: S104 - compared, not bound
+
+
+@dataclass(frozen=True, slots=True)
+class NodeSettings:
+    """The validated arguments. They take precedence over the directory's ``cluster.toml``.
+
+    Attributes:
+        data: The node's directory.
+        placement: The node's URL, its peers and the expected cluster ID.
+        listen: The URL to listen on.
+        http: ``host:port`` of the monitoring endpoints, or empty to use the file's.
+        classes: Additional state machines, as ``module:Class`` by name.
+        tls: The node's certificates, or None to use the file's.
+    """
+
+    data: Path
+    placement: Placement
+    listen: str
+    http: str = ""
+    classes: Mapping[str, str] = field(default_factory=dict)
+    tls: TlsSettings | None = None
+
+
+def read_settings(
+    *,
+    data: str | os.PathLike[str] | None = None,
+    url: str | None = None,
+    peers: str | Sequence[str] | None = None,
+    listen: str | None = None,
+    cluster: str | None = None,
+    http: str | None = None,
+) -> NodeSettings:
+    """Validate the arguments. Each defaults to its variable, such as ``PAXOS_DATA`` for ``data``.
+
+    Raises:
+        ConfigurationInvalid: An argument is missing or invalid.
+    """
+    directory = _given("data", None if data is None else os.fspath(data))
+    own = _given("url", url)
+    if not directory or not own:
+        missing = "url" if directory else "data"
+        raise ConfigurationInvalid(
+            f"{missing} is missing: a node needs a directory and a URL, like data /var/lib/shop and"
+            f" url tcp://127.0.0.1:7001. Pass it, or set PAXOS_{missing.upper()}"
+        )
+    if peers is None or isinstance(peers, str):
+        peers = _given("peers", peers).replace(",", " ").split()
+    own = _node_url("url", own)
+    urls = {address(each): each for each in (*(_node_url("peers", p) for p in peers), own)}
+    cluster, listen = _given("cluster", cluster), _given("listen", listen)
+    if len(urls) > FOUNDERS_MAX:
+        raise ConfigurationInvalid(
+            f"peers has {len(urls)} nodes, but at most {FOUNDERS_MAX} are supported; use 3 or 5"
+        )
+    return NodeSettings(
+        Path(directory).absolute(),
+        Placement(
+            own,
+            tuple(urls[key] for key in sorted(urls)),
+            cluster and _checked("cluster", cluster, check_cluster_id),
+        ),
+        _checked("listen", listen, check_url) if listen else own,
+        _checked("http", _given("http", http), check_http),
+    )
+
+
+def _given(name: str, value: str | None) -> str:
+    return os.environ.get(f"PAXOS_{name.upper()}", "").strip() if value is None else value
+
+
+def _node_url(name: str, url: str) -> str:
+    if urlsplit(_checked(name, url, check_url)).hostname in _WILDCARDS:
+        raise ConfigurationInvalid(
+            f"{name} has {url!r}, which no other node can dial: use this host's name or address,"
+            " and pass the wildcard as listen (PAXOS_LISTEN)"
+        )
+    return plain(url)
+
+
+def _checked(name: str, value: str, check: Callable[[object], str]) -> str:
+    try:
+        return check(value)
+    except ValueError as error:
+        raise ConfigurationInvalid(
+            f"{name} (PAXOS_{name.upper()}) has {value!r}; {error}"
+        ) from error
