@@ -31,19 +31,25 @@ class RequestFailed(CommandFailed):
 class CommandCrashed(RequestFailed):
     """The state machine raised an exception other than ``CommandFailed``, which is a bug in it.
 
-    Changes that the command made before the exception are kept, on every replica. ``reason`` is the
-    class name of the exception, and the replicas log its traceback. Queries and watches raise this
-    error too. A cluster below feature level 6 reports a plain ``RequestFailed`` instead.
+    A ``typed.State`` is unchanged. Any other state keeps the changes that the command made before
+    the exception, on every replica. ``reason`` is the class name of the exception, and the replicas
+    log its traceback. Queries and watches raise this error too. A cluster below feature level 6
+    reports a plain ``RequestFailed`` instead.
     """
 
     def __init__(self, reason: str, slot: Slot) -> None:
         super().__init__(reason, slot)
         self.args = (
             f"the state machine raised {reason} at slot {slot}. This is a bug in the state machine,"
-            " not a rejection: any changes that the command made before the exception are kept."
-            " The traceback is in the log of a replica that ran the request (search for 'state"
-            " machine raised')",
+            " not a rejection. Unless the state is a typed.State, any changes that the command made"
+            " before the exception are kept. The traceback is in the log of a replica that ran the"
+            " request (search for 'state machine raised')",
         )
+
+
+def is_crash(error: BaseException) -> bool:
+    """Whether an exception that a state machine raised is a bug in it, and not a rejection."""
+    return not isinstance(error, CommandFailed) or isinstance(error, CommandCrashed)
 
 
 class RequestForbidden(RequestFailed):

@@ -27,6 +27,7 @@ from jepsen_like.harness.reference import Reference
 from paxos.core.errors import MachineIncompatible
 from paxos.core.ids import Slot
 from paxos.core.state_machine import CommandFailed, Stamp, StateMachine, Timed, Watchable
+from paxos.errors import is_crash
 
 MACHINE = "machine"
 """The name of the user's state machine in the simulated cluster."""
@@ -142,7 +143,7 @@ class Hosted:
         if isinstance(entry, Migration | Adoption):
             text = f"{entry} raised {type(error).__qualname__} on {self._node}"
             raise Broken(properties.MIGRATION_WORKS, text) from error
-        if isinstance(entry, Timers) or not isinstance(error, CommandFailed):
+        if isinstance(entry, Timers) or is_crash(error):
             self._crashed(entry, error)
 
     def _is_current(self) -> bool:

@@ -10,7 +10,8 @@ from jepsen_like.harness import properties
 from jepsen_like.harness.properties import Broken, beside, display, keep
 from paxos.core.executor import even_recursion_limit
 from paxos.core.results import describe_failure
-from paxos.core.state_machine import CommandFailed, StateMachine
+from paxos.core.state_machine import StateMachine
+from paxos.errors import is_crash
 
 Factory = Callable[[], StateMachine]
 
@@ -34,7 +35,7 @@ class Answer:
     @property
     def crashed(self) -> bool:
         """Whether the state machine raised an exception other than ``CommandFailed``."""
-        return self.error is not None and not isinstance(self.error, CommandFailed)
+        return self.error is not None and is_crash(self.error)
 
     def unwrap(self) -> bytes:
         """Return the result, or raise the exception again."""

@@ -23,7 +23,7 @@ from jepsen_like.harness.scenario import Ask, Read, Step, Watch
 from jepsen_like.harness.shrinking import Sources
 from paxos.testing.typed_requests import command_schemas, encoded, request_classes
 from statemachines import typed
-from statemachines.typed.names import declared_fields, is_named_tuple
+from statemachines.typed.names import declared_fields, is_record
 from statemachines.typed.serialization import unwrapped
 
 ITEMS_MAX = 3
@@ -95,9 +95,7 @@ def values_of(annotation: Any) -> st.SearchStrategy[Any]:
         return st.lists(st.tuples(*map(values_of, inner)), max_size=ITEMS_MAX).map(dict)
     if isinstance(annotation, enum.EnumType):
         return st.sampled_from(annotation)
-    if isinstance(annotation, type) and (
-        dataclasses.is_dataclass(annotation) or is_named_tuple(annotation)
-    ):
+    if isinstance(annotation, type) and is_record(annotation):
         return _instances_of(annotation)
     if annotation in _POOLS:
         return st.sampled_from(_POOLS[annotation])

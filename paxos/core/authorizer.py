@@ -23,8 +23,8 @@ from paxos.core.acl import (
     refusal,
 )
 from paxos.core.config import (
+    FEATURE,
     FEATURE_HIDDEN_PATHS,
-    FEATURE_KV,
     FEATURE_OWNERS,
     FEATURE_SHARED_USE,
     FEATURE_TIES_BY_USE,
@@ -87,8 +87,10 @@ class Authorizer:
         guarded = self._guarded.get(machine)
         needs: Iterable[Need | Ownership]
         needs = _WHOLE_COMMAND if guarded is None else guarded.command_needs(command)
-        if self.rights.feature < FEATURE_KV:
-            needs = takewhile(lambda need: not isinstance(need, FromFeature), needs)
+        if (feature := self.rights.feature) < FEATURE:
+            needs = takewhile(
+                lambda n: not isinstance(n, FromFeature) or n.feature <= feature, needs
+            )
         # A command's refusal is replicated state, so its text depends on the feature level.
         self._check(name, machine, needs, hides=self.rights.feature >= FEATURE_HIDDEN_PATHS)
 

@@ -73,6 +73,8 @@ FEATURE_KV = 7
 """The feature level at which the configuration store accepts any key and etcd's operations."""
 FEATURE_TIES_BY_USE = 7
 """The feature level at which session eviction breaks ties between owners by recency of use."""
+FEATURE_EXACT_REQUESTS = 8
+"""The feature level at which typed state machines accept commands in request format 2."""
 FEATURE = 8
 """The highest feature level that this release supports."""
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Sequence
 from typing import NamedTuple, Protocol, runtime_checkable
 
-from paxos.core.config import FEATURE_FIRST
+from paxos.core.config import FEATURE_EXACT_REQUESTS, FEATURE_FIRST, FEATURE_KV
 from paxos.core.errors import ConfigurationInvalid, PaxosError
 from paxos.core.ids import Slot
 
@@ -243,9 +243,15 @@ class SharedUse(Ownership):
 
 
 class FromFeature(Ownership):
-    """The type of ``FROM_FEATURE_KV``."""
+    """A marker among a command's needs; see ``FROM_FEATURE_KV``."""
 
     __slots__ = ()
+    feature = FEATURE_KV
+
+
+class _FromExactRequests(FromFeature):
+    __slots__ = ()
+    feature = FEATURE_EXACT_REQUESTS
 
 
 FROM_FEATURE_KV = FromFeature("", "")
@@ -254,6 +260,9 @@ FROM_FEATURE_KV = FromFeature("", "")
 Below that level, the needs that follow it are not checked. The command then fails as malformed, as
 it does on the nodes of earlier releases, instead of being denied on only some replicas.
 """
+
+FROM_FEATURE_EXACT = _FromExactRequests("", "")
+"""The same for feature level 8, and a typed command in request format 2."""
 
 
 @runtime_checkable

@@ -12,8 +12,7 @@ from paxos.core.state_machine import CRASHED, StateMachine
 from paxos.logging.format_bytes import format_bytes, format_pair
 from paxos.replay.record import VERBATIM_BYTES_MAX
 from statemachines import typed
-from statemachines.typed.encoding import from_bytes
-from statemachines.typed.requests import request_of, result_form
+from statemachines.typed.requests import request_of, result_of
 
 SHOWN_MAX = 400
 """The maximum length of a decoded command or result, in characters."""
@@ -64,15 +63,14 @@ def _failure(data: bytes) -> str:
     return f"CommandFailed({_short(text)})"
 
 
-def _decode(machine: typed.Machine[Any], command: bytes) -> object:
+def _decode(machine: typed.Machine[Any], command: bytes) -> Any:
     return request_of(command, machine._commands)
 
 
 def _decoded(machine: StateMachine, command: bytes, data: bytes) -> str:
     with suppress(Exception):
         if isinstance(machine, typed.Machine):
-            form = result_form(type(_decode(machine, command)))
-            return _short(form.unpack(from_bytes(data)))
+            return _short(result_of(_decode(machine, command), data))
     return ""
 
 

@@ -39,6 +39,7 @@ from paxos.core.state_machine import (
     batched,
     start_at_newest,
 )
+from paxos.errors import is_crash
 from paxos.testing.display import TypedDisplay, display_of
 from paxos.testing.typed_requests import Request, encoded
 from statemachines import typed
@@ -200,9 +201,9 @@ def check_no_crash(factory: Factory, commands: Sequence[bytes], queries: Sequenc
                 machine.apply(request, stamp_for(machine, next(at)))
             else:
                 _ask(machine, request)
-        except CommandFailed:
-            continue
         except Exception as error:
+            if not is_crash(error):
+                continue
             text = f"{display_of(factory).request(request)} raised {error!r}"
             raise StateMachineBroken(text) from error
 

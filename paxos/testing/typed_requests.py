@@ -8,7 +8,6 @@ from typing import Any
 from paxos.core.state_machine import Timed
 from statemachines import typed
 from statemachines.typed import requests
-from statemachines.typed.encoding import from_bytes
 
 Request = bytes | requests.Request
 """A command, query or watch: either a typed request or its encoding."""
@@ -55,4 +54,4 @@ def decoded(machine: typed.Machine[Any], data: bytes) -> Any:
 
 def decoded_result(request: Any, data: bytes) -> object:
     """Return the result of ``request`` that ``data`` encodes."""
-    return requests.result_form(type(request)).unpack(from_bytes(data))
+    return requests.result_of(request, data)

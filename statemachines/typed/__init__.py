@@ -3,6 +3,10 @@
 This package implements the interface in ``paxos.core.state_machine``, including serialization and
 snapshots. A command declares the state that it changes and the type that it returns::
 
+    @dataclass
+    class Total(typed.State):
+        value: int = 0
+
     @dataclass(frozen=True)
     class Add(typed.Command[Total, int]):
         amount: int
@@ -23,6 +27,7 @@ from statemachines.typed.client import (
     Client,
     RequestNotKnown,
 )
+from statemachines.typed.layout import CHUNK_BYTES_MAX
 from statemachines.typed.machine import Machine
 from statemachines.typed.names import field
 from statemachines.typed.requests import NOT_KNOWN, Command, Query, Watch, request_bytes
@@ -37,7 +42,7 @@ from statemachines.typed.serialization import (
     packer,
     to_bytes,
 )
-from statemachines.typed.state import CHUNK_BYTES_MAX
+from statemachines.typed.state import State, StateError
 
 __all__ = [
     "NOT_KNOWN",
@@ -48,6 +53,8 @@ __all__ = [
     "Machine",
     "Query",
     "RequestNotKnown",
+    "State",
+    "StateError",
     "Watch",
     "field",
     "request_bytes",

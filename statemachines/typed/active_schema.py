@@ -1,6 +1,7 @@
 """The schema in force for a typed machine: how the leader derives it, and how a node checks it.
 
-It is a JSON object. ``state`` and ``timers`` belong to the version, and change only with it.
+It is a JSON object. ``state``, ``timers`` and ``transactional`` (present only for a ``State``)
+belong to the version, and change only with it.
 ``commands`` has the commands that every member knows. For each, ``fields`` is what every member
 can decode, ``result`` is its result type, and ``needs`` is whether it declares permissions.
 
@@ -56,6 +57,10 @@ def incompatibility(active: Description, own: Description, version: int) -> str:
     if active["timers"] != own["timers"] and (is_exact or active["timers"]):
         why = f"the state's timers were {'removed' if active['timers'] else 'added'}"
         return f"{why}. {(_NEW_CLASSES if active['timers'] else _NEW_VERSION).format(following)}"
+    was_transactional = "transactional" in active
+    if was_transactional != ("transactional" in own) and (is_exact or was_transactional):
+        why = f"the base class typed.State was {'removed' if was_transactional else 'added'}"
+        return f"{why}. {(_NEW_CLASSES if was_transactional else _NEW_VERSION).format(following)}"
     for name, command in active["commands"].items():
         if name in own["commands"]:
             why = _command_change(name, command, own["commands"][name], is_exact, following)
@@ -114,6 +119,7 @@ def _common(
     found = {
         "state": base["state"],
         "timers": base["timers"],
+        **({"transactional": True} if "transactional" in base else {}),
         "commands": dict(_common_commands(known, members, version)),
     }
     return None if any(incompatibility(found, each, version) for each in members) else found

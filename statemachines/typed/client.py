@@ -4,27 +4,36 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterator
+from functools import partial
+from itertools import repeat
 from typing import Any, Protocol, TypeVar
 
 from paxos.core.state_machine import CommandFailed
-from paxos.errors import RequestFailed
+from paxos.errors import RequestFailed, RequestForbidden
 from statemachines.common.client import Level, MachineClient
 from statemachines.common.requests import AnswerInvalid
-from statemachines.typed.encoding import Mismatch, from_bytes
+from statemachines.typed.encoding import Mismatch
 from statemachines.typed.names import wire_name
+from statemachines.typed.rejections import as_raised
 from statemachines.typed.requests import (
+    NO_FORMAT_2,
     NOT_KNOWN,
     Command,
+    Encoding,
     Query,
     Request,
     Watch,
-    request_bytes,
-    result_form,
+    encode,
+    result_of,
 )
 
 R = TypeVar("R")
 
 _METHODS: dict[type, str] = {Command: "submit", Query: "read", Watch: "watch"}
+
+FALLBACK_CALLS = 20
+"""After a cluster has refused request format 2, this many calls skip it before the next attempt."""
 
 
 class RequestNotKnown(RequestFailed):
@@ -41,13 +50,16 @@ class _Calls:
     def __init__(self, client: Any, machine: str) -> None:
         self._client = client
         self._machine = machine
+        self._fallbacks: dict[type, Iterator[Encoding]] = {}  # by the kind of request
+        self._is_upgraded = False  # whether the cluster has applied a command in format 2
 
     def __repr__(self) -> str:
         return f"<typed.{type(self).__name__} for {self._machine!r} on {self._client!r}>"
 
-    def _encode(self, request: Request, kind: type) -> bytes:
+    def _first_encoding(self, request: Request, kind: type) -> Encoding:
         if isinstance(request, kind):
-            return request_bytes(request)
+            fallbacks = self._fallbacks.get(kind)
+            return Encoding.EXACT if fallbacks is None else next(fallbacks, Encoding.EXACT)
         is_class = isinstance(request, type)
         made: Any = request if is_class else type(request)
         actual = next((each for each in _METHODS if issubclass(made, each)), None)
@@ -65,16 +77,12 @@ class _Calls:
 
     # For an async connection, these three return an awaitable.
 
-    def _submit(self, command: Request, timeout: float | None) -> Any:
-        data = self._encode(command, Command)
+    def _submit(self, timeout: float | None, data: bytes) -> Any:
         if timeout is None:
             return self._client.execute(self._machine, data)
         return self._with_timeout("submit")(self._machine, data, timeout=timeout)
 
-    def _read(
-        self, query: Request, level: Level, max_age: float | None, timeout: float | None
-    ) -> Any:
-        data = self._encode(query, Query)
+    def _read(self, level: Level, max_age: float | None, timeout: float | None, data: bytes) -> Any:
         if timeout is not None:
             read = self._with_timeout("read")
             return read(self._machine, data, level=level, max_age=max_age, timeout=timeout)
@@ -82,26 +90,50 @@ class _Calls:
             return self._client.query(self._machine, data, level)
         return self._client.query(self._machine, data, level, max_age)
 
-    def _watch(self, watch: Request, timeout: float | None) -> Any:
-        data = self._encode(watch, Watch)
+    def _watch(self, timeout: float | None, data: bytes) -> Any:
         options = {} if timeout is None else {"timeout": timeout}
         return self._client.watch_once(self._machine, data, **options)
 
-    def _result(self, request: Command[Any, R] | Query[Any, R] | Watch[Any, R], reply: Any) -> R:
-        data = reply[1] if isinstance(reply, tuple | list) else reply.data
+    def _result(self, request: Request, kind: type, encoding: Encoding, reply: Any) -> Any:
+        if kind is Command and encoding is Encoding.EXACT:
+            self._is_upgraded = True
         try:
-            result: R = result_form(type(request)).unpack(from_bytes(data))
-            return result
+            return result_of(request, reply[1] if isinstance(reply, tuple | list) else reply.data)
         except Mismatch as fault:
             name = type(request).__name__
             raise AnswerInvalid(
                 f"cannot decode the result of {name}; the replicas run a different release: {fault}"
             ) from None
 
-    def _raise_if_not_known(self, request: Request, failure: CommandFailed) -> None:
+    def _next_encoding(
+        self, request: Request, kind: type, tried: Encoding, failure: CommandFailed
+    ) -> Encoding:
+        """Return how to send a request that a cluster below feature level 8 could not decode.
+
+        Nothing was applied in that case. With ACLs, such a cluster may deny the request instead,
+        because it cannot call its ``needs``. Raise the caller's error for any other failure.
+        """
         reason = getattr(failure, "reason", str(failure))
-        if not reason.startswith(NOT_KNOWN):
-            return
+        is_denied = isinstance(failure, RequestForbidden)
+        if not is_denied and not reason.startswith(NOT_KNOWN):
+            raise as_raised(failure) from failure.__cause__
+        if tried is Encoding.EXACT:
+            is_explicit_safe = is_denied or kind is not Command or reason.endswith(NO_FORMAT_2)
+            if (
+                (is_denied and not self._is_upgraded)
+                or reason == NOT_KNOWN
+                or reason.endswith(NO_FORMAT_2)
+            ):
+                encoding = Encoding.EXPLICIT if is_explicit_safe else Encoding.COMPACT
+                self._fallbacks[kind] = repeat(encoding, FALLBACK_CALLS)
+                return encoding
+        if tried is Encoding.EXPLICIT and encode(request, tried) != encode(
+            request, Encoding.COMPACT
+        ):
+            return Encoding.COMPACT
+        self._fallbacks.pop(kind, None)  # the format was not the cause
+        if is_denied:
+            raise failure
         name, wire = type(request).__name__, wire_name(type(request))
         stored = "" if wire == name else f" (wire name {wire!r})"
         error = RequestNotKnown(
@@ -119,7 +151,8 @@ class Client(_Calls):
 
     Every method raises ``RequestInvalid`` before sending if a field does not match its annotation,
     ``RequestNotKnown`` if the state machine does not know the request, and ``CommandFailed`` if it
-    rejects it. Errors of the underlying connection propagate unchanged.
+    rejects it. A subclass of ``CommandFailed`` arrives as that class, if this program has defined
+    it. Errors of the underlying connection propagate unchanged.
 
     Args:
         client: The connection to the cluster, or ``node.client`` of an embedded node.
@@ -129,6 +162,14 @@ class Client(_Calls):
     def __init__(self, client: MachineClient, machine: str) -> None:
         super().__init__(client, machine)
 
+    async def _call(self, request: Request, kind: type, send: Callable[[bytes], Any]) -> Any:
+        encoding = self._first_encoding(request, kind)
+        while True:
+            try:
+                return self._result(request, kind, encoding, await send(encode(request, encoding)))
+            except CommandFailed as failure:
+                encoding = self._next_encoding(request, kind, encoding, failure)
+
     async def submit(self, command: Command[Any, R], *, timeout: float | None = None) -> R:
         """Apply a command exactly once, and return its result.
 
@@ -136,11 +177,8 @@ class Client(_Calls):
             command: The command.
             timeout: The timeout in seconds. None uses the connection's default.
         """
-        try:
-            return self._result(command, await self._submit(command, timeout))
-        except CommandFailed as failure:
-            self._raise_if_not_known(command, failure)
-            raise
+        result: R = await self._call(command, Command, partial(self._submit, timeout))
+        return result
 
     async def read(
         self,
@@ -158,11 +196,8 @@ class Client(_Calls):
             max_age: The maximum staleness in seconds, which is used instead of a level.
             timeout: The timeout in seconds. None uses the connection's default.
         """
-        try:
-            return self._result(query, await self._read(query, level, max_age, timeout))
-        except CommandFailed as failure:
-            self._raise_if_not_known(query, failure)
-            raise
+        result: R = await self._call(query, Query, partial(self._read, level, max_age, timeout))
+        return result
 
     async def watch(self, watch: Watch[Any, R], *, timeout: float | None = None) -> R:
         """Wait until a watch has an event, and return it.
@@ -174,11 +209,8 @@ class Client(_Calls):
         Raises:
             RequestRefused: The watch timed out.
         """
-        try:
-            return self._result(watch, await self._watch(watch, timeout))
-        except CommandFailed as failure:
-            self._raise_if_not_known(watch, failure)
-            raise
+        result: R = await self._call(watch, Watch, partial(self._watch, timeout))
+        return result
 
 
 class BlockingMachineClient(Protocol):
@@ -207,13 +239,18 @@ class BlockingClient(_Calls):
     def __init__(self, client: BlockingMachineClient, machine: str) -> None:
         super().__init__(client, machine)
 
+    def _call(self, request: Request, kind: type, send: Callable[[bytes], Any]) -> Any:
+        encoding = self._first_encoding(request, kind)
+        while True:
+            try:
+                return self._result(request, kind, encoding, send(encode(request, encoding)))
+            except CommandFailed as failure:
+                encoding = self._next_encoding(request, kind, encoding, failure)
+
     def submit(self, command: Command[Any, R], *, timeout: float | None = None) -> R:
         """Apply a command exactly once, and return its result; see ``Client.submit``."""
-        try:
-            return self._result(command, self._submit(command, timeout))
-        except CommandFailed as failure:
-            self._raise_if_not_known(command, failure)
-            raise
+        result: R = self._call(command, Command, partial(self._submit, timeout))
+        return result
 
     def read(
         self,
@@ -224,16 +261,10 @@ class BlockingClient(_Calls):
         timeout: float | None = None,
     ) -> R:
         """Run a query and return its result; see ``Client.read``."""
-        try:
-            return self._result(query, self._read(query, level, max_age, timeout))
-        except CommandFailed as failure:
-            self._raise_if_not_known(query, failure)
-            raise
+        result: R = self._call(query, Query, partial(self._read, level, max_age, timeout))
+        return result
 
     def watch(self, watch: Watch[Any, R], *, timeout: float | None = None) -> R:
         """Wait until a watch has an event, and return it; see ``Client.watch``."""
-        try:
-            return self._result(watch, self._watch(watch, timeout))
-        except CommandFailed as failure:
-            self._raise_if_not_known(watch, failure)
-            raise
+        result: R = self._call(watch, Watch, partial(self._watch, timeout))
+        return result

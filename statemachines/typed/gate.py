@@ -9,12 +9,12 @@ from collections.abc import Mapping
 from typing import Any
 
 from paxos.core.errors import MachineIncompatible
-from paxos.core.state_machine import CommandFailed
 from statemachines.typed.arms import Schema
 from statemachines.typed.compatibility import conflict, intersect
-from statemachines.typed.encoding import ITEMS_MAX, Mismatch, from_bytes
+from statemachines.typed.defaults import adder, resolver
+from statemachines.typed.encoding import Mismatch
 from statemachines.typed.generation import Generation
-from statemachines.typed.requests import NOT_KNOWN
+from statemachines.typed.requests import check_fields, unknown_name
 from statemachines.typed.validation import validator
 
 _RETIRE = (
@@ -29,16 +29,21 @@ class Gate:
 
     Args:
         generation: This node's classes for the version in force.
-        accepted: The schema of each command that the cluster accepts.
+        commands: The member ``commands`` of the schema in force.
 
     Attributes:
         is_open: Whether the classes decode exactly what the cluster accepts. This is the usual
             case, in which ``check`` need not be called.
         disabled: The commands and fields that the classes have and the cluster does not accept.
+        add_result_defaults: For each command, adds the schema's defaults to a result. The classes
+            may have more fields, for a later version, and every replica must send the same bytes.
     """
 
-    def __init__(self, generation: Generation, accepted: Mapping[str, Schema]) -> None:
+    def __init__(self, generation: Generation, commands: Mapping[str, Any]) -> None:
         own = generation.commands
+        accepted: dict[str, Schema] = {name: each["fields"] for name, each in commands.items()}
+        self.add_result_defaults = {name: adder(each["result"]) for name, each in commands.items()}
+        self._resolvers = {name: resolver(schema) for name, schema in accepted.items()}
         self._accepted = {name: validator(schema) for name, schema in accepted.items()}
         self._own = {name: validator(schema) for name, schema in own.items()}
         self.disabled = [
@@ -49,28 +54,29 @@ class Gate:
             for name, schema in accepted.items()
         )
 
-    def check(self, command: bytes) -> None:
+    def check(self, name: str, fields: Any, is_exact: bool) -> Any:
         """Check that the cluster accepts a command, and that this node's classes can decode it.
+
+        The arguments are the output of ``requests.parse``.
+
+        Returns:
+            The fields that differ from their defaults in the schema.
 
         Raises:
             CommandFailed: The cluster does not accept it.
             MachineIncompatible: The cluster accepts it, but the classes cannot decode it.
         """
+        if name not in self._accepted:
+            raise unknown_name(is_exact)
+        resolved = self._resolvers[name](fields)
+        check_fields(self._accepted[name], name, resolved if is_exact else fields)
         try:
-            name, fields = from_bytes(command, ITEMS_MAX)
-            accepted = self._accepted[name]
-        except (KeyError, TypeError, ValueError):
-            raise CommandFailed(NOT_KNOWN) from None
-        try:
-            accepted(fields, name)
-        except Mismatch as mismatch:
-            raise CommandFailed(f"{NOT_KNOWN}: {mismatch}") from None
-        try:
-            self._own[name](fields, name)
+            self._own[name](resolved, name)
         except KeyError:
             raise _missing(f"there is no command named {name!r}") from None
         except Mismatch as mismatch:
             raise _missing(str(mismatch)) from None
+        return resolved
 
 
 def _missing(why: str) -> MachineIncompatible:

@@ -6,15 +6,21 @@ one generation serves every version, and its commands branch on ``at.version``.
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from paxos.core.state_machine import Stamp
 from statemachines.typed.compatibility import changed_default, conflict
+from statemachines.typed.definitions import check_request, check_state, check_synchronous
 from statemachines.typed.hooks import Hooks
+from statemachines.typed.layout import Layout
+from statemachines.typed.plain_store import PlainStore
 from statemachines.typed.requests import index_requests, result_annotation
 from statemachines.typed.schema import schema_of
-from statemachines.typed.state import StateCodec
+from statemachines.typed.transactional_store import TransactionalStore
+
+Store = PlainStore | TransactionalStore
 
 Migration = Callable[[Any, Stamp], Any]
 """Converts the previous version's state. It returns the new state, or None if it changed it."""
@@ -45,20 +51,23 @@ class Generation:
         migrate: Migration | Mapping[int, Migration] | None,
     ) -> None:
         self.first, self.last = first, last
-        self.state = state
-        self.codec: StateCodec[Any] = StateCodec(state)
+        self.layout = Layout(state)
         self.requests = index_requests(requests)
-        self.hooks = Hooks(type(state()), self.requests)
+        self._states: list[type] = [self.layout.made, *(before._states if before else ())]
+        classes = [each for group in self.requests for each in group.values()]
+        check_state(self.layout, classes)
+        for each in classes:
+            check_request(each, self._states)
+        self.hooks = Hooks(self.layout.made, self.requests)
         self.commands = {name: schema_of(each) for name, each in self.requests.commands.items()}
         """The schema of each command's fields."""
-        self._before = before
         self._migrations = _by_version(migrate, range(first if before else first + 1, last + 1))
         if before is not None:
             self._check_succession(before)
 
     def _check_succession(self, before: Generation) -> None:
-        name = self.state.__qualname__
-        why = conflict(before.codec.schema(), self.codec.schema(), name)
+        name = self.layout.made.__qualname__
+        why = conflict(before.layout.schema(), self.layout.schema(), name)
         if why and self.first not in self._migrations:
             raise TypeError(f"{why}, so version {self.first} needs migrate=, to convert the state")
         for old, new in zip(before.requests, self.requests, strict=True):
@@ -75,7 +84,8 @@ class Generation:
         return {
             "first": self.first,
             "last": self.last,
-            "state": self.codec.schema(),
+            "state": self.layout.schema(),
+            **({"transactional": True} if self.layout.is_transactional else {}),
             "timers": self.hooks.has_timers,
             "commands": {
                 name: {
@@ -87,17 +97,29 @@ class Generation:
             },
         }
 
-    def migrated(self, state: Any, at: Stamp) -> Any:
-        """Return the state for ``at.version``, given that of the version before."""
+    def migrated(self, store: Store, at: Stamp) -> Store:
+        """Return the store for ``at.version``. That of the version before stays unchanged."""
+        layout = self.layout
+        # An earlier version of these classes may have been deployed without ``State``.
+        was_transactional = isinstance(store, TransactionalStore)
+        is_transactional = layout.is_transactional and (
+            was_transactional or at.version == self.last
+        )
+        kind = TransactionalStore if is_transactional else PlainStore
         migration = self._migrations.get(at.version)
-        if migration is None:
-            if self._before is None or type(state) is self.state:
-                return state
-            return self.codec.restore(self._before.codec.snapshot(state))
+        if migration is not None:
+            return store.trial(lambda state: kind(layout, self._migrate(migration, state, at)))
+        if store.layout.made is layout.made:
+            return store if isinstance(store, kind) else kind(layout, store.state)
+        if was_transactional and not is_transactional:
+            store = PlainStore(store.layout, copy.copy(store.state))
+        return kind.restore(layout, store.snapshot())
+
+    def _migrate(self, migration: Migration, state: Any, at: Stamp) -> Any:
         new = migration(state, at)
         new = state if new is None else new
-        if not isinstance(new, self.state):
-            expected, found = (f"{c.__module__}.{c.__qualname__}" for c in (self.state, type(new)))
+        if not isinstance(new, made := self.layout.made):
+            expected, found = (f"{c.__module__}.{c.__qualname__}" for c in (made, type(new)))
             raise TypeError(f"the migration must return a {expected}, not a {found}")
         return new
 
@@ -125,4 +147,5 @@ def _by_version(
             )
         if not callable(migration):
             raise TypeError(f"the migration to version {version} must be a function of (state, at)")
+        check_synchronous(migration, f"the migration to version {version}")
     return dict(migrate)

@@ -1,23 +1,21 @@
 """Optional methods of state and request classes: timers, ``skip_numbers`` and permissions.
 
 These names are not reserved. A field, a property or a method with other parameters is an ordinary
-member of the class, and is never called by the replica.
+member of the class, and is never called by the replica. With a ``State``, such a method is refused.
 """
 
 from __future__ import annotations
 
 import dataclasses
 import inspect
+import re
 import warnings
-from collections.abc import Iterable, Mapping
-from typing import Any
+from collections.abc import Callable
 
-from paxos.core.state_machine import Need
+from statemachines.typed.definitions import check_synchronous
 from statemachines.typed.names import wire_name
-from statemachines.typed.requests import Requests, request_of
-
-_WHOLE_COMMAND = (Need("write"),)
-_WHOLE_QUERY = (Need("read"),)
+from statemachines.typed.requests import Requests
+from statemachines.typed.state import State
 
 _NEEDS = "define needs(self, state) on each command, query or watch"
 _HAND_WRITTEN = {
@@ -37,51 +35,30 @@ class Hooks:
         has_timers: Whether the state has ``due()`` and ``pass_time(at)``.
         has_numbers: Whether the state has ``skip_numbers(least)``.
         guarded_commands: The commands that have ``needs(state)``, by wire name.
+        guarded_reads: The queries and watches that have it.
 
     Raises:
-        TypeError: A class has a method that only a hand-written machine can use.
+        TypeError: A class has a method that only a hand-written machine can use, or a hook
+            that cannot work.
     """
 
     def __init__(self, state: type, requests: Requests) -> None:
         classes = [each for group in requests for each in group.values()]
         for each in (state, *classes):
             _reject_hand_written(each)
-        self.has_timers = _has_timers(state)
+        ignored = _refuse if issubclass(state, State) else _warn
+        self.has_timers = _has_timers(state, ignored)
         self.has_numbers = _is_hook(state, "skip_numbers", 1)
         if not self.has_numbers and _signature(state, "skip_numbers") is not None:
-            _warn(state, "skip_numbers", "it must be skip_numbers(self, least)")
+            ignored(state, "skip_numbers", "it must be skip_numbers(self, least)")
         guarded = {}
         for each in classes:
             if _is_hook(each, "needs", 1):
                 guarded[wire_name(each)] = each
             elif _signature(each, "needs") is not None:
-                _warn(each, "needs", "to declare permissions, it must be needs(self, state)")
+                ignored(each, "needs", "to declare permissions, it must be needs(self, state)")
         self.guarded_commands = {n: each for n, each in guarded.items() if n in requests.commands}
-        self._reads = {n: each for n, each in guarded.items() if n not in requests.commands}
-
-    def query_needs(self, state: Any, query: bytes) -> Iterable[Any]:
-        """Return the permissions that an encoded query or watch requires."""
-        return _needs(state, query, self._reads, _WHOLE_QUERY)
-
-
-def command_needs(state: Any, command: bytes, guarded: Mapping[str, Any]) -> Iterable[Any]:
-    """Return the permissions that an encoded command requires, given those with ``needs``."""
-    return _needs(state, command, guarded, _WHOLE_COMMAND)
-
-
-def _needs(
-    state: Any, data: bytes, known: Mapping[str, Any], whole: Iterable[Need]
-) -> Iterable[Any]:
-    if not known:
-        return whole
-    try:
-        request = request_of(data, known)
-    except MemoryError:
-        raise
-    except Exception:  # noqa: BLE001 - once authorized, the request is decoded again and fails
-        return whole
-    needs: Iterable[Any] = request.needs(state)
-    return (needs,) if hasattr(needs, "_fields") else needs  # a single Need is a tuple too
+        self.guarded_reads = {n: each for n, each in guarded.items() if n not in requests.commands}
 
 
 def _signature(made: type, name: str) -> inspect.Signature | None:
@@ -108,25 +85,38 @@ def _is_hook(made: type, name: str, arguments: int) -> bool:
         signature.bind(*[None] * arguments)
     except TypeError:
         return False
+    check_synchronous(getattr(made, name), f"{made.__qualname__}.{name}", may_yield=name == "needs")
     return True
 
 
-def _has_timers(state: type) -> bool:
-    if _is_hook(state, "due", 0) and _is_hook(state, "pass_time", 1):
-        return True
+def _has_timers(state: type, ignored: Callable[[type, str, str], None]) -> bool:
     advice = "timers need both due(self) and pass_time(self, at)"
     due = _signature(state, "due")
+    if due is not None and _is_hook(state, "pass_time", 1) and _is_hook(state, "due", 0):
+        if issubclass(state, State) and re.search(r"\bdate|\btime", str(due.return_annotation)):
+            raise TypeError(
+                f"{state.__qualname__}.due must return int | None: a value of at.time, which is in"
+                " microseconds"
+            )
+        return True
     if _signature(state, "pass_time") is not None:
-        _warn(state, "pass_time", advice)
+        ignored(state, "pass_time", advice)
     elif due is not None and not due.parameters:
         returns = str(due.return_annotation).removeprefix("typing.")
         if due.return_annotation is due.empty or returns in ("int | None", "Optional[int]"):
-            _warn(state, "due", advice)
+            ignored(state, "due", advice)
     return False
 
 
+def _refuse(made: type, name: str, advice: str) -> None:
+    raise TypeError(
+        f"the replica would never call {made.__qualname__}.{name}: {advice}. If it is a helper,"
+        " rename it"
+    )
+
+
 def _warn(made: type, name: str, advice: str) -> None:
-    # This is not an error, because the method may be a helper that the program calls itself.
+    # With a plain state this is not an error, because released programs may have such a helper.
     warnings.warn(f"the replica never calls {made.__qualname__}.{name}: {advice}", stacklevel=2)
 
 

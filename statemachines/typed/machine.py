@@ -4,30 +4,38 @@ from __future__ import annotations
 
 import copy
 import json
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
+from operator import methodcaller
 from typing import Any, Generic, TypeVar
 
+from paxos.core.config import FEATURE_EXACT_REQUESTS
 from paxos.core.errors import MachineIncompatible
-from paxos.core.state_machine import CommandFailed, Need, Ownership, Stamp
+from paxos.core.state_machine import FROM_FEATURE_EXACT, CommandFailed, Need, Ownership, Stamp
 from statemachines.typed import active_schema
-from statemachines.typed.encoding import ITEMS_MAX, Mismatch, from_bytes, to_bytes
+from statemachines.typed.encoding import Mismatch, to_bytes
+from statemachines.typed.forms import Convert
 from statemachines.typed.gate import Gate
-from statemachines.typed.generation import Generation, Migration
-from statemachines.typed.hooks import command_needs
-from statemachines.typed.requests import Command, Query, Watch, request_of, result_form
+from statemachines.typed.generation import Generation, Migration, Store
+from statemachines.typed.plain_store import PlainStore
+from statemachines.typed.rejections import raise_with_class
+from statemachines.typed.requests import Command, Query, Watch, codec_of, decode, parse
 from statemachines.typed.schema import defaults_used
+from statemachines.typed.state import StateError
+from statemachines.typed.transactional_store import TransactionalStore
 
 S = TypeVar("S")
+
+_WHOLE_COMMAND = (Need("write"),)
+_WHOLE_QUERY = (Need("read"),)
 
 
 class Machine(Generic[S]):
     """A state machine built from a state dataclass and its commands, queries and watches.
 
-    Each field of the state is an immutable value, or a dictionary or list of immutable values.
-    Every field needs a default, and dictionaries and lists must start empty. The state class may
-    define ``due`` and ``pass_time`` as in ``paxos.Timed``, and ``skip_numbers`` as in
-    ``paxos.Numbered``.
+    The state class derives from ``State``. It may define ``due`` and ``pass_time`` as in
+    ``paxos.Timed``, and ``skip_numbers`` as in ``paxos.Numbered``. A plain dataclass works too, but
+    then a command that raises keeps its changes, and values are validated only in snapshots.
 
     Args:
         state: The dataclass of the state.
@@ -43,13 +51,12 @@ class Machine(Generic[S]):
             Set it when you delete the code of earlier versions.
 
     Attributes:
-        state: The current state. While an earlier version is in force, it is that version's.
         machine_version: The newest version that this code supports.
         oldest_version: The oldest version that this code supports.
 
     Raises:
-        TypeError: One of the dataclasses has a field that cannot be replicated, or the versions and
-            migrations do not fit together.
+        TypeError: One of the classes cannot be replicated or called, or the versions and migrations
+            do not fit together.
     """
 
     def __init__(
@@ -68,8 +75,18 @@ class Machine(Generic[S]):
         self._generations: list[Generation] = [*earlier, self._generation]
         self.machine_version = version
         self.oldest_version = self._generations[0].first
-        self.state = state()
+        self._store = _new_store(self._generation)
         self._switch(version)
+
+    @property
+    def state(self) -> S:
+        """The current state. While an earlier version is in force, it is that version's."""
+        state: S = self._store.state
+        return state
+
+    @state.setter
+    def state(self, state: S) -> None:
+        self._store = type(self._store)(self._store.layout, state)
 
     def __repr__(self) -> str:
         """Name the state class, the version in force and the requests."""
@@ -79,33 +96,57 @@ class Machine(Generic[S]):
 
     def apply(self, command: bytes, at: Stamp) -> bytes:
         """Apply a command and return its encoded result."""
-        gate = self._gate
-        if gate is not None and not gate.is_open:
-            gate.check(command)
+        name, fields, is_exact = parse(command)
+        if at.feature < FEATURE_EXACT_REQUESTS:
+            is_exact = False  # so format 2 fails, as on the members that run an earlier release
         if at.version != self._version:  # only without a node, for example in a unit test
             at = at.at_version(self._version)
         try:
-            request = request_of(command, self._commands)
+            request = self._command(name, fields, is_exact)
+            add_defaults = None
+            if is_exact and self._gate is not None:
+                add_defaults = self._gate.add_result_defaults[name]
+            elif is_exact:
+                add_defaults = codec_of(type(request)).add_result_defaults
+            return self._store.write(_apply, request, at, add_defaults)
+        except CommandFailed as error:
+            if is_exact:
+                raise_with_class(error)
+            raise
+
+    def _command(self, name: str, fields: Any, is_exact: bool) -> Any:
+        gate = self._gate
+        if gate is not None and not gate.is_open:
+            fields = gate.check(name, fields, is_exact)
+        try:
+            return decode(name, fields, is_exact, self._commands)
         except CommandFailed:
             if gate is not None:
-                gate.check(command)  # its error names the field
+                gate.check(name, fields, is_exact)  # its error names the field
             raise
-        return to_bytes(result_form(type(request)).pack(request.apply(self.state, at)))
 
     def query(self, query: bytes) -> bytes:
         """Run a query and return its encoded result."""
-        request = request_of(query, self._queries)
-        return to_bytes(result_form(type(request)).pack(request.answer(self.state)))
+        result = self._read(query, self._queries)
+        assert result is not None
+        return result
 
     def watch(self, query: bytes) -> bytes | None:
         """Poll a watch. Return its encoded event, or None if there is none yet."""
-        request = request_of(query, self._watches)
-        event = request.answer(self.state)
-        return None if event is None else to_bytes(result_form(type(request)).pack(event))
+        return self._read(query, self._watches)
+
+    def _read(self, data: bytes, known: Mapping[str, Any]) -> bytes | None:
+        name, fields, is_exact = parse(data)
+        try:
+            return self._store.read(_answer, decode(name, fields, is_exact, known), is_exact)
+        except CommandFailed as error:
+            if is_exact:
+                raise_with_class(error)
+            raise
 
     def snapshot(self) -> Iterable[bytes]:
         """Capture the current state, and return chunks that are encoded lazily."""
-        return self._generation.codec.snapshot(self.state)
+        return self._store.snapshot()
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Replace the state with a snapshot of the version in force.
@@ -115,40 +156,51 @@ class Machine(Generic[S]):
                 different type there.
             SnapshotDamaged: The chunks are not a valid snapshot.
         """
-        self.state = self._generation.codec.restore(chunks)
+        self._store = self._store.restore(self._generation.layout, chunks)
 
     # --- optional interfaces ---
 
     def due(self) -> int | None:
         """Return the replicated time of the state's next timer, or None."""
-        state: Any = self.state
-        return state.due() if self._has_timers else None
+        return self._store.read(_due) if self._has_timers else None
 
     def pass_time(self, at: Stamp) -> None:
         """Fire the state's timers that are due."""
-        state: Any = self.state
         if self._has_timers:
-            state.pass_time(at.at_version(self._version))
+            self._store.write(methodcaller("pass_time", at.at_version(self._version)))
 
     def skip_numbers(self, least: int) -> None:
         """Call the state's ``skip_numbers``, if it has one."""
-        state: Any = self.state
         if self._generation.hooks.has_numbers:
-            state.skip_numbers(least)
+            self._store.write(methodcaller("skip_numbers", least))
 
     def command_needs(self, command: bytes) -> Iterable[Need | Ownership]:
         """Return the permissions that a command requires."""
-        guarded = self._guarded
-        if self._gate is not None and not self._gate.is_open:
-            try:
-                self._gate.check(command)
-            except CommandFailed:
-                guarded = {}  # as on the members that cannot decode it; ``apply`` rejects it
-        return command_needs(self.state, command, guarded)
+        parsed = _parse_if_in(command, self._guarded)
+        if parsed is None:
+            return _WHOLE_COMMAND
+        needs = partial(self._needs, partial(self._command, *parsed), _WHOLE_COMMAND)
+        return _from_feature_exact(needs) if parsed[2] else needs()
 
     def query_needs(self, query: bytes) -> Iterable[Need]:
         """Return the permissions that a query or watch requires."""
-        return self._generation.hooks.query_needs(self.state, query)
+        known = self._generation.hooks.guarded_reads
+        parsed = _parse_if_in(query, known)
+        if parsed is None:
+            return _WHOLE_QUERY
+        return self._needs(partial(decode, *parsed, known), _WHOLE_QUERY)
+
+    def _needs(self, create: Callable[[], Any], whole: Iterable[Need]) -> Iterable[Any]:
+        try:
+            request = create()
+        except (MemoryError, MachineIncompatible):
+            raise
+        except Exception:  # noqa: BLE001 - once authorized, the request is decoded again and fails
+            return whole
+        if isinstance(self._store, PlainStore):
+            return _needs(self._store.state, request)
+        # ``needs`` may be a generator, which must finish within the transaction.
+        return self._store.read(lambda state: list(_needs(state, request)))
 
     # --- versions; see ``paxos.core.state_machine.Described`` ---
 
@@ -181,20 +233,31 @@ class Machine(Generic[S]):
             MachineIncompatible: The classes differ from the schema.
         """
         generation = self._generation_of(version)
-        if generation is not self._generation:
-            self.state = generation.state()  # the machine is new, or is about to be restored
+        if generation is not self._generation or version > self._version:
+            self._store = _new_store(generation)  # the machine is new, or is about to be restored
         self._switch(version)
         if not schema:
             # Releases before feature level 6 ignore these hooks, and may still be members.
             self._has_timers, self._guarded = False, {}
+            self._use_store(PlainStore)
             return
         try:
-            self._enforce(json.loads(schema))
+            active = json.loads(schema)
+            self._enforce(active)
         except active_schema.UNREADABLE as error:
             raise MachineIncompatible(
                 f"its schema cannot be read ({error!r}). Upgrade multipaxos on this node to the"
                 " release that the other members run"
             ) from error
+        # The classes may derive from ``State`` only for the sake of a later version.
+        self._use_store(TransactionalStore if "transactional" in active else PlainStore)
+
+    def _use_store(self, kind: type[Store]) -> None:
+        if not isinstance(self._store, kind):
+            try:
+                self._store = kind(self._generation.layout, copy.copy(self.state))
+            except StateError as error:
+                raise MachineIncompatible(f"{error}. Correct it in a new version") from None
 
     def _enforce(self, active: active_schema.Description) -> None:
         generation = self._generation
@@ -203,7 +266,7 @@ class Machine(Generic[S]):
         commands = active["commands"]
         self._has_timers = active["timers"]
         self._guarded = {n: c for n, c in self._guarded.items() if commands.get(n, {}).get("needs")}
-        self._gate = Gate(generation, {name: each["fields"] for name, each in commands.items()})
+        self._gate = Gate(generation, commands)
 
     def disabled(self) -> Sequence[str]:
         """Return the commands and fields that this code knows, but the cluster does not accept."""
@@ -211,7 +274,7 @@ class Machine(Generic[S]):
 
     def migrate(self, at: Stamp) -> None:
         """Convert the state to ``at.version``, and run that version."""
-        self.state = self._generation_of(at.version).migrated(self.state, at)
+        self._store = self._generation_of(at.version).migrated(self._store, at)
         self._switch(at.version)
 
     def rehearse(self, version: int, at: Stamp) -> Iterable[bytes]:
@@ -227,7 +290,7 @@ class Machine(Generic[S]):
 
     def _copy(self) -> Machine[S]:
         made = copy.copy(self)
-        made.state = self._generation.codec.copy(self.state)
+        made._store = self._store.copy()
         return made
 
     # --- the check of slots that precede the first activation ---
@@ -245,11 +308,11 @@ class Machine(Generic[S]):
                 None, every well-formed request other than a query is assumed to have been applied.
         """
         try:
-            name, fields = from_bytes(command, ITEMS_MAX)
-            if type(name) is not str or type(fields) is not dict:
+            name, fields, is_exact = parse(command)
+            if is_exact or type(fields) is not dict:  # format 2 fails below feature level 8
                 return ""
             before = {} if previous is None else defaults_used(previous[name], fields, name)
-        except (KeyError, TypeError, ValueError):
+        except (CommandFailed, KeyError, TypeError, ValueError):
             return ""  # the previous code rejected it too
         if name not in self._generations[0].commands:
             is_query = previous is None and name in self._generations[0].requests.queries
@@ -260,6 +323,55 @@ class Machine(Generic[S]):
             return str(mismatch)
         changed = [path for path, default in before.items() if now.get(path, default) != default]
         return f"the default of {changed[0]} has changed" if changed else ""
+
+
+def _new_store(generation: Generation) -> Store:
+    layout = generation.layout
+    return (TransactionalStore if layout.is_transactional else PlainStore)(layout, layout.new())
+
+
+# These run inside the transaction, so a result that cannot be encoded undoes the command.
+
+_due: Callable[[Any], int | None] = methodcaller("due")
+
+
+def _apply(state: Any, command: Any, at: Stamp, add_defaults: Convert | None) -> bytes:
+    return _encoded(command, command.apply(state, at), add_defaults)
+
+
+def _answer(state: Any, request: Any, is_exact: bool) -> bytes | None:
+    result = request.answer(state)
+    if result is None and isinstance(request, Watch):
+        return None
+    return _encoded(
+        request, result, codec_of(type(request)).add_result_defaults if is_exact else None
+    )
+
+
+def _encoded(request: Any, result: object, add_defaults: Convert | None) -> bytes:
+    try:
+        plain = codec_of(type(request)).result.pack(result)
+        return to_bytes(plain if add_defaults is None else add_defaults(plain))
+    except Mismatch as fault:
+        raise Mismatch(f"the result of {type(request).__name__}: {fault}") from None
+
+
+def _needs(state: Any, request: Any) -> Iterable[Any]:
+    needs: Iterable[Any] = request.needs(state)
+    return (needs,) if hasattr(needs, "_fields") else needs  # a single Need is a tuple too
+
+
+def _from_feature_exact(needs: Callable[[], Iterable[Any]]) -> Iterator[Need | Ownership]:
+    yield FROM_FEATURE_EXACT
+    yield from needs()  # below that level, no user code runs, as on members of earlier releases
+
+
+def _parse_if_in(data: bytes, known: Mapping[str, Any]) -> tuple[str, Any, bool] | None:
+    try:
+        parsed = parse(data) if known else None
+    except CommandFailed:
+        return None
+    return parsed if parsed is not None and parsed[0] in known else None
 
 
 def _first_version(version: int, previous: object, oldest_version: int | None) -> int:

@@ -46,7 +46,7 @@ def wire_name(made: type) -> str:
 
 
 class Declared(NamedTuple):
-    """A field of a dataclass or named tuple, as its source declares it."""
+    """A field of a record, as its source declares it."""
 
     name: str
     wire_name: str
@@ -61,17 +61,31 @@ def is_named_tuple(made: type) -> bool:
     return issubclass(made, tuple) and hasattr(made, "_field_defaults")
 
 
+def is_model(made: type) -> bool:
+    """Return whether a class is a pydantic model, without importing pydantic."""
+    return hasattr(made, "__pydantic_validator__") and hasattr(made, "model_fields")
+
+
+def is_record(made: type) -> bool:
+    """Return whether a class is stored as a map of its fields."""
+    return dataclasses.is_dataclass(made) or is_named_tuple(made) or is_model(made)
+
+
 def declared_fields(made: Any) -> list[Declared]:
-    """Return the fields of a dataclass or named tuple, in source order.
+    """Return the fields of a dataclass, named tuple or pydantic model, in source order.
 
     Raises:
         TypeError: An annotation is missing or undefined, or two fields have the same wire name.
     """
-    annotations = annotations_of(made, include_extras=True)
-    if is_named_tuple(made):
+    if is_model(made):
+        annotations = {n: each.rebuild_annotation() for n, each in made.model_fields.items()}
+        fields = {name: _model_field(each) for name, each in made.model_fields.items()}
+    elif is_named_tuple(made):
+        annotations = annotations_of(made, include_extras=True)
         defaults = made._field_defaults
         fields = {n: field(default=defaults.get(n, dataclasses.MISSING)) for n in made._fields}
     else:
+        annotations = annotations_of(made, include_extras=True)
         fields = {each.name: each for each in dataclasses.fields(made)}
     found: dict[str, Declared] = {}
     for name, each in fields.items():
@@ -86,6 +100,12 @@ def declared_fields(made: Any) -> list[Declared]:
             name, wire, annotation, each.default, each.default_factory, each.init
         )
     return list(found.values())
+
+
+def _model_field(info: Any) -> Any:
+    if info.default_factory is not None:
+        return field(default_factory=info.default_factory)
+    return field() if info.is_required() else field(default=info.default)
 
 
 def _annotated_name(annotation: Any, path: str) -> str | None:

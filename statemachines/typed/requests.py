@@ -1,22 +1,30 @@
 """The base classes of commands, queries and watches, and the encoding of requests and results.
 
 A request is encoded as the wire name of its class and a map of its fields, and a result as its
-value.
+value. In format 1, both omit the fields that equal their defaults, and the replica's constructors
+convert the fields again. Format 2 adds the key ``MARK`` to the map, and delivers exactly what was
+sent: the request and its result include the sender's defaults (see ``defaults``), constructors
+cannot change a field (see ``records``), and a rejection includes its class (see ``rejections``).
+Commands need feature level 8 for format 2.
 """
 
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Mapping
+from enum import Enum, auto
 from functools import cache
 from typing import Any, Generic, NamedTuple, TypeVar, get_args, get_origin
 
 from paxos.core.state_machine import CommandFailed, Stamp
 from statemachines.common.requests import RequestInvalid
+from statemachines.typed.defaults import MARK, adder, resolver
 from statemachines.typed.encoding import ITEMS_MAX, Mismatch, from_bytes, to_bytes
 from statemachines.typed.forms import Form
 from statemachines.typed.names import valid_name, wire_name
+from statemachines.typed.records import Decoding
 from statemachines.typed.serialization import form_of, record_form
+from statemachines.typed.validation import validator
 
 S = TypeVar("S")
 R = TypeVar("R")
@@ -52,7 +60,7 @@ class Command(_Request, Generic[S, R]):
 
     @abstractmethod
     def apply(self, state: S, at: Stamp, /) -> R:
-        """Change the state. To reject the command, raise ``CommandFailed`` before any change.
+        """Change the state. To reject the command, raise ``CommandFailed`` or a subclass.
 
         This method must be deterministic. Use only the state, the command's fields and ``at``. Do
         not depend on a clock, randomness or the iteration order of a set.
@@ -89,9 +97,47 @@ Request = Command[Any, Any] | Query[Any, Any] | Watch[Any, Any]
 
 KINDS = (Command, Query, Watch)
 
+_FORMAT_2 = {MARK: None}
+
+NO_FORMAT_2 = f" has no field {MARK!a}"
+"""Ends the error for a command in format 2 at feature levels 6 and 7. Earlier ones say nothing."""
+
+
+class Encoding(Enum):
+    """The ways to encode a request, in the order in which a client tries them."""
+
+    EXACT = auto()
+    """Format 2."""
+    EXPLICIT = auto()
+    """Format 1 with every field. Below feature level 6 it is not safe for commands, because a
+    replica whose code lacks one of the fields would reject a command that the others apply."""
+    COMPACT = auto()
+    """Format 1 without the defaults, which a replica accepts even if it lacks their fields."""
+
+
+class Codec:
+    """The serializers for one request class and its results."""
+
+    def __init__(self, made: type) -> None:
+        self.name = wire_name(made)
+        self.form = record_form(made)
+        self.unpack_exact = record_form(made, Decoding.SENT).unpack
+        self.result = result_form(made)
+        self.add_defaults = adder(self.form.schema)
+        self.resolve = resolver(self.form.schema)
+        self.add_result_defaults = adder(self.result.schema)
+        self.resolve_result = resolver(self.result.schema)
+
+
+codec_of: Callable[[type], Codec] = cache(Codec)
+"""Returns the serializers for a request class."""
+
 
 def request_bytes(request: Request) -> bytes:
-    """Encode a command, query or watch for the state machine.
+    """Encode a command, query or watch in the format that every release accepts.
+
+    It omits the fields that equal their defaults, so the receiver must have the same class. Use
+    ``Client`` to talk to code that is deployed separately.
 
     Raises:
         RequestInvalid: A field does not match its annotation.
@@ -99,9 +145,22 @@ def request_bytes(request: Request) -> bytes:
     """
     if isinstance(request, type):
         raise TypeError(f"{request.__name__} is a class: pass an instance, {request.__name__}(...)")
+    return encode(request, Encoding.COMPACT)
+
+
+def encode(request: Request, encoding: Encoding) -> bytes:
+    """Encode a request, or raise RequestInvalid if a field does not match its annotation."""
     made = type(request)
     try:
-        data = to_bytes((wire_name(made), record_form(made).pack(request)))
+        if encoding is Encoding.EXACT:
+            codec = codec_of(made)
+            data = to_bytes((codec.name, _FORMAT_2 | codec.add_defaults(codec.form.pack(request))))
+        else:
+            form = record_form(made)
+            fields = form.pack(request)
+            if encoding is Encoding.EXPLICIT:
+                fields = adder(form.schema, "")(fields)
+            data = to_bytes((wire_name(made), fields))
     except Mismatch as fault:
         raise RequestInvalid(str(fault)) from None
     if len(data) > ITEMS_MAX:  # each item takes at least one byte
@@ -114,26 +173,81 @@ def request_bytes(request: Request) -> bytes:
     return data
 
 
-def request_of(data: bytes, known: Mapping[str, Any]) -> Any:
-    """Decode a request of one of the ``known`` classes, or raise ``CommandFailed(NOT_KNOWN)``."""
+def parse(data: bytes) -> tuple[str, Any, bool]:
+    """Return a request's wire name, its plain fields, and whether it is in format 2.
+
+    Raises:
+        CommandFailed: The data is not a request.
+    """
     try:
         plain = from_bytes(data, ITEMS_MAX)
-        if type(plain) is tuple and len(plain) == 2 and type(plain[0]) is str and plain[0] in known:
-            return record_form(known[plain[0]]).unpack(plain[1])
     except Mismatch:
-        pass
-    raise CommandFailed(NOT_KNOWN)
+        raise CommandFailed(NOT_KNOWN) from None
+    if type(plain) is not tuple or len(plain) != 2 or type(plain[0]) is not str:
+        raise CommandFailed(NOT_KNOWN)
+    name, fields = plain
+    return name, fields, type(fields) is dict and MARK in fields
 
 
-def result_annotation(request: type) -> Any:
-    """Return the ``R`` in the ``Command[S, R]``, ``Query[S, R]`` or ``Watch[S, R]`` of a class."""
+def decode(name: str, fields: Any, is_exact: bool, known: Mapping[str, Any]) -> Any:
+    """Create a request of one of the ``known`` classes from the output of ``parse``.
+
+    Raises:
+        CommandFailed: No class matches. The text starts with ``NOT_KNOWN``.
+    """
+    if name not in known:
+        raise unknown_name(is_exact)
+    codec = codec_of(known[name])
+    try:
+        return codec.unpack_exact(codec.resolve(fields)) if is_exact else codec.form.unpack(fields)
+    except Mismatch:
+        if not is_exact:
+            raise CommandFailed(NOT_KNOWN) from None
+    check_fields(validator(codec.form.schema), name, codec.resolve(fields))
+    raise unknown_name(is_exact)
+
+
+def request_of(data: bytes, known: Mapping[str, Any]) -> Any:
+    """Decode a request of one of the ``known`` classes, or raise ``CommandFailed(NOT_KNOWN)``."""
+    return decode(*parse(data), known)
+
+
+def unknown_name(is_exact: bool) -> CommandFailed:
+    """Return the error for a request without a class.
+
+    In format 2 it never is the bare ``NOT_KNOWN``, which tells the client to use format 1.
+    """
+    return CommandFailed(f"{NOT_KNOWN}: no class matches it" if is_exact else NOT_KNOWN)
+
+
+def check_fields(validate: Callable[[Any, str], None], name: str, fields: Any) -> None:
+    """Raise ``CommandFailed`` if a schema does not accept a request, and name the field."""
+    try:
+        validate(fields, name)
+    except Mismatch as mismatch:
+        raise CommandFailed(f"{NOT_KNOWN}: {mismatch}") from None
+
+
+def result_of(request: Request, data: bytes) -> Any:
+    """Decode the result of a request, in either format. Raise ``Mismatch`` if it does not match."""
+    codec = codec_of(type(request))
+    return codec.result.unpack(codec.resolve_result(from_bytes(data)))
+
+
+def type_arguments(request: type) -> tuple[Any, ...]:
+    """Return ``S`` and ``R`` of a class's ``Command[S, R]``, ``Query[S, R]`` or ``Watch[S, R]``."""
     for each in request.__mro__:
         for base in vars(each).get("__orig_bases__", ()):
             if get_origin(base) in KINDS:
-                return get_args(base)[1]
+                return get_args(base)
     raise TypeError(
         f"{request.__qualname__} must derive from Command[state, result], or Query or Watch"
     )
+
+
+def result_annotation(request: type) -> Any:
+    """Return the result type of a request class."""
+    return type_arguments(request)[1]
 
 
 def _find_result_form(request: type) -> Form:
@@ -179,7 +293,6 @@ def index_requests(classes: Iterable[Any]) -> Requests:
                 f"each request needs a unique name, but {named[name].__qualname__} and"
                 f" {each.__qualname__} are both stored as {name!r}"
             )
-        record_form(each)  # validate now, not at the first request
-        result_form(each)
+        codec_of(each)  # validate now, not at the first request
         named[name] = groups[0][name] = each
     return found

@@ -21,8 +21,8 @@ from typing import Any
 
 from statemachines.typed.arms import Schema
 from statemachines.typed.compatibility import conflict, differences, intersect
+from statemachines.typed.layout import Layout
 from statemachines.typed.serialization import form_of
-from statemachines.typed.state import StateCodec
 from statemachines.typed.validation import defaults_used, validator
 
 __all__ = [
@@ -44,4 +44,4 @@ def schema_of(annotation: Any) -> Schema:
 
 def state_schema(state: type) -> Schema:
     """Describe a state class: its fields in order, their container kinds, types and defaults."""
-    return StateCodec(state).schema()
+    return Layout(state).schema()

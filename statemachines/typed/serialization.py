@@ -8,16 +8,24 @@ mutable value, so a request shares none with the state or with another request.
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from enum import Enum, Flag
-from functools import cache
+from functools import cache, partial
 from types import NoneType, UnionType
 from typing import Annotated, Any, Final, Literal, NamedTuple, NewType, Union, get_args, get_origin
 
 from statemachines.typed import forms
 from statemachines.typed.encoding import ITEMS_MAX, SCALARS, Mismatch, from_bytes, packer, to_bytes
 from statemachines.typed.forms import Form
-from statemachines.typed.names import Declared, annotations_of, declared_fields, is_named_tuple
+from statemachines.typed.names import (
+    Declared,
+    annotations_of,
+    declared_fields,
+    is_model,
+    is_named_tuple,
+    is_record,
+)
+from statemachines.typed.records import Decoding, builder
 
 __all__ = [
     "ITEMS_MAX",
@@ -36,8 +44,8 @@ __all__ = [
 
 _ALLOWED = (
     "None, bool, int, float, str, bytes, Decimal, UUID, date, time, datetime, timedelta, enums,"
-    " Literal, frozen dataclasses, named tuples, unions, tuple[X, ...], tuple[X, Y], frozenset[X],"
-    " and outside the state list[X], set[X] and dict[K, V]"
+    " Literal, frozen dataclasses and pydantic models, named tuples, unions, tuple[X, ...],"
+    " tuple[X, Y], frozenset[X], and outside the state list[X], set[X] and dict[K, V]"
 )
 _EMPTY_FACTORIES = (list, dict, set, frozenset, tuple)
 _NESTING_MAX = 64  # only a recursive type alias gets this deep
@@ -59,12 +67,13 @@ def unwrapped(annotation: Any) -> Any:
     return NoneType if annotation is None else annotation
 
 
-def form_of(annotation: Any, within: Within = ()) -> Form:
+def form_of(annotation: Any, within: Within = (), decoding: Decoding = Decoding.STORED) -> Form:
     """Return the serializer for an annotation.
 
     Args:
         annotation: The evaluated annotation, not a string.
         within: The enclosing annotations, which are used to detect recursive types.
+        decoding: What the constructors of records may do to decoded values.
 
     Raises:
         TypeError: The annotation includes an unsupported type.
@@ -72,22 +81,23 @@ def form_of(annotation: Any, within: Within = ()) -> Form:
     annotation = unwrapped(annotation)
     kind, inner = get_origin(annotation), get_args(annotation)
     if kind is None and isinstance(annotation, type):
-        return _class_form(annotation, within)
+        return _class_form(annotation, within, decoding)
     if len(within) > _NESTING_MAX:
         raise TypeError(f"{annotation} is recursive, which is not supported")
     within = (*within, annotation)
+    of = partial(form_of, within=within, decoding=decoding)
     if kind in (Union, UnionType, Literal):
-        return _union_form(annotation, within)
+        return _union_form(annotation, of)
     if kind is tuple and inner:
         if inner[-1] is Ellipsis:
-            return forms.row(form_of(inner[0], within))
-        return forms.fixed_tuple([form_of(each, within) for each in inner])
+            return forms.row(of(inner[0]))
+        return forms.fixed_tuple([of(each) for each in inner])
     if kind is list and len(inner) == 1:
-        return forms.list_of(form_of(inner[0], within))
+        return forms.list_of(of(inner[0]))
     if kind in (set, frozenset) and len(inner) == 1:
-        return forms.set_of(kind, form_of(inner[0], within))
+        return forms.set_of(kind, of(inner[0]))
     if kind is dict and len(inner) == 2:
-        return forms.dict_of(form_of(inner[0], within), form_of(inner[1], within))
+        return forms.dict_of(of(inner[0]), of(inner[1]))
     raise _unsupported(annotation)
 
 
@@ -95,15 +105,15 @@ def _unsupported(annotation: Any) -> TypeError:
     return TypeError(f"{annotation} cannot be replicated; supported types: {_ALLOWED}")
 
 
-def _class_form(made: type, within: Within) -> Form:
+def _class_form(made: type, within: Within, decoding: Decoding) -> Form:
     if made in SCALARS:
         return forms.scalar(made)
     if issubclass(made, Flag):
         return forms.flags(made)
     if issubclass(made, Enum):
         return forms.enum(made, made)
-    if dataclasses.is_dataclass(made) or is_named_tuple(made):
-        return _record(made, fields_of(made, within))
+    if is_record(made):
+        return _record(made, fields_of(made, within, decoding), decoding)
     raise _unsupported(made)
 
 
@@ -119,7 +129,7 @@ def _alternatives(annotation: Any) -> Iterator[Any]:
         yield annotation
 
 
-def _union_form(annotation: Any, within: Within) -> Form:
+def _union_form(annotation: Any, of: Callable[[Any], Form]) -> Form:
     """Return the serializer for a union, or for a ``Literal``, which is a union of values."""
     alternatives = list(_alternatives(annotation))
     values = [v for each in alternatives if get_origin(each) is Literal for v in get_args(each)]
@@ -128,7 +138,7 @@ def _union_form(annotation: Any, within: Within) -> Form:
     plain: list[Form] = []
     classes: dict[type, Form] = {}
     for each in (each for each in types if each is not NoneType):
-        form, kind = form_of(each, within), get_origin(each) or each
+        form, kind = of(each), get_origin(each) or each
         if kind in SCALARS:
             plain.append(form)
         elif classes.setdefault(kind, form).schema != form.schema:
@@ -152,7 +162,7 @@ def _union_form(annotation: Any, within: Within) -> Form:
     return forms.optional(form) if is_optional else form
 
 
-# --- dataclasses and named tuples -----------------------------------------------------------------
+# --- records --------------------------------------------------------------------------------------
 
 
 class _Field(NamedTuple):
@@ -165,14 +175,14 @@ class _Field(NamedTuple):
 
 
 @cache
-def record_form(made: type) -> Form:
+def record_form(made: type, decoding: Decoding = Decoding.CONVERTING) -> Form:
     """Return the cached serializer for a request class."""
     if not dataclasses.is_dataclass(made):
         raise TypeError(f"{made.__qualname__} is not a dataclass: add @dataclass(frozen=True)")
-    return form_of(made)
+    return form_of(made, (), decoding)
 
 
-def _record(made: type, fields: Sequence[_Field]) -> Form:
+def _record(made: type, fields: Sequence[_Field], decoding: Decoding) -> Form:
     """Return the serializer for a dataclass: a map of the fields that differ from their defaults.
 
     Adding a field with a default is therefore backward compatible: the encoding is unchanged as
@@ -187,6 +197,8 @@ def _record(made: type, fields: Sequence[_Field]) -> Form:
         for field in fields
         if field.form.mutable and field.default_bytes is not None
     }
+    defaults = {field.name: field.default for field in fields if field.default_bytes is not None}
+    build = builder(made, defaults, decoding, is_mutable=any(f.form.mutable for f in fields))
 
     def pack(value: Any) -> Any:
         if type(value) is not made:
@@ -210,7 +222,7 @@ def _record(made: type, fields: Sequence[_Field]) -> Form:
         for wire, each in (mutable_defaults | plain if mutable_defaults else plain).items():
             name, unpack_field = unpacks[wire]
             values[name] = unpack_field(each)
-        return made(**values)
+        return build(values)
 
     schema = {
         wire: [form.schema, None if default_bytes is None else default_bytes.hex()]
@@ -220,27 +232,41 @@ def _record(made: type, fields: Sequence[_Field]) -> Form:
     return Form(pack, unpack, {"fields": schema}, next(mutable, ""))
 
 
-def fields_of(made: type, within: Within = ()) -> list[_Field]:
+def fields_of(
+    made: type, within: Within = (), decoding: Decoding = Decoding.STORED
+) -> list[_Field]:
     """Return the fields of a record class, or raise TypeError if it cannot be replicated."""
     name = made.__qualname__
     if made in within:
         raise TypeError(f"{name} is recursive, which is not supported")
-    if not is_named_tuple(made) and not made.__dataclass_params__.frozen:  # type: ignore[attr-defined]
+    if is_model(made):
+        _check_model(made)
+    elif not is_named_tuple(made) and not made.__dataclass_params__.frozen:  # type: ignore[attr-defined]
         raise TypeError(f"{name} is mutable: declare it with @dataclass(frozen=True)")
     fields = []
     for declared in declared_fields(made):
         try:
-            fields.append(_field(made, declared, (*within, made)))
+            fields.append(_field(made, declared, (*within, made), decoding))
         except TypeError as error:
             raise TypeError(f"{name}.{declared.name}: {error}") from None
     return fields
 
 
-def _field(made: type, declared: Declared, within: Within) -> _Field:
+def _check_model(made: Any) -> None:
+    name = made.__qualname__
+    if not made.model_config.get("frozen"):
+        raise TypeError(f"{name} is mutable: declare it as class {name}(BaseModel, frozen=True)")
+    if made.model_config.get("extra") == "allow" or made.__private_attributes__:
+        raise TypeError(f"{name} has extra or private attributes, which would be lost: use fields")
+    if made.__pydantic_root_model__:
+        raise TypeError(f"{name} is a RootModel, which is not supported: use the type of its root")
+
+
+def _field(made: type, declared: Declared, within: Within, decoding: Decoding) -> _Field:
     name, wire, annotation, default, factory, init = declared
     if not init:
         raise TypeError("init=False is not supported: use a property")
-    form = form_of(annotation, within)
+    form = form_of(annotation, within, decoding)
     if (get_origin(factory) or factory) in _EMPTY_FACTORIES:
         default = factory()
     elif factory is not dataclasses.MISSING and not getattr(made, "__sent_by_clients__", False):

@@ -74,6 +74,7 @@ LINES = (
             "paxos._compat",
             # One msgpack packer per thread. Its output does not depend on the thread.
             "paxos.codec.packer",
+            "paxos.core.config.FEATURE_EXACT_REQUESTS",
             "paxos.core.config.FEATURE_KV",
             "paxos.core.config.FEATURE_QUOTAS",
             "paxos.core.errors",

@@ -1,0 +1,413 @@
+"""The dictionaries and lists of a transactional state, which validate writes and can undo them.
+
+They do not derive from ``dict`` and ``list``, because C code would then bypass their methods. Like
+other proxies, they pass ``isinstance`` through ``__class__``. Their copies and slices are plain.
+"""
+
+from __future__ import annotations
+
+from collections.abc import (
+    Callable,
+    ItemsView,
+    Iterable,
+    Iterator,
+    KeysView,
+    MutableMapping,
+    MutableSequence,
+    ValuesView,
+)
+from itertools import chain, filterfalse
+from operator import index as as_index
+from typing import Any, ClassVar, Self
+
+from statemachines.typed.encoding import Mismatch
+from statemachines.typed.forms import Convert
+from statemachines.typed.layout import StateField
+from statemachines.typed.state import Guard, StateError
+
+_MISSING: Any = object()
+
+
+class Container:
+    """The parts that the two containers share.
+
+    Attributes:
+        field: The field of the state that this container is the value of.
+    """
+
+    __slots__ = ("_guard", "_is_changed", "_items", "_load", "_store", "field")
+    __hash__: ClassVar[None] = None  # type: ignore[assignment]
+    _plain: ClassVar[type]
+    _items: Any
+    _guard: Guard
+    _store: Convert
+    _load: Convert | None
+    field: StateField
+
+    def __new__(cls, *arguments: Any) -> Any:
+        """Return a plain container, for code like ``dataclasses.asdict`` that calls ``type(x)``."""
+        return cls._plain(*arguments)
+
+    @classmethod
+    def of(cls, field: StateField, guard: Guard, stored: Any) -> Self:
+        """Return a container that takes over ``stored``, whose values are in their stored form."""
+        self = object.__new__(cls)
+        self.field, self._guard, self._items = field, guard, stored
+        self._store, self._load = field.value.store, field.value.load
+        self._forget()
+        return self
+
+    @property  # type: ignore[misc]
+    def __class__(self) -> type:
+        return self._plain
+
+    def __repr__(self) -> str:
+        return repr(self.copy())
+
+    def __eq__(self, other: object) -> bool:
+        return bool(self.copy() == (other.copy() if isinstance(other, Container) else other))
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return self._plain, (self.copy(),)
+
+    def copy(self) -> Any:
+        """Return the items in a plain container."""
+        raise NotImplementedError
+
+    def _forget(self) -> None:
+        """Forget how to undo the current command."""
+        raise NotImplementedError
+
+    def _begin(self) -> None:
+        self._guard.check(self.field.attribute)
+        self._guard.changed.append(self)
+        self._is_changed = True
+
+    def _loaded(self, stored: Iterator[Any]) -> Iterator[Any]:
+        return stored if self._load is None else map(self._load, stored)
+
+
+class StateDict(Container, MutableMapping[Any, Any]):
+    """A ``dict`` field. A rollback also restores the order of its keys.
+
+    A deleted key cannot be put back in its old position. So deletions and insertions wait beside
+    ``_items`` until the commit, and only overwrites are made in place.
+    """
+
+    __slots__ = ("_added", "_original", "_overwritten", "_removed")
+    _plain = dict
+
+    def __len__(self) -> int:
+        return len(self._items) - len(self._removed) + len(self._added)
+
+    def __contains__(self, key: object) -> bool:
+        return key in self._added or (key in self._items and key not in self._removed)
+
+    def __iter__(self) -> Iterator[Any]:
+        return self._keys(iter) if self._removed else chain(self._items, iter(self._added))
+
+    def __reversed__(self) -> Iterator[Any]:
+        return self._keys(reversed)
+
+    def __getitem__(self, key: Any) -> Any:
+        value = self.get(key, _MISSING)
+        if value is _MISSING:
+            raise KeyError(key)
+        return value
+
+    def __setitem__(self, key: Any, value: Any) -> None:
+        if not self._is_changed:
+            self._begin()
+        items = self._items
+        try:
+            stored = self._store(value)
+            if key not in items or key in self._removed:
+                self._added[self.field.key.normalize(key)] = stored
+                return
+        except Mismatch as fault:
+            raise StateError(f"{self.field.path}[{key!r}]: {fault}") from None
+        if self._original is None:
+            self._overwritten.setdefault(key, items[key])
+        items[key] = stored
+
+    def __delitem__(self, key: Any) -> None:
+        if key not in self:
+            raise KeyError(key)
+        if not self._is_changed:
+            self._begin()
+        if key in self._added:
+            del self._added[key]
+        elif self._original is None:
+            self._removed[key] = None
+        else:
+            del self._items[key]
+
+    def __or__(self, other: Any) -> Any:
+        return self.copy() | other
+
+    def __ror__(self, other: Any) -> Any:
+        return other | self.copy()
+
+    def __ior__(self, other: Any) -> Self:
+        self.update(other)
+        return self
+
+    def get(self, key: Any, default: Any = None) -> Any:
+        """Like ``dict.get``."""
+        if self._is_changed and key in self._added:
+            stored = self._added[key]
+        else:
+            stored = self._items.get(key, _MISSING)
+            if stored is _MISSING or key in self._removed:
+                return default
+        return stored if self._load is None else self._load(stored)
+
+    def pop(self, key: Any, default: Any = _MISSING) -> Any:
+        """Like ``dict.pop``."""
+        value = self.get(key, _MISSING)
+        if value is _MISSING and default is not _MISSING:
+            return default
+        del self[key]
+        return value
+
+    def popitem(self) -> tuple[Any, Any]:
+        """Like ``dict.popitem``."""
+        for key in reversed(self):
+            return key, self.pop(key)
+        raise KeyError("popitem(): dictionary is empty")
+
+    def clear(self) -> None:
+        """Like ``dict.clear``."""
+        if not self._is_changed:
+            self._begin()
+        self._detach({})
+        self._added.clear()
+
+    def keys(self) -> KeysView[Any]:
+        """Like ``dict.keys``."""
+        return _Keys(self)
+
+    def values(self) -> ValuesView[Any]:
+        """Like ``dict.values``."""
+        return _Values(self)
+
+    def items(self) -> ItemsView[Any, Any]:
+        """Like ``dict.items``."""
+        return _Items(self)
+
+    fromkeys = dict.fromkeys
+
+    def copy(self) -> dict[Any, Any]:
+        """Return the items in a plain dictionary."""
+        return self.stored() if self._load is None else dict(self.items())
+
+    def stored(self) -> dict[Any, Any]:
+        """Return a copy of the items in their stored form."""
+        items = self._remaining()
+        items.update(self._added)
+        return items
+
+    def commit(self) -> None:
+        """Keep the changes of the current command."""
+        for key in self._removed:
+            del self._items[key]
+        self._items.update(self._added)
+        self._forget()
+
+    def rollback(self) -> None:
+        """Undo the changes of the current command."""
+        if self._original is not None:
+            self._items = self._original
+        self._items.update(self._overwritten)
+        self._forget()
+
+    def _forget(self) -> None:
+        self._is_changed = False
+        self._added: dict[Any, Any] = {}
+        self._removed: dict[Any, None] = {}
+        self._overwritten: dict[Any, Any] = {}
+        self._original: dict[Any, Any] | None = None  # set once ``_items`` is a private copy
+
+    def _remaining(self) -> dict[Any, Any]:
+        items: dict[Any, Any] = self._items.copy()
+        for key in self._removed:
+            del items[key]
+        return items
+
+    def _detach(self, items: dict[Any, Any]) -> None:
+        """Continue on ``items``, where keys can be deleted at once."""
+        if self._original is None:
+            self._original = self._items
+        self._items, self._removed = items, {}
+
+    def _keys(self, order: Callable[[Any], Iterator[Any]]) -> Iterator[Any]:
+        # Each iteration skips the removed keys, so draining a queue would take quadratic time.
+        if len(self._removed) ** 2 > len(self._items):
+            self._detach(self._remaining())
+        old, new = filterfalse(self._removed.__contains__, order(self._items)), order(self._added)
+        return chain(old, new) if order is iter else chain(new, old)
+
+    def _values(self) -> Iterator[Any]:
+        if self._removed:
+            return map(self.__getitem__, self)
+        return self._loaded(chain(self._items.values(), iter(self._added.values())))
+
+
+class _Keys(KeysView[Any]):
+    _mapping: StateDict
+
+    def __iter__(self) -> Iterator[Any]:
+        return iter(self._mapping)
+
+    def __reversed__(self) -> Iterator[Any]:
+        return reversed(self._mapping)
+
+
+class _Values(ValuesView[Any]):
+    _mapping: StateDict
+
+    def __iter__(self) -> Iterator[Any]:
+        return self._mapping._values()
+
+    def __reversed__(self) -> Iterator[Any]:
+        return map(self._mapping.__getitem__, reversed(self._mapping))
+
+
+class _Items(ItemsView[Any, Any]):
+    _mapping: StateDict
+
+    def __iter__(self) -> Iterator[tuple[Any, Any]]:
+        return zip(self._mapping, self._mapping._values(), strict=False)
+
+    def __reversed__(self) -> Iterator[tuple[Any, Any]]:
+        return ((key, self._mapping[key]) for key in reversed(self._mapping))
+
+
+class StateList(Container, MutableSequence[Any]):
+    """A ``list`` field. Every change replaces a slice, and records what was there."""
+
+    __slots__ = ("_undo",)
+    _plain = list
+
+    def __len__(self) -> int:
+        return len(self._items)
+
+    def __iter__(self) -> Iterator[Any]:
+        return self._loaded(iter(self._items))
+
+    def __reversed__(self) -> Iterator[Any]:
+        return self._loaded(reversed(self._items))
+
+    def __getitem__(self, index: Any) -> Any:
+        stored = self._items[index]
+        if self._load is None:
+            return stored
+        return list(map(self._load, stored)) if type(index) is slice else self._load(stored)
+
+    def __setitem__(self, index: Any, value: Any) -> None:
+        if type(index) is not slice:
+            self._replace(self._slice_at(index), self._validated([value]))
+        elif index.step in (None, 1):
+            self._replace(index, self._validated(value))
+        else:
+            items = self._items.copy()
+            items[index] = self._validated(value)
+            self._replace(slice(None), items)
+
+    def __delitem__(self, index: Any) -> None:
+        if type(index) is not slice:
+            self._replace(self._slice_at(index), [])
+        elif index.step in (None, 1):
+            self._replace(index, [])
+        else:
+            items = self._items.copy()
+            del items[index]
+            self._replace(slice(None), items)
+
+    def __add__(self, other: Any) -> Any:
+        return self.copy() + other
+
+    def __radd__(self, other: Any) -> Any:
+        return other + self.copy()
+
+    def __mul__(self, times: int) -> list[Any]:
+        return self.copy() * times
+
+    __rmul__ = __mul__
+
+    def __imul__(self, times: int) -> Self:
+        self._replace(slice(None), self._items * times)
+        return self
+
+    def __lt__(self, other: Any) -> Any:
+        return self.copy() < other
+
+    def __le__(self, other: Any) -> Any:
+        return self.copy() <= other
+
+    def __gt__(self, other: Any) -> Any:
+        return self.copy() > other
+
+    def __ge__(self, other: Any) -> Any:
+        return self.copy() >= other
+
+    def insert(self, index: int, value: Any) -> None:
+        """Like ``list.insert``."""
+        self._replace(slice(as_index(index), index), self._validated([value]))
+
+    def extend(self, values: Iterable[Any]) -> None:
+        """Like ``list.extend``."""
+        self._replace(slice(len(self._items), None), self._validated(values))
+
+    def clear(self) -> None:
+        """Like ``list.clear``."""
+        self._replace(slice(None), [])
+
+    def reverse(self) -> None:
+        """Like ``list.reverse``."""
+        self._replace(slice(None), self._items[::-1])
+
+    def sort(self, *, key: Callable[[Any], Any] | None = None, reverse: bool = False) -> None:
+        """Like ``list.sort``."""
+        keys = self.copy() if key is None else list(map(key, self))
+        order = sorted(range(len(keys)), key=keys.__getitem__, reverse=reverse)
+        self._replace(slice(None), list(map(self._items.__getitem__, order)))
+
+    def copy(self) -> list[Any]:
+        """Return the items in a plain list."""
+        return list(self)
+
+    def stored(self) -> list[Any]:
+        """Return a copy of the items in their stored form."""
+        return list(self._items)
+
+    def commit(self) -> None:
+        """Keep the changes of the current command."""
+        self._forget()
+
+    def rollback(self) -> None:
+        """Undo the changes of the current command."""
+        for where, old in reversed(self._undo):
+            self._items[where] = old
+        self._forget()
+
+    def _forget(self) -> None:
+        self._is_changed = False
+        self._undo: list[tuple[slice, list[Any]]] = []
+
+    def _slice_at(self, index: int) -> slice:
+        start = range(len(self._items))[index]  # raises IndexError
+        return slice(start, start + 1)
+
+    def _validated(self, values: Iterable[Any]) -> list[Any]:
+        try:
+            return list(map(self._store, values))
+        except Mismatch as fault:
+            raise StateError(f"{self.field.path}[]: {fault}") from None
+
+    def _replace(self, where: slice, stored: list[Any]) -> None:
+        if not self._is_changed:
+            self._begin()
+        start = where.indices(len(self._items))[0]
+        self._undo.append((slice(start, start + len(stored)), self._items[where]))
+        self._items[where] = stored

@@ -1,0 +1,177 @@
+"""The fields of a state class: their types, defaults and stored forms."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Callable
+from typing import Any, NamedTuple, get_args, get_origin
+
+from paxos.core.errors import ConfigurationInvalid
+from statemachines.typed.arms import Schema, arms_of, content_of, is_plain, kind_of
+from statemachines.typed.encoding import from_bytes, to_bytes
+from statemachines.typed.forms import Convert, Form
+from statemachines.typed.names import declared_fields
+from statemachines.typed.serialization import form_of, unwrapped
+from statemachines.typed.state import State
+
+CHUNK_BYTES_MAX = 16 * 1024
+"""The size of a snapshot chunk. It is small because encoding a chunk blocks the event loop."""
+
+_CHANGED_BY_ENCODING = ("Decimal", "time", "datetime")  # a time zone becomes an offset
+
+
+class Item(NamedTuple):
+    """How a transactional state keeps the values of one annotation.
+
+    Scalars and tuples of them are kept as they are. Records are kept encoded, which saves memory
+    and makes snapshots cheap. Either way, a value reads the same before and after a restart.
+    """
+
+    form: Form
+    normalize: Convert
+    """Validates a value, and returns it as it would come back from a snapshot."""
+    store: Convert
+    """Validates a value, and returns its stored form."""
+    load: Convert | None
+    """Converts a stored form to the value. None if they are the same."""
+
+
+class StateField(NamedTuple):
+    """One field of the state."""
+
+    attribute: str
+    path: str
+    """Names the field in errors."""
+    annotation: Any
+    kind: type | None
+    """``dict``, ``list``, or None for a single value."""
+    schema: Schema
+    key: Item
+    """The keys of a dictionary."""
+    value: Item
+    default_bytes: bytes | None = None
+    """The encoded default of a single value. A snapshot omits a value that equals it."""
+
+
+class Layout:
+    """A validated state class.
+
+    Args:
+        new: The class.
+
+    Attributes:
+        new: The constructor argument.
+        made: The class of its instances.
+        is_transactional: Whether the class derives from ``State``.
+        fields: The fields by wire name.
+        attributes: The names of the fields in the source.
+
+    Raises:
+        TypeError: The class has a field that cannot be replicated.
+    """
+
+    def __init__(self, new: Callable[..., Any]) -> None:
+        state, twin = new(), new()
+        self.new = new
+        self.made = made = type(state)
+        self.is_transactional = isinstance(state, State)
+        if not dataclasses.is_dataclass(made):
+            raise TypeError(f"{made.__qualname__} is not a dataclass: add @dataclass")
+        self.fields: dict[str, StateField] = {}
+        for name, wire, annotation, *_ in declared_fields(made):
+            path = f"{made.__qualname__}.{name}"
+            try:
+                if not hasattr(state, name):
+                    raise TypeError("it needs a default")
+                field = _field(name, path, unwrapped(annotation), getattr(state, name))
+                default = field.default_bytes
+                if default and default != to_bytes(field.value.form.pack(getattr(twin, name))):
+                    raise TypeError(
+                        "its default would differ between replicas: set it in a command"
+                    )
+            except TypeError as error:
+                raise TypeError(f"{path}: {error}") from None
+            self.fields[wire] = field
+        self.attributes = tuple(field.attribute for field in self.fields.values())
+
+    def schema(self) -> Schema:
+        """Describe the state; see ``statemachines.typed.schema.state_schema``."""
+        return {
+            "fields": {
+                name: [field.schema, (field.default_bytes or to_bytes(())).hex()]
+                for name, field in self.fields.items()
+            }
+        }
+
+    def undeclared(self, state: object) -> list[str]:
+        """Return the attributes of an instance that are not fields."""
+        return [name for name in getattr(state, "__dict__", ()) if name not in self.attributes]
+
+    def mismatch(self, name: str) -> ConfigurationInvalid:
+        """Return the error for a snapshot whose field this class lacks, or cannot decode."""
+        return ConfigurationInvalid(
+            f"the snapshot's field {name!r} does not match {self.made.__qualname__}:"
+            " it was written by another version of the state machine"
+        )
+
+
+def _field(name: str, path: str, annotation: Any, value: Any) -> StateField:
+    kind, inner = get_origin(annotation), get_args(annotation)
+    if kind is set:
+        raise TypeError(
+            "a set's iteration order differs between replicas: use dict[X, None], which keeps"
+            " insertion order"
+        )
+    if kind in (dict, list) and (type(value) is not kind or value):
+        raise TypeError(f"declare it as field(default_factory={kind.__name__})")
+    if kind is dict and len(inner) == 2:
+        key, item = map(_item, inner)
+        schema = {"state_dict": [key.form.schema, item.form.schema]}
+        return StateField(name, path, annotation, dict, schema, key, item)
+    if kind is list and len(inner) == 1:
+        item = _item(inner[0])
+        return StateField(
+            name, path, annotation, list, {"state_list": item.form.schema}, item, item
+        )
+    item = _item(annotation)
+    default = to_bytes(item.form.pack(value))
+    return StateField(name, path, annotation, None, item.form.schema, item, item, default)
+
+
+def _item(annotation: Any) -> Item:
+    form = form_of(annotation)
+    if form.mutable:
+        name = annotation.__name__ if isinstance(annotation, type) else annotation
+        raise TypeError(
+            f"{name} cannot be replicated here, because it could change while a snapshot is"
+            f" written; {form.mutable}"
+        )
+    pack, unpack = form.pack, form.unpack
+
+    def encode(value: Any) -> bytes:
+        return to_bytes(pack(value))
+
+    def decode(data: bytes) -> Any:
+        return unpack(from_bytes(data))
+
+    def round_trip(value: Any) -> Any:
+        return decode(encode(value))
+
+    leaves = _leaves(form.schema)
+    if not all(map(is_plain, leaves)):
+        return Item(form, round_trip, encode, decode)
+    normalize = round_trip if any(each in _CHANGED_BY_ENCODING for each in leaves) else pack
+    return Item(form, normalize, normalize, None)
+
+
+def _leaves(schema: Schema) -> list[Schema]:
+    """Return the types in a schema, looking through unions and tuples."""
+    found: list[Schema] = []
+    for arm in arms_of(schema):
+        if kind_of(arm) == "items":
+            found += _leaves(content_of(arm))
+        elif kind_of(arm) == "tuple":
+            found += [leaf for each in content_of(arm) for leaf in _leaves(each)]
+        else:
+            found.append(arm)
+    return found

@@ -1,0 +1,171 @@
+"""The store of a plain dataclass state, which requests change directly and without rollback.
+
+A snapshot has one record per item of each top-level dictionary or list, and one for each other
+field that differs from its default. All of those values are immutable, so a shallow copy of the
+dictionaries and lists is a point-in-time snapshot.
+"""
+
+from __future__ import annotations
+
+import copy
+import dataclasses
+import inspect
+from collections.abc import Callable, Iterable, Iterator
+from functools import cached_property
+from typing import Any, TypeVar
+
+from statemachines.common.snapshot_records import cut_records, read_records
+from statemachines.typed.containers import Container
+from statemachines.typed.definitions import DATA_TYPES
+from statemachines.typed.encoding import Mismatch, from_bytes, to_bytes
+from statemachines.typed.forms import Form, fixed_tuple
+from statemachines.typed.layout import CHUNK_BYTES_MAX, Layout, StateField
+
+R = TypeVar("R")
+
+
+class PlainStore:
+    """Holds a state as an ordinary instance of its class.
+
+    Args:
+        layout: The state class.
+        state: The instance, which the store takes over.
+    """
+
+    def __init__(self, layout: Layout, state: Any) -> None:
+        self.layout = layout
+        self.state = state
+        for name in layout.attributes:
+            if isinstance(value := getattr(state, name), Container):  # from a migration
+                object.__setattr__(state, name, value.copy())
+
+    def write(self, function: Callable[..., R], *arguments: Any) -> R:
+        """Call a function with the state."""
+        return function(self.state, *arguments)
+
+    read = write
+
+    def trial(self, function: Callable[[Any], R]) -> R:
+        """Call a function that may change the state, and discard its changes."""
+        return function(self.copy().state)
+
+    def copy(self) -> PlainStore:
+        """Return a copy that shares only immutable values with this store."""
+        state = copy.copy(self.state)
+        for name, value in self._values().items():
+            object.__setattr__(state, name, value)  # the class may be frozen
+        return PlainStore(self.layout, state)
+
+    def _values(self) -> dict[str, Any]:
+        return {name: _copied(getattr(self.state, name)) for name in self.layout.attributes}
+
+    def snapshot(self) -> Iterable[bytes]:
+        """Capture the state, and return chunks that are encoded lazily.
+
+        Raises:
+            Mismatch: The state has data that a restore would lose.
+        """
+        self._check_undeclared()
+        return cut_records(self._records(self._values()), CHUNK_BYTES_MAX)
+
+    def _check_undeclared(self) -> None:
+        state, made = self.state, self.layout.made
+        names = [
+            name
+            for name in self.layout.undeclared(state)
+            if _is_data(name, getattr(state, name))
+            and not isinstance(getattr(made, name, None), cached_property)
+        ]
+        if not names:
+            return
+        restored = _instance(self.layout, self._values())  # ``__post_init__`` may derive them
+        for name in names:
+            if not hasattr(restored, name) or getattr(restored, name) != getattr(state, name):
+                raise Mismatch(
+                    f"{made.__qualname__}.{name} is not a field, so a restart would lose it:"
+                    " declare it with a type annotation in a new version, or correct its spelling."
+                    " If it is only a cache, start its name with an underscore"
+                )
+
+    def _records(self, values: dict[str, Any]) -> Iterator[tuple[str, bytes]]:
+        for name, field in self.layout.fields.items():
+            value, pack = values[field.attribute], snapshot_form(field).pack
+            try:
+                if field.kind is not None and not isinstance(value, field.kind):
+                    raise Mismatch(f"{value!r} is not a {field.kind.__name__}")
+                items = value.items() if field.kind is dict else value if field.kind else (value,)
+                for item in items:
+                    data = to_bytes(pack(item))
+                    if data != field.default_bytes:
+                        yield name, data
+            except Mismatch as fault:
+                raise Mismatch(f"{field.path}: {fault}") from None
+
+    @classmethod
+    def restore(cls, layout: Layout, chunks: Iterable[bytes]) -> PlainStore:
+        """Return the store that a snapshot holds.
+
+        Raises:
+            ConfigurationInvalid: The class lacks a field of the snapshot, or its type differs.
+            SnapshotDamaged: The chunks are not a valid snapshot.
+        """
+        unpacks = {name: snapshot_form(field).unpack for name, field in layout.fields.items()}
+        found: dict[str, list[Any]] = {name: [] for name in unpacks}
+        for name, data, *batch in read_records(chunks):
+            try:
+                found[name].append(unpacks[name](from_bytes(data)))
+            except (KeyError, Mismatch):
+                raise layout.mismatch(name) from None
+            if batch:
+                raise layout.mismatch(name)
+        values = {
+            field.attribute: field.kind(found[name]) if field.kind else found[name][0]
+            for name, field in layout.fields.items()
+            if found[name]
+        }
+        return cls(layout, _instance(layout, values))
+
+
+def snapshot_form(field: StateField) -> Form:
+    """Return the serializer for a field's records: a value, a list item, or a (key, value) pair."""
+    return (
+        fixed_tuple([field.key.form, field.value.form]) if field.kind is dict else field.value.form
+    )
+
+
+def _copied(value: Any) -> Any:
+    return value.copy() if isinstance(value, dict | list) else value
+
+
+def _is_data(name: str, value: object) -> bool:
+    """Whether an undeclared attribute holds data, and not a cache, a lock or a logger."""
+    if name.startswith("_"):
+        return type(value) is int
+    return isinstance(value, DATA_TYPES) or dataclasses.is_dataclass(value)
+
+
+def _instance(layout: Layout, values: dict[str, Any]) -> Any:
+    """Return a state with exactly these values, whatever its constructor does to its arguments."""
+    state = layout.new()
+    if hasattr(state, "__post_init__") or layout.undeclared(state):
+        # The constructor may derive other attributes from the fields, such as an index.
+        defaults = {name: getattr(state, name) for name in layout.attributes}
+        parameters = inspect.signature(layout.new).parameters
+        takes_all = any(each.kind is each.VAR_KEYWORD for each in parameters.values())
+        given = {n: _copied(v) for n, v in values.items() if takes_all or n in parameters}
+        try:
+            state = layout.new(**given)
+        except Exception:
+            if layout.undeclared(state):
+                raise  # otherwise it only validates, and a stored state is not validated again
+        values = defaults | values
+    for name, value in values.items():
+        current = getattr(state, name)
+        if type(current) is type(value) is dict:  # in place, because an index may refer to it
+            current.clear()
+            current.update(value)
+        elif type(current) is type(value) is list:
+            current[:] = value
+        else:
+            object.__setattr__(state, name, value)
+    return state

@@ -1,0 +1,83 @@
+"""Construction of records (frozen dataclasses, named tuples, pydantic models) from decoded fields.
+
+The sender's constructor has already converted the values. Converting them again would change them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from copy import deepcopy
+from enum import Enum, auto
+from typing import Any
+
+from statemachines.typed.names import is_model, is_named_tuple
+
+Build = Callable[[dict[str, Any]], Any]
+"""Creates a record from the fields that differ from their defaults, by attribute name."""
+
+
+class Decoding(Enum):
+    """What a record's own constructor may do when the record is decoded."""
+
+    STORED = auto()
+    """It can neither change nor reject the values."""
+    SENT = auto()
+    """It can reject the values, because a client may have older rules, but not change them."""
+    CONVERTING = auto()
+    """It can do both. Logged commands of request format 1 must replay this way."""
+
+
+def builder(made: Any, defaults: dict[str, Any], decoding: Decoding, *, is_mutable: bool) -> Build:
+    """Return the function that creates records of a class.
+
+    Args:
+        made: The class.
+        defaults: The values of the fields that the data may omit.
+        decoding: What the class's constructor may do. That of a pydantic model never runs.
+        is_mutable: Whether a field can hold a list, set or dictionary.
+    """
+    if is_model(made):
+        return lambda values: _model(made, defaults | values, set(values))
+    if decoding is Decoding.CONVERTING or not _has_own_constructor(made):
+        return lambda values: made(**values)
+
+    def build(given: dict[str, Any]) -> Any:
+        # The constructor still runs, because it may derive attributes that are not fields.
+        try:
+            record = made(**(deepcopy(given) if is_mutable else given))
+        except Exception as error:
+            if decoding is Decoding.SENT or isinstance(error, MemoryError):
+                raise
+            record = None
+        values = defaults | given
+        if is_named_tuple(made):
+            return tuple.__new__(made, [values[name] for name in made._fields])
+        record = object.__new__(made) if record is None else record
+        for name, value in values.items():
+            object.__setattr__(record, name, value)
+        return record
+
+    return build
+
+
+def _has_own_constructor(made: Any) -> bool:
+    if is_named_tuple(made):
+        return "_fields" not in vars(made)  # only a subclass can override ``__new__``
+    # The ``__init__`` that is generated for a frozen dataclass refers to this variable.
+    variables = getattr(getattr(made.__init__, "__code__", None), "co_freevars", ())
+    is_generated = "__dataclass_builtins_object__" in variables
+    return hasattr(made, "__post_init__") or not is_generated
+
+
+def _model(made: Any, values: dict[str, Any], given: set[str]) -> Any:
+    # Unpickling takes this path too. ``model_construct`` would run ``model_post_init``.
+    model = object.__new__(made)
+    model.__setstate__(
+        {
+            "__dict__": {name: values[name] for name in made.model_fields},
+            "__pydantic_fields_set__": given,
+            "__pydantic_extra__": None,
+            "__pydantic_private__": None,
+        }
+    )
+    return model

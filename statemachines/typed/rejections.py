@@ -1,0 +1,88 @@
+"""Transmission of a rejection's class, so that ``except NoFunds`` works in the client.
+
+The replica appends the names of the exception's classes, and its plain attributes, to the error
+text. The client looks for those names among the subclasses of ``CommandFailed`` that its program
+has already defined. It never imports anything, and calls no constructor.
+"""
+
+from __future__ import annotations
+
+from base64 import b64decode, b64encode
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import cache
+from typing import Any
+
+from paxos.core.state_machine import CommandFailed
+from paxos.errors import RequestFailed
+from statemachines.typed.encoding import ITEMS_MAX, SCALARS, Mismatch, from_bytes, to_bytes
+from statemachines.typed.state import StateError
+
+SEPARATOR = "\x1f"
+"""Separates the message from the encoded class."""
+
+_LIBRARY = ("paxos.", "statemachines.")
+
+
+def raise_with_class(error: CommandFailed) -> None:
+    """Raise an error whose text includes the class of ``error``, if the client needs that."""
+    names = tuple(each.__name__ for each in type(error).__mro__ if _is_rejection(each))
+    if not names:
+        return
+    own = {} if isinstance(error, RequestFailed) else vars(error)
+    attributes = {name: value for name, value in own.items() if _is_plain(value)}
+    text = f"{error}{SEPARATOR}{b64encode(to_bytes((names, attributes))).decode()}"
+    raise CommandFailed(text) from error
+
+
+def as_raised(failure: CommandFailed) -> CommandFailed:
+    """Return the client's exception for a failure. It is a ``RequestFailed`` too."""
+    reason, separator, encoded = str(getattr(failure, "reason", failure)).rpartition(SEPARATOR)
+    try:
+        names, attributes = from_bytes(b64decode(encoded, validate=True), ITEMS_MAX)
+        if not separator or type(names) is not tuple or type(attributes) is not dict:
+            return failure
+    except (TypeError, ValueError):
+        return failure  # an ordinary message
+    known = [each for each in _subclasses(CommandFailed) if _is_rejection(each)]
+    # Each version of a machine may have its own copy of a class, so derive from all of that name.
+    found = ([each for each in known if each.__name__ == name] for name in names)
+    made = _combined(tuple(dict.fromkeys(next(filter(None, found), []))))
+    error: CommandFailed = made.__new__(made, reason)
+    vars(error).update({"reason": reason, "slot": getattr(failure, "slot", 0)} | attributes)
+    return error
+
+
+def _is_rejection(made: type) -> bool:
+    """Whether a class is one that the user's code can raise, and the client would not know."""
+    is_own = not made.__module__.startswith(_LIBRARY) or made is StateError
+    return is_own and issubclass(made, CommandFailed)
+
+
+def _is_plain(value: object) -> bool:
+    if type(value) is tuple:
+        return len(value) <= ITEMS_MAX and all(map(_is_plain, value))
+    with suppress(Mismatch):
+        return type(value) in SCALARS and bool(to_bytes(value))
+    return False
+
+
+def _subclasses(made: type[CommandFailed]) -> Iterator[type]:
+    for each in made.__subclasses__():
+        yield each
+        yield from _subclasses(each)
+
+
+@cache
+def _combined(classes: tuple[type, ...]) -> Any:
+    """Return a class that derives from ``classes`` and from ``RequestFailed``."""
+    bases = [*classes, RequestFailed]
+    bases = [a for a in bases if not any(a is not b and issubclass(b, a) for b in bases)]
+    if len(bases) == 1:
+        return bases[0]
+    # The message is complete, and the user's ``__str__`` may need attributes that were not sent.
+    members = {"__module__": __name__, "__str__": Exception.__str__, "__repr__": Exception.__repr__}
+    try:
+        return type(classes[0].__name__, tuple(bases), members)
+    except TypeError:  # classes of the same name that cannot be combined
+        return _combined(classes[1:])

@@ -1,0 +1,280 @@
+"""The store of a ``State``, which runs each call as a transaction.
+
+Dictionaries and lists validate and journal their own changes. The other fields are ordinary
+attributes, which are compared with their committed values after each call. So is a container that
+the call assigned: it stays the caller's own object until then.
+
+A snapshot has one record for each single value that differs from its default, as in a plain state.
+The items of a container are in batches: a record of the field, the concatenated encodings of the
+stored keys and values, and their number. Restoring a batch takes one msgpack call.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Iterator
+from itertools import chain, compress, count
+from operator import attrgetter, is_not
+from typing import Any, TypeVar
+
+from statemachines.common.snapshot_records import cut_records, read_records
+from statemachines.typed.containers import StateDict, StateList
+from statemachines.typed.encoding import Mismatch, from_bytes, packer, to_bytes
+from statemachines.typed.layout import CHUNK_BYTES_MAX, Layout, StateField
+from statemachines.typed.plain_store import snapshot_form
+from statemachines.typed.state import Guard, StateError
+
+R = TypeVar("R")
+
+_NEEDS_PLAIN = re.compile(
+    r"must be (list), not StateList|type (list|dict) is not JSON serializable"
+)
+"""The errors of ``heapq`` and ``json``, which are written in C and accept only real containers."""
+
+_ARRAY_32 = b"\xdd"  # msgpack's header of an array with a length of four bytes
+
+
+class TransactionalStore:
+    """Holds a state whose changes are validated, and undone if the call fails.
+
+    Args:
+        layout: The state class.
+        source: The instance whose values are copied.
+
+    Raises:
+        StateError: A value has the wrong type, or an attribute is not a field.
+    """
+
+    def __init__(self, layout: Layout, source: Any) -> None:
+        self.layout = layout
+        self.state = state = layout.new()
+        self._guard = Guard(state)
+        self._fields = tuple(layout.fields.values())
+        # With two more names, the getter returns a tuple for any number of fields.
+        self._get = attrgetter(*layout.attributes, "__guard__", "__class__")
+        self._attribute_count = len(vars(state))
+        self._check_declared(source)
+        object.__setattr__(state, "__guard__", self._guard)
+        self._set((f, _stored(f, getattr(source, f.attribute))) for f in self._fields)
+
+    def _set(self, stored: Iterable[tuple[StateField, Any]]) -> None:
+        for field, value in stored:
+            if field.kind is not None:
+                kind = StateDict if field.kind is dict else StateList
+                value = kind.of(field, self._guard, value)
+            object.__setattr__(self.state, field.attribute, value)
+        self._committed: tuple[Any, ...] = self._get(self.state)
+
+    def copy(self) -> TransactionalStore:
+        """Return a copy that shares only immutable values with this store."""
+        return TransactionalStore(self.layout, self.state)
+
+    # --- transactions ---
+
+    def write(self, function: Callable[..., R], *arguments: Any) -> R:
+        """Call a function with the state. Keep its changes if it returns and they are valid."""
+        guard = self._guard
+        guard.is_writing = True
+        try:
+            result = self.read(function, *arguments)
+        finally:
+            guard.is_writing = False
+        for container in guard.changed:
+            container.commit()
+        guard.changed.clear()
+        return result
+
+    def trial(self, function: Callable[[Any], R]) -> R:
+        """Call a function that may change the state, and discard its changes."""
+        return self.copy().write(function)
+
+    def read(self, function: Callable[..., R], *arguments: Any) -> R:
+        """Call a function with the state. Outside ``write``, it fails if it changes anything."""
+        state = self.state
+        copies: dict[str, Any] = {}
+        while True:
+            try:
+                result = function(state, *arguments)
+                if len(vars(state)) != self._attribute_count or any(
+                    map(is_not, self._get(state), self._committed)
+                ):
+                    self._accept_assignments(copies)
+                return result
+            except BaseException as error:
+                self._rollback()
+                if isinstance(error, Mismatch):  # the result has the wrong type
+                    raise StateError(str(error)) from None
+                if type(error) is not TypeError or not self._use_plain_copy(str(error), copies):
+                    raise
+
+    def _rollback(self) -> None:
+        for container in self._guard.changed:
+            container.rollback()
+        self._guard.changed.clear()
+        vars(self.state).clear()
+        self._reset_attributes()
+
+    def _reset_attributes(self) -> None:
+        for name, value in zip(self.layout.attributes, self._committed, strict=False):
+            object.__setattr__(self.state, name, value)
+
+    def _use_plain_copy(self, error: str, copies: dict[str, Any]) -> bool:
+        """Prepare to repeat a call that needs a real list or dictionary, if that was its error.
+
+        The error does not tell which field it was. Each attempt replaces one more container with a
+        plain copy, smallest first, so that a small heap does not cost a copy of a large table.
+        """
+        match = _NEEDS_PLAIN.search(error)
+        if match is None:
+            return False
+        kind = dict if match[2] == "dict" else list
+        containers = [each for each in self._committed if isinstance(each, StateDict | StateList)]
+        left = [c for c in containers if c.field.kind is kind and c.field.attribute not in copies]
+        if not left:
+            return False
+        smallest = min(left, key=len)
+        copies[smallest.field.attribute] = smallest.copy()
+        for name, items in copies.items():
+            object.__setattr__(self.state, name, items.copy())
+        return True
+
+    def _accept_assignments(self, copies: dict[str, Any]) -> None:
+        """Validate the fields that a call assigned, and make them the committed values."""
+        state = self.state
+        self._check_declared(state)
+        committed = list(self._committed)
+        assigned = []
+        for position, field in enumerate(self._fields):
+            if not hasattr(state, field.attribute):
+                raise StateError(f"{field.path} cannot be deleted")
+            value = getattr(state, field.attribute)
+            if value is committed[position]:
+                continue
+            if field.kind is None:
+                self._guard.check(field.attribute)
+                committed[position] = _stored(field, value)
+            else:  # copy them all first, because the call may have swapped two containers
+                assigned.append((committed[position], _container(field, value).copy()))
+        for container, items in assigned:
+            _assign(container, items, copies.get(container.field.attribute))
+        self._committed = tuple(committed)
+        self._reset_attributes()
+
+    def _check_declared(self, state: object) -> None:
+        for name in self.layout.undeclared(state):
+            raise StateError(
+                f"{self.layout.made.__qualname__}.{name} is not a field: declare it with a type"
+                " annotation, or correct its spelling"
+            )
+
+    # --- snapshots ---
+
+    def snapshot(self) -> Iterable[bytes]:
+        """Capture the state, and return chunks that are encoded lazily."""
+        values = [
+            each.stored() if isinstance(each, StateDict | StateList) else each
+            for each in self._committed
+        ]
+        return cut_records(self._records(values), CHUNK_BYTES_MAX)
+
+    def _records(self, values: list[Any]) -> Iterator[tuple[Any, ...]]:
+        for (name, field), value in zip(self.layout.fields.items(), values, strict=False):
+            if field.kind is list:
+                yield from _batches(name, zip(value))
+            elif field.kind is dict:
+                keys = value if field.key.load is None else map(field.key.form.pack, value)
+                yield from _batches(name, zip(keys, value.values(), strict=True))
+            elif (data := to_bytes(field.value.form.pack(value))) != field.default_bytes:
+                yield name, data
+
+    @classmethod
+    def restore(cls, layout: Layout, chunks: Iterable[bytes]) -> TransactionalStore:
+        """Return the store that a snapshot holds. It may be the snapshot of a plain state.
+
+        Raises:
+            ConfigurationInvalid: The class lacks a field of the snapshot, or its type differs.
+            SnapshotDamaged: The chunks are not a valid snapshot.
+        """
+        fields = layout.fields
+        unpacks = {name: snapshot_form(field).unpack for name, field in fields.items()}
+        found: dict[str, Any] = {name: field.kind() for name, field in fields.items() if field.kind}
+        for name, data, *batch in read_records(chunks):
+            try:
+                field = fields[name]
+                if batch:
+                    _restore_batch(field, found[name], data, batch[0])
+                    continue
+                value = unpacks[name](from_bytes(data))
+            except (KeyError, TypeError):
+                raise layout.mismatch(name) from None
+            if field.kind is dict:
+                found[name][value[0]] = field.value.store(value[1])
+            elif field.kind is list:
+                found[name].append(field.value.store(value))
+            else:
+                found[name] = value
+        store = cls(layout, layout.new())
+        store._set((fields[name], value) for name, value in found.items())
+        return store
+
+
+def _container(field: StateField, value: Any) -> Any:
+    assert field.kind is not None
+    if not isinstance(value, field.kind):
+        raise StateError(f"{field.path}: {value!r} is not a {field.kind.__name__}")
+    return value
+
+
+def _stored(field: StateField, value: Any) -> Any:
+    """Validate the value of a field. Return a container's items in their stored form."""
+    if isinstance(value, StateDict | StateList) and value.field.annotation == field.annotation:
+        return value.stored()
+    key, store = field.key.normalize, field.value.store
+    try:
+        if field.kind is dict:
+            return {key(k): store(v) for k, v in _container(field, value).items()}
+        if field.kind is list:
+            return list(map(store, _container(field, value)))
+        return field.value.normalize(value)
+    except Mismatch as fault:
+        raise StateError(f"{field.path}: {fault}") from None
+
+
+def _assign(container: Any, items: Any, before: Any) -> None:
+    """Replace a container's items. ``before`` is its plain copy, if the call was given one."""
+    if isinstance(items, dict):
+        new, old = (chain(each, each.values()) for each in (items, before or {}))
+        if before is None or len(items) != len(before) or any(map(is_not, new, old)):
+            container.clear()
+            container.update(items)
+    elif before is None:
+        container[:] = items
+    else:
+        for position in compress(count(), map(is_not, items, before)):
+            container[position] = items[position]
+        if len(items) != len(before):
+            container[min(len(items), len(before)) :] = items[len(before) :]
+
+
+def _batches(name: str, rows: Iterable[tuple[Any, ...]]) -> Iterator[tuple[str, bytes, int]]:
+    pack, batch, length = packer(), bytearray(), 0
+    for row in rows:
+        batch += memoryview(pack(row))[1:]  # without the header of the array
+        length += len(row)
+        if len(batch) >= CHUNK_BYTES_MAX:
+            yield name, bytes(batch), length
+            batch, length = bytearray(), 0
+    if length:
+        yield name, bytes(batch), length
+
+
+def _restore_batch(field: StateField, items: Any, data: bytes, length: int) -> None:
+    values = from_bytes(_ARRAY_32 + length.to_bytes(4, "big") + data)
+    # The schema in force vouches for the rest, and decoding every item is what a batch avoids.
+    (field.value.load or field.value.form.unpack)(values[-1])
+    if field.kind is list:
+        items += values
+        return
+    field.key.form.unpack(values[0])
+    keys = values[::2] if field.key.load is None else map(field.key.form.unpack, values[::2])
+    items.update(zip(keys, values[1::2], strict=True))
