@@ -5,7 +5,7 @@ from paxos import typed
 
 
 @dataclass
-class Bank:  # the state, the same on every replica
+class Bank(typed.State):  # the state, the same on every replica
     money: dict[str, int] = field(default_factory=dict)
 
 

@@ -5,7 +5,7 @@ from paxos import typed
 
 
 @dataclass
-class Counter:  # the replicated state
+class Counter(typed.State):  # the replicated state
     total: int = 0
 
 

@@ -4,7 +4,7 @@ from paxos import CommandFailed, Stamp, typed
 
 
 @dataclass
-class Inventory:
+class Inventory(typed.State):
     stock: dict[str, int] = field(default_factory=dict)  # SKU: items available
     holds: dict[str, tuple[str, int]] = field(default_factory=dict)  # order: (SKU, expiry time)
 

@@ -14,7 +14,7 @@ class Item:
 
 
 @dataclass
-class Inventory:
+class Inventory(typed.State):
     stock: dict[str, Item] = field(default_factory=dict)  # version 1 has dict[str, int]
     holds: dict[str, tuple[str, int]] = field(default_factory=dict)
 

@@ -1,0 +1,434 @@
+"""What a typed client sends is what arrives, also if the two sides have different classes."""
+
+import sys
+from dataclasses import dataclass, field, make_dataclass
+from decimal import Decimal
+from typing import Annotated, NamedTuple
+
+import pydantic
+import pytest
+from hypothesis import given
+
+import paxos
+from jepsen_like.harness.typed_strategies import values_of
+from paxos import CommandFailed, Need, Stamp, typed
+from paxos.core.authorizer import Authorizer
+from paxos.core.config import FEATURE
+from paxos.core.sessions import SessionTable
+from paxos.errors import RequestFailed, RequestForbidden
+from statemachines.typed.client import FALLBACK_CALLS
+from statemachines.typed.defaults import adder, resolver
+from statemachines.typed.rejections import SEPARATOR
+from statemachines.typed.requests import Encoding, encode
+
+
+@dataclass
+class Empty(typed.State):
+    pass
+
+
+class Direct:
+    """A connection that calls one machine, at a feature level."""
+
+    def __init__(self, machine, feature=FEATURE):
+        self.machine, self.at, self.commands = machine, Stamp(1, 0, 0), 0
+        self.at.feature = feature
+        schema = machine.common_schema(1, [machine.describe()], b"", True)
+        machine.adopt(1, schema if feature >= 6 else b"")
+
+    def execute(self, name, command):
+        self.commands += 1
+        return self._reply(self.machine.apply, command, self.at)
+
+    def query(self, name, query, level):
+        return self._reply(self.machine.query, query)
+
+    def watch_once(self, name, query):
+        return self._reply(self.machine.watch, query)
+
+    def _reply(self, method, *arguments):
+        try:
+            return 1, method(*arguments)
+        except CommandFailed as error:
+            raise RequestFailed(str(error), 1) from None
+
+
+def client_of(*requests, state=Empty, feature=FEATURE):
+    return typed.BlockingClient(Direct(typed.Machine(state, *requests), feature), "m")
+
+
+def record(name, **defaults):
+    fields = [(key, int, field(default=value)) for key, value in defaults.items()]
+    return make_dataclass(name, fields, frozen=True)
+
+
+def echo(kind, annotation, seen=None, **default):
+    """Return a request class that returns its only field."""
+
+    @dataclass(frozen=True)
+    class Echo(kind[Empty, annotation]):
+        value: annotation = field(**default)
+
+        def apply(self, state, at):
+            return self.answer(state)
+
+        def answer(self, state):
+            if seen is not None:
+                seen.append(self.value)
+            return self.value
+
+    return Echo
+
+
+def call(client, request):
+    methods = {typed.Command: client.submit, typed.Query: client.read, typed.Watch: client.watch}
+    return next(method for kind, method in methods.items() if isinstance(request, kind))(request)
+
+
+KINDS = pytest.mark.parametrize("kind", [typed.Command, typed.Query, typed.Watch])
+
+
+@KINDS
+@pytest.mark.parametrize("feature", [6, 7, FEATURE])
+@pytest.mark.parametrize("value", [60, 600, 5])
+def test_field_arrives_although_the_defaults_differ(kind, feature, value):
+    client = client_of(echo(kind, int, default=60), feature=feature)
+    assert call(client, echo(kind, int, default=600)(value)) == value
+
+
+@dataclass(frozen=True)
+class Other:
+    name: str
+
+
+SHAPES = {
+    "record": (lambda r: r, lambda v: v),
+    "optional": (lambda r: r | None, lambda v: v),
+    "tuple": (lambda r: tuple[int, tuple[r, ...]], lambda v: (1, (v, v))),
+    "dict": (lambda r: dict[r, list[r]], lambda v: {v: [v]}),
+    "set": (lambda r: frozenset[r], lambda v: frozenset([v])),
+    "union": (lambda r: Other | r | tuple[int, ...] | int, lambda v: v),
+    "tagged": (lambda r: r | record("Twin", seconds=1), lambda v: v),
+}
+
+
+@KINDS
+@pytest.mark.parametrize(("annotate", "wrap"), SHAPES.values(), ids=SHAPES)
+@pytest.mark.parametrize("value", [60, 600, 5])
+def test_nested_record_arrives_and_returns_although_the_defaults_differ(
+    kind, annotate, wrap, value
+):
+    theirs, ours, seen = record("Limit", seconds=60), record("Limit", seconds=600), []
+    client = client_of(echo(kind, annotate(theirs), seen))
+    assert call(client, echo(kind, annotate(ours))(wrap(ours(value)))) == wrap(ours(value))
+    assert seen == [wrap(theirs(value))]
+
+
+def test_default_that_is_a_record_arrives_with_its_own_defaults():
+    theirs, ours = record("Limit", seconds=60), record("Limit", seconds=600)
+    client = client_of(echo(typed.Command, theirs, default=theirs()))
+    assert client.submit(echo(typed.Command, ours, default=ours())()) == ours(600)
+
+
+@KINDS
+@pytest.mark.parametrize("feature", [5, 7, FEATURE])
+def test_field_that_the_replica_lacks_is_ignored_at_its_default_and_refused_otherwise(
+    kind, feature
+):
+    ours = record("Limit", seconds=60, tries=1)
+    client = client_of(echo(kind, record("Limit", seconds=60)), feature=feature)
+    assert call(client, echo(kind, ours)(ours(5))) == ours(5)
+    with pytest.raises(typed.RequestNotKnown):
+        call(client, echo(kind, ours)(ours(5, 2)))
+
+
+def test_changed_default_arrives_beside_a_field_that_the_replica_lacks():
+    ours = record("Limit", seconds=600, tries=1)
+    client = client_of(echo(typed.Command, record("Limit", seconds=60)))
+    assert client.submit(echo(typed.Command, ours)(ours())) == ours()
+
+
+def test_result_is_the_same_on_a_replica_whose_later_version_has_more_fields():
+    old = echo(typed.Command, record("Limit", seconds=60))
+    new = echo(typed.Command, record("Limit", seconds=60, tries=1))
+    machines = [typed.Machine(Empty, old), typed.Machine(Empty, new, version=2)]
+    schema = machines[0].common_schema(1, [each.describe() for each in machines], b"", True)
+    at = Stamp(1, 0, 0)
+    at.feature = FEATURE
+    command = encode(old(old.__annotations__["value"]()), Encoding.EXACT)
+    for machine in machines:
+        machine.adopt(1, schema)
+    assert machines[0].apply(command, at) == machines[1].apply(command, at)
+
+
+Inner = record("Inner", a=1, b=2)
+Nested = tuple[
+    Inner | Other | None, dict[Inner, frozenset[Inner]], list[Inner | record("Twin", a=1)]
+]
+
+
+@given(values_of(Nested))
+def test_resolving_the_added_defaults_gives_back_the_packed_value(value):
+    form = typed.form_of(Nested)
+    plain = form.pack(value)
+    assert resolver(form.schema)(adder(form.schema)(plain)) == plain
+    assert form.unpack(adder(form.schema, "")(plain)) == value
+
+
+def test_client_falls_back_below_level_8_and_returns_to_format_2_after_the_upgrade():
+    made = echo(typed.Command, int)
+    connection = Direct(typed.Machine(Empty, made), 7)
+    client = typed.BlockingClient(connection, "m")
+    for number in range(FALLBACK_CALLS + 1):
+        assert client.submit(made(number)) == number
+    assert connection.commands == FALLBACK_CALLS + 2
+    connection.at.feature = FEATURE
+    client.submit(made(0))
+    with pytest.raises(typed.RequestNotKnown, match="no class matches"):
+        client_of().submit(made(0))
+    assert connection.commands == FALLBACK_CALLS + 3
+
+
+def test_command_below_level_6_omits_its_defaults_so_that_mixed_replicas_agree():
+    made = echo(typed.Command, int, default=1)
+    connection, sent = Direct(typed.Machine(Empty, made), 5), []
+    execute = connection.execute
+    connection.execute = lambda name, command: sent.append(command) or execute(name, command)
+    typed.BlockingClient(connection, "m").submit(made())
+    assert sent[-1] == typed.request_bytes(made())
+
+
+def test_client_falls_back_if_an_old_replica_denies_what_it_cannot_decode():
+    made = echo(typed.Command, int)
+    connection = Direct(typed.Machine(Empty, made), 7)
+    execute = connection.execute
+
+    def deny_format_2(name, command):
+        if command != typed.request_bytes(made(1)):
+            raise RequestForbidden("not allowed", 1)
+        return execute(name, command)
+
+    connection.execute = deny_format_2
+    client = typed.BlockingClient(connection, "m")
+    assert client.submit(made(1)) == 1
+    with pytest.raises(RequestForbidden):
+        client.submit(made(2))
+
+
+def test_needs_of_a_command_in_format_2_does_not_run_below_level_8():
+    @dataclass(frozen=True)
+    class Guarded(typed.Command[Empty, None]):
+        def needs(self, state):
+            return Need("write", str(1 / 0))
+
+        def apply(self, state, at):
+            pass
+
+    authorizer = Authorizer({"m": typed.Machine(Empty, Guarded)}, SessionTable(1))
+    command = encode(Guarded(), Encoding.EXACT)
+    with pytest.raises(ZeroDivisionError):
+        authorizer.check_command("ann", "m", command)
+    authorizer.rights.feature = 7
+    authorizer.check_command("ann", "m", command)
+
+
+# --- constructors ---------------------------------------------------------------------------------
+
+
+@dataclass(frozen=True)
+class Money:
+    cents: int = 1
+    notes: list[str] = field(default_factory=list)
+
+    def __post_init__(self):
+        object.__setattr__(self, "cents", self.cents * 100)
+        object.__setattr__(self, "currency", "EUR")
+        self.notes.append("converted")
+
+
+@dataclass(frozen=True)
+class OwnInit:
+    cents: int
+
+    def __init__(self, cents):
+        object.__setattr__(self, "cents", cents * 100)
+
+
+class Pair(NamedTuple):
+    cents: int
+
+
+class ScaledPair(Pair):
+    def __new__(cls, cents):
+        return super().__new__(cls, cents * 100)
+
+
+class Price(pydantic.BaseModel, frozen=True, populate_by_name=True):
+    cents: Annotated[int, pydantic.Field(gt=0, lt=1000, alias="Cents")]
+    rate: Decimal = Decimal(1)
+    tags: tuple[str, ...] = pydantic.Field(default_factory=tuple)
+
+    @pydantic.field_validator("cents")
+    @classmethod
+    def to_cents(cls, value):
+        return value * 100
+
+
+class Bill(pydantic.BaseModel, frozen=True):
+    cents: int
+    price: Price | None = None
+
+
+@KINDS
+@pytest.mark.parametrize("made", [Money, OwnInit, ScaledPair, Price])
+def test_constructor_converts_a_value_once(kind, made):
+    seen = []
+    request = echo(kind, made, seen)
+    sent = made(cents=60)
+    assert [call(client_of(request), request(sent)), *seen] == [sent, sent]
+    assert seen[0].cents == 6000
+
+
+def test_decoded_record_has_the_attributes_that_its_constructor_derives():
+    request = echo(typed.Command, Money)
+    assert client_of(request).submit(request(Money(6))).currency == "EUR"
+
+
+def test_logged_command_of_an_earlier_release_replays_with_its_conversion():
+    seen = []
+    request = echo(typed.Command, OwnInit, seen)
+    typed.Machine(Empty, request).apply(typed.request_bytes(request(OwnInit(6))), Stamp(1, 0, 0))
+    assert seen[0].cents == 60_000
+
+
+@dataclass(frozen=True)
+class Positive:
+    cents: int
+
+    def __post_init__(self):
+        if self.cents < 1:
+            raise CommandFailed("not positive")
+
+
+def test_replica_validates_a_request_but_not_a_stored_value():
+    lax = make_dataclass("Positive", [("cents", int)], frozen=True)
+    with pytest.raises(CommandFailed, match="not positive"):
+        client_of(echo(typed.Command, Positive)).submit(echo(typed.Command, lax)(lax(0)))
+    assert typed.form_of(Positive).unpack({"cents": 0}).cents == 0
+
+
+@pytest.mark.parametrize("base", [object, typed.State])
+@pytest.mark.parametrize(
+    "value", [OwnInit(6), ScaledPair(6), Price(cents=60), Bill(cents=1, price=Price(cents=60))]
+)
+def test_stored_record_comes_back_as_it_was(base, value):
+    @dataclass
+    class Shop(base):
+        items: dict[type(value), type(value)] = field(default_factory=dict)
+        last: type(value) | None = None
+
+    machine = typed.Machine(Shop)
+    machine.state = Shop({value: value}, value)
+    machine.restore(machine.snapshot())
+    assert machine.state == Shop({value: value}, value)
+
+
+def test_pydantic_model_that_could_lose_data_is_refused():
+    class Mutable(pydantic.BaseModel):
+        cents: int
+
+    class Open(pydantic.BaseModel, frozen=True, extra="allow"):
+        cents: int
+
+    class Private(pydantic.BaseModel, frozen=True):
+        _cents: int = 0
+
+    class Root(pydantic.RootModel[int], frozen=True):
+        pass
+
+    for made, why in (
+        (Mutable, "frozen=True"),
+        (Open, "extra"),
+        (Private, "private"),
+        (Root, "Root"),
+    ):
+        with pytest.raises(TypeError, match=why):
+            typed.form_of(made)
+
+
+# --- rejections -----------------------------------------------------------------------------------
+
+
+class Refusal(CommandFailed):
+    pass
+
+
+class NoFunds(Refusal):
+    def __init__(self, account, missing):
+        super().__init__()
+        self.account, self.missing, self.source = account, missing, sys
+
+    def __str__(self):
+        return f"{self.account} lacks {self.missing} in {self.source.__name__}"
+
+
+def raising(kind, error):
+    @dataclass(frozen=True)
+    class Fail(kind[Empty, int]):
+        def apply(self, state, at):
+            raise error()
+
+        def answer(self, state):
+            raise error()
+
+    return Fail
+
+
+@KINDS
+def test_rejection_arrives_with_its_class_message_and_plain_attributes(kind):
+    request = raising(kind, lambda: NoFunds("ann", Decimal(5)))
+    with pytest.raises(NoFunds) as caught:
+        call(client_of(request), request())
+    error = caught.value
+    assert isinstance(error, RequestFailed)
+    assert (error.account, error.missing, error.slot) == ("ann", Decimal(5), 1)
+    assert str(error) == error.reason == "ann lacks 5 in sys"
+
+
+def test_rejection_of_a_class_that_the_client_lacks_arrives_as_its_base():
+    made = type("OnlyOnTheReplica", (Refusal,), {})
+    request = raising(typed.Command, lambda: made("no"))
+    connection = Direct(typed.Machine(Empty, request))
+    with pytest.raises(RequestFailed) as sent:
+        connection.execute("m", encode(request(), Encoding.EXACT))
+    made.__name__ = "Renamed"
+
+    def fail(name, command):
+        raise sent.value
+
+    connection.execute = fail
+    with pytest.raises(Refusal, match=r"^no$") as caught:
+        typed.BlockingClient(connection, "m").submit(request())
+    assert not isinstance(caught.value, made)
+
+
+def test_rejection_matches_each_copy_of_its_class():
+    copies = [type("SoldOut", (CommandFailed,), {}) for _ in range(2)]
+    request = raising(typed.Command, copies[0])
+    with pytest.raises(copies[1]) as caught:
+        client_of(request).submit(request())
+    assert isinstance(caught.value, copies[0])
+
+
+@pytest.mark.parametrize("text", ["", "no", f"a{SEPARATOR}b", f"a{SEPARATOR}", "kpCA"])
+def test_plain_rejection_keeps_its_text(text):
+    request = raising(typed.Command, lambda: CommandFailed(text))
+    with pytest.raises(paxos.CommandFailed) as caught:
+        client_of(request).submit(request())
+    assert (type(caught.value), str(caught.value)) == (RequestFailed, text)
+
+
+def test_client_of_an_earlier_release_gets_the_bare_message():
+    request = raising(typed.Command, lambda: Refusal("no"))
+    with pytest.raises(Refusal, match=r"^no$"):
+        typed.Machine(Empty, request).apply(typed.request_bytes(request()), Stamp(1, 0, 0))
