@@ -18,6 +18,7 @@ from collections.abc import (
 )
 from itertools import chain, filterfalse
 from operator import index as as_index
+from operator import setitem
 from typing import Any, ClassVar, Self
 
 from statemachines.typed.encoding import Mismatch
@@ -35,11 +36,12 @@ class Container:
         field: The field of the state that this container is the value of.
     """
 
-    __slots__ = ("_guard", "_is_changed", "_items", "_load", "_store", "field")
+    __slots__ = ("_guard", "_items", "_load", "_normalize_key", "_store", "field")
     __hash__: ClassVar[None] = None  # type: ignore[assignment]
     _plain: ClassVar[type]
     _items: Any
     _guard: Guard
+    _normalize_key: Convert
     _store: Convert
     _load: Convert | None
     field: StateField
@@ -54,7 +56,8 @@ class Container:
         self = object.__new__(cls)
         self.field, self._guard, self._items = field, guard, stored
         self._store, self._load = field.value.store, field.value.load
-        self._forget()
+        self._normalize_key = field.key.normalize
+        self.discard_pending()
         return self
 
     @property  # type: ignore[misc]
@@ -74,14 +77,8 @@ class Container:
         """Return the items in a plain container."""
         raise NotImplementedError
 
-    def _forget(self) -> None:
-        """Forget how to undo the current command."""
-        raise NotImplementedError
-
-    def _begin(self) -> None:
-        self._guard.check(self.field.attribute)
-        self._guard.changed.append(self)
-        self._is_changed = True
+    def discard_pending(self) -> None:
+        """Forget the changes that wait for the commit."""
 
     def _loaded(self, stored: Iterator[Any]) -> Iterator[Any]:
         return stored if self._load is None else map(self._load, stored)
@@ -90,57 +87,49 @@ class Container:
 class StateDict(Container, MutableMapping[Any, Any]):
     """A ``dict`` field. A rollback also restores the order of its keys.
 
-    A deleted key cannot be put back in its old position. So deletions and insertions wait beside
-    ``_items`` until the commit, and only overwrites are made in place.
+    A deleted key cannot be put back in its old position. So it stays in ``_items`` until the commit
+    and is listed in ``_removed``. From then on, new keys wait in ``_added``.
     """
 
-    __slots__ = ("_added", "_original", "_overwritten", "_removed")
+    __slots__ = ("_added", "_is_copy", "_removed")
     _plain = dict
 
     def __len__(self) -> int:
         return len(self._items) - len(self._removed) + len(self._added)
 
     def __contains__(self, key: object) -> bool:
-        return key in self._added or (key in self._items and key not in self._removed)
+        if self._removed and (key in self._removed or key in self._added):
+            return key in self._added
+        return key in self._items
 
     def __iter__(self) -> Iterator[Any]:
-        return self._keys(iter) if self._removed else chain(self._items, iter(self._added))
+        return self._keys(iter)
 
     def __reversed__(self) -> Iterator[Any]:
         return self._keys(reversed)
 
     def __getitem__(self, key: Any) -> Any:
-        value = self.get(key, _MISSING)
-        if value is _MISSING:
-            raise KeyError(key)
-        return value
+        stored = (self._holder(key) if self._removed else self._items)[key]
+        return stored if self._load is None else self._load(stored)
 
     def __setitem__(self, key: Any, value: Any) -> None:
-        if not self._is_changed:
-            self._begin()
-        items = self._items
+        guard = self._guard
+        if not guard.is_writing:
+            guard.check(self.field.attribute)
+        items = self._holder(key) if self._removed else self._items
         try:
             stored = self._store(value)
-            if key not in items or key in self._removed:
-                self._added[self.field.key.normalize(key)] = stored
-                return
+            if key in items:
+                guard.undo.append((setitem, items, key, items[key]))
+            else:
+                key = self._normalize_key(key)
+                guard.undo.append((dict.pop, items, key, None))
         except Mismatch as fault:
             raise StateError(f"{self.field.path}[{key!r}]: {fault}") from None
-        if self._original is None:
-            self._overwritten.setdefault(key, items[key])
         items[key] = stored
 
     def __delitem__(self, key: Any) -> None:
-        if key not in self:
-            raise KeyError(key)
-        if not self._is_changed:
-            self._begin()
-        if key in self._added:
-            del self._added[key]
-        elif self._original is None:
-            self._removed[key] = None
-        else:
-            del self._items[key]
+        self.pop(key)
 
     def __or__(self, other: Any) -> Any:
         return self.copy() | other
@@ -154,21 +143,26 @@ class StateDict(Container, MutableMapping[Any, Any]):
 
     def get(self, key: Any, default: Any = None) -> Any:
         """Like ``dict.get``."""
-        if self._is_changed and key in self._added:
-            stored = self._added[key]
-        else:
-            stored = self._items.get(key, _MISSING)
-            if stored is _MISSING or key in self._removed:
-                return default
-        return stored if self._load is None else self._load(stored)
+        items = self._holder(key) if self._removed else self._items
+        if self._load is None:
+            return items.get(key, default)
+        return self._load(items[key]) if key in items else default
 
     def pop(self, key: Any, default: Any = _MISSING) -> Any:
         """Like ``dict.pop``."""
-        value = self.get(key, _MISSING)
-        if value is _MISSING and default is not _MISSING:
+        items = self._holder(key) if self._removed else self._items
+        if default is not _MISSING and key not in items:
             return default
-        del self[key]
-        return value
+        stored, guard = items[key], self._guard
+        if not guard.is_writing:
+            guard.check(self.field.attribute)
+        if self._is_copy or items is self._added:
+            del items[key]
+        else:
+            if not self._removed:
+                guard.pending.append(self)
+            self._removed[key] = None
+        return stored if self._load is None else self._load(stored)
 
     def popitem(self) -> tuple[Any, Any]:
         """Like ``dict.popitem``."""
@@ -178,10 +172,8 @@ class StateDict(Container, MutableMapping[Any, Any]):
 
     def clear(self) -> None:
         """Like ``dict.clear``."""
-        if not self._is_changed:
-            self._begin()
-        self._detach({})
-        self._added.clear()
+        self._guard.check(self.field.attribute)
+        self._continue_on({})
 
     def keys(self) -> KeysView[Any]:
         """Like ``dict.keys``."""
@@ -203,54 +195,49 @@ class StateDict(Container, MutableMapping[Any, Any]):
 
     def stored(self) -> dict[Any, Any]:
         """Return a copy of the items in their stored form."""
-        items = self._remaining()
-        items.update(self._added)
-        return items
+        return self._merged(self._items.copy())
 
     def commit(self) -> None:
-        """Keep the changes of the current command."""
-        for key in self._removed:
-            del self._items[key]
-        self._items.update(self._added)
-        self._forget()
+        """Make the changes that have waited."""
+        self._merged(self._items)
+        self.discard_pending()
 
-    def rollback(self) -> None:
-        """Undo the changes of the current command."""
-        if self._original is not None:
-            self._items = self._original
-        self._items.update(self._overwritten)
-        self._forget()
-
-    def _forget(self) -> None:
-        self._is_changed = False
+    def discard_pending(self) -> None:
+        """Forget the changes that wait for the commit."""
         self._added: dict[Any, Any] = {}
         self._removed: dict[Any, None] = {}
-        self._overwritten: dict[Any, Any] = {}
-        self._original: dict[Any, Any] | None = None  # set once ``_items`` is a private copy
+        self._is_copy = False
 
-    def _remaining(self) -> dict[Any, Any]:
-        items: dict[Any, Any] = self._items.copy()
+    def _merged(self, items: dict[Any, Any]) -> dict[Any, Any]:
         for key in self._removed:
             del items[key]
+        items |= self._added
         return items
 
-    def _detach(self, items: dict[Any, Any]) -> None:
-        """Continue on ``items``, where keys can be deleted at once."""
-        if self._original is None:
-            self._original = self._items
-        self._items, self._removed = items, {}
+    def _holder(self, key: Any) -> Any:
+        """Return the dictionary that has a key or would get it, while deletions are pending."""
+        return self._items if key in self._items and key not in self._removed else self._added
+
+    def _continue_on(self, items: dict[Any, Any]) -> None:
+        """Keep ``_items`` for a rollback, and use a copy whose keys can be deleted at once."""
+        self._guard.undo.append((setattr, self, "_items", self._items))
+        self._guard.pending.append(self)
+        self.discard_pending()
+        self._items, self._is_copy = items, True
 
     def _keys(self, order: Callable[[Any], Iterator[Any]]) -> Iterator[Any]:
         # Each iteration skips the removed keys, so draining a queue would take quadratic time.
         if len(self._removed) ** 2 > len(self._items):
-            self._detach(self._remaining())
+            self._continue_on(self.stored())
+        if not self._removed:
+            return order(self._items)
         old, new = filterfalse(self._removed.__contains__, order(self._items)), order(self._added)
         return chain(old, new) if order is iter else chain(new, old)
 
     def _values(self) -> Iterator[Any]:
         if self._removed:
             return map(self.__getitem__, self)
-        return self._loaded(chain(self._items.values(), iter(self._added.values())))
+        return self._loaded(iter(self._items.values()))
 
 
 class _Keys(KeysView[Any]):
@@ -286,7 +273,7 @@ class _Items(ItemsView[Any, Any]):
 class StateList(Container, MutableSequence[Any]):
     """A ``list`` field. Every change replaces a slice, and records what was there."""
 
-    __slots__ = ("_undo",)
+    __slots__ = ()
     _plain = list
 
     def __len__(self) -> int:
@@ -381,20 +368,6 @@ class StateList(Container, MutableSequence[Any]):
         """Return a copy of the items in their stored form."""
         return list(self._items)
 
-    def commit(self) -> None:
-        """Keep the changes of the current command."""
-        self._forget()
-
-    def rollback(self) -> None:
-        """Undo the changes of the current command."""
-        for where, old in reversed(self._undo):
-            self._items[where] = old
-        self._forget()
-
-    def _forget(self) -> None:
-        self._is_changed = False
-        self._undo: list[tuple[slice, list[Any]]] = []
-
     def _slice_at(self, index: int) -> slice:
         start = range(len(self._items))[index]  # raises IndexError
         return slice(start, start + 1)
@@ -406,8 +379,8 @@ class StateList(Container, MutableSequence[Any]):
             raise StateError(f"{self.field.path}[]: {fault}") from None
 
     def _replace(self, where: slice, stored: list[Any]) -> None:
-        if not self._is_changed:
-            self._begin()
-        start = where.indices(len(self._items))[0]
-        self._undo.append((slice(start, start + len(stored)), self._items[where]))
-        self._items[where] = stored
+        self._guard.check(self.field.attribute)
+        items = self._items
+        start = where.indices(len(items))[0]
+        self._guard.undo.append((setitem, items, slice(start, start + len(stored)), items[where]))
+        items[where] = stored

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple, get_args, get_origin
 
 from paxos.core.errors import ConfigurationInvalid
-from statemachines.typed.arms import Schema, arms_of, content_of, is_plain, kind_of
+from statemachines.typed.arms import SCALAR_TYPES, Schema, arms_of, content_of, is_plain, kind_of
 from statemachines.typed.encoding import from_bytes, to_bytes
 from statemachines.typed.forms import Convert, Form
 from statemachines.typed.names import declared_fields
@@ -161,7 +161,17 @@ def _item(annotation: Any) -> Item:
     if not all(map(is_plain, leaves)):
         return Item(form, round_trip, encode, decode)
     normalize = round_trip if any(each in _CHANGED_BY_ENCODING for each in leaves) else pack
+    if kind_of(form.schema) == "tuple" and normalize is pack:
+        normalize = _tuple_check(content_of(form.schema), pack)
     return Item(form, normalize, normalize, None)
+
+
+def _tuple_check(schemas: list[Schema], pack: Convert) -> Convert:
+    """Return a faster ``pack`` for a tuple whose items have exactly the annotated scalar types."""
+    types = [SCALAR_TYPES[each][0] if isinstance(each, str) else None for each in schemas]
+    return lambda value: (
+        value if type(value) is tuple and [*map(type, value)] == types else pack(value)
+    )
 
 
 def _leaves(schema: Schema) -> list[Schema]:

@@ -22,14 +22,20 @@ class StateError(CommandCrashed):
 
 
 class Guard:
-    """Tracks whether a state may be changed now, and which of its containers were changed."""
+    """Tracks whether a state may be changed now, and how to undo the current command.
 
-    __slots__ = ("changed", "is_writing", "state")
+    Attributes:
+        undo: For each change of a container, a function that reverses it, and its arguments.
+        pending: The dictionaries whose deletions wait for the commit.
+    """
+
+    __slots__ = ("is_writing", "pending", "state", "undo")
 
     def __init__(self, state: object) -> None:
         self.state = state
         self.is_writing = False
-        self.changed: list[Any] = []
+        self.undo: list[tuple[Any, ...]] = []
+        self.pending: list[Any] = []
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Become None in a deep copy of the state, which is an ordinary dataclass."""

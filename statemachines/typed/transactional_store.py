@@ -71,46 +71,48 @@ class TransactionalStore:
 
     # --- transactions ---
 
-    def write(self, function: Callable[..., R], *arguments: Any) -> R:
+    def write(self, function: Callable[..., R], *arguments: Any, may_change: bool = True) -> R:
         """Call a function with the state. Keep its changes if it returns and they are valid."""
-        guard = self._guard
-        guard.is_writing = True
+        state, guard = self.state, self._guard
+        copies: dict[str, Any] = {}
+        guard.is_writing = may_change
         try:
-            result = self.read(function, *arguments)
+            while True:
+                try:
+                    result = function(state, *arguments)
+                    if len(state.__dict__) != self._attribute_count or any(
+                        map(is_not, self._get(state), self._committed)
+                    ):
+                        self._accept_assignments(copies)
+                    break
+                except BaseException as error:
+                    self._rollback()
+                    if isinstance(error, Mismatch):  # the result has the wrong type
+                        raise StateError(str(error)) from None
+                    if type(error) is not TypeError or not self._use_plain_copy(str(error), copies):
+                        raise
         finally:
             guard.is_writing = False
-        for container in guard.changed:
-            container.commit()
-        guard.changed.clear()
+        guard.undo.clear()
+        while guard.pending:
+            guard.pending.pop().commit()
         return result
+
+    def read(self, function: Callable[..., R], *arguments: Any) -> R:
+        """Call a function with the state, and raise StateError if it changes anything."""
+        return self.write(function, *arguments, may_change=False)
 
     def trial(self, function: Callable[[Any], R]) -> R:
         """Call a function that may change the state, and discard its changes."""
         return self.copy().write(function)
 
-    def read(self, function: Callable[..., R], *arguments: Any) -> R:
-        """Call a function with the state. Outside ``write``, it fails if it changes anything."""
-        state = self.state
-        copies: dict[str, Any] = {}
-        while True:
-            try:
-                result = function(state, *arguments)
-                if len(vars(state)) != self._attribute_count or any(
-                    map(is_not, self._get(state), self._committed)
-                ):
-                    self._accept_assignments(copies)
-                return result
-            except BaseException as error:
-                self._rollback()
-                if isinstance(error, Mismatch):  # the result has the wrong type
-                    raise StateError(str(error)) from None
-                if type(error) is not TypeError or not self._use_plain_copy(str(error), copies):
-                    raise
-
     def _rollback(self) -> None:
-        for container in self._guard.changed:
-            container.rollback()
-        self._guard.changed.clear()
+        guard = self._guard
+        while guard.pending:
+            guard.pending.pop().discard_pending()
+        while guard.undo:
+            reverse, *arguments = guard.undo.pop()
+            reverse(*arguments)
         vars(self.state).clear()
         self._reset_attributes()
 
