@@ -1,4 +1,4 @@
-"""Version 2 of the typed state machine in the recorded clusters, with another state."""
+"""Later versions of the typed state machine in the recorded clusters, with other states."""
 
 from __future__ import annotations
 
@@ -34,6 +34,24 @@ class Report(typed.Query[Stock, str]):
 
 def count_deliveries(old, at):
     return Stock(old.counts, len(old.deliveries))
+
+
+@dataclass
+class CheckedStock(typed.State):
+    counts: dict[str, int] = field(default_factory=dict)
+    deliveries: int = 0
+
+
+@dataclass(frozen=True)
+class Miscount(typed.Command[CheckedStock, None]):
+    def apply(self, stock, at):
+        stock.deliveries += 1
+        stock.counts["bolt"] = "many"
+
+
+def adopted():
+    """Return version 3, which adopts ``typed.State`` without a migration."""
+    return typed.Machine(CheckedStock, Receive, Report, Miscount, version=3, previous=machine())
 
 
 def machine():

@@ -1,4 +1,4 @@
-"""A typed state machine through a rolling upgrade, a new feature level and a new version."""
+"""A typed state machine through a rolling upgrade, a new feature level and two new versions."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ from tests.upgrade.rolling import NODES, PAUSE_S, WAIT_S, found_by_release_befor
 pytestmark = [pytest.mark.processes, pytest.mark.slow]
 
 FIRST, SECOND = f"{inventory.__name__}:stock_machine", f"{inventory_v2.__name__}:machine"
+THIRD = f"{inventory_v2.__name__}:adopted"
 
 
 class Deliveries:
@@ -77,13 +78,13 @@ def test_typed_machine_keeps_every_write_through_both_upgrades(
         await trio.run_process(release.command("upgrade", "--config", str(rolling.config)))
         await rolling.wait_raised()
 
-    async def upgrade_the_machine(deliveries):
-        rolling.config.write_text(rolling.config.read_text().replace(FIRST, SECOND))
+    async def upgrade_the_machine(deliveries, old, new, version):
+        rolling.config.write_text(rolling.config.read_text().replace(old, new))
         for node in NODES:
             await step(deliveries)
-            await wait_version(1)
+            await wait_version(version - 1)
             await rolling.upgrade(node)
-        await wait_version(2)
+        await wait_version(version)
 
     async def run():
         async with running(rolling, NODES), trio.open_nursery() as nursery:
@@ -92,7 +93,10 @@ def test_typed_machine_keeps_every_write_through_both_upgrades(
             nursery.start_soon(deliveries.run)
             await step(deliveries)
             await upgrade_the_library(deliveries)
-            await upgrade_the_machine(deliveries)
+            await upgrade_the_machine(deliveries, FIRST, SECOND, 2)
+            await upgrade_the_machine(deliveries, SECOND, THIRD, 3)
+            with pytest.raises(typed.StateError, match="counts"):
+                await deliveries.stock.submit(inventory_v2.Miscount())
             await step(deliveries)
             deliveries.is_wanted = False
             await deliveries.ended.wait()
@@ -109,4 +113,4 @@ def test_typed_machine_keeps_every_write_through_both_upgrades(
     trio.run(run)
     for node in NODES:
         directory = rolling.config.parent / f"node-{node}"
-        assert check_replay(directory, {"stock": inventory_v2.machine}).commands > 0
+        assert check_replay(directory, {"stock": inventory_v2.adopted}).commands > 0
