@@ -16,7 +16,7 @@ from typing import Any
 import trio
 from trio.lowlevel import current_trio_token
 
-_BYTES = frozenset({bytes, bytearray, memoryview})
+_BYTES_ONLY = frozenset({bytes})
 
 
 class OwningRun:
@@ -82,8 +82,10 @@ if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_leave_all)
 
 
-def check_one(machine: object, item: object, what: str) -> None:
-    """Check that ``machine`` is a string and ``item`` is bytes-like.
+def checked_one(machine: object, item: object, what: str) -> bytes:
+    """Check that ``machine`` is a string, and return the bytes-like ``item`` as bytes.
+
+    A buffer is copied, because the caller may reuse it before the request is sent or retried.
 
     Args:
         machine: The state machine's name.
@@ -94,15 +96,16 @@ def check_one(machine: object, item: object, what: str) -> None:
         TypeError: An argument has the wrong type.
     """
     if type(machine) is str and type(item) is bytes:
-        return
+        return item
     if not isinstance(machine, str):
         raise TypeError(f"a state machine's name must be a str, not {_kind(machine)}")
     if not isinstance(item, bytes | bytearray | memoryview):
         raise TypeError(_not_bytes(item, what))
+    return bytes(memoryview(item))
 
 
-def check_many(machine: object, items: Sequence[Any], what: str) -> None:
-    """Like ``check_one``, for a sequence of commands or queries."""
+def checked_many(machine: object, items: Sequence[Any], what: str) -> list[bytes]:
+    """Like ``checked_one``, for a sequence of commands or queries, which is copied too."""
     if isinstance(items, str | bytes | bytearray | memoryview):
         raise TypeError(
             f"expected a list of {_plural(what)} as bytes, not a single {_kind(items)}:"
@@ -110,9 +113,10 @@ def check_many(machine: object, items: Sequence[Any], what: str) -> None:
         )
     if not isinstance(machine, str):
         raise TypeError(f"a state machine's name must be a str, not {_kind(machine)}")
-    if not _BYTES.issuperset(map(type, items)):
-        for item in items:
-            check_one(machine, item, what)
+    copied = [*items]
+    if _BYTES_ONLY.issuperset(map(type, copied)):
+        return copied
+    return [checked_one(machine, item, what) for item in copied]
 
 
 def check_choice(value: str, choices: Collection[str], what: str) -> None:

@@ -25,7 +25,7 @@ from trio.lowlevel import reschedule, wait_task_rescheduled
 
 from paxos import codec
 from paxos.client.admin.methods import Administers
-from paxos.client.argument_checks import OwningRun, check_many, check_one
+from paxos.client.argument_checks import OwningRun, checked_many, checked_one
 
 # These are also re-exported from this module.
 from paxos.client.freshness import LEVELS as LEVELS
@@ -359,7 +359,7 @@ class Client(OffersRecipes, Administers):
             CommandFailed: The state machine rejected the query (``RequestFailed``).
             RequestRefused: The read timed out.
         """
-        check_one(machine, query, "query")
+        query = checked_one(machine, query, "query")
         wanted = freshness(level, max_age)
         if max_age and self._own_node is not None:
             self._deadline(timeout)  # raises if the client is closed or in another run
@@ -465,7 +465,7 @@ class Client(OffersRecipes, Administers):
             CommandFailed: The state machine rejected the query (``RequestFailed``).
             RequestRefused: The watch timed out, or the replica has too many watches.
         """
-        check_one(machine, query, "query")
+        query = checked_one(machine, query, "query")
         if self._reader is not None:
             self._reader.saw(self._core.seen_through)
             return await self._reader.watch_once(machine, query, timeout=timeout)
@@ -505,7 +505,7 @@ class Client(OffersRecipes, Administers):
 
         Later commands of this client wait for the response, so the result does not reflect them.
         """
-        check_one(machine, query, "query")
+        query = checked_one(machine, query, "query")
         pure.check_name(machine)
         if self._closed:
             return partial(self.read, machine, query)  # raises the reason
@@ -624,7 +624,7 @@ class Client(OffersRecipes, Administers):
         self, machine: str, commands: Sequence[bytes], callback: Callback, timeout: float | None
     ) -> Sequence[int]:
         """Like ``submit_nowait``, but return one token per command for ``_give_up``."""
-        check_many(machine, commands, "command")
+        commands = checked_many(machine, commands, "command")
         deadline = self._deadline(timeout)
         self._begin_calls()  # preserves the submission order
         tokens = self._core.submit(machine, commands, deadline)
@@ -642,7 +642,7 @@ class Client(OffersRecipes, Administers):
         timeout: float | None,
     ) -> Sequence[int]:
         """Like ``read_nowait``, but return one token per query for ``_give_up``."""
-        check_many(machine, queries, "query")
+        queries = checked_many(machine, queries, "query")
         if self._reader is not None:
             self._reader.saw(self._core.seen_through)
             tokens = self._reader._begin_queries(machine, queries, callback, wanted, timeout)
@@ -692,7 +692,7 @@ class Client(OffersRecipes, Administers):
             if len(self._calls) >= FLUSH_COUNT and self._connection is not None:
                 self._flush()
         else:
-            check_one(machine, item, "command" if wanted is None else "query")
+            item = checked_one(machine, item, "command" if wanted is None else "query")
             pure.check_name(machine)
             deadline = self._deadline(timeout)
             self._begin_calls()

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
+from paxos.client.argument_checks import checked_one
 from paxos.core.client_events import Done, Outcome
 from paxos.core.errors import PaxosError
 from paxos.core.ids import Slot
@@ -32,7 +33,7 @@ async def execute_or_undo(
     in_client: InClient, machine: str, command: bytes, undo: Undo, timeout_s: float | None = None
 ) -> tuple[Slot, bytes]:
     """Implement ``UndoingClient.execute_or_undo`` for trio, asyncio and plain threads."""
-    request = _Request(machine, command, undo, timeout_s)
+    request = _Request(machine, checked_one(machine, command, "command"), undo, timeout_s)
     try:
         done: Done = await in_client(request.send)
         return done.slot, done.data

@@ -356,7 +356,8 @@ class Client:
             self._late.extend([Ended(token, self._too_many()) for token in tokens])
             return tokens
         longest, token = options.command_bytes_max, start
-        for command in commands:
+        for given in commands:
+            command = given if type(given) is bytes else bytes(given)  # the caller may reuse it
             if len(command) > longest:
                 text = f"a command may have {longest} bytes, not {len(command)}"
                 self._late.append(Ended(token, Refused(text)))
@@ -409,7 +410,7 @@ class Client:
         check_name(machine)
         if at_least is None:
             at_least = self._seen_through if level is Level.SESSION or max_age else 0
-        asked = enumerate(queries, self._next_token)
+        asked = enumerate(map(bytes, queries), self._next_token)
         if max_age is None:
             return self._ask([Read(n, level, machine, q, at_least) for n, q in asked], deadline)
         level = Level.LINEARIZABLE
@@ -431,7 +432,7 @@ class Client:
             ValueError: The name is too long.
         """
         check_name(machine)
-        watch = Watch(self._next_token, machine, query, self._seen_through)
+        watch = Watch(self._next_token, machine, bytes(query), self._seen_through)
         return self._ask((watch,), deadline)[0]
 
     def cancel(self, token: int) -> None:

@@ -17,7 +17,7 @@ from contextlib import AbstractContextManager, asynccontextmanager
 from functools import partial, update_wrapper
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar, cast
 
-from paxos.client.argument_checks import check_one
+from paxos.client.argument_checks import checked_many, checked_one
 from paxos.client.bridge.facade import ClientFacade, call_back
 from paxos.client.bridge.requests import (
     NOWHERE,
@@ -88,7 +88,7 @@ class AsyncioClient(ClientFacade, OffersRecipes):
 
     async def submit(self, machine: str, command: bytes, *, timeout: float | None = None) -> Done:
         """Submit a command and wait for its result; see ``Client.submit``."""
-        check_one(machine, command, "command")
+        command = checked_one(machine, command, "command")
         done: Done = await self._outcome(commands_to(machine, timeout), command)
         return done
 
@@ -102,7 +102,7 @@ class AsyncioClient(ClientFacade, OffersRecipes):
         timeout: float | None = None,
     ) -> Answer:
         """Query a state machine; see ``Client.read``."""
-        check_one(machine, query, "query")
+        query = checked_one(machine, query, "query")
         wanted = freshness(level, max_age)
         if max_age and self._has_node:
             await asyncio.sleep(0)  # a task that reads in a loop must not starve other tasks
@@ -117,11 +117,34 @@ class AsyncioClient(ClientFacade, OffersRecipes):
         """Submit several commands in order; see ``Client.submit_many``."""
         if not len(commands):
             return []
+        commands = checked_many(machine, commands, "command")
         instead = partial(Many, commands_to(machine, timeout), commands)
         return cast("list[Outcome]", await self._outcome(NOWHERE, b"", instead))
 
-    read_many = _in_thread(Client.read_many)
-    watch_once = _in_thread(Client.watch_once)
+    async def read_many(
+        self,
+        machine: str,
+        queries: Sequence[bytes],
+        *,
+        level: LevelName = "linearizable",
+        max_age: float | None = None,
+        timeout: float | None = None,
+    ) -> list[Outcome]:
+        """Send several queries at once; see ``Client.read_many``."""
+        queries = checked_many(machine, queries, "query")
+        return await self._read_many(
+            machine, queries, level=level, max_age=max_age, timeout=timeout
+        )
+
+    async def watch_once(
+        self, machine: str, query: bytes, *, timeout: float | None = None
+    ) -> Answer:
+        """Wait until a state machine has an event for ``query``; see ``Client.watch_once``."""
+        query = checked_one(machine, query, "query")
+        return await self._watch_once(machine, query, timeout=timeout)
+
+    _read_many = _in_thread(Client.read_many)
+    _watch_once = _in_thread(Client.watch_once)
     read_barrier = _in_thread(Client.read_barrier)
     status = _in_thread(Client.status)
     members_status = _in_thread(Client.members_status)
@@ -136,7 +159,7 @@ class AsyncioClient(ClientFacade, OffersRecipes):
 
     async def execute(self, machine: str, command: bytes) -> tuple[Slot, bytes]:
         """Like ``submit``, but return ``(slot, result)``. State machine clients call this."""
-        check_one(machine, command, "command")
+        command = checked_one(machine, command, "command")
         done: Done = await self._outcome(commands_to(machine, None), command)
         return done.slot, done.data
 
@@ -164,7 +187,7 @@ class AsyncioClient(ClientFacade, OffersRecipes):
 
     def start_query(self, machine: str, query: bytes) -> Callable[[], Awaitable[Answer]]:
         """Send a linearizable query now; see ``Client.start_query``."""
-        check_one(machine, query, "query")
+        query = checked_one(machine, query, "query")
         check_name(machine)  # an error in the client thread would stop the client
         started: list[Callable[[], Awaitable[Answer]]] = []
         self._begin(Immediate(lambda client: started.append(client.start_query(machine, query))))

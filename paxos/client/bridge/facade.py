@@ -6,7 +6,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
-from paxos.client.argument_checks import check_many
+from paxos.client.argument_checks import checked_many
 from paxos.client.bridge.requests import Commands, Queries
 from paxos.client.client import Callback, LevelName
 from paxos.client.freshness import freshness
@@ -66,7 +66,7 @@ class ClientFacade(ABC):
         timeout: float | None = None,
     ) -> None:
         """Submit commands without waiting. ``callback`` gets each one's index and outcome."""
-        check_many(machine, commands, "command")
+        commands = checked_many(machine, commands, "command")
         self._begin_many(Commands(machine, timeout, plain=True), commands, callback)
 
     def read_nowait(
@@ -80,7 +80,7 @@ class ClientFacade(ABC):
         timeout: float | None = None,
     ) -> None:
         """Send queries without waiting. ``callback`` is called as in ``submit_nowait``."""
-        check_many(machine, queries, "query")
+        queries = checked_many(machine, queries, "query")
         wanted = freshness(level, max_age)
         self._begin_many(Queries(machine, timeout, wanted, plain=True), queries, callback)
 

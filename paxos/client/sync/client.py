@@ -9,7 +9,7 @@ from functools import partial, update_wrapper
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Self, TypeVar, cast, overload
 
-from paxos.client.argument_checks import check_one
+from paxos.client.argument_checks import checked_many, checked_one
 from paxos.client.bridge.facade import ClientFacade, call_back
 from paxos.client.bridge.requests import (
     NOWHERE,
@@ -197,7 +197,7 @@ class Client(ClientFacade):
 
     def submit(self, machine: str, command: bytes, *, timeout: float | None = None) -> Done:
         """Submit a command and wait for its result; see ``paxos.Client.submit``."""
-        check_one(machine, command, "command")
+        command = checked_one(machine, command, "command")
         done: Done = self._client_thread().outcome(commands_to(machine, timeout), command)
         return done
 
@@ -211,7 +211,7 @@ class Client(ClientFacade):
         timeout: float | None = None,
     ) -> Answer:
         """Query a state machine; see ``paxos.Client.read``."""
-        check_one(machine, query, "query")
+        query = checked_one(machine, query, "query")
         wanted = freshness(level, max_age)
         thread = self._client_thread()
         if max_age and (here := thread.read_here(machine, query, max_age)) is not None:
@@ -225,6 +225,7 @@ class Client(ClientFacade):
         """Submit several commands in order; see ``paxos.Client.submit_many``."""
         if not len(commands):
             return []
+        commands = checked_many(machine, commands, "command")
         instead = partial(Many, commands_to(machine, timeout), commands)
         return cast("list[Outcome]", self._client_thread().outcome(NOWHERE, b"", instead))
 
