@@ -12,8 +12,6 @@ from pathlib import Path
 from random import Random
 from typing import TYPE_CHECKING, Any
 
-import trio
-
 import transports
 from paxos import cluster as cluster_file
 from paxos.client import client as trio_client
@@ -21,6 +19,8 @@ from paxos.client.admin import discovery as survey
 from paxos.client.admin import requests as admin
 from paxos.client.admin.methods import ADMIN_TIMEOUT_S
 from paxos.client.entry_points import async_entry_point
+from paxos.client.event_loops import in_any_loop
+from paxos.client.event_loops import in_trio as in_trio
 from paxos.client.follower_reads import running_near
 from paxos.cluster import ClusterFile
 from paxos.core.config import Configuration
@@ -166,15 +166,6 @@ def _url_of(near: str | NodeId | None, target: Target) -> str | None:
     return target.node(near).url
 
 
-def in_trio() -> bool:
-    """Return whether the caller runs in a trio task."""
-    try:
-        trio.lowlevel.current_task()
-    except RuntimeError:
-        return False
-    return True
-
-
 def in_asyncio(
     opening: Opening, *, alone: bool = False
 ) -> AbstractAsyncContextManager[trio_client.Client]:
@@ -203,6 +194,7 @@ def for_threads(target: Target) -> Target:
     return target
 
 
+@in_any_loop
 async def node_status(
     url: str,
     *,
@@ -283,6 +275,7 @@ async def transfer_leader(
         return await client.transfer_leader(to, timeout=timeout)
 
 
+@in_any_loop
 async def take_snapshot(
     url: str,
     *,
@@ -294,6 +287,7 @@ async def take_snapshot(
     return await admin.take_snapshot(url, transport_for, cluster=cluster, timeout=timeout)
 
 
+@in_any_loop
 async def fetch_snapshot(
     url: str,
     name: SnapshotName,

@@ -19,10 +19,9 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Protocol
 
-import trio
-
 from paxos.client.admin.discovery import Survey
 from paxos.client.admin.requests import AdminDone, AdminRefused
+from paxos.client.event_loops import run_all, sleep
 from paxos.cluster import ClusterFile
 from paxos.core.config import Configuration, Member, Part
 from paxos.core.errors import PaxosError
@@ -112,7 +111,7 @@ class Joining:
 
 
 class Changes:
-    """The membership change workflows.
+    """The membership change workflows, for trio and asyncio.
 
     Args:
         cluster: The running cluster.
@@ -270,36 +269,31 @@ class Changes:
         Raises:
             NotInTime: A node did not catch up in time.
         """
-        late: list[NotInTime] = []
-        async with trio.open_nursery() as nursery:
-            for member in members:
-                nursery.start_soon(self._wait_caught_up, member, late)
-        if late:
-            raise late[0]
+        late = dict.fromkeys(members, False)  # whether each has responded
+        waits = [partial(self._wait_caught_up, member, late) for member in late]
+        await run_all(waits, self._patience_s)
+        for member, appeared in late.items():
+            what = "caught up" if appeared else f"responded at {member.url}"
+            text = f"node {member.node} has not {what} within {self._patience_s:g} s"
+            raise NotInTime(text, appeared=appeared)
 
-    async def _wait_caught_up(self, member: Member, late: list[NotInTime]) -> None:
-        appeared = False
-        with trio.move_on_after(self._patience_s):
-            while True:
-                goal = await self._decided_through()
-                told = await self._cluster.status(member.url)
-                if goal is None:
-                    self._watcher.waiting(member, "no other replica responds")
-                elif isinstance(told, str):
-                    self._watcher.waiting(member, told)
-                elif (told["node"], told["incarnation"]) != member.voter:
-                    other = ("(another incarnation) ") if told["node"] == member.node else ""
-                    self._watcher.waiting(
-                        member, f"node {told['node']} {other}responds at that URL"
-                    )
-                else:
-                    appeared = True
-                    if self._report_progress(member, told, goal):
-                        return
-                await trio.sleep(POLL_S)
-        what = "caught up" if appeared else f"responded at {member.url}"
-        text = f"node {member.node} has not {what} within {self._patience_s:g} s"
-        late.append(NotInTime(text, appeared=appeared))
+    async def _wait_caught_up(self, member: Member, late: dict[Member, bool]) -> None:
+        while True:
+            goal = await self._decided_through()
+            told = await self._cluster.status(member.url)
+            if goal is None:
+                self._watcher.waiting(member, "no other replica responds")
+            elif isinstance(told, str):
+                self._watcher.waiting(member, told)
+            elif (told["node"], told["incarnation"]) != member.voter:
+                other = ("(another incarnation) ") if told["node"] == member.node else ""
+                self._watcher.waiting(member, f"node {told['node']} {other}responds at that URL")
+            elif self._report_progress(member, told, goal):
+                del late[member]
+                return
+            else:
+                late[member] = True
+            await sleep(POLL_S)
 
     async def _decided_through(self) -> int | None:
         try:

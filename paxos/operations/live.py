@@ -15,6 +15,7 @@ from paxos.client.admin import requests as admin
 from paxos.client.admin.discovery import Survey, Told, ask_members, node_status, survey
 from paxos.client.admin.explain import Explanation, explanation_of
 from paxos.client.admin.requests import AdminDone
+from paxos.client.event_loops import in_any_loop
 from paxos.core.config import Configuration
 from paxos.core.ids import NodeId, RequestName, Slot
 from paxos.core.messages import Reconfigure, SnapshotName, TransferLeader
@@ -29,7 +30,7 @@ BARRIER_TIMEOUT_S = 10.0
 
 
 class LiveCluster:
-    """A running cluster.
+    """A running cluster. Its methods work in trio and asyncio.
 
     Args:
         endpoints: The URLs of some of its nodes.
@@ -54,6 +55,7 @@ class LiveCluster:
         self._status_timeout_s = min(timeout_s, status_timeout_s)
         self._transport_for = connect.transports_for(self._endpoints, transport_for)
 
+    @in_any_loop
     async def survey(self) -> Survey:
         """Request the status of all members.
 
@@ -68,6 +70,7 @@ class LiveCluster:
         self._cluster = next(iter(found.documents.values()))["cluster_id"]
         return found
 
+    @in_any_loop
     async def ask_members(self) -> dict[str, Told]:
         """Return each member's status, or the reason that it did not respond, by URL.
 
@@ -75,6 +78,7 @@ class LiveCluster:
         """
         return await ask_members(self._ask, self._endpoints)
 
+    @in_any_loop
     async def explain(self, request: RequestName) -> Explanation:
         """Query all members for the outcome of a command, or for why it is still pending.
 
@@ -126,6 +130,7 @@ class LiveCluster:
         """
         return await self._ask_leader(TransferLeader(1, to))
 
+    @in_any_loop
     async def _ask_leader(self, request: Reconfigure | TransferLeader) -> AdminDone:
         return await admin.ask_leader(
             self._endpoints,
@@ -150,6 +155,7 @@ class LiveCluster:
         ) as client:
             return await client.barrier()
 
+    @in_any_loop
     async def take_snapshot(self, url: str) -> SnapshotName:
         """Make one node take a snapshot and compact its log.
 
@@ -160,6 +166,7 @@ class LiveCluster:
             url, self._transport_for, cluster=self._cluster, timeout=self._timeout_s
         )
 
+    @in_any_loop
     async def fetch_snapshot(
         self, url: str, name: SnapshotName, write: Callable[[bytes], None]
     ) -> None:
