@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
 from jepsen_like.harness import properties
 from jepsen_like.harness.properties import Broken, beside, display, keep
-from paxos.core.executor import even_recursion_limit
+from paxos.core.hooks import ordinary
+from paxos.core.recursion import even_recursion_budget
 from paxos.core.results import describe_failure
 from paxos.core.state_machine import StateMachine
 from paxos.errors import is_crash
@@ -99,15 +99,14 @@ def call(verb: Callable[..., bytes | None], *arguments: object) -> Answer | None
         Broken: The method returned something other than bytes or None.
     """
     request = arguments[0] if isinstance(arguments[0], bytes) else b""
-    limit = even_recursion_limit()
+    counter, taken = even_recursion_budget()
     try:
         result = verb(*arguments)
-    except MemoryError:
-        raise
-    except Exception as error:  # noqa: BLE001 - a replica also turns it into the result
-        return Answer(describe_failure(error), True, request, error)
+    except BaseException as error:  # noqa: BLE001 - a replica also turns it into the result
+        failure = ordinary(error)
+        return Answer(describe_failure(error), True, request, failure)
     finally:
-        sys.setrecursionlimit(limit)
+        counter.value += taken
     if result is None:
         return None
     text = "{} returned {!r}, which is not bytes"

@@ -12,6 +12,7 @@ from contextvars import ContextVar
 from typing import NamedTuple
 
 from jepsen_like.sim.exception_site import raised_by
+from paxos.core.errors import Abort
 from paxos.testing.display import Display
 
 STATE_OF_ITS_OWN = "every state machine has a state of its own"
@@ -51,11 +52,11 @@ def alike(one: str, other: str) -> bool:
     return one == other or (one in _SAME_RUN and other in _SAME_RUN)
 
 
-class Broken(BaseException):
+class Broken(Abort):
     """A property was violated.
 
-    This is a ``BaseException`` because it is often raised inside ``apply``, where the replica turns
-    any ``Exception`` into a command result.
+    This is an ``Abort`` because it is often raised inside ``apply``, where the replica turns any
+    other exception into a command result.
 
     Attributes:
         promise: The name of the property.

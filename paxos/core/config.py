@@ -75,6 +75,8 @@ FEATURE_TIES_BY_USE = 7
 """The feature level at which session eviction breaks ties between owners by recency of use."""
 FEATURE_EXACT_REQUESTS = 8
 """The feature level at which typed state machines accept commands in request format 2."""
+FEATURE_STRICT_BATCHES = 8
+"""The feature level at which ``apply_all`` may not return extra results, a mapping or a set."""
 FEATURE = 8
 """The highest feature level that this release supports."""
 

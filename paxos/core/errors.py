@@ -44,6 +44,13 @@ class StatesDiffer(InvariantBroken):
     """This node's state has diverged from its peers'. Either may be correct, so keep its data."""
 
 
+class Abort(BaseException):
+    """The base class of exceptions with which a test tool ends a run from inside a state machine.
+
+    The executor turns any other exception into the result of a command.
+    """
+
+
 def ensure(condition: object, text: str) -> None:
     """Stop the node unless ``condition`` holds. Survives ``python -O``, unlike ``assert``.
 

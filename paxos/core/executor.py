@@ -7,8 +7,8 @@ Invariants:
 
 - Slots are applied without gaps (invariant 5).
 - Replicas have equal states at equal slots (invariant 6). An exception from a command becomes that
-  command's result, identically on every replica. Only ``MemoryError`` and
-  ``MachineIncompatible`` propagate, because they depend on the node.
+  command's result, identically on every replica. Only the exceptions that depend on the node
+  propagate; see ``paxos.core.hooks``.
 - Each request is applied at most once, however often it is retried (invariant 9).
 """
 
@@ -23,35 +23,31 @@ from itertools import chain, groupby, repeat
 from operator import attrgetter
 from typing import cast
 
+from paxos.core import hooks
 from paxos.core.acl import ACCESS, Did, NotAllowed, no_rights, plain
 from paxos.core.authorizer import Authorizer
 from paxos.core.config import FEATURE_FIRST, FEATURE_OWNERS, FEATURE_VERSIONS, Governing
 from paxos.core.divergence.recent_results import RecentResults
 from paxos.core.divergence.snapshot_digests import SnapshotDigest, SnapshotDigests, omits_texts
-from paxos.core.errors import ConfigurationInvalid, InvariantBroken, MachineIncompatible, ensure
-from paxos.core.ids import RequestNumber, SessionId, Slot
+from paxos.core.errors import ConfigurationInvalid, InvariantBroken, ensure
+from paxos.core.ids import SessionId, Slot
 from paxos.core.messages import Activate, Malformed, OpenSession, Proved, Result, Status, Submit
+from paxos.core.recursion import even_recursion_budget
 from paxos.core.replicated_clock import Moment
-from paxos.core.results import (
-    Applied,
-    describe_failure,
-    only_bytes,
-    refuse_result,
-    result_pieces,
-    wrong_type,
-)
+from paxos.core.results import Applied, describe_failure, result_pieces
 from paxos.core.sessions import Session, SessionTable
 from paxos.core.snapshot import SESSIONS, Snapshot, SnapshotHead, SnapshotPart
 from paxos.core.state_machine import (
+    CRASHED,
     CommandFailed,
     Stamp,
     StateMachine,
     Stirring,
     StirringByQuery,
-    Timed,
     Watchable,
     batched,
 )
+from paxos.core.timers import Timers
 from paxos.core.value import Value
 from paxos.core.versions import VERSIONS, Versions, incompatible
 
@@ -61,7 +57,7 @@ Unpack = Callable[[bytes], Submissions]
 """Decodes a batch into submissions. It is injected because the core does not import the codec."""
 
 
-Note = Callable[[str, Slot, Exception], None]
+Note = Callable[[str, Slot, BaseException], None]
 """A callback for unexpected exceptions and permission errors: (machine name, slot, exception)."""
 
 OnResults = Callable[[Slot, list[bytes]], None]
@@ -80,14 +76,6 @@ _DONE, _FAILED = Status.DONE, Status.FAILED
 
 NOTHING_APPLIED = Applied()
 
-RECURSION_ROOM = 899
-"""The number of stack frames that the executor and a command may use below ``Executor.apply``.
-
-A command's result can depend on the recursion depth available to it, so that depth must be the same
-in every release. If you add or remove a call between ``Executor.apply`` and the state machine,
-adjust this constant to match.
-"""
-
 SLOT_OVERHEAD_BYTES = 64
 """The per-slot overhead counted in ``log_bytes``. It affects replicated state: never change it."""
 
@@ -104,6 +92,7 @@ _SAME_MACHINES_HINT = (
 
 _RESULTS_BYTES = 8  # the length of the digest prefix kept for each slot
 _BYTES_ONLY = {bytes}
+_CRASHED = CRASHED.encode()
 
 
 class Executor:
@@ -144,7 +133,7 @@ class Executor:
         self._batched = {n: batched(m) for n, m in self._machines.items()}
         self._stirring = {n: m for n, m in self._machines.items() if isinstance(m, Stirring)}
         self._by_query = {n: m for n, m in self._machines.items() if isinstance(m, StirringByQuery)}
-        self._timed = {n: m for n, m in self._machines.items() if isinstance(m, Timed)}
+        self._timers = Timers(self._machines, self._note_now)
         self._unpack = unpack
         self._session_requests_max = session_requests_max
         self._sessions = SessionTable(sessions_max)
@@ -185,18 +174,12 @@ class Executor:
 
     @property
     def due(self) -> int | None:
-        """The replicated time of the next state machine timer, or None."""
-        first: int | None = None
-        for machine in self._timed.values() if self._has_calendar else ():
-            try:
-                due = machine.due()
-                if due is not None and (first is None or due < first):
-                    first = due
-            except MemoryError:
-                raise
-            except Exception:  # noqa: BLE001, S112 - _pass_time reports it with every batch
-                continue
-        return first
+        """The replicated time at which a state machine's timer needs a batch, or None."""
+        return self._timers.next_batch_at() if self._has_calendar else None
+
+    def timer_errors(self) -> dict[str, str]:
+        """Return the cause for each state machine whose timer is failing."""
+        return self._timers.errors() if self._has_calendar else {}
 
     @property
     def sessions(self) -> int:
@@ -253,15 +236,15 @@ class Executor:
         applied = NOTHING_APPLIED
         if value.stamp is not None:
             self._advance(value.stamp, value.calendar)
-            limit = even_recursion_limit()
+            counter, taken = even_recursion_budget()
             try:
                 if not self._results_digest:
                     self.versions.start(self._unpack(value.commands), self._stamp(0))
-                if self._timed and self._has_calendar:
-                    self._pass_time(slot)
+                if self._timers.machines and self._has_calendar:
+                    self._timers.fire(self._moment.time, self._stamp)
                 applied = self._apply_batch(slot, value)
             finally:
-                sys.setrecursionlimit(limit)
+                counter.value += taken
             pieces = result_pieces(slot, applied, feature < FEATURE_VERSIONS)
             joined = b"\0".join(pieces)
             self._recent.add(pieces, joined)
@@ -297,18 +280,8 @@ class Executor:
             self._window_after += RESULTS_WINDOW_SLOTS
             del self._window[: RESULTS_WINDOW_SLOTS * _RESULTS_BYTES]
 
-    def _pass_time(self, slot: Slot) -> None:
-        """Fire the state machines' expired timers, before the commands of ``slot``."""
-        time = self._moment.time
-        for name, machine in self._timed.items():
-            try:
-                due = machine.due()
-                if due is not None and due <= time:
-                    machine.pass_time(self._stamp(0, name))
-            except MemoryError:
-                raise
-            except Exception as error:  # noqa: BLE001 - it fails identically on every replica
-                self.note(name, slot, error)
+    def _note_now(self, machine: str, error: BaseException) -> None:
+        self.note(machine, self._applied_through, error)
 
     def _stamp(self, position: int, machine: str = "") -> Stamp:
         """Return the stamp for a position in the slot that is being applied."""
@@ -361,10 +334,8 @@ class Executor:
                 return Status.DONE, self.rights.query(name, query)
             if self.rights.grants:
                 self._authorizer.check_query(name, machine, query)
-            return Status.DONE, only_bytes(self._machines[machine].query(query))
-        except MemoryError:
-            raise
-        except Exception as error:  # noqa: BLE001 - the exception becomes the result
+            return Status.DONE, hooks.checked_result(self._machines[machine].query(query))
+        except BaseException as error:  # noqa: BLE001 - the exception becomes the result
             return Status.FAILED, self._failure(machine, error)
 
     def stirred(self, *, by_query: bool) -> dict[str, Collection[bytes]]:
@@ -375,11 +346,19 @@ class Executor:
         found: dict[str, Collection[bytes]] = {}
         precise = self._by_query if by_query else {}
         for name, indexed in precise.items():
-            if (queries := indexed.stirred_queries()) is not None:
-                found[name] = queries
+            try:
+                if (queries := hooks.checked_queries(indexed.stirred_queries())) is not None:
+                    found[name] = queries
+            except BaseException as error:  # noqa: BLE001 - polling every watch is always correct
+                hooks.raise_if_fatal(error)
+                self._note_now(name, error)
         for name, machine in self._stirring.items():
-            if name not in precise and not machine.stirs():
-                found[name] = ()
+            try:
+                if name not in precise and not hooks.checked_stirs(machine.stirs()):
+                    found[name] = ()
+            except BaseException as error:  # noqa: BLE001 - polling every watch is always correct
+                hooks.raise_if_fatal(error)
+                self._note_now(name, error)
         return found
 
     def watch(
@@ -401,10 +380,8 @@ class Executor:
             answer = watched.watch(query)
             if answer is not None and not is_new and self.rights.grants:
                 self._authorizer.check_query(name, machine, query)
-            return None if answer is None else (Status.DONE, only_bytes(answer))
-        except MemoryError:
-            raise
-        except Exception as error:  # noqa: BLE001 - the exception becomes the result
+            return None if answer is None else (Status.DONE, hooks.checked_result(answer))
+        except BaseException as error:  # noqa: BLE001 - the exception becomes the result
             return Status.FAILED, self._failure(machine, error)
 
     def snapshot(self, governing: tuple[Governing, ...]) -> Snapshot:
@@ -431,7 +408,7 @@ class Executor:
         if self.rights.grants:
             sections.append((ACCESS, self.rights.capture(self._sessions.owners())))
         sections.append((VERSIONS, iter(self.versions.capture())))
-        sections += [(name, _chunks(machine)) for name, machine in self._machines.items()]
+        sections += [(name, hooks.take_snapshot(each)) for name, each in self._machines.items()]
 
         def parts() -> Iterator[SnapshotPart]:
             for section, chunks in sections:
@@ -459,8 +436,8 @@ class Executor:
         Raises:
             ConfigurationInvalid: The snapshot has different state machines. The state is now
                 unusable.
-            MachineIncompatible: The code cannot run the snapshot's versions. The state is now
-                unusable.
+            MachineIncompatible: The code cannot run the snapshot's versions, or cannot restore it.
+                The state is now unusable.
             InvariantBroken: The snapshot is malformed. The state is now unusable.
         """
         parts = iter(snapshot.parts())
@@ -531,9 +508,10 @@ class Executor:
     def _restore_section(self, section: str, chunks: Iterable[bytes]) -> None:
         if section == ACCESS:
             self._sessions.give(self.rights.restore(chunks))
-            return
-        restored = self._sessions if section == SESSIONS else self._machines[section]
-        restored.restore(chunks)
+        elif section == SESSIONS:
+            self._sessions.restore(chunks)
+        else:
+            hooks.restore(section, self._machines[section], chunks)
 
     def digest(self, bytes_max: int = ANY_SIZE) -> bytes:
         """Return a digest of the whole replicated state at ``applied_through``.
@@ -570,7 +548,7 @@ class Executor:
             # Chunk boundaries are not part of the state, so they must not affect the digest.
             part = blake2b(digest_size=16)
             try:
-                for chunk in machine.snapshot():
+                for chunk in hooks.read_snapshot(machine):
                     room -= len(chunk)
                     if room < 0:
                         return b""
@@ -630,15 +608,10 @@ class Executor:
                         if version > 1:
                             at.version = version
                     given = apply(command, at)
-                    data = given if isinstance(given, bytes) else refuse_result(given)
+                    data = given if type(given) is bytes else hooks.checked_result(given)
                     status = _DONE
-                except MemoryError:
-                    # This is not deterministic across replicas, so this node must stop.
-                    raise
-                except MachineIncompatible as error:
-                    raise incompatible(submit.machine, slot, str(error)) from None
-                except Exception as error:  # noqa: BLE001 - the exception becomes the result
-                    status, data = _FAILED, self._failure(submit.machine, error)
+                except BaseException as error:  # noqa: BLE001 - the exception becomes the result
+                    status, data = _FAILED, self._command_failure(submit.machine, error)
                 result = results[request] = _new_result((request, status, slot, data))
                 position += 1
             out.append(result)
@@ -664,29 +637,28 @@ class Executor:
         ):
             return []
         slot = self._applied_through
-        given = machine.apply_all(commands, self._stamp(position, submit.machine))
         try:
-            if set(map(type, given)) == _BYTES_ONLY:
-                done = zip(requests, repeat(_DONE), repeat(slot), given)
-                made = list(map(_new_result, cast("Iterable[tuple[int, int, int, bytes]]", done)))
-            else:
-                made = [
-                    self._result(request, submit.machine, each)
-                    for request, each in zip(requests, given, strict=True)
-                ]
-            session.results.update(zip(requests, made, strict=True))
-        except (TypeError, ValueError):  # not a sequence, or the wrong length
+            given = machine.apply_all(commands, self._stamp(position, submit.machine))
+            items = hooks.checked_results(given, len(commands), self.rights.feature)
+        except BaseException as error:  # noqa: BLE001 - the exception becomes every result
+            why = self._command_failure(submit.machine, error)
+            items = None
+        else:
             why = b"apply_all did not return one result for each command"
+        if items is None:
             made = [Result(request, _FAILED, slot, why) for request in requests]
-            session.results.update(zip(requests, made, strict=True))
+        elif set(map(type, items)) == _BYTES_ONLY:
+            done = zip(requests, repeat(_DONE), repeat(slot), items)
+            made = list(map(_new_result, cast("Iterable[tuple[int, int, int, bytes]]", done)))
+        else:
+            made = [
+                Result(request, _DONE, slot, item)
+                if isinstance(item, bytes)
+                else Result(request, _FAILED, slot, self._describe(submit.machine, item))
+                for request, item in zip(requests, items, strict=True)
+            ]
+        session.results.update(zip(requests, made, strict=True))
         return made
-
-    def _result(self, request: RequestNumber, machine: str, given: object) -> Result:
-        slot = self._applied_through
-        if isinstance(given, bytes | bytearray | memoryview):
-            return Result(request, _DONE, slot, bytes(given))
-        error = given if isinstance(given, Exception) else wrong_type(given)
-        return Result(request, _FAILED, slot, self._failure(machine, error))
 
     def _no_session(self, session_id: SessionId, name: str) -> tuple[Status, bytes]:
         """Return the status and reason for a submission that has no usable session.
@@ -700,10 +672,22 @@ class Executor:
             return Status.REFUSED, self._failure(ACCESS, no_rights(name))
         return Status.EXPIRED, b"session expired"
 
-    def _failure(self, machine: str, error: Exception) -> bytes:
-        if not isinstance(error, CommandFailed) or isinstance(error, NotAllowed):
-            self.note(machine, self._applied_through, error)
-        return describe_failure(error, self.rights.feature)
+    def _command_failure(self, machine: str, error: BaseException) -> bytes:
+        if hooks.is_unreadable_command(error):
+            raise incompatible(machine, self._applied_through, str(error)) from None
+        return self._failure(machine, error)
+
+    def _failure(self, machine: str, error: BaseException) -> bytes:
+        """Return the result for a hook's exception, or raise it if it depends on this node."""
+        hooks.raise_if_fatal(error)
+        return self._describe(machine, error)
+
+    def _describe(self, machine: str, error: BaseException) -> bytes:
+        text = describe_failure(error, self.rights.feature)
+        is_rejection = isinstance(error, CommandFailed) and not text.startswith(_CRASHED)
+        if not is_rejection or isinstance(error, NotAllowed):
+            self._note_now(machine, error)
+        return text
 
     def _apply_of(self, machine: str, name: str) -> Apply:
         if machine in self._machines:
@@ -722,37 +706,5 @@ class Executor:
         return f"no state machine is named {machine!r}; this cluster has: {known}".encode()
 
 
-def _chunks(machine: StateMachine) -> Iterator[bytes]:
-    """Return a state machine's snapshot. An exception is deferred until the chunks are read."""
-    try:
-        return iter(machine.snapshot())
-    except MemoryError:
-        raise
-    except Exception as error:  # noqa: BLE001 - the node reports it and keeps serving
-        return _failing(error)
-
-
-def _failing(error: Exception) -> Iterator[bytes]:
-    yield from ()
-    raise error
-
-
-def _note_nothing(_machine: str, _slot: Slot, _error: Exception) -> None:
+def _note_nothing(_machine: str, _slot: Slot, _error: BaseException) -> None:
     pass
-
-
-def even_recursion_limit() -> int:
-    """Set the recursion limit to ``RECURSION_ROOM`` frames from here. Return the old limit.
-
-    The current stack depth differs between a leader, a follower and a replay at startup. With a
-    fixed limit, a command could overflow the stack on only one replica, and the states would
-    diverge.
-    """
-    before = sys.getrecursionlimit()
-    try:
-        sys.setrecursionlimit(1)
-    except RecursionError as error:
-        # The error message is the only exact and cheap source of the current depth.
-        depth = int(str(error).partition("recursion depth ")[2].partition(":")[0])
-        sys.setrecursionlimit(depth + RECURSION_ROOM)
-    return before

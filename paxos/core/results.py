@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from operator import itemgetter
-from typing import NoReturn
 
 from paxos.core.config import FEATURE, FEATURE_VERSIONS
+from paxos.core.hooks import message_of
 from paxos.core.ids import SessionId, Slot
 from paxos.core.messages import Result
 from paxos.core.state_machine import CRASHED, CommandFailed
@@ -75,27 +75,13 @@ def comparable(status: int, data: bytes) -> bytes:
     return REJECTED if status and not data.startswith(_CRASHED) else data
 
 
-def only_bytes(result: object) -> bytes:
-    """Return a state machine's result, or raise CommandFailed if it is not bytes."""
-    return result if isinstance(result, bytes) else refuse_result(result)
-
-
-def refuse_result(result: object) -> NoReturn:
-    """Raise CommandFailed for a state machine result that is not bytes."""
-    raise wrong_type(result)
-
-
-def wrong_type(result: object) -> CommandFailed:
-    """Return the error for a state machine result that is not bytes."""
-    return CommandFailed(f"the state machine returned {type(result).__qualname__}, not bytes")
-
-
-def describe_failure(error: Exception, feature: int = FEATURE) -> bytes:
+def describe_failure(error: BaseException, feature: int = FEATURE) -> bytes:
     """Return the result text for an exception from a state machine, at a feature level.
 
     An exception other than CommandFailed is reduced to its class name, because its message may
-    differ between replicas.
+    differ between replicas. So is a CommandFailed whose ``__str__`` fails.
     """
-    if isinstance(error, CommandFailed):
-        return str(error).encode(errors="backslashreplace")
-    return (_CRASHED if feature >= FEATURE_VERSIONS else b"") + type(error).__qualname__.encode()
+    text = message_of(error) if isinstance(error, CommandFailed) else None
+    if text is None:
+        text = (CRASHED if feature >= FEATURE_VERSIONS else "") + type(error).__qualname__
+    return text.encode(errors="backslashreplace")

@@ -30,6 +30,7 @@ from paxos.cluster.http_addresses import with_consecutive_ports, with_http
 from paxos.cluster.machines import MachineInvalid, load_machines
 from paxos.cluster.storage import open_storage
 from paxos.codec.snapshot import encode, read
+from paxos.core import hooks
 from paxos.core.acl import ACCESS, AccessControlList
 from paxos.core.config import FEATURE, Governing
 from paxos.core.errors import ensure
@@ -214,15 +215,23 @@ def _skip_issued_numbers(
     """Return a restored state machine's parts, skipping numbers that it may have issued."""
     if not isinstance(machine, Numbered):
         return parts
-    machine.restore(part.chunk for part in parts)
-    machine.skip_numbers(time.time_ns() // 1000)
+    hooks.restore(name, machine, (part.chunk for part in parts))
+    hooks.skip_numbers(name, machine, time.time_ns() // 1000)
     return _state(name, machine)
 
 
 def _state(name: str, machine: StateMachine) -> Iterator[SnapshotPart]:
     """Yield a state machine's snapshot chunks as parts."""
-    for chunk in machine.snapshot():
-        yield SnapshotPart(name, chunk)
+    try:
+        for chunk in hooks.read_snapshot(machine):
+            yield SnapshotPart(name, chunk)
+    except MemoryError:
+        raise
+    except Exception as error:
+        raise MachineInvalid(
+            f"state machine {name!r} cannot take a snapshot: {hooks.summary(error)}. Correct"
+            " snapshot() and repeat the command"
+        ) from error
 
 
 def _without_sessions(

@@ -212,6 +212,13 @@ def of_node(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
             "its log grows until a snapshot succeeds: fix the cause, then run `paxos snapshot"
             f" --node {node}`",
         )
+    if document.get("role") == "leader":  # every replica has the same errors
+        for machine, why in (document.get("timer_errors") or {}).items():
+            yield Diagnostic(
+                f"the timer of state machine {machine} fails: {why}",
+                "correct due() or pass_time() in a new version; the node's log has the details",
+                is_urgent=True,
+            )
     for peer, why in (document.get("troubles") or {}).items():
         # Skip peers that are merely unreachable; the status table already shows them.
         is_refused = why.startswith(WENT_BACK) or why.endswith(MUST_BE_THE_SAME)

@@ -44,6 +44,7 @@ FIELDS = (
     "is_edge",
     "edge",
     "machines",
+    "timer_errors",
 )
 """The fields reported for each node, besides its ID, URL and reachability.
 

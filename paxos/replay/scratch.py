@@ -7,6 +7,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, cast
 
+from paxos.core.hooks import read_snapshot, restore
 from paxos.core.state_machine import StateMachine
 from statemachines import typed
 
@@ -18,12 +19,13 @@ def scratch_machines(machines: Mapping[str, StateMachine]) -> Iterator[dict[str,
     A typed state machine is copied. Any other may hold locks or files, which a copy would share, so
     it is used itself, and then restored from a snapshot of its initial state.
     """
-    initial = {n: list(m.snapshot()) for n, m in machines.items() if type(m) is not typed.Machine}
+    shared = {name: each for name, each in machines.items() if type(each) is not typed.Machine}
+    initial = {name: list(read_snapshot(each)) for name, each in shared.items()}
     try:
         yield {name: m if name in initial else _copy(m) for name, m in machines.items()}
     finally:
         for name, chunks in initial.items():
-            machines[name].restore(chunks)
+            restore(name, machines[name], chunks)
 
 
 def _copy(machine: Any) -> StateMachine:

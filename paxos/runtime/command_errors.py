@@ -15,6 +15,7 @@ from typing import Any
 
 from paxos.core.acl import NotAllowed
 from paxos.core.divergence.result_diff import Difference
+from paxos.core.hooks import raise_if_fatal, summary
 from paxos.core.ids import NodeId, Slot, Voter
 from paxos.logging.format_bytes import format_bytes, format_pair
 from paxos.logging.rate_limit import LogRateLimiter
@@ -35,19 +36,20 @@ class CommandErrors:
 
     def __init__(self, log: NodeLog) -> None:
         self._log = log
-        self._refusals = LogRateLimiter(log)
-        self._kinds: set[tuple[str, type[Exception], frozenset[tuple[str, int]]]] = set()
+        self._limited = LogRateLimiter(log)
+        self._kinds: set[tuple[str, type[BaseException], frozenset[tuple[str, int]]]] = set()
+        self._timer_errors: Mapping[str, str] = {}
         self._differing: Mapping[Voter, Slot] = {}
         self._differences: Mapping[Voter, Difference] = {}
 
-    def note_exception(self, machine: str, slot: Slot, error: Exception) -> None:
+    def note_exception(self, machine: str, slot: Slot, error: BaseException) -> None:
         """Log an ACL denial, or an exception other than ``CommandFailed`` from a state machine.
 
         Denials are rate limited. An exception is logged once for each combination of state machine,
         exception class and source lines in the traceback.
         """
         if isinstance(error, NotAllowed):
-            self._refusals.warn("refused", str(error), time.monotonic(), slot=slot)
+            self._limited.warn("refused", str(error), time.monotonic(), slot=slot)
             return
         kind = machine, type(error), _lines(error.__traceback__)
         if kind in self._kinds or len(self._kinds) == KINDS_MAX:
@@ -57,8 +59,15 @@ class CommandErrors:
             "state machine raised: a command that did so failed, on every replica",
             machine=machine,
             slot=slot,
-            exception="".join(traceback.format_exception(error)).rstrip(),
+            exception=_formatted(error),
         )
+
+    def note_timers(self, errors: Mapping[str, str]) -> None:
+        """Log each timer that has begun to fail since the last call."""
+        for machine, why in errors.items():
+            if machine not in self._timer_errors:
+                self._limited.warn("timer fails", why, time.monotonic(), machine=machine)
+        self._timer_errors = errors
 
     def look(
         self, differing: Mapping[Voter, Slot], differences: Mapping[Voter, Difference] = NOTHING
@@ -69,7 +78,7 @@ class CommandErrors:
             differing: For each diverged node, the first slot known to differ.
             differences: For each node, the first command whose result differed, if known.
         """
-        self._refusals.tell(time.monotonic())
+        self._limited.tell(time.monotonic())
         for voter, found in differences.items():
             if self._differences.get(voter) != found:
                 self._log.error(
@@ -107,6 +116,15 @@ def difference_text(fields: Mapping[str, Any], here: NodeId, there: NodeId) -> s
     command = f"; the command was {fields['command']}" if fields["command"] else ""
     answers = f"{fields['here']} on node {here} and {fields['there']} on node {there}"
     return f"{what} gave {answers}{command}"
+
+
+def _formatted(error: BaseException) -> str:
+    """Return a traceback, even for an exception whose attributes cannot be read."""
+    try:
+        return "".join(traceback.format_exception(error)).rstrip()
+    except BaseException as failure:  # noqa: BLE001 - the frames and the class are still logged
+        raise_if_fatal(failure)
+        return "".join(traceback.format_tb(error.__traceback__)) + summary(error)
 
 
 def _lines(frames: TracebackType | None) -> frozenset[tuple[str, int]]:

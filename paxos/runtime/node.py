@@ -11,6 +11,7 @@ write or the replica fails, the iteration stops there and nothing more is sent.
 from __future__ import annotations
 
 import copy
+import math
 import platform
 import time
 from collections import deque
@@ -73,6 +74,7 @@ from paxos.core.messages import (
 )
 from paxos.core.reads.staleness import Staleness
 from paxos.core.records import PeerLogRecord
+from paxos.core.recursion import locate_counter
 from paxos.core.replica import ALL_ROLES, Replica, ReplicaStatus, Role
 from paxos.core.state_machine import StateMachine
 from paxos.core.step_order import StepOrder
@@ -143,6 +145,9 @@ PATIENCE_S = 0.001
 
 ASK_TIMEOUT_S = 2.0
 """Timeout of each status request that a node sends to check whether it was removed."""
+
+CERTIFICATE_CHECK_S = 0.1
+"""How often direct reads validate the node's certificate, which costs more than a read."""
 
 DIGEST_QUIET_S = 1.0
 """A node is idle if status requests have seen no newly applied slot for this long."""
@@ -238,6 +243,7 @@ def _check_interpreter() -> None:
             f"a node cannot run on {name}: a command must reach the recursion limit at the same"
             " depth on every replica, and only CPython guarantees that. Run the node on CPython"
         )
+    locate_counter()
 
 
 def _disk_for(setup: NodeSetup, poller: Poller) -> Disk:
@@ -294,6 +300,7 @@ class Node(StepOrder):
         self._react, self._execute = self._replica.take, self._replica.execute
         self._thrifty: Thrifty = Thrifty(self._replica.agreement, setup.timing)
         self._serves = False
+        self._authenticated_until = -math.inf  # for ``read_at_once``
         self.lifecycle = Lifecycle()
         self._name = node_name(self._me.node)  # the embedding application's name in ACLs
         self._troubles = CommandErrors(self._log)
@@ -474,12 +481,17 @@ class Node(StepOrder):
         """
         if not (self._serves and self.is_running):
             return None
+        if not self._is_authenticated():
+            return None
+        return self._local.connect(self.url, poller, listening.get(self.url))
+
+    def _is_authenticated(self) -> bool:
+        """Whether the embedding program has this node's identity, or needs none."""
+        if not is_encrypted(self.url):
+            return True
         credentials = listening.get(self.url)
-        if is_encrypted(self.url):
-            own = credentials.own if isinstance(credentials, Credentials) else None
-            if own is None or own.fault or not own.is_node(self.id):
-                return None
-        return self._local.connect(self.url, poller, credentials)
+        own = credentials.own if isinstance(credentials, Credentials) else None
+        return own is not None and not own.fault and own.is_node(self.id)
 
     def read_at_once(
         self, machine: str, query: bytes, max_age: float, at_least: Slot
@@ -496,7 +508,12 @@ class Node(StepOrder):
         slot = replica.executor.applied_through
         if not self._serves or slot < at_least or self._removal_watcher.removal is not None:
             return None
-        age_s = replica.ages.age(self._read_clocks().elapsed, slot) / 1e6
+        now = self._read_clocks()
+        if now.monotonic >= self._authenticated_until:
+            if not self._is_authenticated():
+                return None
+            self._authenticated_until = now.monotonic + CERTIFICATE_CHECK_S
+        age_s = replica.ages.age(now.elapsed, slot) / 1e6
         if 2 * age_s > max_age or replica.snapshots.must_stop:
             return None
         status, data = replica.executor.query(machine, query, self._name)
@@ -685,6 +702,7 @@ class Node(StepOrder):
             self._handle(DeadlinePassed(self._writer.log_end))
             self._note_leader()
             self._note_versions()
+            self._troubles.note_timers(self._replica.executor.timer_errors())
             shown = listening.get(self.url)
             if shown is not None:
                 shown.tokens = self._replica.executor.rights.tokens
@@ -978,6 +996,7 @@ class Node(StepOrder):
             writes=self._requests.history(self._now.monotonic),
             is_edge=self._forwarder is not None,
             edge=self.edge_status(),
+            timer_errors=self._replica.executor.timer_errors(),
         )
 
 

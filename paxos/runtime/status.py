@@ -72,6 +72,7 @@ class RuntimeStatus:
         writes: The commands and their latency over the last minutes; see ``RequestStats.history``.
         is_edge: Whether the node is an edge, which follows another cluster.
         edge: For an edge, the state of its uplink, copy and pending writes.
+        timer_errors: The cause for each state machine whose timer is failing.
     """
 
     cluster: str
@@ -100,6 +101,7 @@ class RuntimeStatus:
     writes: Mapping[str, Any] = field(default_factory=dict, kw_only=True)
     is_edge: bool = False
     edge: Mapping[str, Any] | None = None
+    timer_errors: Mapping[str, str] = field(default_factory=dict)
 
 
 def status_fields(replica: ReplicaStatus, digest: bytes, shell: RuntimeStatus) -> dict[str, Any]:
@@ -134,6 +136,7 @@ def status_fields(replica: ReplicaStatus, digest: bytes, shell: RuntimeStatus) -
         **_snapshot_fields(replica, shell),
         "quotas": {name: usage._asdict() for name, usage in shell.quotas.items()},
         "machines": {name: each._asdict() for name, each in replica.machines.items()},
+        "timer_errors": dict(shell.timer_errors),
         "writes": shell.writes,
         "is_edge": shell.is_edge,
         "edge": shell.edge,

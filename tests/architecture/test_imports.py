@@ -52,6 +52,7 @@ LINES = (
                 "array",
                 "bisect",
                 "collections",
+                "ctypes",  # the recursion counter of the current thread
                 "dataclasses",
                 "enum",
                 "functools",
@@ -59,10 +60,12 @@ LINES = (
                 "heapq",
                 "itertools",
                 "math",
+                "opcode",  # whether an exception comes from a signal
                 "operator",
                 "re",
                 "struct",
                 "sys",  # how deep a command may recurse: only the interpreter knows
+                "types",
                 "typing",
                 "zlib",
             }

@@ -51,3 +51,14 @@ def test_check_names_everything_that_is_wrong_and_ends_with_1(
 def test_check_of_replicas_of_an_earlier_release_takes_their_word() -> None:
     old = answer(1, 7, 7, "leader")
     assert findings(cluster_document(None, [old]), [old]) == []
+
+
+def test_check_reports_a_failing_timer_once_and_ends_with_1(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    answers = [answer(1, 7, 7, "leader"), answer(2, 7, 7), answer(3, 7, 7)]
+    for each in answers:
+        each.document["timer_errors"] = {"bank": "pass_time() raised KeyError"}
+    checked = check(monkeypatch, answers, "--check")
+    assert checked.exit_code == 1
+    assert checked.stderr.splitlines()[-1].count("bank fails: pass_time() raised KeyError") == 1

@@ -81,6 +81,7 @@ def test_status_has_the_fields_that_scripts_rely_on() -> None:
         "cpu_s": 1.5,
         "quotas": None,
         "machines": None,
+        "timer_errors": None,
         "is_edge": None,
         "edge": None,
     }

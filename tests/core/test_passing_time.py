@@ -172,7 +172,7 @@ def test_a_state_machine_that_fails_to_pass_time_is_told_of_and_stops_nobody() -
     log.apply(20)
     assert len(sound.rang) == 1
     assert log.faults == [("broken", 4, "cannot ring"), ("clueless", 4, "no idea")]
-    assert log.executor.due == 15  # of the broken one: it is tried again with every batch
+    assert log.executor.due == 20  # the broken one is due again, from the time of its failure
 
 
 class Exhausted(Alarm):
@@ -182,7 +182,7 @@ class Exhausted(Alarm):
 
 def test_without_memory_a_node_stops_instead_of_missing_what_is_due() -> None:
     log = Log(exhausted=Alarm())
-    log.executor._timed["exhausted"] = Exhausted()
+    log.executor._timers.machines["exhausted"] = Exhausted()
     with pytest.raises(MemoryError):
         _ = log.executor.due
     with pytest.raises(MemoryError):

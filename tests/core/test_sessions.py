@@ -12,8 +12,9 @@ from hypothesis import strategies as st
 from paxos.core.acl import Grant, change
 from paxos.core.authorizer import Authorizer
 from paxos.core.errors import InvariantBroken
-from paxos.core.executor import RECURSION_ROOM, Executor
+from paxos.core.executor import Executor
 from paxos.core.messages import Malformed, OpenSession, Result, Status, Submit
+from paxos.core.recursion import RECURSION_ROOM
 from paxos.core.sessions import SessionTable
 from paxos.core.state_machine import CommandFailed, Stamp, StateMachine
 from paxos.core.value import NOOP, Value

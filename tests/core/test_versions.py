@@ -127,8 +127,17 @@ class Letters(Notes2):
         if command not in self.accepted:
             raise CommandFailed("unknown")
         if command not in self.known:
-            raise MachineIncompatible(f"no command {command.decode()}")
+            raise_in_typed_layer(MachineIncompatible(f"no command {command.decode()}"))
         return super().apply(command, at)
+
+
+def raise_in_typed_layer(error):
+    """Raise an error as the typed layer does. From any other code, it only fails the command."""
+
+    def fail(error):
+        raise error
+
+    type(fail)(fail.__code__, {"__name__": "statemachines.typed.gate"})(error)
 
 
 def letters(known, **members):

@@ -237,9 +237,9 @@ def test_run_on_one_node_has_no_links_to_cut() -> None:
     assert run.tally.effects == {}
 
 
-def test_run_of_a_machine_that_ends_its_process_lets_it_through() -> None:
-    with pytest.raises(SystemExit):
-        run_scenario(Scenario(1, 1, (Ask(1, b"add"),)), Subject(planted.Exits))
+def test_run_of_a_machine_that_raises_system_exit_is_reported_as_a_crash() -> None:
+    run = run_scenario(Scenario(1, 1, (Ask(1, b"add"),)), Subject(planted.Exits))
+    assert "SystemExit" in run.text
 
 
 def test_run_on_replicas_that_answer_reads_from_the_past_is_found(

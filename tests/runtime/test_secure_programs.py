@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -130,3 +131,17 @@ async def test_client_whose_certificate_is_gone_is_told_where_it_should_be(tmp_p
     with pytest.raises(ConfigurationInvalid, match=r"administrator-admin.pem: cannot be read"):
         async with client_of(secure):
             pass
+
+
+async def test_program_cannot_read_its_own_node_after_the_certificate_expires(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with node_of(found(tmp_path / "c")) as node:
+        await node.client.config.put("a", 1)
+        await node.client.config.get("a", max_age=600)
+        assert node.read_at_once("config", get_query("a"), 600, 0) is not None
+        in_a_century = time.time() + 100 * 365 * 86_400
+        monkeypatch.setattr(time, "time", lambda: in_a_century)
+        with trio.fail_after(5):
+            while node.read_at_once("config", get_query("a"), 600, 0):  # noqa: ASYNC110
+                await trio.sleep(0.02)

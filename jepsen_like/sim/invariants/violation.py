@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from jepsen_like.sim.exception_site import raised_by
+from paxos.core.errors import Abort
 
 NAMES = {
     0: "a replica never raises",
@@ -30,10 +31,10 @@ NAMES = {
 }
 
 
-class Violation(BaseException):
+class Violation(Abort):
     """An invariant is violated.
 
-    This is not an ``Exception``, because a replica converts every ``Exception`` from a state
+    This is an ``Abort``, because a replica converts every other exception from a state
     machine into a result, and some checkers run inside a state machine wrapper.
 
     Attributes:

@@ -232,13 +232,14 @@ class Snapshots:
         self._compact(now, out)
 
     def on_not_saved(self, event: SnapshotNotSaved, now: Instant, out: list[Effect]) -> None:
-        """Refuse the waiting requests, because the disk had no space for the snapshot."""
+        """Refuse the waiting requests, because the disk is full or a state machine failed."""
         self._compaction.ended()
         self._executor.release_snapshot()
         self._wanted = False
         waiting, self._waiting = self._waiting, []
+        why = "there is no room on its disk, or snapshot() failed; `paxos status` says which"
         for client, request, _ in waiting:
-            self._refuse(client, request, "there is no room on this node's disk", out)
+            self._refuse(client, request, why, out)
 
     # --- compaction ---
 

@@ -1,0 +1,271 @@
+"""Validation of everything that a state machine's methods return or raise.
+
+A mistake in user code fails one call and does not stop the node. Every caller of a hook catches
+``BaseException``, calls ``raise_if_fatal``, and passes a returned value through this module:
+
+- ``apply``, ``query`` and ``watch``: ``checked_result``. The request fails.
+- ``apply_all``: ``checked_results``. The commands of that call fail.
+- ``due``: ``checked_due``. The timer does not fire; see ``paxos.core.timers``.
+- ``stirs`` and ``stirred_queries``: ``checked_stirs`` and ``checked_queries``. All watches are
+  polled.
+- ``snapshot``: ``take_snapshot``. That snapshot is not saved.
+- ``restore`` and ``skip_numbers``: ``restore`` and ``skip_numbers``. There is no state to continue
+  with, so the error says what to correct.
+
+``command_needs`` and ``query_needs`` need no check. The authorizer consumes their result inside the
+same ``try``, and a value that is not a permission denies the request.
+
+The hooks that run in a batch are not called from here, because a wrapper would take a stack frame
+from the command; see ``RECURSION_ROOM``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Mapping, Set
+from math import ceil, inf
+from types import AsyncGeneratorType, CoroutineType, GeneratorType
+from typing import Any
+
+from paxos.core.config import FEATURE_STRICT_BATCHES
+from paxos.core.errors import Abort, MachineIncompatible, PaxosError
+from paxos.core.interrupts import interrupt_behind
+from paxos.core.state_machine import CommandFailed, Numbered, StateMachine
+
+_TYPED_PACKAGE = "statemachines.typed."
+
+
+class HookFailed(Exception):
+    """Replaces an exception that ``except Exception`` would miss, or that cannot be printed."""
+
+
+# --- exceptions ---
+
+
+def raise_if_fatal(error: BaseException) -> None:
+    """Raise an exception from a hook if it depends on this node, and so cannot be a result."""
+    if isinstance(error, MemoryError | Abort):
+        raise error
+    if (interrupt := interrupt_behind(error)) is not None:
+        raise interrupt
+
+
+def is_unreadable_command(error: BaseException) -> bool:
+    """Whether the typed layer, and not user code, found that this code cannot decode a command."""
+    entry = error.__traceback__
+    if not isinstance(error, MachineIncompatible) or entry is None:
+        return False
+    while entry.tb_next is not None:
+        entry = entry.tb_next
+    return str(entry.tb_frame.f_globals.get("__name__")).startswith(_TYPED_PACKAGE)
+
+
+def message_of(error: BaseException) -> str | None:
+    """Return an exception's message as a plain string, or None if its ``__str__`` fails."""
+    try:
+        return str.__str__(str(error))
+    except BaseException as failure:  # noqa: BLE001 - the caller reports the class instead
+        raise_if_fatal(failure)
+        return None
+
+
+def summary(error: BaseException) -> str:
+    """Return an exception's class and message for an operator."""
+    return f"{type(error).__name__}: {message_of(error) or '(no message)'}"
+
+
+def ordinary(error: BaseException) -> Exception:
+    """Return a hook's exception, or a substitute, that is safe to raise, catch and print."""
+    raise_if_fatal(error)
+    if isinstance(error, Exception) and message_of(error) is not None:
+        return error
+    substitute = HookFailed(summary(error))
+    substitute.__cause__ = error
+    return substitute.with_traceback(error.__traceback__)
+
+
+# --- results ---
+
+
+def checked_result(given: Any) -> bytes:
+    """Return the result of a command, query or watch as plain bytes.
+
+    Raises:
+        CommandFailed: It is not bytes.
+    """
+    if not issubclass(type(given), bytes):
+        raise wrong_type(given)
+    return bytes.__bytes__(given)  # a subclass could override what the codec calls
+
+
+def wrong_type(result: object) -> CommandFailed:
+    """Return the error for a state machine result that is not bytes."""
+    return CommandFailed(f"the state machine returned {type(result).__qualname__}, not bytes")
+
+
+def checked_results(given: Any, count: int, feature: int) -> list[bytes | BaseException] | None:
+    """Return the result of ``apply_all`` as a list, or None unless it has one item per command."""
+    is_strict = feature >= FEATURE_STRICT_BATCHES
+    if type(given) is not list and is_strict and isinstance(given, Mapping | Set):
+        return None
+    try:
+        # The two passes reject an iterator, as in every release.
+        are_bytes = set(map(type, given)) == {bytes}
+        items = list(given) if are_bytes else list(map(_checked_item, given))
+    except (TypeError, ValueError):
+        return None
+    if are_bytes and not is_strict:
+        del items[count:]
+    return items if len(items) == count else None
+
+
+def _checked_item(given: object) -> bytes | BaseException:
+    if isinstance(given, bytes | bytearray | memoryview):
+        return bytes(memoryview(given))
+    if isinstance(given, Exception):
+        return given
+    if isinstance(given, BaseException):
+        raise_if_fatal(given)
+    return wrong_type(given)
+
+
+def checked_due(given: Any) -> int | None:
+    """Return the first replicated time at which a timer is due, from any kind of number.
+
+    Raises:
+        TypeError: The value is not a number or None.
+    """
+    if given is None or type(given) is int:
+        return given
+    try:
+        return None if given == inf else ceil(max(given, 0))
+    except (TypeError, ValueError, ArithmeticError):
+        raise TypeError(
+            f"due() returned {type(given).__qualname__}, which is not a time: return microseconds"
+            " on the scale of at.time, or None"
+        ) from None
+
+
+def checked_stirs(given: object) -> bool:
+    """Return whether watches must be polled. They are if ``stirs`` lacks a ``return``."""
+    return given is None or bool(given)
+
+
+def checked_queries(given: Any) -> Collection[bytes] | None:
+    """Return a copy of the result of ``stirred_queries``, without duplicates.
+
+    Raises:
+        TypeError: The value is not None or a collection of bytes.
+    """
+    if given is None:
+        return None
+    return dict.fromkeys(map(bytes.__bytes__, given))
+
+
+# --- snapshots ---
+
+
+def take_snapshot(machine: StateMachine) -> Iterator[bytes]:
+    """Capture a state for reading after later commands. A failure is raised when it is read."""
+    try:
+        given = machine.snapshot()
+        # A generator function has captured nothing yet, and a collection may be the state itself.
+        is_live = isinstance(given, Collection) or (
+            isinstance(given, GeneratorType)
+            and given.gi_code is getattr(machine.snapshot, "__code__", None)
+        )
+        chunks = _checked_chunks(iter(given))
+        return iter(list(chunks)) if is_live else chunks
+    except BaseException as error:  # noqa: BLE001 - the node reports it and keeps serving
+        return _failing(ordinary(error))
+
+
+def read_snapshot(machine: StateMachine) -> Iterator[bytes]:
+    """Yield the chunks of a state that does not change until the caller has read them."""
+    try:
+        chunks = iter(machine.snapshot())
+    except BaseException as error:  # noqa: BLE001 - raised when it is read
+        return _failing(ordinary(error))
+    return _checked_chunks(chunks)
+
+
+def _checked_chunks(chunks: Iterator[Any]) -> Iterator[bytes]:
+    while True:
+        try:
+            chunk = next(chunks)
+            if type(chunk) is not bytes:
+                chunk = _copy_of_chunk(chunk)
+        except StopIteration:
+            return
+        except BaseException as error:  # noqa: BLE001 - raised as an ordinary exception
+            failure = ordinary(error)
+            break
+        yield chunk
+    raise failure
+
+
+def _copy_of_chunk(chunk: Any) -> bytes:
+    try:
+        return bytes(memoryview(chunk))
+    except TypeError:
+        raise TypeError(
+            f"snapshot() produced {type(chunk).__qualname__}: return an iterable of bytes, such as"
+            " [data]"
+        ) from None
+
+
+def _failing(error: Exception) -> Iterator[bytes]:
+    yield from ()
+    raise error
+
+
+def restore(name: str, machine: StateMachine, chunks: Iterable[bytes]) -> None:
+    """Restore a state machine. An error from reading ``chunks`` is raised even if it is caught.
+
+    Raises:
+        MachineIncompatible: ``restore`` failed, other than with one of this library's errors.
+    """
+    unreadable: list[BaseException] = []
+
+    def source() -> Iterator[bytes]:
+        try:
+            yield from chunks
+        except GeneratorExit:
+            raise
+        except BaseException as error:
+            unreadable.append(error)
+            raise
+
+    try:
+        _check_has_run("restore", machine.restore(source()))  # type: ignore[func-returns-value]
+    except BaseException as error:
+        raise_if_fatal(error)
+        if not unreadable:
+            if isinstance(error, PaxosError) and message_of(error) is not None:
+                raise
+            raise MachineIncompatible(
+                f"state machine {name!r} cannot restore its snapshot: {summary(error)}. The"
+                " snapshot is intact: correct restore() and start again"
+            ) from error
+    if unreadable:
+        raise unreadable[0]
+
+
+def skip_numbers(name: str, machine: Numbered, least: int) -> None:
+    """Call a state machine's ``skip_numbers``.
+
+    Raises:
+        MachineIncompatible: It failed.
+    """
+    try:
+        _check_has_run("skip_numbers", machine.skip_numbers(least))  # type: ignore[func-returns-value]
+    except BaseException as error:
+        raise_if_fatal(error)
+        raise MachineIncompatible(
+            f"state machine {name!r} cannot skip the numbers that it may have issued:"
+            f" {summary(error)}. Correct skip_numbers() and repeat the command"
+        ) from error
+
+
+def _check_has_run(hook: str, given: object) -> None:
+    if isinstance(given, CoroutineType | GeneratorType | AsyncGeneratorType):
+        raise TypeError(f"{hook}() did not run: define it without async and yield")

@@ -1,0 +1,54 @@
+"""A command gets the same stack frames under any recursion limit, and the host's limit stays."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from paxos.core import recursion
+from paxos.core.errors import ConfigurationInvalid
+from tests.core.test_hooks import Replica
+
+
+def frames_left() -> int:
+    try:
+        return frames_left() + 1
+    except RecursionError:
+        return 0
+
+
+@pytest.fixture
+def _restored_limit() -> Iterator[None]:
+    before = sys.getrecursionlimit()
+    yield
+    sys.setrecursionlimit(before)
+
+
+@pytest.mark.uncounted  # overflowing the stack disables the tracer
+@pytest.mark.usefixtures("_restored_limit")
+@pytest.mark.parametrize("limit", [300, 1000, 10_000])
+def test_command_has_a_fixed_budget_and_the_host_keeps_its_own(limit: int) -> None:
+    def apply(*_: object) -> bytes:
+        assert sys.getrecursionlimit() == limit
+        assert host.submit(frames_left).result() > limit - 20
+        return b"%d" % frames_left()
+
+    def node() -> None:
+        before = frames_left()
+        ((_, frames),) = Replica(apply=apply).submit(b"")
+        assert int(frames) == (897 if sys.version_info < (3, 12) else 896)  # as in every release
+        assert frames_left() == before
+
+    with ThreadPoolExecutor(2) as host:
+        host.submit(int).result()  # this thread is older than the limit
+        sys.setrecursionlimit(limit)
+        host.submit(node).result()
+
+
+def test_interpreter_without_the_counter_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(recursion, "_FIELDS_SEARCHED", 2)
+    with pytest.raises(ConfigurationInvalid, match="recursion counter"):
+        recursion.locate_counter.__wrapped__()
