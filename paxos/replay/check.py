@@ -19,12 +19,14 @@ from paxos.replay.comparison import Comparison, ResultDifference, StateDifferenc
 from paxos.replay.history import History, read_history, slot_of
 from paxos.replay.record import RESULTS_NAME, Run
 from paxos.replay.scratch import scratch_machines
+from paxos.replay.startup import python_advice
 from paxos.storage.base import StorageError
 from statemachines.typed import NOT_KNOWN
 
 FIX = (
     "Restore the previous code, or make the change in a new version of the state machine"
-    " (docs/evolution.md). If the code has not changed, it is not deterministic"
+    " (docs/evolution.md). If the code has not changed, a query or watch changes the state, or the"
+    " code is not deterministic"
 )
 
 
@@ -166,7 +168,8 @@ def _conclude(
 ) -> ReplayReport:
     if comparison.differences:
         found = ". Before that, in ".join(map(str, comparison.differences))
-        raise ReplayDiffers(f"{found}\n{FIX}", comparison.result, comparison.state)
+        text = f"{found}\n{FIX}{python_advice(history, comparison)}"
+        raise ReplayDiffers(text, comparison.result, comparison.state)
     first, last = comparison.start + 1, comparison.executor.applied_through
     unchecked = [n for n in machines if not comparison.compared[n] + comparison.state_covers[n]]
     if len(unchecked) == len(machines):

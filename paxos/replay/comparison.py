@@ -11,6 +11,7 @@ from operator import attrgetter
 from paxos import codec
 from paxos.core.config import FEATURE_VERSIONS, Configuration, Configurations
 from paxos.core.executor import Executor
+from paxos.core.hooks import read_snapshot
 from paxos.core.ids import RequestNumber, SessionId, Slot, Voter
 from paxos.core.messages import Proved, Result, SnapshotName, Submit
 from paxos.core.quorum import Quorums
@@ -157,7 +158,9 @@ class Comparison:
             if self.result is not None:
                 return
             if self.state is None and slot in self._expected.states:
-                self._compare_states(slot, self._expected.states[slot])
+                checksum = self._expected.state_checksums.get(slot)
+                if checksum is None or checksum == value_checksum(value):
+                    self._compare_states(slot, self._expected.states[slot])
             if self.state is None and slot in snapshots:
                 self._compare_states(slot, self._digests_in(snapshots[slot]))
 
@@ -207,7 +210,7 @@ class Comparison:
         for name, machine in self._machines.items():
             if name not in digests:
                 continue
-            if chunks_digest(machine.snapshot()) != digests[name]:
+            if chunks_digest(read_snapshot(machine)) != digests[name]:
                 first = self.state_through.get(name, self.start) + 1
                 self.state = StateDifference(name, min(first, slot), slot)
                 return

@@ -9,7 +9,8 @@ msgpack array whose first item is the frame's kind:
 
 - ``RUN``: the fields of ``Run``. The following frames belong to this run of the node.
 - ``RESULTS``: a slot, the checksum of its value, and its result pieces after ``shortened``.
-- ``STATE``: a slot, and the digest of each state machine after that slot.
+- ``STATE``: a slot, and the digest of each state machine after that slot. For slot 0, it
+  holds the run's Python version instead, because earlier releases stop at a frame of a new kind.
 - ``TRUSTED``: the slots through which the run's results and states are trusted. The last one wins.
 
 A run may have used faulty code that its peers would have outvoted. Only trusted entries can stop a
@@ -18,8 +19,10 @@ node from starting, and the next run discards the others. ``paxos.replay.recorde
 
 from __future__ import annotations
 
+import math
 import os
 import struct
+import sys
 import zlib
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
@@ -39,6 +42,8 @@ BOTH_NAMES = "results*.log"
 
 MAGIC = b"paxos results format 1\n"
 RUN, RESULTS, STATE, TRUSTED = range(4)
+
+PYTHON = f"{sys.version_info.major}.{sys.version_info.minor}"
 
 FILE_BYTES_MAX = 32 * 1024 * 1024
 """The size at which the file is rotated, even if the log still has the previous file's slots."""
@@ -83,10 +88,27 @@ class SlotResults(NamedTuple):
 
 @dataclass(slots=True)
 class Entries:
-    """Results, and state digests by state machine, each by slot."""
+    """The recorded entries, each by slot.
+
+    Attributes:
+        results: The results.
+        states: The state digests, by state machine.
+        state_checksums: The checksum of the last value that a state includes, if it is known. A
+            node that lost the end of its log may have decided another value for that slot since.
+    """
 
     results: dict[Slot, SlotResults] = field(default_factory=dict)
     states: dict[Slot, dict[str, bytes]] = field(default_factory=dict)
+    state_checksums: dict[Slot, int | None] = field(default_factory=dict)
+
+    def add(self, run: Entries, results_through: float, states_through: float) -> None:
+        """Add the entries of a later run, up to these slots."""
+        self.results |= {s: each for s, each in run.results.items() if s <= results_through}
+        for slot, digests in run.states.items():
+            if slot <= states_through:
+                applied = run.results.get(slot) or self.results.get(slot)
+                self.states[slot] = digests
+                self.state_checksums[slot] = None if applied is None else applied.checksum
 
 
 @dataclass(slots=True)
@@ -99,6 +121,8 @@ class Record:
         entries: ``trusted``, and all entries of the latest run.
         valid_bytes: The length of the readable start of the current file.
         before_through: The highest slot in the previous file.
+        pythons: The highest slot that was recorded on each Python version. Empty for releases
+            before 0.7.0.
     """
 
     run: Run | None = None
@@ -106,6 +130,7 @@ class Record:
     entries: Entries = field(default_factory=Entries)
     valid_bytes: int = 0
     before_through: Slot = 0
+    pythons: dict[str, Slot] = field(default_factory=dict)
 
 
 def value_checksum(value: Value) -> int:
@@ -177,13 +202,15 @@ def parse(before: bytes, current: bytes, cluster: str) -> Record:
         else:
             record.before_through = through
     for number, entries in runs.items():
-        results, states = trusted.get(number, (0, 0))
-        record.trusted.results |= {s: e for s, e in entries.results.items() if s <= results}
-        record.trusted.states |= {s: e for s, e in entries.states.items() if s <= states}
-    latest = Entries() if record.run is None else runs[record.run.number]
-    record.entries = Entries(
-        record.trusted.results | latest.results, record.trusted.states | latest.states
-    )
+        if isinstance(given := entries.states.pop(0, {}).get("python"), bytes):
+            python = given.decode(errors="replace")
+            last = max((*entries.results, *entries.states, record.pythons.get(python, 0)))
+            record.pythons[python] = last
+        record.trusted.add(entries, *trusted.get(number, (0, 0)))
+    kept = record.trusted
+    record.entries = Entries(kept.results.copy(), kept.states.copy(), kept.state_checksums.copy())
+    if record.run is not None:
+        record.entries.add(runs[record.run.number], math.inf, math.inf)
     return record
 
 
@@ -254,7 +281,9 @@ class RecordWriter:
         self._through = max((*record.entries.results, *record.entries.states), default=0)
         self._before_through = record.before_through
         self._rotated_for: Slot = 0
-        self._run_frame = self._frame((RUN, *run))
+        self._run_frame = self._frame((RUN, *run)) + self._frame(
+            (STATE, 0, {"python": PYTHON.encode()})
+        )
         self._has_run = False  # whether the current file has the frame of this run
         self.buffer = bytearray()
 

@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 from paxos.core.ballot import BALLOT_ZERO
+from paxos.core.hooks import read_snapshot, summary
 from paxos.core.ids import Slot, Voter
 from paxos.replay.record import (
     VERBATIM_BYTES_MAX,
@@ -33,7 +34,7 @@ from paxos.replay.record import (
 
 if TYPE_CHECKING:
     from paxos.core.config import Configurations
-    from paxos.core.records import Recovered
+    from paxos.core.records import Held, Recovered
     from paxos.core.replica import Replica
     from paxos.core.state_machine import StateMachine
     from paxos.logging.setup import NodeLog
@@ -112,22 +113,22 @@ class ResultsRecorder:
         pieces = pieces[1:]
         if pieces and max(map(len, pieces)) > VERBATIM_BYTES_MAX:
             pieces = list(map(shortened, pieces))
-        if self._known and self._compare(slot, pieces):
-            return
         held = self._held.get(slot)
+        if self._known and self._compare(slot, held, pieces):
+            return
         if pieces and (held is None or held.ballot == BALLOT_ZERO):
             self._unvoted = slot
         if held is not None:
             self._writer.add_results(slot, value_checksum(held.value), pieces)
 
-    def _compare(self, slot: Slot, pieces: list[bytes]) -> bool:
+    def _compare(self, slot: Slot, held: Held | None, pieces: list[bytes]) -> bool:
         """Warn if a slot replays differently. Return whether an earlier run has recorded it.
 
         Typed and versioned state machines were checked before the node started, so this concerns
         the others.
         """
         known = self._known.pop(slot, None)
-        if known is None:
+        if known is None or (held is not None and known.checksum != value_checksum(held.value)):
             return False
         differs = tuple(pieces) != known.pieces
         if not self._known:  # one digest is enough, and each may take a while
@@ -172,12 +173,12 @@ class ResultsRecorder:
         digests = {}
         for name, machine in self._machines.items():
             try:
-                if digest := chunks_digest(machine.snapshot(), bytes_max):
+                if digest := chunks_digest(read_snapshot(machine), bytes_max):
                     digests[name] = digest
             except MemoryError:
                 raise
             except Exception as error:  # noqa: BLE001 - the next snapshot reports it as an error
-                self._log.debug("no state digest was recorded", machine=name, why=repr(error))
+                self._log.debug("no state digest was recorded", machine=name, why=summary(error))
         return digests
 
     def _flush(self, replica: Replica, now: float) -> None:

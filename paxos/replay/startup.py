@@ -6,17 +6,19 @@ also covers the last slots of the previous run, which the node applies only afte
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Mapping
 
 from paxos.codec.snapshot import SnapshotInvalid
 from paxos.core.errors import MachineIncompatible
+from paxos.core.hooks import read_snapshot, summary
 from paxos.core.state_machine import StateMachine, Versioned
 from paxos.replay.comparison import Comparison
 from paxos.replay.history import History, slot_of
-from paxos.replay.record import BOTH_NAMES, Run
+from paxos.replay.record import BOTH_NAMES, PYTHON, Run
 from paxos.replay.scratch import scratch_machines
 from paxos.storage.base import StorageError
-from statemachines.typed import NOT_KNOWN
+from statemachines.typed import NOT_KNOWN, Machine
 
 
 def is_enforced(machine: StateMachine) -> bool:
@@ -30,9 +32,9 @@ def check_at_startup(history: History, run: Run, machines: Mapping[str, StateMac
     Raises:
         ConfigurationInvalid: They cannot run the log, or contradict the trusted part of the record.
     """
-    enforced = {name: machine for name, machine in machines.items() if is_enforced(machine)}
     if history.record.run is None or not any(history.decided_after(slot_of(history.latest))):
         return
+    enforced = {n: m for n, m in machines.items() if is_enforced(m) and _can_try(history, n, m)}
     with scratch_machines(enforced) as scratch:
         comparison = Comparison(history, run, scratch, history.record.trusted)
         try:
@@ -46,6 +48,45 @@ def check_at_startup(history: History, run: Run, machines: Mapping[str, StateMac
         raise MachineIncompatible(
             f"this code does not reproduce the log in {history.directory}:"
             f" {comparison.differences[0]}. Running it would change acknowledged writes, so nothing"
-            f" was changed. {fix}. If the recorded results are wrong and this code is right, delete"
+            f" was changed. {fix}{python_advice(history, comparison)}. If the code has not changed,"
+            " it is not deterministic, or a query or watch changes the state, which the log does"
+            " not record. If the recorded results are wrong and this code is right, delete"
             f" {history.directory / BOTH_NAMES}; see docs/replay-check.md"
         )
+
+
+def _can_try(history: History, name: str, machine: StateMachine) -> bool:
+    """Whether a trial replay can be undone, which takes a snapshot of a hand-written machine.
+
+    Raises:
+        MachineIncompatible: Its snapshot fails, but worked with the code that ran before.
+    """
+    try:
+        if type(machine) is not Machine:
+            deque(read_snapshot(machine), maxlen=0)
+    except MemoryError:
+        raise
+    except Exception as error:
+        if any(name in digests for digests in history.record.trusted.states.values()):
+            raise MachineIncompatible(
+                f"state machine {name!r} cannot take a snapshot of its initial state:"
+                f" {summary(error)}. Correct snapshot(), or restore the previous code"
+            ) from error
+        return False  # the node ran with this bug before, and reports it with its next snapshot
+    return True
+
+
+def python_advice(history: History, comparison: Comparison) -> str:
+    """Return sentences to append if another interpreter may have recorded what differs."""
+    result, state, pythons = comparison.result, comparison.state, history.record.pythons
+    slot = state.last if state is not None else 0 if result is None else result.slot
+    recorded = next((python for python, last in pythons.items() if last >= slot), "")
+    if recorded == PYTHON:
+        return ""
+    cause = f"The log was recorded on Python {recorded or 'of an unknown version'}"
+    return (
+        f". {cause}, and this is Python {PYTHON}: results such as sum() of floats differ between"
+        " versions. To finish that upgrade, start the node on the previous Python, stop the writes"
+        " or deploy code that is the same on both, run `paxos snapshot` on every node, and then"
+        " change the interpreter"
+    )

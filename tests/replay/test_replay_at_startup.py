@@ -12,8 +12,9 @@ import trio
 from structlog.testing import capture_logs
 
 import paxos
+from paxos import typed
 from paxos.core.errors import MachineIncompatible, StatesDiffer
-from paxos.replay import recorder
+from paxos.replay import record, recorder
 from paxos.replay.record import BOTH_NAMES, RESULTS_NAME, read_record
 from paxos.testing.replay import check_replay
 from statemachines.edge_config.machine import EdgeConfig
@@ -226,3 +227,56 @@ def test_node_with_only_built_in_machines_keeps_no_record(tmp_path):
     with paxos.blocking.open_node(made, 1, machines={"config": EdgeConfig()}) as node:
         node.client.config.put("key", 1)
     assert list(made.data_directory(1).glob(BOTH_NAMES)) == []
+
+
+def test_single_node_that_lost_its_last_batches_keeps_accepting_its_code(tmp_path):
+    made = shop.found(tmp_path)
+    directory = made.data_directory(1)
+    shop.write(made)
+    earlier = shutil.copytree(directory, tmp_path / "earlier")
+    shop.write(made, commands=[Restock("a", 100)])
+    shutil.copy(directory / RESULTS_NAME, earlier)
+    shutil.rmtree(directory)
+    earlier.rename(directory)
+    with capture_logs() as logs:
+        shop.write(made, commands=[Restock("a", 1)] * 4)  # other values for the lost slots
+        assert shop.left(made) == 6
+    assert [each for each in logs if "replays to different" in each["event"]] == []
+    assert check_replay(directory, {"shop": machine}).unrecorded == 0
+
+
+def test_refusal_of_unchanged_code_names_a_query_that_changes_the_state(tmp_path, monkeypatch):
+    monkeypatch.setattr(shop.Left, "answer", lambda _, state: state.stock.setdefault("new", 0))
+    made = shop.found(tmp_path)
+
+    async def read_and_write():
+        async with shop.running(made) as nodes:
+            await shop.submit(nodes)
+            await typed.Client(nodes[0].client, "shop").read(shop.Left("a"))
+            await shop.submit(nodes)
+
+    trio.run(read_and_write)
+    why = refusal(made, machine)
+    assert "a query or watch changes the state" in why
+    assert "Python" not in why
+
+
+def test_refusal_on_another_interpreter_names_both_and_the_way_to_finish(tmp_path, monkeypatch):
+    made = shop.found(tmp_path)
+    with monkeypatch.context() as patched:
+        patched.setattr(record, "PYTHON", "3.10")
+        shop.write(made)
+    why = refusal(made, shop.edited)
+    assert f"recorded on Python 3.10, and this is Python {record.PYTHON}" in why
+    assert "`paxos snapshot`" in why
+
+
+def test_hand_written_machine_whose_snapshot_never_worked_starts_again(tmp_path):
+    def make():
+        made = shop.Versioned()
+        made.snapshot = lambda: ["text"]
+        return made
+
+    made = shop.found(tmp_path)
+    shop.write(made, make)
+    assert shop.left(made, make) == 2

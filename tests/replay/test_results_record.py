@@ -101,3 +101,10 @@ def test_undecided_slot_is_replayed_only_if_the_node_applied_that_very_value(tmp
     held = {1: Held(Ballot(1, 1), applied, False), 2: Held(Ballot(1, 1), outvoted, False)}
     history = History(tmp_path, held, (), None, read_record(tmp_path, "c"), False)
     assert list(history.decided_after(0)) == [(1, applied)]
+
+
+def test_record_names_the_last_slot_of_each_python_version(tmp_path, monkeypatch):
+    for number, python in enumerate(["3.11", "3.11", "3.12"], 1):
+        monkeypatch.setattr("paxos.replay.record.PYTHON", python)
+        write(writer_of(tmp_path, number), [number])
+    assert read_record(tmp_path, "c").pythons == {"3.11": 2, "3.12": 3}
