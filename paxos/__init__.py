@@ -61,6 +61,7 @@ if TYPE_CHECKING:
         RequestRefused,
         ResultTooLarge,
     )
+    from paxos.security.options import TlsOptions
     from paxos.service import memory_cluster, open_local, serve
     from paxos.storage.base import StorageError
     from paxos.transport import TransportError
@@ -102,6 +103,7 @@ _HOME = {
     "RequestRefused": "paxos.errors",
     "ResultTooLarge": "paxos.errors",
     "Stamp": "paxos.core.state_machine",
+    "TlsOptions": "paxos.security.options",
     "StateMachine": "paxos.core.state_machine",
     "StorageError": "paxos.storage.base",
     "Timed": "paxos.core.state_machine",
@@ -159,6 +161,7 @@ __all__ = [
     "StateMachine",
     "StorageError",
     "Timed",
+    "TlsOptions",
     "TransportError",
     "Unknown",
     "Versioned",

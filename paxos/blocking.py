@@ -14,12 +14,13 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Unpack
 
 from paxos import service
 from paxos.client.sync.client import Client, Config
 from paxos.core.ids import NodeId
 from paxos.core.state_machine import StateMachine
+from paxos.security.options import TlsOptions
 
 if TYPE_CHECKING:
     from paxos.cluster import ClusterFile
@@ -35,6 +36,7 @@ def open_client(
     timeout: float = service.TIMEOUT_S,
     watch_silence: float | None = None,
     near: str | NodeId | None = None,
+    **tls: Unpack[TlsOptions],
 ) -> Client:
     """Open a blocking client. Use the result in ``with``, or call its ``close``.
 
@@ -46,6 +48,7 @@ def open_client(
         timeout: The default request timeout, in seconds.
         watch_silence: See ``paxos.open_client``.
         near: See ``paxos.open_client``.
+        tls: See ``paxos.open_client``.
 
     Raises:
         ConfigurationInvalid: The cluster file is invalid.
@@ -58,6 +61,7 @@ def open_client(
         timeout=timeout,
         watch_silence=watch_silence,
         near=near,
+        **tls,
     )
     return Client(opening)
 
@@ -95,6 +99,7 @@ def open_node(
     http: str | None = None,
     machines: Mapping[str, StateMachine] | None = None,
     exit_on_failure: bool = False,
+    **tls: Unpack[TlsOptions],
 ) -> BlockingNode:
     """Run a node in a background thread. Use the result in ``with``, or call its ``close``.
 
@@ -113,4 +118,5 @@ def open_node(
         peers=peers,
         listen=listen,
         http=http,
+        **tls,
     )

@@ -10,7 +10,7 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from random import Random
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Unpack
 
 import transports
 from paxos import cluster as cluster_file
@@ -27,6 +27,7 @@ from paxos.core.config import Configuration
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.ids import NodeId
 from paxos.core.messages import SnapshotName
+from paxos.security.options import TlsOptions, read_options
 from paxos.transport import Transport, TransportError
 from statemachines.common.requests import check_seconds
 from transports.tls_only import is_encrypted, tls_only
@@ -59,6 +60,7 @@ async def open_client(
     near: str | NodeId | None = None,
     transport_for: TransportFor = transports.transport_for,
     rng: Random | None = None,
+    **tls: Unpack[TlsOptions],
 ) -> AsyncIterator[trio_client.Client]:
     """Open a client of a cluster for the duration of the context.
 
@@ -79,6 +81,8 @@ async def open_client(
             default, the leader serves linearizable reads.
         transport_for: Returns the transport for a URL.
         rng: The only source of randomness. None uses a generator seeded by the operating system.
+        tls: The certificate for mutual TLS; see ``TlsOptions``. With a cluster file, passing
+            them replaces its ``[tls]`` table, and the variables alone have no effect.
 
     Raises:
         ConfigurationInvalid: The cluster file is invalid.
@@ -95,11 +99,16 @@ async def open_client(
             near=near,
             transport_for=transport_for,
             rng=rng,
+            **tls,
         )
         async with in_asyncio(opening, alone=True) as client:
             yield client
         return
     target = read_target(target)
+    if tls and (found := _transports_of_options(target, tls)):
+        if transport_for is not transports.transport_for:
+            raise ConfigurationInvalid("pass either transport_for or the TLS options, not both")
+        transport_for = found
     transport_for = transports_for(target, transport_for)
     endpoints, known, options = _resolve(target)
     if watch_silence is not None:
@@ -125,7 +134,8 @@ def transports_for(
 ) -> TransportFor:
     """Return a transport factory that uses the cluster file's TLS certificate and proxy.
 
-    If the file requires TLS, or all URLs use it, the transports never fall back to plaintext.
+    URLs get the certificate that the ``PAXOS_TLS_*`` variables name, if any. If there is one, if
+    the file requires TLS, or if all URLs use it, the transports never fall back to plaintext.
 
     Args:
         target: The cluster file, or URLs.
@@ -135,9 +145,31 @@ def transports_for(
     """
     is_default = given is transports.transport_for
     if not isinstance(target, ClusterFile):
+        if is_default and (found := _transports_of_options(target, {})):
+            return found
         return tls_only(given) if is_default and all(map(is_encrypted, target)) else given
-    found = _transports_of_file(target, node) if is_default else given
-    return tls_only(found) if target.requires_tls else found
+    of_file = _transports_of_file(target, node) if is_default else given
+    return tls_only(of_file) if target.requires_tls else of_file
+
+
+def with_tls_options(target: ClusterFile | Sequence[str], tls: TlsOptions) -> ClusterFile | None:
+    """Return a cluster file with these TLS options and the variables, or None if there are none."""
+    settings = read_options(tls)
+    if settings is None:
+        return None
+    if isinstance(target, ClusterFile):
+        return replace(target, tls=settings)
+    return ClusterFile(Path(cluster_file.FILE_NAME), "", (), {}, tls=settings)
+
+
+def _transports_of_options(
+    target: ClusterFile | Sequence[str], tls: TlsOptions
+) -> TransportFor | None:
+    if (file := with_tls_options(target, tls)) is None:
+        return None
+    from paxos.cluster.credentials import transports_of
+
+    return transports_of(file)
 
 
 def _transports_of_file(target: ClusterFile, node: NodeId | None) -> TransportFor:
@@ -216,7 +248,9 @@ async def node_status(
     Raises:
         NoReplicaReachable: The node did not respond. See the exception's ``reason``.
     """
-    return await survey.node_status(url, transport_for, cluster=cluster, timeout_s=timeout)
+    return await survey.node_status(
+        url, transports_for([url], transport_for), cluster=cluster, timeout_s=timeout
+    )
 
 
 def read_target(target: Target) -> ClusterFile | Sequence[str]:
@@ -284,7 +318,9 @@ async def take_snapshot(
     transport_for: TransportFor = transports.transport_for,
 ) -> SnapshotName:
     """Make the node at ``url`` take a snapshot; see ``Client.take_snapshot``."""
-    return await admin.take_snapshot(url, transport_for, cluster=cluster, timeout=timeout)
+    return await admin.take_snapshot(
+        url, transports_for([url], transport_for), cluster=cluster, timeout=timeout
+    )
 
 
 @in_any_loop
@@ -298,4 +334,6 @@ async def fetch_snapshot(
     transport_for: TransportFor = transports.transport_for,
 ) -> None:
     """Download a snapshot from the node at ``url``, and pass each chunk to ``write``."""
-    await admin.fetch_snapshot(url, name, write, transport_for, cluster=cluster, timeout=timeout)
+    await admin.fetch_snapshot(
+        url, name, write, transports_for([url], transport_for), cluster=cluster, timeout=timeout
+    )

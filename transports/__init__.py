@@ -122,8 +122,9 @@ def transport_for(
     if scheme == "tls":
         if credentials is None:
             raise TransportError(
-                f"{url}: tls:// requires a certificate (mutual TLS), but none is configured: use a"
-                " cluster.toml that sets a certificate in [tls]"
+                f"{url}: tls:// requires a certificate (mutual TLS), but none is configured: set"
+                " PAXOS_TLS_CERT, pass tls_cert, or use a cluster.toml that sets a certificate in"
+                " [tls]"
             )
         from transports.tls.transport import TlsTransport
 

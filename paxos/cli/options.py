@@ -296,14 +296,26 @@ def resolve_target(
 
 
 def use_certificate_for(endpoints: Iterable[str]) -> None:
-    """Use the certificate from the ``PAXOS_CONFIG`` cluster file if any endpoint uses TLS."""
+    """Use the ``PAXOS_TLS_*`` variables, or else ``PAXOS_CONFIG`` if any endpoint uses TLS."""
     import transports
 
     named = os.environ.get(ENVIRONMENT)
     transports.show(None)
     transports.dial_through("")
-    if named and any(urlsplit(url).scheme in transports.ENCRYPTED for url in endpoints):
+    if (file := _with_tls_variables(())) is not None:
+        use_certificate(file)
+    elif named and any(urlsplit(url).scheme in transports.ENCRYPTED for url in endpoints):
         use_certificate(read_cluster(Path(named)))
+
+
+def _with_tls_variables(target: ClusterFile | tuple[str, ...]) -> ClusterFile | None:
+    from paxos.connect import with_tls_options
+    from paxos.security.settings import CredentialsInvalid
+
+    try:
+        return with_tls_options(target, {})
+    except CredentialsInvalid as error:
+        raise CommandError(Exit.USAGE, str(error)) from error
 
 
 def use_certificate(cluster: ClusterFile, node: int | None = None) -> None:

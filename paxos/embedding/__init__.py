@@ -17,7 +17,7 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from random import Random
-from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
+from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn, Unpack
 
 import transports
 from paxos import cluster as cluster_file
@@ -34,6 +34,7 @@ from paxos.embedding.direct import direct_to
 from paxos.formation.settings import NodeSettings, read_settings
 from paxos.logging.setup import logger
 from paxos.runtime.node import Node
+from paxos.security.options import TlsOptions
 from paxos.storage.base import Storage
 
 if TYPE_CHECKING:
@@ -56,6 +57,7 @@ async def open_node(
     rng: Random | None = None,
     wall_clock_us: Callable[[], int] | None = None,
     exit_on_failure: bool = False,
+    **tls: Unpack[TlsOptions],
 ) -> AsyncIterator[interface.Node]:
     """Run a node in this process for the duration of the context.
 
@@ -92,6 +94,7 @@ async def open_node(
         exit_on_failure: If the node fails after it has started, log the error and end the process
             at once with status 1, so that a supervisor restarts it. No ``finally`` block or exit
             handler runs. Use it in a web server, which keeps serving after an error in a lifespan.
+        tls: The certificate of a node with a peer list; see ``TlsOptions``.
 
     Raises:
         ConfigurationInvalid: An argument, the cluster file or a state machine is invalid.
@@ -100,7 +103,7 @@ async def open_node(
         InvariantBroken: The node detected a violation of its own invariants and stopped.
         TimeoutError: The node did not stop within ``STOP_TIMEOUT_S`` (asyncio only).
     """
-    source = _source(cluster, node, url, data=data, peers=peers, listen=listen, http=http)
+    source = _source(cluster, node, url, data=data, peers=peers, listen=listen, http=http, **tls)
     more: dict[str, Any] = {"machines": machines, "wall_clock_us": wall_clock_us}
     if storage is not None:
         if isinstance(source, NodeSettings):

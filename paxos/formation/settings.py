@@ -6,6 +6,7 @@ import os
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import Unpack
 from urllib.parse import urlsplit
 
 from paxos.cluster import FOUNDERS_MAX
@@ -13,6 +14,7 @@ from paxos.cluster.reader import check_cluster_id, check_http, check_url
 from paxos.core.errors import ConfigurationInvalid
 from paxos.formation.rules import Placement, address
 from paxos.net.urls import plain
+from paxos.security.options import TlsOptions, read_options
 from paxos.security.settings import TlsSettings
 
 _WILDCARDS = ("0.0.0.0", "::")  # noqa: S104 - compared, not bound
@@ -47,6 +49,7 @@ def read_settings(
     listen: str | None = None,
     cluster: str | None = None,
     http: str | None = None,
+    **tls: Unpack[TlsOptions],
 ) -> NodeSettings:
     """Validate the arguments. Each defaults to its variable, such as ``PAXOS_DATA`` for ``data``.
 
@@ -79,6 +82,7 @@ def read_settings(
         ),
         _checked("listen", listen, check_url) if listen else own,
         _checked("http", _given("http", http), check_http),
+        tls=read_options(tls),
     )
 
 

@@ -16,6 +16,7 @@ import trio
 
 import transports
 from paxos.cluster import ClusterFile
+from paxos.connect import with_tls_options
 from paxos.net.peer_identity import Identity, Role
 from paxos.security.credentials import Credentials
 from paxos.security.settings import CredentialFiles, CredentialsInvalid
@@ -47,6 +48,8 @@ def tls_of(target: ClusterFile | Sequence[str]) -> GatewayTls | None:
     Raises:
         CredentialsInvalid: The target uses TLS, and no gateway certificate is configured.
     """
+    if not isinstance(target, ClusterFile):
+        target = with_tls_options(target, {}) or target
     if isinstance(target, ClusterFile) and target.tls is not None:
         return GatewayTls(target.tls.files(target.path, target.cluster, None))
     urls = target.urls.values() if isinstance(target, ClusterFile) else target

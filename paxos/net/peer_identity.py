@@ -19,6 +19,12 @@ from paxos.core.acl import PROVED_BY, THROUGH, is_name
 SCHEME = "paxos"
 NAME_CHARS_MAX = 64
 
+ANY = "any"
+"""In place of a node ID or a cluster ID, which are not known before a cluster forms by itself.
+
+Nodes trust each other anyway, and the handshake still checks their IDs and incarnations.
+"""
+
 _NAME_MARKS = frozenset("._-@+")
 _NODE = "node "
 _IP_PATTERN = re.compile(r"[0-9*]+(\.[0-9*]*)+|[0-9a-f*]*(:[0-9a-f*]*)+", re.I).fullmatch
@@ -44,7 +50,7 @@ class Identity:
 
     Attributes:
         role: The role, or None if the certificate is not accepted.
-        name: A node's ID, or the name that was assigned.
+        name: A node's ID or ``ANY``, or the name that was assigned.
         ends: When the first certificate in its chain expires, in seconds since the Unix epoch.
         fault: Why the certificate is not accepted, or empty if it is.
         token: The hash of the token, if one was presented instead of a certificate.
@@ -82,8 +88,8 @@ class Identity:
         return f"{self.name}{THROUGH}{self.gateway}" if self.gateway else self.name
 
     def is_node(self, node: int) -> bool:
-        """Return whether this is the identity of ``node``."""
-        return self.role is Role.NODE and self.name == str(node)
+        """Return whether this identity may act as ``node``."""
+        return self.role is Role.NODE and self.name in (str(node), ANY)
 
 
 def is_client_name(name: str) -> bool:
@@ -108,8 +114,8 @@ def check_name(role: Role, name: str) -> str:
         ValueError: The name is invalid.
     """
     if role is Role.NODE:
-        if not (name.isascii() and name.isdecimal() and name[0] != "0"):
-            raise ValueError(f"a node is named by its id, like 4, not {name!r}")
+        if name != ANY and not (name.isascii() and name.isdecimal() and name[0] != "0"):
+            raise ValueError(f"a node is named by its id, like 4, or {ANY}, not {name!r}")
     elif not name or len(name) > NAME_CHARS_MAX or not all(map(_is_plain, name)):
         marks = " ".join(sorted(_NAME_MARKS))
         raise ValueError(
@@ -134,7 +140,8 @@ def parse_identity(text: str) -> tuple[Role, str]:
         return role, check_name(role, name) if name or role is Role.NODE else ""
     except (ValueError, IndexError) as error:
         raise ValueError(
-            'write "node 3", or one of "client", "worker", "administrator", "proxy" and "gateway"'
+            'write "node 3", "node any", or one of "client", "worker", "administrator", "proxy" and'
+            ' "gateway"'
         ) from error
 
 
@@ -154,7 +161,7 @@ def identify(certificate: Mapping[str, Any], cluster: str, names: Mapping[str, s
         if kind == "URI" and name.startswith(f"{SCHEME}://"):
             theirs, _, rest = name.removeprefix(f"{SCHEME}://").partition("/")
             word, _, own = rest.partition("/")
-            if cluster and theirs != cluster:
+            if cluster and theirs not in (cluster, ANY):
                 fault = f"its certificate belongs to cluster {theirs}, not {cluster}"
             elif word in {role.value for role in Role}:
                 found[Role(word), own] = None
@@ -172,7 +179,7 @@ def identify(certificate: Mapping[str, Any], cluster: str, names: Mapping[str, s
     listed = ", ".join(name for _, name in carried) or "there is none"
     fault = fault or (
         f"no name in its certificate ({listed}) maps to an identity:"
-        " add one to [tls.names] in cluster.toml"
+        " add one to [tls.names] in cluster.toml, or to tls_names (PAXOS_TLS_NAMES)"
     )
     return Identity(None, called, ends, fault)
 

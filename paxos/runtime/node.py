@@ -302,7 +302,7 @@ class Node(StepOrder):
         self._serves = False
         self._authenticated_until = -math.inf  # for ``read_at_once``
         self.lifecycle = Lifecycle()
-        self._name = node_name(self._me.node)  # the embedding application's name in ACLs
+        self._name = ""  # the last result of ``_own_name``
         self._troubles = CommandErrors(self._log)
         self._replica.executor.note = self._troubles.note_exception
         self._still = (0, 0.0)  # the applied slot at the last status, and when it was first seen
@@ -481,17 +481,17 @@ class Node(StepOrder):
         """
         if not (self._serves and self.is_running):
             return None
-        if not self._is_authenticated():
+        if not self._own_name():
             return None
         return self._local.connect(self.url, poller, listening.get(self.url))
 
-    def _is_authenticated(self) -> bool:
-        """Whether the embedding program has this node's identity, or needs none."""
+    def _own_name(self) -> str:
+        """Return the embedding program's name in ACLs, or "" if its certificate is not valid."""
         if not is_encrypted(self.url):
-            return True
+            return node_name(self.id)
         credentials = listening.get(self.url)
         own = credentials.own if isinstance(credentials, Credentials) else None
-        return own is not None and not own.fault and own.is_node(self.id)
+        return own.proved_name if own and not own.fault and own.is_node(self.id) else ""
 
     def read_at_once(
         self, machine: str, query: bytes, max_age: float, at_least: Slot
@@ -510,7 +510,8 @@ class Node(StepOrder):
             return None
         now = self._read_clocks()
         if now.monotonic >= self._authenticated_until:
-            if not self._is_authenticated():
+            self._name = self._own_name()
+            if not self._name:
                 return None
             self._authenticated_until = now.monotonic + CERTIFICATE_CHECK_S
         age_s = replica.ages.age(now.elapsed, slot) / 1e6

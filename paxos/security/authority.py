@@ -2,7 +2,7 @@
 
 The directory holds the CA's certificate and key, a register of issued certificates, and the
 revocation list. Each issued certificate shares a file with its key, so that both are replaced
-atomically.
+atomically. A *bundle* also includes the CA's certificate, so that it is the only file to copy.
 
 Anyone who has ``authority.key`` can impersonate any node. It is needed only to issue certificates,
 never to run a node.
@@ -20,7 +20,7 @@ from pathlib import Path
 
 from paxos.core.errors import PaxosError
 from paxos.input.text import read_text
-from paxos.net.peer_identity import Role, check_name
+from paxos.net.peer_identity import ANY, Role, check_name
 from paxos.security import certificates
 from paxos.security.revocation import read_revoked
 from paxos.security.settings import NODE, TlsSettings
@@ -99,14 +99,14 @@ class Authority:
 
     Args:
         directory: The directory that contains the cluster file.
-        cluster: The cluster ID.
+        cluster: The cluster ID, or ``ANY`` for a shared CA, whose directory has no cluster file.
     """
 
     def __init__(self, directory: Path, cluster: str) -> None:
         self.directory = directory / DIRECTORY
         self._cluster = cluster
 
-    def found(self, nodes: Iterable[int]) -> None:
+    def found(self, nodes: Iterable[int | str]) -> None:
         """Create the CA, and issue certificates for each node and the first administrator.
 
         Raises:
@@ -114,7 +114,7 @@ class Authority:
             OSError: A file could not be written. Files written before it remain.
         """
         made = certificates.make_authority(self._cluster)
-        self.directory.mkdir()
+        self.directory.mkdir(parents=True)
         _write(self.directory / _AUTHORITY_KEY, made.key)
         _write(self.directory / _AUTHORITY, made.certificate)
         _write(
@@ -193,7 +193,8 @@ class Authority:
         ends = time.strftime(_TIME, time.gmtime(made.ends))
         # Write the register first, because only registered certificates can be revoked.
         _append(self.directory / _ISSUED, f"{made.serial} {ends} {role.value} {name}\n")
-        _write(path, made.certificate + made.key)
+        is_bundle = self._cluster == ANY or (role, name) == (Role.NODE, ANY)
+        _write(path, made.certificate + made.key + (authority if is_bundle else b""))
         return Issued(role, name, made.serial, made.ends, revoked=False)
 
     def issued(self) -> list[Issued]:

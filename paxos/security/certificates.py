@@ -9,11 +9,12 @@ from __future__ import annotations
 import datetime
 import ipaddress
 import re
+import secrets
 from collections.abc import Iterable
 from typing import Any, NamedTuple
 
 from paxos.core.errors import ConfigurationInvalid
-from paxos.net.peer_identity import Role, uri
+from paxos.net.peer_identity import ANY, Role, uri
 
 AUTHORITY_DAYS = 3650
 DAYS = 365
@@ -52,7 +53,8 @@ def make_authority(cluster: str, days: float = AUTHORITY_DAYS) -> Made:
     """Create a self-signed CA for the nodes and clients of one cluster."""
     c = _cryptography()
     key = c.ec.generate_private_key(c.ec.SECP256R1())
-    name = _name(c, f"paxos cluster {cluster}")
+    # Shared CAs must differ in their names too, or a peer would look up the wrong one.
+    name = _name(c, f"paxos cluster {cluster if cluster != ANY else secrets.token_hex(16)}")
     only_sign = dict.fromkeys(_USES, False) | {"key_cert_sign": True, "crl_sign": True}
     builder = (
         _builder(c, name, name, key.public_key(), days)

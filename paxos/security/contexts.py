@@ -68,8 +68,13 @@ def load_trust(files: CredentialFiles, protocol: int) -> Trust:
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     pem = _read(files.authority)
     try:
-        context.load_verify_locations(files.authority)
-        return Trust(context, certificates_in(pem))
+        trusted = certificates_in(pem)
+        if files.authority == files.certificate and len(trusted) > 1:
+            trusted = trusted[1:]  # a bundle, whose first certificate is the process's own
+            context.load_verify_locations(cadata=b"".join(trusted))
+        else:
+            context.load_verify_locations(files.authority)
+        return Trust(context, trusted)
     except (OSError, ValueError) as error:
         raise _not_pem(files.authority, "CA certificates", error) from error
 
@@ -105,8 +110,8 @@ def _read(path: Path) -> bytes:
         return path.read_bytes()
     except OSError as error:
         raise CredentialsInvalid(
-            f"{path}: cannot be read ({error.strerror}); check the path in [tls] in"
-            " cluster.toml, or create a certificate with `paxos cert issue`"
+            f"{path}: cannot be read ({error.strerror}); check the path in the TLS options, or in"
+            " [tls] in cluster.toml, or create a certificate with `paxos cert issue`"
         ) from error
 
 

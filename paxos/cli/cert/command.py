@@ -6,24 +6,27 @@ contact a replica; nodes reload those files automatically.
 
 from __future__ import annotations
 
+import os
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
+from functools import wraps
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import click
 
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples, GroupWithExamples
-from paxos.cli.options import config_option, json_option, read_cluster
+from paxos.cli.options import ENVIRONMENT, config_option, json_option, read_cluster
 from paxos.cli.output import TROUBLE, Marked, print_json, print_line, print_table
 from paxos.cluster import FILE_NAME, ClusterFile, dump, with_tls, write_durably
 from paxos.core.errors import ConfigurationInvalid
 from paxos.input.text import read_text
-from paxos.net.peer_identity import Role, check_name
+from paxos.net.peer_identity import ANY, Role, check_name
 from paxos.security.authority import (
+    ADMINISTRATOR,
     UPGRADE_SETTINGS,
     Authority,
     AuthorityRefused,
@@ -50,26 +53,67 @@ def cert() -> None:
 
     These commands use the private certificate authority (CA) that `paxos init --secure` or `paxos
     cert found` created. Run them on the machine that has the CA key: tls/authority.key, next to
-    cluster.toml. A certificate identifies a node, a client, a worker, an administrator, a proxy
-    in front of nodes, or an etcd gateway.
+    cluster.toml or in the --shared directory. A certificate identifies a node, a client, a worker,
+    an administrator, a proxy in front of nodes, or an etcd gateway.
     """
+
+
+class _Ca(NamedTuple):
+    """The CA that a command uses, and its cluster file unless it is shared."""
+
+    authority: Authority
+    cluster: ClusterFile | None
+
+
+def authority_options(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Add ``--config`` and ``--shared``, which the command receives as one ``_Ca``."""
+
+    @click.option(
+        "--shared",
+        type=click.Path(file_okay=False, path_type=Path),
+        metavar="DIR",
+        help="The directory of a CA for nodes that start from a peer list, instead of --config.",
+    )
+    @config_option(required=False)
+    @wraps(command)
+    def with_ca(*, shared: Path | None, config_file: Path | None, **options: Any) -> Any:
+        if shared is not None and config_file is not None:
+            raise click.UsageError("give --config or --shared, not both")
+        if shared is not None:
+            return command(ca=_Ca(Authority(shared, ANY), None), **options)
+        if not (named := config_file or os.environ.get(ENVIRONMENT)):
+            raise click.UsageError(f"give --config FILE or --shared DIR, or set {ENVIRONMENT}")
+        cluster = read_cluster(Path(named))
+        return command(ca=_Ca(Authority(Path(named).parent, cluster.cluster), cluster), **options)
+
+    return with_ca
 
 
 @cert.command(
     cls=CommandWithExamples,
-    examples=[("add certificates to an unencrypted cluster", "paxos cert found")],
+    examples=[
+        ("create one bundle for all nodes of a peer list", "paxos cert found --shared ca"),
+        ("add certificates to an unencrypted cluster", "paxos cert found"),
+    ],
 )
-@config_option()
-def found(*, config_file: Path) -> None:
-    """Create a CA for an existing unencrypted cluster.
+@authority_options
+def found(*, ca: _Ca) -> None:
+    """Create a certificate authority (CA).
 
-    Use this on a cluster that was created without --secure. It creates a certificate authority
-    (CA), issues certificates for every node and one administrator, and adds them to cluster.toml.
+    With --shared DIR, it creates a CA for nodes that start from a peer list, and two bundles:
+    one for all nodes, and one for the administrator. A bundle is one file with a certificate, its
+    key and the CA's certificate.
 
-    Nodes still accept plaintext connections until you remove `plain = true` from cluster.toml. See
+    Otherwise, use this on a cluster that `paxos init` created without --secure. It issues
+    certificates for every node and one administrator, and adds them to cluster.toml. Nodes still
+    accept plaintext connections until you remove `plain = true` from cluster.toml. See
     docs/security.md for how to migrate a running cluster one node at a time.
     """
-    cluster = read_cluster(config_file)
+    authority, cluster = ca
+    if cluster is None:
+        _create_shared(authority)
+        return
+    config_file = cluster.path
     if cluster.tls is not None:
         raise CommandError(
             Exit.USAGE,
@@ -77,7 +121,7 @@ def found(*, config_file: Path) -> None:
             "Use `paxos cert issue` to issue more certificates.",
         )
     with _exit_statuses():
-        Authority(config_file.parent, cluster.cluster).found(cluster.urls)
+        authority.found(cluster.urls)
         text = with_tls(read_text(config_file), UPGRADE_SETTINGS)
         write_durably(config_file, text)
     print_line(
@@ -85,6 +129,23 @@ def found(*, config_file: Path) -> None:
     )
     print_line(
         "restart each node with this file; then remove `plain = true` and restart each again"
+    )
+
+
+def _create_shared(authority: Authority) -> None:
+    if authority.directory.exists():
+        raise CommandError(
+            Exit.USAGE,
+            f"{authority.directory} already exists",
+            "Use `paxos cert issue` to issue more certificates, or choose another directory.",
+        )
+    with _exit_statuses():
+        authority.found([ANY])
+    print_line(f"for every node:  PAXOS_TLS_CERT={authority.path(Role.NODE, ANY)}")
+    admin = authority.path(Role.ADMINISTRATOR, ADMINISTRATOR)
+    print_line(f"for your commands:  PAXOS_TLS_CERT={admin}")
+    print_line(
+        f"anyone with {authority.directory}/authority.key can join, so keep it off the nodes"
     )
 
 
@@ -135,7 +196,7 @@ days_option = click.option(
     "Default: the hosts of the certificate that is replaced, or else localhost, 127.0.0.1 and ::1.",
 )
 @days_option
-@config_option()
+@authority_options
 @json_option
 def issue(
     *,
@@ -144,23 +205,26 @@ def issue(
     directory: Path,
     hosts: tuple[str, ...],
     days: int,
-    config_file: Path,
+    ca: _Ca,
     as_json: bool,
 ) -> None:
     """Issue a certificate for NAME into DIR.
 
     Copy DIR to the machine that needs it, and use DIR/cluster.toml as the cluster file there. If
-    DIR already contains a cluster.toml, only the certificate is written.
+    DIR already contains a cluster.toml, only the certificate is written. With --shared, the
+    result is one bundle in DIR/tls.
     """
     if hosts and Role(role) is not Role.GATEWAY:
         raise click.UsageError("--host is only for a gateway: other roles are identified by name")
-    cluster = read_cluster(config_file)
-    authority = Authority(config_file.parent, cluster.cluster)
+    authority = ca.authority
     with _exit_statuses():
         for host in hosts:
             check_host(host)
-        if not (directory / FILE_NAME).exists():
-            _hand_over(cluster, authority, directory, Role(role), name)
+        if ca.cluster is None:
+            authority.require_key()
+            authority.path(Role(role), name, directory).parent.mkdir(parents=True, exist_ok=True)
+        elif not (directory / FILE_NAME).exists():
+            _hand_over(ca.cluster, authority, directory, Role(role), name)
         made = authority.issue(Role(role), name, days, directory, hosts)
     _report(made, authority.path(made.role, name, directory), as_json)
 
@@ -194,24 +258,23 @@ def _hand_over(
     help="A directory created by `paxos cert issue`. Default: the directory of cluster.toml.",
 )
 @days_option
-@config_option()
+@authority_options
 @json_option
-def renew(*, directory: Path | None, days: int, config_file: Path, as_json: bool) -> None:
+def renew(*, directory: Path | None, days: int, ca: _Ca, as_json: bool) -> None:
     """Replace existing certificates and keys with new ones.
 
     Running processes need no restart: they present the new certificate on their next connection.
     Copy the new files to any other machine that uses them. The old certificates remain valid until
     they expire.
     """
-    cluster = read_cluster(config_file)
-    authority = Authority(config_file.parent, cluster.cluster)
+    authority = ca.authority
     with _exit_statuses():
         known = dict.fromkeys((each.role, each.name) for each in authority.issued())
         present = [whom for whom in known if authority.path(*whom, directory).exists()]
         if not present:
             raise CommandError(
                 Exit.USAGE,
-                f"{directory or config_file.parent} contains no certificate of this cluster",
+                f"{directory or authority.directory.parent} contains no certificate of this cluster",
                 "Issue one with `paxos cert issue`.",
             )
         for role, name in present:
@@ -224,17 +287,16 @@ def renew(*, directory: Path | None, days: int, config_file: Path, as_json: bool
     examples=[("revoke a compromised certificate", "paxos cert revoke client al")],
 )
 @_whom
-@config_option()
+@authority_options
 @json_option
-def revoke(*, role: str, name: str, config_file: Path, as_json: bool) -> None:
+def revoke(*, role: str, name: str, ca: _Ca, as_json: bool) -> None:
     """Revoke all certificates of NAME.
 
     Adds the certificates to tls/revoked.txt. Copy that file to every node and gateway: each
     reads its own copy, and closes affected connections within seconds. Certificates issued to NAME
     later are valid.
     """
-    cluster = read_cluster(config_file)
-    authority = Authority(config_file.parent, cluster.cluster)
+    authority = ca.authority
     with _exit_statuses():
         gone = authority.revoke(Role(role), name)
     if not gone:
@@ -260,16 +322,15 @@ def revoke(*, role: str, name: str, config_file: Path, as_json: bool) -> None:
         ("print JSON", "paxos cert list --json"),
     ],
 )
-@config_option()
+@authority_options
 @json_option
-def list_(*, config_file: Path, as_json: bool) -> None:
+def list_(*, ca: _Ca, as_json: bool) -> None:
     """List all issued certificates and their expiry dates.
 
     The state "counts" means valid, "ends soon" means close to expiry, and "ended" means expired.
     """
-    cluster = read_cluster(config_file)
     with _exit_statuses():
-        found = Authority(config_file.parent, cluster.cluster).issued()
+        found = ca.authority.issued()
     if as_json:
         for each in found:
             print_json(_fields(each))

@@ -125,6 +125,29 @@ def log_options(command: F) -> F:
     metavar="HOST:PORT",
     help="Address of the HTTP monitoring endpoints, such as 0.0.0.0:9101. Default: $PAXOS_HTTP.",
 )
+@click.option(
+    "--tls-cert",
+    metavar="FILE",
+    help="The certificate for mutual TLS, or a bundle from `paxos cert found --shared`. Default: "
+    "$PAXOS_TLS_CERT.",
+)
+@click.option(
+    "--tls-key", metavar="FILE", help="Its key, if that is another file. Default: $PAXOS_TLS_KEY."
+)
+@click.option(
+    "--tls-ca",
+    metavar="FILE",
+    help="The trusted CAs, unless it is a bundle. Default: $PAXOS_TLS_CA.",
+)
+@click.option(
+    "--tls-names",
+    metavar="NAME=IDENTITY,...",
+    help="The identities of names from an outside CA, such as '*.shop.svc=node any'. Default: "
+    "$PAXOS_TLS_NAMES.",
+)
+@click.option(
+    "--tls-revoked", metavar="FILE", help="The revocation list. Default: $PAXOS_TLS_REVOKED."
+)
 @machines_option("Add a state machine to the built-in ones. Repeatable.")
 @config_option(required=False)
 @click.option(
@@ -169,7 +192,7 @@ def serve(
     else:
         if machines or any(peer_options.values()):
             given = next((name for name, value in peer_options.items() if value), "machine")
-            raise click.UsageError(f"give --node or --{given}, not both")
+            raise click.UsageError(f"give --node or --{given.replace('_', '-')}, not both")
         run = _from_file(config_file, node, url)
         replace = f"paxos member replace {node} --url URL NEW_DIR"
         damaged = f"`paxos inspect DATA_DIR` shows the remaining data. Replace the node: {replace}"
@@ -263,8 +286,8 @@ def warn_if_open(url: str) -> None:
             "NOT ENCRYPTED: whoever reaches this port can read and change everything, and join as"
             " a node",
             url=url,
-            advice="use `paxos init --secure` for a new cluster, or `paxos cert found` to add "
-            "certificates to this one; see docs/security.md",
+            advice="use `paxos cert found --shared` or `paxos init --secure` for a new cluster, or "
+            "`paxos cert found` to add certificates to this one; see docs/security.md",
         )
 
 

@@ -1,0 +1,99 @@
+"""TLS settings from arguments and environment variables, for programs without a cluster file."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from pathlib import Path
+from typing import TypedDict
+
+from paxos.security.settings import CredentialsInvalid, TlsSettings, read_settings
+from paxos.security.tokens import ENVIRONMENT as TOKEN_VARIABLE
+
+_Path = str | os.PathLike[str] | None
+
+
+class TlsOptions(TypedDict, total=False):
+    """The keyword arguments for mutual TLS. Each defaults to a variable, like ``PAXOS_TLS_CERT``.
+
+    With any of them, ``tcp://`` is used as ``tls://``, and ``ws://`` as ``wss://``.
+
+    Attributes:
+        tls_cert: The PEM file with the certificate. A bundle also has the key and the CA.
+        tls_key: The PEM file with the private key, unless ``tls_cert`` has it.
+        tls_ca: The PEM file with the trusted CAs, unless ``tls_cert`` is a bundle.
+        tls_names: Maps names from an outside CA to identities, like ``{"*.shop.svc": "node any"}``.
+            As text, write ``*.shop.svc=node any``, and separate several with commas.
+        tls_revoked: The file with the serial numbers of revoked certificates.
+    """
+
+    tls_cert: _Path
+    tls_key: _Path
+    tls_ca: _Path
+    tls_names: Mapping[str, str] | str | None
+    tls_revoked: _Path
+
+
+def read_options(options: TlsOptions) -> TlsSettings | None:
+    """Return the settings that the arguments and variables describe, or None if there are none.
+
+    Raises:
+        CredentialsInvalid: The options are incomplete or invalid.
+        TypeError: An argument is unknown.
+    """
+    for name in options.keys() - TlsOptions.__optional_keys__:
+        raise TypeError(f"got an unexpected keyword argument {name!r}")
+    cert, key, ca, revoked = (
+        _path(name, options.get(name))  # type: ignore[arg-type]
+        for name in ("tls_cert", "tls_key", "tls_ca", "tls_revoked")
+    )
+    names = options.get("tls_names")
+    names = _variable("tls_names") if names is None else names
+    if not (cert or key or ca or revoked or names):
+        return None
+    if not cert and not (ca and _has_token()):
+        raise CredentialsInvalid(
+            "tls_cert (PAXOS_TLS_CERT) is missing: with mutual TLS, every process needs a"
+            f" certificate. A client can use tls_ca and a token ({TOKEN_VARIABLE}) instead"
+        )
+    if names and not ca:  # otherwise the certificate's own issuer would be trusted by accident
+        raise CredentialsInvalid("tls_names needs tls_ca (PAXOS_TLS_CA): the file of that CA")
+    if not ca and os.access(cert, os.R_OK) and _certificate_count(Path(cert)) == 1:
+        raise CredentialsInvalid(
+            f"{cert} is not a bundle: name the file of its CA with tls_ca (PAXOS_TLS_CA)"
+        )
+    files = {"certificate": cert, "node_certificate": cert, "key": key, "node_key": key}
+    files |= {"authority": ca or cert, "revoked": revoked}
+    try:
+        table = {name: path for name, path in files.items() if path}
+        return read_settings({**table, "names": _names(names)})
+    except ValueError as error:
+        raise CredentialsInvalid(f"tls_names (PAXOS_TLS_NAMES): {error}") from error
+
+
+def _certificate_count(path: Path) -> int:
+    return path.read_bytes().count(b"BEGIN CERTIFICATE") if path.is_file() else 0
+
+
+def _variable(name: str) -> str:
+    return os.environ.get(f"PAXOS_{name.upper()}", "").strip()
+
+
+def _has_token() -> bool:
+    return bool(os.environ.get(TOKEN_VARIABLE, "").strip())
+
+
+def _path(name: str, given: _Path) -> str:
+    path = _variable(name) if given is None else os.fspath(given)
+    # Symbolic links stay, because Kubernetes renews a mounted certificate by replacing one.
+    return path and str(Path(path).absolute())
+
+
+def _names(names: Mapping[str, str] | str) -> dict[str, str]:
+    if not isinstance(names, str):
+        return dict(names)
+    pairs = [each.rpartition("=") for each in names.split(",") if each.strip()]
+    for _, separator, identity in pairs:
+        if not separator:
+            raise ValueError(f"{identity!r} is not NAME=IDENTITY, like *.shop.svc=node any")
+    return {name.strip(): identity.strip() for name, _, identity in pairs}

@@ -1,0 +1,204 @@
+"""Mutual TLS for nodes with a peer list and clients with URLs: a bundle, or an outside CA."""
+
+import shutil
+from contextlib import asynccontextmanager
+
+import pytest
+import trio
+from click.testing import CliRunner
+
+import paxos
+import transports
+from paxos.cli.cert.command import cert
+from paxos.client.access import Access
+from paxos.core.acl import Grant
+from paxos.formation import probes
+from paxos.gateway.tls import tls_of
+from paxos.security.options import read_options
+from paxos.security.settings import CredentialsInvalid
+from paxos.testing.processes import free_base_port
+from statemachines.edge_config import EdgeConfig
+from tests.security.external_ca import issue
+
+WAIT_S = 60
+
+
+def paxos_cert(*arguments, status=0):
+    result = CliRunner().invoke(cert, list(map(str, arguments)))
+    assert result.exit_code == status, (result.output, result.exception)
+    return result.output
+
+
+@pytest.fixture
+def ca(tmp_path):
+    paxos_cert("found", "--shared", tmp_path / "ca")
+    return tmp_path / "ca" / "tls"
+
+
+def peer_urls(scheme="tcp", count=3):
+    port = free_base_port(count)
+    return [f"{scheme}://127.0.0.1:{port + offset}" for offset in range(count)]
+
+
+@asynccontextmanager
+async def nodes(tmp_path, urls, tls_of_node):
+    """Run a node per URL. Yield a function that wipes one of them, and returns its successor."""
+    scopes, stopped = {}, {}
+
+    async def run(index, task_status=trio.TASK_STATUS_IGNORED):
+        stopped[index] = trio.Event()
+        with trio.CancelScope() as scopes[index]:
+            async with paxos.open_node(
+                data=tmp_path / f"data-{index}",
+                url=urls[index],
+                peers=urls,
+                machines={"config": EdgeConfig()},
+                **tls_of_node(index),
+            ) as node:
+                task_status.started(node)
+                await trio.sleep_forever()
+        stopped[index].set()
+
+    async def wipe(index):
+        scopes[index].cancel()
+        await stopped[index].wait()
+        shutil.rmtree(tmp_path / f"data-{index}")
+        return await running.start(run, index)
+
+    with trio.fail_after(WAIT_S):
+        async with trio.open_nursery() as running:
+            async with trio.open_nursery() as starting:
+                for index in range(len(urls)):
+                    starting.start_soon(running.start, run, index)
+            yield wipe
+            running.cancel_scope.cancel()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("scheme", ["tcp", "ws"])
+def test_nodes_with_one_bundle_form_and_heal_under_an_acl(tmp_path, ca, scheme):
+    urls = peer_urls(scheme)
+
+    async def main():
+        async with (
+            nodes(tmp_path, urls, lambda _: {"tls_cert": ca / "node-any.pem"}) as wipe,
+            paxos.open_client(urls, tls_cert=ca / "administrator-admin.pem") as admin,
+        ):
+            await admin.config.put("a", 1)
+            await Access(admin).grant(Grant("admin", "administer"), Grant("node any", "administer"))
+            node = await wipe(2)
+            assert node.id == 4
+            for _ in range(3):  # the later reads skip the connection, and need the same name
+                assert (await node.client.config.get("a", max_age=30)).value == 1
+            assert node._own_name() == "node any"
+
+    trio.run(main)
+    assert not transports.shows()
+
+
+@pytest.mark.slow
+def test_nodes_with_certificates_of_an_outside_ca_admit_only_mapped_names(tmp_path):
+    root, urls = issue("Company CA", ca=True), peer_urls("tls")
+    (tmp_path / "ca.crt").write_bytes(root.pem)
+    names = "*.shop.svc=node any, app.svc=client"
+
+    def options(name):
+        path = issue(name, root).write(tmp_path / f"{name}.pem")
+        return {"tls_cert": path, "tls_ca": tmp_path / "ca.crt", "tls_names": names}
+
+    async def main():
+        async with nodes(tmp_path, urls, lambda index: options(f"shop-{index}.shop.svc")) as wipe:
+            async with paxos.open_client(urls, **options("app.svc")) as client:
+                await client.config.put("a", 1)
+            assert (await (await wipe(0)).client.config.get("a")).value == 1
+            async with paxos.open_client(urls, timeout=2, **options("other.svc")) as client:
+                with pytest.raises(
+                    paxos.NoReplicaReachable, match=r"other\.svc.*maps to an identity"
+                ):
+                    await client.config.get("a")
+
+    trio.run(main)
+
+
+def test_only_the_same_ca_connects_and_only_a_node_may_probe(tmp_path, ca, monkeypatch):
+    urls = peer_urls(count=1)
+    paxos_cert("found", "--shared", tmp_path / "other")
+
+    async def probe_with(bundle):
+        monkeypatch.setenv("PAXOS_TLS_CERT", str(bundle))
+        transport_for = paxos.connect.transports_for(urls, transports.transport_for)
+        return await probes.probe(urls[0], transport_for, may_form=False)
+
+    async def main():
+        async with nodes(tmp_path, urls, lambda _: {"tls_cert": ca / "node-any.pem"}):
+            async with paxos.open_client(urls, timeout=1) as plaintext:
+                with pytest.raises(paxos.NoReplicaReachable, match="requires TLS"):
+                    await plaintext.config.get("a")
+            assert (await probe_with(ca / "node-any.pem")).url == urls[0]
+            assert "not a node" in await probe_with(ca / "administrator-admin.pem")
+            assert (await paxos.node_status(urls[0]))["node"] == 1
+            assert "certificate" in await probe_with(tmp_path / "other/tls/node-any.pem")
+
+    trio.run(main)
+
+
+def test_restart_without_the_options_still_uses_tls(tmp_path, ca):
+    (url,) = peer_urls(count=1)
+    paxos.blocking.open_node(data=tmp_path / "d", url=url, tls_cert=ca / "node-any.pem").close()
+    with paxos.blocking.open_node(data=tmp_path / "d", url=url) as node:
+        assert node.url.startswith("tls://")
+
+
+def test_shared_ca_issues_renews_and_revokes_bundles(tmp_path, ca):
+    (url,), shared = peer_urls(count=1), ("--shared", ca.parent)
+    paxos_cert("issue", "client", "ann", tmp_path / "ann", *shared)
+    before = (ca / "node-any.pem").read_bytes()
+    assert "node any" in paxos_cert("renew", *shared)
+    assert (ca / "node-any.pem").read_bytes() != before
+    paxos_cert("revoke", "client", "ann", *shared)
+    assert "revoked" in paxos_cert("list", *shared)
+    tls = {"tls_cert": ca / "node-any.pem", "tls_revoked": ca / "revoked.txt"}
+    with (
+        paxos.blocking.open_node(data=tmp_path / "d", url=url, **tls),
+        paxos.blocking.open_client(url, tls_cert=tmp_path / "ann/tls/client-ann.pem") as client,
+        pytest.raises(paxos.ConnectionDenied, match="revoked"),
+    ):
+        client.config.get("a")
+
+
+def test_existing_ca_is_not_overwritten(ca):
+    key = (ca / "authority.key").read_bytes()
+    assert CliRunner().invoke(cert, ["found", "--shared", str(ca.parent)]).exit_code
+    assert (ca / "authority.key").read_bytes() == key
+
+
+def test_gateway_with_the_variables_requires_tls_although_its_urls_are_plaintext(ca, monkeypatch):
+    paxos_cert("issue", "gateway", "gw", ca.parent, "--shared", ca.parent)
+    monkeypatch.setenv("PAXOS_TLS_CERT", str(ca / "gateway-gw.pem"))
+    assert tls_of(["tcp://127.0.0.1:1"]).own.name == "gw"
+
+
+@pytest.mark.parametrize(
+    ("options", "error", "message"),
+    [
+        ({"tls_ca": "ca.pem"}, CredentialsInvalid, "tls_cert .* is missing"),
+        ({"tls_cert": "a", "tls_names": "a=node any"}, CredentialsInvalid, "needs tls_ca"),
+        ({"tls_cert": "a", "tls_ca": "b", "tls_names": "a"}, CredentialsInvalid, "NAME=IDENTITY"),
+        ({"tls_cert": "a", "tls_ca": "b", "tls_names": "a=node"}, CredentialsInvalid, "node any"),
+        ({"tls_certificate": "a"}, TypeError, "tls_certificate"),
+    ],
+)
+def test_invalid_options_name_the_fix(options, error, message):
+    with pytest.raises(error, match=message):
+        read_options(options)
+
+
+def test_certificate_that_is_no_bundle_asks_for_the_ca(tmp_path):
+    path = issue("app", issue("Company CA", ca=True)).write(tmp_path / "app.pem")
+    with pytest.raises(CredentialsInvalid, match="tls_ca"):
+        paxos.blocking.open_client("tcp://127.0.0.1:1", tls_cert=path)
+
+
+def test_misspelled_argument_is_refused_although_it_is_none():
+    with pytest.raises(TypeError, match="timout"):
+        paxos.blocking.open_client("tcp://127.0.0.1:1", timout=None)
