@@ -77,7 +77,8 @@ class Deployment:
         for node in self.cluster.nodes:
             status = node.replica.activation.status().get(MACHINE)
             if status is not None and status.version != status.newest:
-                return f"{node.voter} runs version {status.version} instead of {status.newest}"
+                why = status.migration_error and f": {status.migration_error}"
+                return f"{node.voter} runs version {status.version} instead of {status.newest}{why}"
             if status is not None and status.disabled:
                 return f"{node.voter} refuses {', '.join(status.disabled)}"
         return ""

@@ -7,11 +7,19 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 
-from jepsen_like.harness.instrumented_machine import Hosted, Position
+from jepsen_like.harness import properties
+from jepsen_like.harness.instrumented_machine import MACHINE, Hosted, Position
 from jepsen_like.harness.log_entries import Adoption, Migration
 from jepsen_like.harness.oracle import Oracle
 from jepsen_like.harness.reference import Reference
-from paxos.core.state_machine import Described, Stamp, StateMachine, Versioned, supported_versions
+from paxos.core.hooks import rehearse
+from paxos.core.state_machine import (
+    Described,
+    Stamp,
+    StateMachine,
+    Versioned,
+    supported_versions,
+)
 
 
 class HostedVersioned(Hosted):
@@ -27,6 +35,22 @@ class HostedVersioned(Hosted):
     def migrate(self, at: Stamp) -> None:
         """Run one migration, and compare the state with the reference."""
         self._run(Migration(self._oracle.time.shifted(at)))
+
+    def rehearse(self, version: int, at: Stamp) -> Iterable[bytes]:
+        """Try the migration on a copy of the state. A failure would block the upgrade forever."""
+        at = self._oracle.time.shifted(at)
+        entry = Migration(at.at_version(version))
+        try:
+            first, second = (
+                b"".join(rehearse(MACHINE, self._machine, version, at)) for _ in range(2)
+            )
+        except Exception as error:
+            self._failed(entry, error)
+            raise
+        text = "after {}, a copy on {} has the snapshot {}; a second copy has {}"
+        facts = (entry, self._node, *properties.beside(first, second))
+        properties.keep(first == second, properties.SAME_RUN_SAME_STATE, text, *facts)
+        return [first]
 
 
 class HostedTyped(HostedVersioned):
@@ -64,15 +88,6 @@ class HostedTyped(HostedVersioned):
         self._adopted = Adoption(schema, Stamp(slot, 0, 0).at_version(version))
         if not is_restoring:  # otherwise ``restore`` follows, which adopts it on a new instance
             self._run(self._adopted)
-
-    def rehearse(self, version: int, at: Stamp) -> Iterable[bytes]:
-        """Try the migration on a copy of the state. A failure would block the upgrade forever."""
-        at = self._oracle.time.shifted(at)
-        try:
-            return list(self._described.rehearse(version, at))
-        except Exception as error:
-            self._failed(Migration(at.at_version(version)), error)
-            raise
 
     def _blank(self) -> StateMachine:
         machine = super()._blank()

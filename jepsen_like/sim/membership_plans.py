@@ -33,7 +33,14 @@ def following(
     for number in range(DRAWS + 1):
         try:
             quorums = draw_quorums(voters, rng) if number < DRAWS else Quorums.majority(voters)
-            return Configuration(latest.version + 1, quorums, ordered, latest.feature, next_node)
+            return Configuration(
+                latest.version + 1,
+                quorums,
+                ordered,
+                latest.feature,
+                next_node,
+                latest.holds_versions,
+            )
         except ConfigurationInvalid:
             continue
     return None

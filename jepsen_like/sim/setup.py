@@ -5,12 +5,14 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Protocol
 
 from jepsen_like.sim.invariants import Invariants, NodeFacts, describe
 from paxos.core.config import Configuration, Configurations
 from paxos.core.errors import MachineIncompatible
 from paxos.core.executor import Unpack
+from paxos.core.hooks import rehearse
 from paxos.core.ids import Instant, Voter
 from paxos.core.limits import Limits, Timing
 from paxos.core.records import Recovered
@@ -73,7 +75,7 @@ class NodeSetup:
 
 VERSION_MEMBERS = (
     *("machine_version", "oldest_version", "migrate"),
-    *("describe", "common_schema", "adopt", "rehearse", "disabled"),
+    *("describe", "common_schema", "adopt", "disabled"),
 )
 """The members of ``Versioned`` and ``Described``. A wrapper has those that its machine has."""
 
@@ -92,6 +94,7 @@ class Observed:
         self._facts = facts
         self._runs_of = invariants.machines
         self._runs = invariants.machines.runs
+        self.rehearse = partial(rehearse, name, machine)  # the checkers must not see the copy
         for member in VERSION_MEMBERS:
             if hasattr(machine, member):
                 setattr(self, member, getattr(machine, member))

@@ -5,9 +5,9 @@ encoding is canonical and no other encoding is accepted, so equal configurations
 snapshots. For any input, ``unpack`` uses bounded memory and raises only ``ConfigurationInvalid``.
 
 The encoding is a sequence of msgpack objects. The first is ``[version, feature, next_node, number
-of members, phase1, phase2]``. Each member follows as ``[node, incarnation, part, url, priority]``.
-A phase is either a quorum size, or bytes that list its quorums: for each one, its size and then the
-index of each of its members.
+of members, phase1, phase2]``, with a trailing ``true`` while versions are held. Each member follows
+as ``[node, incarnation, part, url, priority]``. A phase is either a quorum size, or bytes that list
+its quorums: for each one, its size and then the index of each of its members.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ The limit exists because the intersection check is quadratic.
 """
 
 _NUMBER_MAX = 2**63 - 1
-_FIELDS_MAX = 6
+_FIELDS_MAX = 7
 
 
 def pack(configuration: Configuration) -> bytes:
@@ -83,6 +83,7 @@ def _packed(configuration: Configuration) -> bytes:
         len(configuration.members),
         phase1,
         phase2,
+        *[True] * configuration.holds_versions,
     )
     return packer.pack(head) + b"".join(map(packer.pack, configuration.members))
 
@@ -112,7 +113,7 @@ def _unpacked(packed: bytes) -> Configuration:
     head, *rows = unpacker
     if type(head) is not tuple:
         raise ValueError("the header is not an array")
-    version, feature, next_node, count, phase1, phase2 = head
+    version, feature, next_node, count, phase1, phase2, *held = head
     if not 1 <= len(rows) <= NODES_MAX or len(rows) != _number(count):
         raise ValueError(f"found {len(rows)} members, expected {count} (1 to {NODES_MAX} allowed)")
     members = tuple(map(_member, rows))
@@ -122,6 +123,7 @@ def _unpacked(packed: bytes) -> Configuration:
         members,
         _number(feature),
         _number(next_node),
+        bool(held),
     )
 
 

@@ -23,6 +23,7 @@ def configuration_fields(governing: Governing) -> dict[str, Any]:
         "first": governing.first,
         "feature": configuration.feature,
         "next_node": configuration.next_node,
+        "holds_versions": configuration.holds_versions,
         "quorums": _quorum_fields(configuration.quorums),
         "members": [
             {
@@ -70,6 +71,7 @@ def governing_from(fields: Mapping[str, Any]) -> Governing:
             members,
             int(fields["feature"]),
             int(fields["next_node"]),
+            bool(fields.get("holds_versions")),
         )
         return Governing(int(fields["first"]), configuration)
     except (AttributeError, KeyError, TypeError, ValueError) as error:

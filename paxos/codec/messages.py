@@ -82,6 +82,7 @@ from paxos.core.messages import (
     ReadAnswer,
     Reconfigure,
     Redirect,
+    Rehearsed,
     Report,
     Result,
     Results,
@@ -227,6 +228,7 @@ _PEER_ROWS: dict[int, Row] = {
     0x30: (BarrierRequest, (check_integer, check_ballot)),
     0x31: (BarrierAnswer, (check_integer, check_ballot, check_integer)),
     0x32: (GaveResults, (check_positive, check_bytes, check_integer, check_bytes)),
+    0x34: (Rehearsed, (check_text, check_integer, check_integer, check_integer, check_bytes)),
     **_SNAPSHOT_ROWS,
 }
 

@@ -29,11 +29,11 @@ from paxos.core.acl import ACCESS
 from paxos.core.events import Submission
 from paxos.core.ids import ClientId, RequestNumber, SessionId
 from paxos.core.messages import (
-    Activate,
     Malformed,
     OpenSession,
     Proved,
     Submit,
+    VersionEntry,
 )
 
 SUBMIT = 0x01
@@ -155,7 +155,7 @@ def name_mark(name: str) -> bytes:
     return packer.pack(check_text_length(name))
 
 
-def unpack_batch(commands: bytes) -> list[Submit | OpenSession | Malformed | Proved | Activate]:
+def unpack_batch(commands: bytes) -> list[Submit | OpenSession | Malformed | Proved | VersionEntry]:
     """Return the submissions of a decided batch, in order. Never raises.
 
     Every replica must get the same result, even for invalid input. A submission with an invalid
@@ -164,7 +164,7 @@ def unpack_batch(commands: bytes) -> list[Submit | OpenSession | Malformed | Pro
     """
     payloads, whole = _payloads(commands)
     unpacker = new_unpacker(len(commands))
-    found: list[Submit | OpenSession | Malformed | Proved | Activate] = []
+    found: list[Submit | OpenSession | Malformed | Proved | VersionEntry] = []
     is_named = False
     for payload in payloads:
         if type(payload) is str:
@@ -172,7 +172,7 @@ def unpack_batch(commands: bytes) -> list[Submit | OpenSession | Malformed | Pro
             is_named = True
             continue
         if type(payload) is not bytes:
-            entry = _activation(payload)
+            entry = _version_entry(payload)
             if entry is None:
                 whole = False
                 break
@@ -238,11 +238,10 @@ def _submission(payload: bytes, unpacker: Unpacker) -> Submit | OpenSession:
     raise ProtocolError("not a submission")
 
 
-def _activation(item: Wire) -> Activate | None:
+def _version_entry(item: Wire) -> VersionEntry | None:
     """Decode an item of a batch that ``versions.for_batch`` wrote, or return None."""
     try:
-        (data,) = item if type(item) is tuple else ()
-        return versions.decode(check_bytes(data))
+        return versions.from_batch(*map(check_bytes, item)) if type(item) is tuple else None
     except DECODE_ERRORS:
         return None
 

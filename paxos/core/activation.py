@@ -4,10 +4,14 @@ Each node reports what its code supports when it connects, and when the leader a
 forgotten when the connection closes, because the node may return with other code. Witnesses run no
 state machines and are not asked.
 
-- The version rises to the highest that every member has reported, so one member that is down
-  delays it. A new cluster has no data to lose, and uses the reports that it has at its first batch.
+- The version rises to the highest that every member has reported and has rehearsed, so one member
+  that is down delays it; see ``paxos.core.rehearsal``. A new cluster has no data to lose, and uses
+  the reports that it has at its first batch.
 - The schema is what the members have in common. It widens only when every member has reported. It
-  narrows when a member returns with older code, which makes a rollback possible.
+  narrows when a member returns with code that lacks a command, which makes a rollback possible.
+
+In a running cluster, the leader pauses new commands while an entry is due, and writes the entry
+once it has applied all earlier slots. No command can then overtake the entry that would reject it.
 
 Safety does not depend on this module. A node that cannot run an activation stops; see
 ``paxos.core.versions``.
@@ -16,25 +20,25 @@ Safety does not depend on this module. A node that cannot run an activation stop
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
 from paxos.core.agreement import Agreement
-from paxos.core.config import FEATURE_VERSIONS, Part
+from paxos.core.config import FEATURE_REHEARSALS, FEATURE_VERSIONS, Part
 from paxos.core.effects import Effect, Send
 from paxos.core.elector import Elector
 from paxos.core.executor import Executor
 from paxos.core.ids import Instant, Slot, Voter
-from paxos.core.messages import Activate, Support, Supports
-from paxos.core.state_machine import Described
+from paxos.core.messages import Activate, Rehearse, Support, Supports, VersionEntry
+from paxos.core.rehearsal import Rehearsals
 from paxos.core.versions import for_batch
 
 RECHECK_S = 2.0
 """How often the leader asks again those members whose code differs from its own."""
 
-REHEARSAL_RETRY_S = 60.0
-"""How long the leader waits before it retries a migration that failed on a copy of the state."""
+COMPARISONS_KEPT = 16
+"""The number of schema comparisons that are cached, per state machine."""
 
 
 @dataclass(slots=True)
@@ -42,6 +46,8 @@ class _Report:
     machines: Mapping[str, Support]
     slot: Slot
     """This node's decided prefix when the report arrived."""
+    at: float
+    """When it arrived, in monotonic seconds."""
     is_proven: bool = False
     """Whether the peer has since applied that prefix.
 
@@ -59,6 +65,7 @@ class MachineStatus(NamedTuple):
         activated_at: The slot of the last activation, or 0 if there was none.
         disabled: The commands and fields that this node's code knows, but some member's does not.
         migration_error: Why the migration failed on a copy of the state, or empty.
+        rehearsed: The waiting version whose migration has succeeded on a copy here, or 0.
     """
 
     version: int | None
@@ -67,6 +74,7 @@ class MachineStatus(NamedTuple):
     activated_at: Slot
     disabled: Sequence[str]
     migration_error: str
+    rehearsed: int = 0
 
 
 class Activation:
@@ -77,14 +85,21 @@ class Activation:
         agreement: Provides the members, and proposes the entries.
         elector: Tracks which peers are reachable.
         executor: Holds the versions in force.
+        timeout_s: The election timeout.
 
     Attributes:
         is_needed: Whether this node runs a typed or versioned state machine. If not, it only
             answers the leader's requests.
+        rehearsals: The trial runs of migrations.
     """
 
     def __init__(
-        self, me: Voter, agreement: Agreement, elector: Elector, executor: Executor
+        self,
+        me: Voter,
+        agreement: Agreement,
+        elector: Elector,
+        executor: Executor,
+        timeout_s: float,
     ) -> None:
         self._me = me
         self._agreement = agreement
@@ -95,15 +110,33 @@ class Activation:
         self.is_needed = bool(self._own)
         self._reports: dict[Voter, _Report] = {}
         self._recheck_at = -math.inf
-        # The inputs and result of the last schema comparison, by state machine.
-        self._compared: dict[str, tuple[object, bytes | None]] = {}
-        self._rehearsed: dict[str, int] = {}  # the version whose migration last succeeded
-        self._failed: dict[str, tuple[float, str]] = {}  # when a rehearsal failed, and why
+        self._timeout_s = timeout_s
+        self._compared: dict[object, bytes | None] = {}  # common schemas, by their inputs
+        self._propose_at = math.inf
+        self.rehearsals = Rehearsals(me, executor, timeout_s)
+
+    @property
+    def _feature(self) -> int:
+        next_slot = self._agreement.learner.decided_through + 1
+        return self._agreement.configurations.at(next_slot).feature
 
     @property
     def _is_enabled(self) -> bool:
-        next_slot = self._agreement.learner.decided_through + 1
-        return self._agreement.configurations.at(next_slot).feature >= FEATURE_VERSIONS
+        return self._feature >= FEATURE_VERSIONS
+
+    def next_deadline(self) -> float:
+        """Return when a rehearsal continues or the proposer has new work, in monotonic seconds."""
+        return min(self._propose_at, self.rehearsals.deadline)
+
+    def on_deadline(self, is_heartbeat: bool, now: Instant, out: list[Effect]) -> bool:
+        """Continue the rehearsals, and report them to the leader. Return whether to plan again."""
+        self._propose_at = math.inf
+        if not (self.rehearsals.advance(now) or is_heartbeat):
+            return False
+        leader = self._elector.leader(now).node
+        if leader not in (0, self._me.node) and self._feature >= FEATURE_REHEARSALS:
+            out.extend(Send(leader, report) for report in self.rehearsals.reports())
+        return True
 
     def status(self) -> dict[str, MachineStatus]:
         """Return the versions of each typed or versioned state machine."""
@@ -116,7 +149,8 @@ class Activation:
                 newest,
                 0 if active is None else active.slot,
                 () if described is None else described.disabled(),
-                self._failed[name][1] if name in self._failed else "",
+                self.rehearsals.error(name, self._peers()),
+                self.rehearsals.passed(name),
             )
         return found
 
@@ -124,27 +158,44 @@ class Activation:
 
     def connected(self, peer: Voter, feature: int, out: list[Effect]) -> None:
         """Report to a new peer, so that it knows this node's code before it can lead."""
-        self._reports.pop(peer, None)
+        self.disconnected(peer)
         if self.is_needed and self._is_enabled and feature >= FEATURE_VERSIONS:
             out.append(Send(peer.node, Supports(False, self._own)))
 
     def disconnected(self, peer: Voter) -> None:
-        """Forget a peer's report."""
+        """Forget a peer's reports."""
         self._reports.pop(peer, None)
+        self.rehearsals.forget(peer)
 
-    def on_supports(self, peer: Voter, m: Supports, out: list[Effect]) -> None:
+    def may_lack_code(self, peer: Voter) -> bool:
+        """Whether a peer may lack a command or version that the schemas in force still allow.
+
+        A witness has no code to compare, so it answers whether the cluster has such a machine.
+        """
+        if not self.is_needed:
+            return any(report.machines for report in self._reports.values())
+        lacks_here = any(self._schema_change(own, [], is_complete=False) for own in self._own)
+        return lacks_here or self._differs(peer)
+
+    def _differs(self, peer: Voter) -> bool:
+        return peer in self._reports and self._reports[peer].machines != self._versions.supported
+
+    def on_supports(self, peer: Voter, m: Supports, now: Instant, out: list[Effect]) -> None:
         """Record a peer's report, and answer if it asks for this node's."""
         machines = {support.machine: support for support in m.machines}
         if peer not in self._reports or self._reports[peer].machines != machines:
-            self._reports[peer] = _Report(machines, self._agreement.learner.decided_through)
+            through = self._agreement.learner.decided_through
+            self._reports[peer] = _Report(machines, through, now.monotonic)
         if m.wants_answer:
             out.append(Send(peer.node, Supports(False, self._own)))
 
-    def on_progress(self, peer: Voter, decided_through: Slot) -> None:
-        """Record how far a peer has applied the log, according to its heartbeat response."""
+    def on_progress(self, peer: Voter, decided_through: Slot) -> bool:
+        """Record how far a peer has applied the log. Return whether that proves its report."""
         report = self._reports.get(peer)
-        if report is not None and decided_through >= report.slot:
-            report.is_proven = True
+        if report is None or report.is_proven or decided_through < report.slot:
+            return False
+        report.is_proven = True
+        return True
 
     def ask(self, now: Instant, out: list[Effect]) -> None:
         """Request the missing reports of reachable members, and recheck those that differ.
@@ -158,9 +209,8 @@ class Activation:
             self._recheck_at = now.monotonic + RECHECK_S
         reached = self._elector.reached(now)
         for voter in self._peers():
-            report = self._reports.get(voter)
-            differs = report is not None and report.machines != self._versions.supported
-            if voter in reached and (report is None or (rechecks and differs)):
+            is_due = voter not in self._reports or (rechecks and self._differs(voter))
+            if voter in reached and is_due:
                 out.append(Send(voter.node, Supports(True, self._own)))
 
     def _peers(self) -> list[Voter]:
@@ -170,72 +220,115 @@ class Activation:
     # --- activation entries ---
 
     def plan(self, is_settled: bool, now: Instant) -> None:
-        """Set the entries that the leader's next batches start with.
+        """Tell the leader's proposer which entries to write, and whether commands must wait.
 
         Args:
             is_settled: Whether no membership change is in progress.
             now: The node's clocks.
         """
-        is_new = not self._executor.has_started
+        if not self._is_enabled:
+            return
+        proposer, applied = self._agreement.proposer, self._executor.applied_through
         peers = self._peers()
         known = [self._reports[voter] for voter in peers if voter in self._reports]
-        reports = [report.machines for report in known if is_new or report.is_proven]
-        is_complete = len(reports) == len(peers)
-        entries: list[Activate] = []
-        if self._is_enabled and (is_new or is_settled):
-            for own in self._own:
-                plain = Support(own.machine, 1, 1, b"")
-                supports = [own, *(report.get(own.machine, plain) for report in reports)]
-                entries += self._entries(supports, is_new, is_complete, now)
+        preamble, entries = b"", None
+        if applied < proposer.highest_reported:
+            entries = b""  # the slots of an earlier leader may change what is in force
+        elif self._executor.has_started:
+            entries = self._entries(peers, known, is_settled, now)
+        else:
+            preamble = b"".join(map(for_batch, self._first_entries(known)))
         # A new cluster waits for its first request, because more members may report until then.
-        is_urgent = is_complete or not is_new
-        self._agreement.proposer.set_preamble(b"".join(map(for_batch, entries)), is_urgent)
+        proposer.set_preamble(preamble, len(known) == len(peers))
+        if proposer.set_pause(None if entries is None else (applied + 1, entries)):
+            self._propose_at = now.monotonic
+
+    def _first_entries(self, reports: list[_Report]) -> list[Activate]:
+        """Return the entries of a new cluster's first batch."""
+        entries = []
+        for own in self._own:
+            supports = _supports(own, reports)
+            version = min(each.newest for each in supports)
+            if version >= max(each.oldest for each in supports):  # otherwise a member stops
+                schema = self._common(version, supports, b"", may_widen=True)
+                if schema is not None and (version, schema) != (1, b""):
+                    entries.append(Activate(own.machine, 0, version, schema))
+        return entries
 
     def _entries(
-        self, supports: list[Support], is_new: bool, is_complete: bool, now: Instant
-    ) -> Iterator[Activate]:
-        """Yield the entry that a state machine needs, if any. ``supports[0]`` is this node's."""
-        name = supports[0].machine
-        active, described = self._versions.active.get(name), self._versions.described(name)
-        before = self._versions.of(name)
-        schema_before = b"" if active is None else active.entry.schema
-        version = min(each.newest for each in supports) if is_new or is_complete else before
-        if version < max(before, *(each.oldest for each in supports)):
-            return  # a member cannot run it, and stops by itself
-        schema: bytes | None = b""
-        if described is not None:
-            if active is None and not (is_new or is_complete):
-                return  # the missing members may know fewer commands
-            if not is_new and version > before and not self._rehearse(name, version, now):
-                version = before
-            bound = b"" if is_new or version > before else schema_before
-            schemas = tuple(each.schema for each in supports)
-            schema = self._common(name, described, (version, schemas, bound, is_complete))
-        if schema is not None and (version, schema) != (before, schema_before):
-            yield Activate(name, 0 if is_new else self._versions.next_epoch(name), version, schema)
+        self, peers: list[Voter], known: list[_Report], is_settled: bool, now: Instant
+    ) -> bytes | None:
+        """Return the entries for the next slot. Empty pauses the commands, and None does not."""
+        proven = [report for report in known if report.is_proven]
+        is_complete = is_settled and len(proven) == len(peers)
+        changes = [self._schema_change(own, proven, is_complete) for own in self._own]
+        if any(changes):
+            return b"".join(for_batch(entry) for entry in changes if entry)
+        pausing = [own for own in self._own if self.rehearsals.is_pausing(own.machine, peers, now)]
+        for own in (pausing or self._own) if is_complete else ():
+            if entry := self._version_step(_supports(own, proven), peers):
+                return for_batch(entry)
+        # A member that has just returned without a command would stop at its next use, so it gets
+        # a moment to prove that it can run the log so far.
+        recent = [r for r in known if r.is_proven or now.monotonic < r.at + self._timeout_s]
+        may_narrow = len(recent) > len(proven) and any(
+            self._schema_change(own, recent, is_complete=False) for own in self._own
+        )
+        return b"" if pausing or may_narrow else None
+
+    def _schema_change(
+        self, own: Support, reports: list[_Report], is_complete: bool
+    ) -> Activate | None:
+        """Return the entry that adapts the schema of the version in force, if one is needed."""
+        name, version = own.machine, self._versions.of(own.machine)
+        active = self._versions.active.get(name)
+        if active is None and not is_complete:
+            return None  # the missing members may know fewer commands
+        before = b"" if active is None else active.entry.schema
+        schema = self._common(version, _supports(own, reports), before, may_widen=is_complete)
+        if schema is None and before:  # a member is about to stop, but this node must not
+            schema = self._common(version, (own,), before, may_widen=False)
+        if schema is None or schema == before:
+            return None
+        return Activate(name, self._versions.next_epoch(name), version, schema)
+
+    def _version_step(
+        self, supports: tuple[Support, ...], peers: list[Voter]
+    ) -> VersionEntry | None:
+        """Return the next entry on the way to a version that every member supports, if any."""
+        name, version = supports[0].machine, min(each.newest for each in supports)
+        if version <= self._versions.of(name):
+            return None
+        schema = self._common(version, supports, b"", may_widen=True)
+        if schema is None:
+            return None
+        entry = Activate(name, self._versions.next_epoch(name), version, schema)
+        configurations = self._agreement.configurations
+        is_held = configurations.latest.holds_versions
+        # A release repeats the rehearsal, because the data may have been corrected, or be days old.
+        since = 0 if is_held else configurations.latest_first - configurations.alpha
+        if self._feature < FEATURE_REHEARSALS:
+            return entry if self.rehearsals.passes_alone(name, version, since) else None
+        step = self.rehearsals.next_step(name, version, peers, since, is_held)
+        return step if step is None or isinstance(step, Rehearse) else entry._replace(digest=step)
 
     def _common(
-        self, name: str, described: Described, inputs: tuple[int, tuple[bytes, ...], bytes, bool]
+        self, version: int, supports: tuple[Support, ...], active: bytes, may_widen: bool
     ) -> bytes | None:
         """Return the common schema. It is cached, because this runs with every heartbeat."""
-        if name not in self._compared or self._compared[name][0] != inputs:
-            self._compared[name] = (inputs, described.common_schema(*inputs))
-        return self._compared[name][1]
+        described = self._versions.described(supports[0].machine)
+        if described is None:
+            return b""
+        inputs = (version, supports, active, may_widen)
+        if inputs not in self._compared:
+            if len(self._compared) >= COMPARISONS_KEPT * len(self._own):
+                self._compared.clear()
+            schemas = [each.schema for each in supports]
+            self._compared[inputs] = described.common_schema(version, schemas, active, may_widen)
+        return self._compared[inputs]
 
-    def _rehearse(self, name: str, version: int, now: Instant) -> bool:
-        """Whether the migration succeeds on a copy of the state. A failure would stop every node.
 
-        A success is remembered. A slow migration can cost this node its leadership, and would
-        otherwise do so again at each attempt.
-        """
-        if self._rehearsed.get(name) == version:
-            return True
-        if name in self._failed and now.monotonic < self._failed[name][0] + REHEARSAL_RETRY_S:
-            return False
-        error = self._executor.rehearse(name, version)
-        if error is not None:
-            self._failed[name] = (now.monotonic, repr(error))
-            return False
-        self._failed.pop(name, None)
-        self._rehearsed[name] = version
-        return True
+def _supports(own: Support, reports: list[_Report]) -> tuple[Support, ...]:
+    """Return what this node and the reporting members support of one state machine."""
+    plain = Support(own.machine, 1, 1, b"")
+    return (own, *(report.machines.get(own.machine, plain) for report in reports))

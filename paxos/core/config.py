@@ -77,6 +77,8 @@ FEATURE_EXACT_REQUESTS = 8
 """The feature level at which typed state machines accept commands in request format 2."""
 FEATURE_STRICT_BATCHES = 8
 """The feature level at which ``apply_all`` may not return extra results, a mapping or a set."""
+FEATURE_REHEARSALS = 8
+"""The feature level at which every member rehearses a migration, and versions can be held."""
 FEATURE = 8
 """The highest feature level that this release supports."""
 
@@ -132,6 +134,7 @@ class Configuration:
         feature: The feature level that every member must support.
         next_node: Higher than every node ID ever used, which prevents reuse. Defaults to the
             highest member ID plus one.
+        holds_versions: Whether an operator has put new state machine versions on hold.
 
     Attributes:
         voters: All voters, including witnesses, sorted by node ID.
@@ -150,6 +153,7 @@ class Configuration:
     members: tuple[Member, ...] = ()
     feature: int = FEATURE
     next_node: NodeId = 0
+    holds_versions: bool = False
     # Derived fields, precomputed because handling any message needs some of them.
     voters: tuple[Voter, ...] = field(init=False, repr=False, compare=False)
     full_voters: frozenset[Voter] = field(init=False, repr=False, compare=False)
@@ -185,6 +189,8 @@ class Configuration:
             raise ConfigurationInvalid(f"next_node must be above every member's id: {nodes[-1]}")
         if self.version < 1 or self.feature < 1:
             raise ConfigurationInvalid("version and feature are numbered from 1")
+        if self.holds_versions and self.feature < FEATURE_REHEARSALS:
+            raise ConfigurationInvalid(f"holding versions needs feature level {FEATURE_REHEARSALS}")
 
     def member(self, node: NodeId) -> Member | None:
         """Return the member with this ID, or None."""

@@ -31,7 +31,7 @@ from paxos.core.divergence.recent_results import RecentResults
 from paxos.core.divergence.snapshot_digests import SnapshotDigest, SnapshotDigests, omits_texts
 from paxos.core.errors import ConfigurationInvalid, InvariantBroken, ensure
 from paxos.core.ids import SessionId, Slot
-from paxos.core.messages import Activate, Malformed, OpenSession, Proved, Result, Status, Submit
+from paxos.core.messages import Malformed, OpenSession, Proved, Result, Status, Submit, VersionEntry
 from paxos.core.recursion import even_recursion_budget
 from paxos.core.replicated_clock import Moment
 from paxos.core.results import Applied, describe_failure, result_pieces
@@ -49,9 +49,9 @@ from paxos.core.state_machine import (
 )
 from paxos.core.timers import Timers
 from paxos.core.value import Value
-from paxos.core.versions import VERSIONS, Versions, incompatible
+from paxos.core.versions import SWITCH_PREFIX, VERSIONS, Versions, incompatible
 
-Submissions = Iterable[Submit | OpenSession | Malformed | Proved | Activate]
+Submissions = Iterable[Submit | OpenSession | Malformed | Proved | VersionEntry]
 
 Unpack = Callable[[bytes], Submissions]
 """Decodes a batch into submissions. It is injected because the core does not import the codec."""
@@ -235,9 +235,11 @@ class Executor:
         self._log_bytes += value.size + SLOT_OVERHEAD_BYTES
         applied = NOTHING_APPLIED
         if value.stamp is not None:
-            self._advance(value.stamp, value.calendar)
             counter, taken = even_recursion_budget()
             try:
+                if value.commands.startswith(SWITCH_PREFIX):
+                    self.versions.switch(self._unpack(value.commands), self._stamp(0))
+                self._advance(value.stamp, value.calendar)
                 if not self._results_digest:
                     self.versions.start(self._unpack(value.commands), self._stamp(0))
                 if self._timers.machines and self._has_calendar:
@@ -295,17 +297,6 @@ class Executor:
             at.version = self.versions.of(machine)
         return at
 
-    def rehearse(self, machine: str, version: int) -> Exception | None:
-        """Try a typed state machine's migration on a copy of its state, and return any error."""
-        described = self.versions.described(machine)
-        assert described is not None
-        try:
-            deque(described.rehearse(version, self._stamp(0, machine)), maxlen=0)
-        except Exception as error:  # noqa: BLE001 - logged, and shown in the status
-            self.note(machine, self._applied_through, error)
-            return error
-        return None
-
     def _apply_batch(self, slot: Slot, value: Value) -> Applied:
         applied = Applied()
         position, name = 0, ""
@@ -317,8 +308,8 @@ class Executor:
             elif isinstance(submission, Proved):
                 name = submission.name
                 continue
-            elif isinstance(submission, Activate):
-                self.versions.activate(submission, self._stamp(position))
+            elif isinstance(submission, VersionEntry):
+                self.versions.apply(submission, self._stamp(position))
             else:
                 failed = Result(submission.first, Status.REFUSED, slot, b"malformed submission")
                 applied.of(submission.session, name).append(failed)

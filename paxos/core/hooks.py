@@ -9,6 +9,7 @@ A mistake in user code fails one call and does not stop the node. Every caller o
 - ``stirs`` and ``stirred_queries``: ``checked_stirs`` and ``checked_queries``. All watches are
   polled.
 - ``snapshot``: ``take_snapshot``. That snapshot is not saved.
+- ``migrate``: ``rehearse``. The version does not take effect.
 - ``restore`` and ``skip_numbers``: ``restore`` and ``skip_numbers``. There is no state to continue
   with, so the error says what to correct.
 
@@ -21,15 +22,16 @@ from the command; see ``RECURSION_ROOM``.
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Collection, Iterable, Iterator, Mapping, Set
 from math import ceil, inf
 from types import AsyncGeneratorType, CoroutineType, GeneratorType
 from typing import Any
 
 from paxos.core.config import FEATURE_STRICT_BATCHES
-from paxos.core.errors import Abort, MachineIncompatible, PaxosError
+from paxos.core.errors import Abort, InvariantBroken, MachineIncompatible, PaxosError
 from paxos.core.interrupts import interrupt_behind
-from paxos.core.state_machine import CommandFailed, Numbered, StateMachine
+from paxos.core.state_machine import CommandFailed, Numbered, Stamp, StateMachine
 
 _TYPED_PACKAGE = "statemachines.typed."
 
@@ -264,6 +266,57 @@ def skip_numbers(name: str, machine: Numbered, least: int) -> None:
             f"state machine {name!r} cannot skip the numbers that it may have issued:"
             f" {summary(error)}. Correct skip_numbers() and repeat the command"
         ) from error
+
+
+# --- migrations ---
+
+
+def rehearse(name: str, machine: StateMachine, version: int, at: Stamp) -> Iterator[bytes]:
+    """Migrate a copy of the state from ``at.version`` to ``version``, and return its snapshot.
+
+    A failure is raised when the snapshot is read.
+
+    Raises:
+        InvariantBroken: The state itself has changed, and could not be restored.
+    """
+    if not hasattr(machine, "rehearse") and not hasattr(machine, "migrate"):
+        return take_snapshot(machine)
+    try:
+        if hasattr(machine, "rehearse"):
+            return _checked_chunks(iter(machine.rehearse(version, at)))
+        return _migrate_copy(name, machine, version, at)
+    except InvariantBroken:
+        raise
+    except BaseException as error:  # noqa: BLE001 - the node reports it and keeps serving
+        return _failing(ordinary(error))
+
+
+def _migrate_copy(name: str, machine: Any, version: int, at: Stamp) -> Iterator[bytes]:
+    # A deep copy would fail on locks and files. This one may still share nested objects, so the
+    # original is restored afterward.
+    trial, before = copy.copy(machine), list(read_snapshot(machine))
+    for attribute, value in list(getattr(trial, "__dict__", {}).items()):
+        if isinstance(value, dict | list | set):
+            vars(trial)[attribute] = value.copy()
+    try:
+        restore(name, trial, before)
+    except PaxosError:
+        if list(read_snapshot(machine)) != before:
+            _put_back(name, machine, before)
+        raise
+    try:
+        for each in range(at.version + 1, version + 1):
+            _check_has_run("migrate", trial.migrate(at.at_version(each)))
+        return take_snapshot(trial)
+    finally:
+        _put_back(name, machine, before)
+
+
+def _put_back(name: str, machine: StateMachine, chunks: list[bytes]) -> None:
+    try:
+        restore(name, machine, chunks)
+    except PaxosError as error:
+        raise InvariantBroken(f"a rehearsal has changed the state, and {error}") from error
 
 
 def _check_has_run(hook: str, given: object) -> None:

@@ -10,7 +10,7 @@ Between replicas:
 - Settle -> Settled
 - BarrierRequest -> BarrierAnswer
 - Supports -> Supports, if it wants an answer
-- TakeOver and GaveResults, which have no response
+- TakeOver, GaveResults and Rehearsed, which have no response
 
 Between a client and a replica:
 
@@ -423,6 +423,27 @@ class Supports:
         return f"Supports({listed}){'?' if self.wants_answer else ''}"
 
 
+@dataclass(slots=True)
+class Rehearsed:
+    """The sender's latest rehearsal of a state machine. It is sent to the leader.
+
+    Attributes:
+        version: The version that the sender migrated a copy to, or 0 if its process has not.
+        slot: The slot of that ``Rehearse`` entry, or 0.
+        through: The last slot that the sender has applied.
+        digest: The digest of the result, or ``PENDING`` or ``FAILED``.
+    """
+
+    machine: str
+    version: int
+    slot: Slot
+    through: Slot
+    digest: bytes
+
+    def __str__(self) -> str:
+        return f"Rehearsed({self.machine} version {self.version} slot={self.slot})"
+
+
 PeerMessage = (
     Prepare
     | Promise
@@ -444,6 +465,7 @@ PeerMessage = (
     | BarrierAnswer
     | GaveResults
     | Supports
+    | Rehearsed
 )
 
 # --- between a client and a replica -------------------------------------------------------------
@@ -518,16 +540,36 @@ class Activate(NamedTuple):
     """The leader's entry in a batch that sets a state machine's version and schema.
 
     ``epoch`` is 0 in a new cluster's first batch, and otherwise one above that of the entry in
-    force. It is never sent by itself.
+    force. From feature level 8 on, an entry that raises the version of a running cluster has the
+    ``digest`` of the final rehearsal, and is alone in its batch. It is never sent by itself.
     """
 
     machine: str
     epoch: int
     version: int
     schema: bytes
+    digest: bytes = b""
 
     def __str__(self) -> str:
         return f"Activate({self.machine} #{self.epoch} version {self.version})"
+
+
+class Rehearse(NamedTuple):
+    """The leader's entry that makes every member migrate a copy of the state to ``version``.
+
+    ``agreed`` is empty for a full rehearsal. For the final one, it is the digest of the full one.
+    The entry is alone in its batch, and is never sent by itself.
+    """
+
+    machine: str
+    version: int
+    agreed: bytes
+
+    def __str__(self) -> str:
+        return f"Rehearse({self.machine} version {self.version}{' final' * bool(self.agreed)})"
+
+
+VersionEntry = Activate | Rehearse
 
 
 @dataclass(slots=True)

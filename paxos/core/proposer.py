@@ -89,7 +89,9 @@ class Attempt:
             slots are decided.
         is_due: Whether a state machine timer has expired, which requires a batch, even an empty
             one.
-        preamble: The activation entries that each new batch starts with.
+        preamble: The activation entries that each new batch of a new cluster starts with.
+        pause: While it is set, commands and timers wait. It is a slot, and the entries that the
+            batch in that slot consists of, if any.
     """
 
     pending: ProposalQueue
@@ -112,6 +114,7 @@ class Attempt:
     changer: str = ""
     is_due: bool = False
     preamble: bytes = b""
+    pause: tuple[Slot, bytes] | None = None
 
 
 class Proposer:
@@ -404,9 +407,19 @@ class Proposer:
         attempt.is_due = not attempt.in_flight and self._clock.time(latest_stamp, now) >= due
 
     @property
-    def has_preamble(self) -> bool:
-        """Whether new batches start with activation entries."""
-        return bool(self._attempt.preamble)
+    def is_activating(self) -> bool:
+        """Whether there is a preamble or a pause. Each applied slot may then change it."""
+        return bool(self._attempt.preamble) or self._attempt.pause is not None
+
+    @property
+    def highest_reported(self) -> Slot:
+        """The last slot whose value may come from another ballot."""
+        return self._attempt.highest_reported
+
+    def set_pause(self, pause: tuple[Slot, bytes] | None) -> bool:
+        """Pause or resume new batches; see ``Attempt.pause``. Return whether that is a change."""
+        before, self._attempt.pause = self._attempt.pause, pause
+        return pause != before
 
     def set_preamble(self, entries: bytes, is_urgent: bool) -> None:
         """Start each new batch with ``entries``. If urgent, do not wait for a command."""
@@ -693,9 +706,15 @@ class Proposer:
         attempt = self._attempt
         if attempt.change is not None:
             return True
+        if attempt.pause is not None:
+            return bool(self._entries_for(slot)) or slot < self._configurations.latest_first
         if attempt.pending.waiting_bytes:
             return not attempt.unwritten and attempt.pending.is_due(now.monotonic)
         return attempt.is_due or slot < self._configurations.latest_first
+
+    def _entries_for(self, slot: Slot) -> bytes:
+        pause = self._attempt.pause
+        return pause[1] if pause is not None and pause[0] == slot else b""
 
     def _new_value(
         self, slot: Slot, configuration: Configuration, latest_stamp: int, now: Instant
@@ -706,14 +725,19 @@ class Proposer:
             change, attempt.change = attempt.change, None
             by, attempt.changer = attempt.changer.encode(), ""
             return Value(None, by, change), None
-        if not attempt.pending.waiting_bytes and not attempt.is_due:
+        if attempt.pause is None:
+            commands, is_needed = attempt.preamble, attempt.pending.waiting_bytes or attempt.is_due
+        else:
+            commands = self._entries_for(slot)
+            is_needed = bool(commands)
+        if not is_needed:
             return NOOP, None
         attempt.is_due = False
         if self._me in configuration.quorums.voters:
             attempt.unwritten = slot
             self._clock.read(self._me, now.wall, now)
-        batch, commands = None, attempt.preamble
-        if attempt.pending.waiting_bytes:
+        batch = None
+        if attempt.pending.waiting_bytes and attempt.pause is None:
             batch = attempt.pending.take(now.monotonic)
             commands += b"".join(batch.submissions)
         voters = configuration.quorums.voters

@@ -74,6 +74,7 @@ from paxos.core.messages import (
     Promise,
     Reconfigure,
     Redirect,
+    Rehearsed,
     Result,
     Results,
     SessionOpened,
@@ -229,7 +230,8 @@ class Replica:
         self.executor = Executor(machines, unpack, limits.sessions_max, limits.session_requests_max)
         self.executor.on_results = on_results
         self.executor.rights.feature = configurations.at(1).feature
-        self.activation = Activation(me, self.agreement, self.elector, self.executor)
+        timeout_s = timing.election_timeout_s
+        self.activation = Activation(me, self.agreement, self.elector, self.executor, timeout_s)
         self.snapshots = Snapshots(
             me if self._executes else None,
             self.agreement,
@@ -238,7 +240,6 @@ class Replica:
             timing=timing,
             recovered=recovered,
         )
-        timeout_s = timing.election_timeout_s
         self.administration = Administration(me, accepts, self.agreement, self.elector, timeout_s)
         self.peer_logs = PeerLogs(recovered.peer_logs)
         self._repeated_at: Slot = recovered.compacted_through  # when peer_logs was last rewritten
@@ -263,6 +264,7 @@ class Replica:
         self._on_event = self._event_handlers()
         self._on_message = self._message_handlers()
         self._take(self.agreement.recall(recovered.held), now, [])
+        self.executor.versions.on_rehearse = self.activation.rehearsals.begin
         self.proposer.note_time(self.executor.moment, now)
 
     def _event_handlers(self) -> dict[type, Callable[[Any, Instant, list[Effect]], None]]:
@@ -306,6 +308,7 @@ class Replica:
             BarrierAnswer: self._on_barrier_answer,
             GaveResults: self.snapshots.on_results,
             Supports: self._on_supports,
+            Rehearsed: self._on_rehearsed,
         }
 
     # --- public interface ---
@@ -419,7 +422,8 @@ class Replica:
     def next_deadline(self) -> float:
         """Return when the next ``DeadlinePassed`` event is due, in monotonic seconds."""
         # A snapshot fetch needs no deadline: its long timeout is checked at each heartbeat.
-        return min(self.elector.next_deadline(), self.proposer.next_deadline())
+        due = min(self.elector.next_deadline(), self.proposer.next_deadline())
+        return min(due, self.activation.next_deadline()) if self.activation.is_needed else due
 
     def leader(self, now: Instant) -> NodeId:
         """Return the presumed leader, or 0 if none is known."""
@@ -575,7 +579,8 @@ class Replica:
     ) -> None:
         if self.elector.handle_answer(sender, m, now):
             self.proposer.read_clock(sender, m, now)
-        self.activation.on_progress(sender, m.decided_through)
+        if self.activation.on_progress(sender, m.decided_through):
+            self._plan_activation(now)
         self._check_preempted(m.promised, m.leader, now, out)
         # A restarted node may receive responses to heartbeats from before the restart.
         if self.proposer.confirms and self.elector.has_sent(m.number):
@@ -591,7 +596,9 @@ class Replica:
 
     def _on_catch_up(self, sender: Voter, m: CatchUp, now: Instant, out: list[Effect]) -> None:
         values, through = self.agreement.decided_above(m.after), self.learner.decided_through
-        if values and not self.snapshots.replaces_log(m.after):
+        if values and not self.snapshots.replaces_log(
+            m.after, self.activation.may_lack_code(sender)
+        ):
             out.append(Send(sender.node, Decided(m.after + 1, values, through)))
         else:
             self.snapshots.offer(sender, m.after, out)
@@ -663,7 +670,7 @@ class Replica:
         elif phase is Phase.LEADING:
             self.elector.progressed(now)
             self.proposer.owe_notice(through, now)
-            if self.activation.is_needed and self.proposer.has_preamble:
+            if self.activation.is_needed and self.proposer.is_activating:
                 self._plan_activation(now)
         if self._opened:
             out.extend([Reply(client, opened) for client, opened in self._opened])
@@ -755,7 +762,11 @@ class Replica:
     # --- state machine versions ---
 
     def _on_supports(self, sender: Voter, m: Supports, now: Instant, out: list[Effect]) -> None:
-        self.activation.on_supports(sender, m, out)
+        self.activation.on_supports(sender, m, now, out)
+        self._plan_activation(now)
+
+    def _on_rehearsed(self, sender: Voter, m: Rehearsed, now: Instant, out: list[Effect]) -> None:
+        self.activation.rehearsals.on_report(sender, m)
         self._plan_activation(now)
 
     def _plan_activation(self, now: Instant) -> None:
@@ -915,7 +926,10 @@ class Replica:
     def _on_deadline(self, event: DeadlinePassed, now: Instant, out: list[Effect]) -> None:
         if self.proposer.confirms:
             self._consider_giving_way(now, out)
-        if self.elector.heartbeat_due(now):
+        is_heartbeat = self.elector.heartbeat_due(now)
+        if self.activation.is_needed and self.activation.on_deadline(is_heartbeat, now, out):
+            self._plan_activation(now)
+        if is_heartbeat:
             self._send_heartbeats(now, out, event.log_end)
             if self.proposer.leading:
                 self._ask_settling(True, now, out)
@@ -924,7 +938,6 @@ class Replica:
                     self.proposer.pass_time(due, self.executor.time, now)
                 if self.activation.is_needed:
                     self.activation.ask(now, out)
-                    self._plan_activation(now)
         elif self.proposer.notice_due(now):
             self._send_heartbeats(now, out, event.log_end)
         out.extend(self.agreement.resend(now))

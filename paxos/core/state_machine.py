@@ -337,12 +337,15 @@ class Versioned(Protocol):
     ``Stamp.version`` is the version in force. ``restore`` must accept the snapshots of every
     supported version.
 
-    Two more members are optional:
+    Three more members are optional:
 
     - ``migrate(at)`` converts the state to ``at.version``. It is called once for each version, in
-      order, and must be deterministic. If it raises, the node stops.
+      order, and must be deterministic. It is rehearsed first, and if it raises then, the old
+      version stays in force.
     - ``oldest_version`` is the oldest version that the code still supports, by default 1. A new
       instance is at that version, so a new cluster runs the later migrations on an empty state.
+    - ``rehearse(version, at)`` migrates a copy of the state from ``at.version`` to ``version``, and
+      returns its snapshot. Without it, the node makes the copy with ``snapshot`` and ``restore``.
     """
 
     @property

@@ -14,13 +14,14 @@ in a replay. ``paxos.core.activation`` decides when the leader writes one. The r
 from __future__ import annotations
 
 import struct
-from collections import deque
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from hashlib import blake2b
 from typing import NamedTuple
 
 from paxos.core.errors import ConfigurationInvalid, MachineIncompatible
+from paxos.core.hooks import ordinary, raise_if_fatal, read_snapshot
 from paxos.core.ids import Slot
-from paxos.core.messages import Activate, Support
+from paxos.core.messages import Activate, Rehearse, Support, VersionEntry
 from paxos.core.state_machine import (
     Described,
     Stamp,
@@ -35,15 +36,19 @@ VERSIONS = ".versions"
 SCHEMA_BYTES_MAX = 2 * 1024 * 1024
 """The limit for all schemas of a node. They must fit in one frame beside a full batch."""
 
-CHANGES_KEPT = 64
-"""The number of recent activation slots that are remembered for catch-up."""
+CHECKED_BYTES = 256 * 1024
+"""How much of a migrated snapshot the digest in an activation covers. It must never change."""
+
+SWITCH_PREFIX = b"\x92"
+"""The first byte of a batch that holds an activation with a digest."""
+
+_SAME_CODE = "That version is already in force: deploy the code that the cluster migrated with"
 
 _ENTRY = struct.Struct(">QQH")  # epoch, version, length of the name; the name and schema follow
 _SLOT = struct.Struct(">Q")
 
-# A msgpack array of one byte string. A client cannot forge it, because the leader wraps each
-# client frame in a byte string.
-_IN_BATCH = struct.Struct(">BBI")
+_VERSION = struct.Struct(">Q")
+_MSGPACK_BYTES = struct.Struct(">BI")
 
 
 class Active(NamedTuple):
@@ -53,6 +58,31 @@ class Active(NamedTuple):
     slot: Slot
 
 
+class ResultHash:
+    """The digest of a migrated state's snapshot, or of its first ``bytes_max`` bytes."""
+
+    def __init__(self, bytes_max: int | None) -> None:
+        self._hash = blake2b(digest_size=16)
+        self._room = bytes_max
+
+    def read(self, chunks: Iterator[bytes], size: int) -> bool:
+        """Hash about ``size`` more bytes, and return whether the digest is complete."""
+        for chunk in chunks:
+            self._hash.update(chunk[: self._room])
+            if self._room is not None:
+                self._room -= len(chunk)
+                if self._room <= 0:
+                    break
+            size -= len(chunk)
+            if size <= 0:
+                return False
+        return True
+
+    def digest(self) -> bytes:
+        """Return the digest."""
+        return self._hash.digest()
+
+
 class Versions:
     """The versions in force, and what this node's code supports.
 
@@ -60,16 +90,20 @@ class Versions:
         machines: State machines by name, in their initial state.
 
     Attributes:
+        machines: The constructor argument.
         supported: What the code supports, for each typed or versioned state machine.
         active: The activation in force, for each state machine that has had one.
-        migrated_at: The last slot at which this node ran a migration, or 0.
+        on_rehearse: Receives each ``Rehearse`` entry. A replay leaves it unset, and skips them.
+        rehearsed: The slot and digest of each migration that this process has finally rehearsed.
+        verifies: Whether to check any other migration against the digest in its activation.
+        changed_at: The last slot that changed a version or schema of a running cluster, or 0.
 
     Raises:
         ConfigurationInvalid: A version is invalid, or the schemas are too large.
     """
 
     def __init__(self, machines: Mapping[str, StateMachine]) -> None:
-        self._machines = machines
+        self.machines = machines
         self._described = {n: m for n, m in machines.items() if isinstance(m, Described)}
         self.supported: dict[str, Support] = {}
         for name, machine in machines.items():
@@ -84,8 +118,10 @@ class Versions:
                 f" {SCHEMA_BYTES_MAX}: delete the code of versions that are no longer in force"
             )
         self.active: dict[str, Active] = {}
-        self.migrated_at: Slot = 0
-        self._changes: deque[Slot] = deque(maxlen=CHANGES_KEPT)
+        self.on_rehearse: Callable[[Rehearse], None] | None = None
+        self.rehearsed: dict[str, tuple[Slot, bytes]] = {}
+        self.verifies = True
+        self.changed_at: Slot = 0
 
     def of(self, machine: str) -> int:
         """Return the version in force."""
@@ -101,37 +137,60 @@ class Versions:
         """Return a state machine if it has a schema."""
         return self._described.get(machine)
 
-    def changed_between(self, after: Slot, through: Slot) -> bool:
-        """Whether a slot in this range changed a version or schema of a running cluster."""
-        return any(after < slot <= through for slot in self._changes)
-
     # --- applying the log ---
 
     def start(self, submissions: Iterable[object], at: Stamp) -> None:
         """Put each state machine at its initial version, before the first batch is applied."""
         for entry in submissions:
-            if isinstance(entry, Activate) and not entry.epoch and entry.machine in self._machines:
+            if isinstance(entry, Activate) and not entry.epoch and entry.machine in self.machines:
                 self.active.setdefault(entry.machine, Active(entry, at.slot))
-        for name in self._machines:
+        for name in self.machines:
             self.adopt(name, at.slot)
             if name in self.supported and name not in self._described:
                 # A new hand-written instance is at its oldest version.
                 self._migrate(name, self.supported[name].oldest, at)
 
-    def activate(self, entry: Activate, at: Stamp) -> None:
-        """Apply an activation entry, unless it is outdated."""
+    def apply(self, entry: VersionEntry, at: Stamp) -> None:
+        """Apply an entry of the leader. An outdated activation is ignored."""
+        if isinstance(entry, Rehearse):
+            if self.on_rehearse is not None:
+                self.on_rehearse(entry)
+            return
         name, before = entry.machine, self.of(entry.machine)
-        if name not in self._machines or entry.epoch != self.next_epoch(name):
+        if name not in self.machines or entry.epoch != self.next_epoch(name):
             return
         if entry.version < before:
             return
-        self.active[name] = Active(entry, at.slot)
-        self._changes.append(at.slot)
+        self.active[name] = Active(entry._replace(digest=b""), at.slot)
+        self.changed_at = at.slot
         self._check_range(name, at.slot)
         if entry.version > before:
             self._migrate(name, before, at)
-            self.migrated_at = at.slot
         self.adopt(name, at.slot)
+        if self.verifies and entry.digest and self.rehearsed.get(name) != (at.slot, entry.digest):
+            self._verify(entry, at.slot)
+
+    def switch(self, submissions: Iterable[object], at: Stamp) -> None:
+        """Apply a rehearsed activation, before its batch advances the time and fires timers.
+
+        The migration then gets the state and stamp of its final rehearsal. Later in the batch, the
+        entry is ignored as a duplicate.
+        """
+        for entry in (each for each in submissions if isinstance(each, Activate)):
+            self.apply(entry, at)
+
+    def _verify(self, entry: Activate, slot: Slot) -> None:
+        """Check a migration that this process has not rehearsed. Its code may have changed."""
+        result = ResultHash(CHECKED_BYTES)
+        try:
+            result.read(read_snapshot(self.machines[entry.machine]), CHECKED_BYTES)
+        except Exception as error:
+            raise_if_fatal(error)
+            why = f"the result of the migration to version {entry.version} cannot be stored"
+            raise incompatible(entry.machine, slot, f"{why}: {error!r}. {_SAME_CODE}") from error
+        if result.digest() != entry.digest:
+            why = f"the migration to version {entry.version} gives a different result in this code"
+            raise incompatible(entry.machine, slot, f"{why}. {_SAME_CODE}")
 
     def adopt(self, name: str, slot: Slot) -> None:
         """Check that the code can run what is in force, and switch the state machine to it.
@@ -152,7 +211,7 @@ class Versions:
 
     def _check_range(self, name: str, slot: Slot) -> None:
         version = self.of(name)
-        oldest, newest = supported_versions(self._machines[name])
+        oldest, newest = supported_versions(self.machines[name])
         if version > newest:
             raise incompatible(
                 name,
@@ -171,10 +230,9 @@ class Versions:
 
     def _migrate(self, name: str, before: int, at: Stamp) -> None:
         try:
-            migrate(self._machines[name], before, self.of(name), at)
-        except MemoryError:
-            raise
-        except Exception as error:
+            migrate(self.machines[name], before, self.of(name), at)
+        except BaseException as failure:  # noqa: BLE001 - raised as the cause
+            error = ordinary(failure)
             # Continuing at the old version is not safe: corrected code would replay this slot
             # differently.
             why = (
@@ -192,7 +250,8 @@ class Versions:
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Replace the activations. Call ``adopt`` for each state machine afterwards."""
         self.active = {each.entry.machine: each for each in _actives(chunks)}
-        self._changes.extend(each.slot for each in self.active.values() if each.entry.epoch)
+        changes = (each.slot for each in self.active.values() if each.entry.epoch)
+        self.changed_at = max(changes, default=0)
 
 
 def incompatible(machine: str, slot: Slot, why: str) -> MachineIncompatible:
@@ -228,7 +287,28 @@ def decode(data: bytes) -> Activate:
     return Activate(data[_ENTRY.size : end].decode(), epoch, version, data[end:])
 
 
-def for_batch(entry: Activate) -> bytes:
-    """Encode an activation as an item of a batch. ``paxos.codec.unpack_batch`` decodes it."""
-    data = encode(entry)
-    return _IN_BATCH.pack(0x91, 0xC6, len(data)) + data
+def for_batch(entry: VersionEntry) -> bytes:
+    """Encode an entry as an item of a batch, which is a msgpack array of byte strings.
+
+    A client cannot forge it, because the leader wraps each client frame in a byte string.
+    """
+    if isinstance(entry, Rehearse):
+        fields = [entry.machine.encode(), _VERSION.pack(entry.version), entry.agreed]
+    else:
+        fields = [encode(entry), entry.digest] if entry.digest else [encode(entry)]
+    packed = (_MSGPACK_BYTES.pack(0xC6, len(field)) + field for field in fields)
+    return bytes([0x90 + len(fields)]) + b"".join(packed)
+
+
+def from_batch(*fields: bytes) -> VersionEntry:
+    """Decode the byte strings of an item that ``for_batch`` wrote.
+
+    Raises:
+        ValueError: They are malformed.
+    """
+    if len(fields) == 1:
+        return decode(fields[0])
+    if len(fields) == 2:
+        return decode(fields[0])._replace(digest=fields[1])
+    name, version, agreed = fields
+    return Rehearse(name.decode(), int.from_bytes(version), agreed)

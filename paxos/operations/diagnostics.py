@@ -111,7 +111,8 @@ def _of_limits(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
 
 def _of_versions(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
     """Report state machine versions and commands that are deployed but not yet in force."""
-    feature = (document["configuration"] or {}).get("feature", FEATURE_VERSIONS)
+    configuration = document["configuration"] or {}
+    feature = configuration.get("feature", FEATURE_VERSIONS)
     for machine in machine_versions(document):
         name, version = machine.name, machine.latest["version"]
         is_behind = version is not None and version < machine.newest
@@ -126,8 +127,14 @@ def _of_versions(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
             yield Diagnostic(
                 f"state machine {name} stays at version {version}, because its migration fails on"
                 f" a copy of the state: {machine.migration_error}",
-                "correct the migration and deploy it; the leader's log has the traceback",
+                "roll back, or correct the migration and deploy it; the nodes' logs have the"
+                " traceback. If you correct the data instead, retry with `paxos upgrade --release`",
                 is_urgent=True,
+            )
+        elif is_behind and configuration.get("holds_versions"):
+            yield Diagnostic(
+                f"state machine {name}: version {machine.newest} is on hold",
+                "deploy it on every member, then run `paxos upgrade --release`",
             )
         elif is_behind or machine.latest["disabled"]:
             waiting = [f"version {machine.newest}"] * is_behind + machine.latest["disabled"]

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
+
+HELD = "new state machine versions are on hold until `paxos upgrade --release`"
 
 
 class MachineVersions(NamedTuple):
@@ -14,7 +16,8 @@ class MachineVersions(NamedTuple):
         latest: Its status on the reachable node that has applied the most.
         supported: The oldest and newest version in the code of each reachable node.
         unreachable: The members whose code is unknown. Witnesses are not included.
-        migration_error: Why the leader's trial of the migration failed, or empty.
+        migration_error: Why a rehearsal of the migration failed, or empty.
+        rehearsed: The reachable nodes that have rehearsed the newest version successfully.
     """
 
     name: str
@@ -22,6 +25,7 @@ class MachineVersions(NamedTuple):
     supported: Mapping[int, tuple[int, int]]
     unreachable: list[int]
     migration_error: str
+    rehearsed: tuple[int, ...] = ()
 
     @property
     def newest(self) -> int:
@@ -29,16 +33,20 @@ class MachineVersions(NamedTuple):
         return max(newest for _, newest in self.supported.values())
 
     def __str__(self) -> str:
-        nodes: dict[tuple[int, int], list[str]] = {}
+        nodes: dict[tuple[int, int], list[int]] = {}
         for node, versions in self.supported.items():
-            nodes.setdefault(versions, []).append(str(node))
+            nodes.setdefault(versions, []).append(node)
         code = " and ".join(
-            f"{_range(*versions)} on node{'s' * (len(ids) > 1)} {', '.join(ids)}"
-            for versions, ids in nodes.items()
+            f"{_range(*versions)} on {_nodes(ids)}" for versions, ids in nodes.items()
         )
         version = self.latest["version"]
         state = "not used yet" if version is None else f"version {version} in force"
-        return f"state machine {self.name}: {state}; the code supports {code}"
+        rehearsed = f"; rehearsed on {_nodes(self.rehearsed)}" if self.rehearsed else ""
+        return f"state machine {self.name}: {state}; the code supports {code}{rehearsed}"
+
+
+def _nodes(ids: Sequence[int]) -> str:
+    return f"node{'s' * (len(ids) > 1)} {', '.join(map(str, ids))}"
 
 
 def _range(oldest: int, newest: int) -> str:
@@ -64,4 +72,8 @@ def machine_versions(document: Mapping[str, Any]) -> Iterator[MachineVersions]:
             "disabled": sorted({each for status in found for each in status["disabled"]}),
         }
         error = next((each["migration_error"] for each in found if each["migration_error"]), "")
-        yield MachineVersions(name, latest, supported, unreachable, error)
+        newest = max(each["newest"] for each in found)
+        rehearsed = [
+            n for n, each in reports.items() if each.get(name, {}).get("rehearsed") == newest
+        ]
+        yield MachineVersions(name, latest, supported, unreachable, error, tuple(rehearsed))

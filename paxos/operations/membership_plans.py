@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 
-from paxos.core.config import Configuration, Member, Part
+from paxos.core.config import FEATURE_REHEARSALS, Configuration, Member, Part
 from paxos.core.errors import PaxosError
 from paxos.core.ids import NodeId, Voter
 from paxos.core.quorum import Quorums, QuorumSets, QuorumSystem
@@ -200,6 +200,21 @@ def with_feature(configuration: Configuration, feature: int) -> Configuration:
             "The feature level cannot be lowered.",
         )
     return replace(configuration, version=configuration.version + 1, feature=feature)
+
+
+def with_hold(planned: Configuration, is_held: bool) -> Configuration:
+    """Return a planned configuration that holds, or releases, new state machine versions.
+
+    Raises:
+        PlanRefused: Its feature level cannot hold them.
+    """
+    if is_held and planned.feature < FEATURE_REHEARSALS:
+        raise PlanRefused(
+            f"holding versions needs feature level {FEATURE_REHEARSALS}, and this cluster is at"
+            f" level {planned.feature}",
+            f"Upgrade every node, then run `paxos upgrade --to {FEATURE_REHEARSALS} --hold`.",
+        )
+    return replace(planned, holds_versions=is_held)
 
 
 def the_member(configuration: Configuration, node: NodeId) -> Member:

@@ -117,6 +117,7 @@ class Comparison:
         self.executor = Executor(
             everything, codec.unpack_batch, run.sessions_max, run.session_requests_max
         )
+        self.executor.versions.verifies = False  # the comparison names what differs
         # Only the feature level of each slot matters here, so any member will do.
         founding = Configuration(1, Quorums.majority([Voter(1, 1)]), feature=run.feature)
         self._configurations = Configurations(founding, run.alpha)

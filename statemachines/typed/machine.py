@@ -279,19 +279,11 @@ class Machine(Generic[S]):
 
     def rehearse(self, version: int, at: Stamp) -> Iterable[bytes]:
         """Migrate a copy of the state to ``version``, and return its lazily encoded snapshot."""
-        trial = self._copy()
+        trial = copy.copy(self)
+        trial._store = self._store.copy()
         for each in range(self._version + 1, version + 1):
             trial.migrate(at.at_version(each))
         return trial.snapshot()
-
-    def checkpoint(self) -> Callable[[], None]:
-        """Return a function that goes back to the current version, schema and state."""
-        return partial(vars(self).update, vars(self._copy()))
-
-    def _copy(self) -> Machine[S]:
-        made = copy.copy(self)
-        made._store = self._store.copy()
-        return made
 
     # --- the check of slots that precede the first activation ---
 

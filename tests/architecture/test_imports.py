@@ -53,6 +53,7 @@ LINES = (
                 "bisect",
                 "collections",
                 "ctypes",  # the recursion counter of the current thread
+                "copy",
                 "dataclasses",
                 "enum",
                 "functools",

@@ -157,6 +157,21 @@ def test_upgrade_asks_every_member_and_refuses_while_one_is_silent(tmp_path: Pat
         assert shown["feature"] == shown["feature_before"] == FEATURE
 
 
+def test_upgrade_holds_versions_only_from_feature_level_8(tmp_path: Path) -> None:
+    with replicas(tmp_path / "c", count=1) as cluster:
+        text = cluster.config.read_text()
+        cluster.config.write_text(text.replace(f"feature = {FEATURE}", "feature = 7"))
+        cluster.start(1)
+        cluster.leader()
+        assert cluster("upgrade", "--show", "--hold").exit_code == 2
+        told = cluster("upgrade", "--hold")
+        assert told.exit_code == 1
+        assert "paxos upgrade --to 8 --hold" in " ".join(told.stderr.split())
+        (held,) = objects(cluster("upgrade", "--to", "8", "--hold", "--json"))
+        assert (held["feature"], held["holds_versions"]) == (8, True)
+        assert "on hold" in cluster("upgrade").stdout
+
+
 def test_upgrade_that_a_member_of_an_earlier_release_prevents_names_the_member(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -41,6 +41,7 @@ from paxos.core.messages import (
     ReadAnswer,
     Reconfigure,
     Redirect,
+    Rehearsed,
     Report,
     Result,
     Results,
@@ -189,6 +190,9 @@ MESSAGES_6: tuple[Message, ...] = (
 )
 """The messages of feature level 6."""
 
+MESSAGES_8: tuple[Message, ...] = (Rehearsed("inv", 2, 41, 42, b"digest"),)
+"""The messages of feature level 8."""
+
 RECORDS_3: tuple[Record, ...] = (PeerLogRecord(Voter(3, 103), _LOG_END),)
 """Records of format 3."""
 
@@ -326,6 +330,7 @@ messages_1: st.SearchStrategy[Message] = st.one_of(
         st.booleans(),
         st.lists(st.builds(Support, texts, positives, positives, blobs), max_size=3).map(tuple),
     ),
+    st.builds(Rehearsed, texts, numbers, numbers, numbers, blobs),
     st.builds(SessionOpened, numbers, numbers),
     st.builds(Results, numbers, rows(results)),
     st.builds(Redirect, numbers),

@@ -92,7 +92,7 @@ WRONG: dict[str, tuple[list[Any], str]] = {
     "nothing": ([], "not enough values"),
     "a head that is no array": ([7, ONE], "the header is not an array"),
     "a head of five": ([HEAD[:5], ONE], "not enough values"),
-    "a head of seven": ([(*HEAD, 1), ONE], "exceeds"),
+    "a head of eight": ([(*HEAD, True, 1), ONE], "exceeds"),
     "no members": ([HEAD], "0 members"),
     "a member too few": ([HEAD, ONE], "1 members, expected 2"),
     "a member too many": ([HEAD, ONE, TWO, (3, 103, 0, "", 0)], "3 members, expected 2"),

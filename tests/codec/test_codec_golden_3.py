@@ -17,6 +17,7 @@ from tests.codec.examples import (
     MESSAGES_3,
     MESSAGES_4,
     MESSAGES_6,
+    MESSAGES_8,
     MESSAGES_AGES,
     RECORD_TYPES,
     RECORDS,
@@ -37,7 +38,15 @@ ENTRIES_3 = {"PeerLogRecord": f"36 92 92 03 67 {END}"}
 def test_golden_bytes_of_all_features_cover_every_type() -> None:
     assert [name for name, _ in FRAMES_3] == [type(message).__name__ for message in MESSAGES_3]
     assert list(ENTRIES_3) == [type(record).__name__ for record in RECORDS_3]
-    messages = (*MESSAGES, *MESSAGES_2, *MESSAGES_3, *MESSAGES_AGES, *MESSAGES_4, *MESSAGES_6)
+    messages = (
+        *MESSAGES,
+        *MESSAGES_2,
+        *MESSAGES_3,
+        *MESSAGES_AGES,
+        *MESSAGES_4,
+        *MESSAGES_6,
+        *MESSAGES_8,
+    )
     assert {type(message) for message in messages} == set(MESSAGE_TYPES)
     records = (*RECORDS, *RECORDS_2, *RECORDS_3)
     assert {type(record) for record in records} == set(RECORD_TYPES)

@@ -37,6 +37,7 @@ from tests.codec.examples import (
     MESSAGES_3,
     MESSAGES_4,
     MESSAGES_6,
+    MESSAGES_8,
     MESSAGES_AGES,
     RECORD_TYPES,
     RECORDS,
@@ -115,7 +116,15 @@ def test_tables_as_listed_cover_every_type_once() -> None:
     assert set(codec.records._ENCODE_RECORD) == set(RECORD_TYPES)
     tags = {
         type(each): codec.encode(each)[0]
-        for each in (*MESSAGES, *MESSAGES_2, *MESSAGES_3, *MESSAGES_AGES, *MESSAGES_4, *MESSAGES_6)
+        for each in (
+            *MESSAGES,
+            *MESSAGES_2,
+            *MESSAGES_3,
+            *MESSAGES_AGES,
+            *MESSAGES_4,
+            *MESSAGES_6,
+            *MESSAGES_8,
+        )
     }
     assert len(set(tags.values())) == len(MESSAGE_TYPES)
     assert sorted([*tags.values(), codec.SUBMIT_NAMED]) == sorted(codec.messages._DECODE)

@@ -48,6 +48,8 @@ SNAPSHOT = Snapshot(SnapshotHead(50, 0, 0, b"", (Governing(1, SECOND),)), tuple)
         (m.Proved("anna"), "Proved(anna)"),
         (m.Supports(True, (m.Support("inv", 1, 2, b"{}"),)), "Supports(inv=1..2)?"),
         (m.Activate("inv", 3, 2, b"{}"), "Activate(inv #3 version 2)"),
+        (m.Rehearse("inv", 2, b"digest"), "Rehearse(inv version 2 final)"),
+        (m.Rehearsed("inv", 2, 8, 9, b""), "Rehearsed(inv version 2 slot=8)"),
         (m.GaveResults(8, b"", 3, b"x"), "GaveResults(8 position=3)"),
         (m.FindRequest(4, 17, 42), "FindRequest(#4 s17 42)"),
         (e.ClientProved(4, "anna", b""), "c4 is anna"),

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 
 from paxos import codec
 from paxos.core import versions
-from paxos.core.activation import RECHECK_S, REHEARSAL_RETRY_S
+from paxos.core.activation import COMPARISONS_KEPT, RECHECK_S
 from paxos.core.config import FEATURE, FEATURE_VERSIONS, Part
 from paxos.core.divergence.detector import NOT_COMPUTED
 from paxos.core.effects import Send
@@ -20,20 +22,24 @@ from paxos.core.events import PeerConnected, Received, SnapshotFetched
 from paxos.core.executor import Executor
 from paxos.core.limits import Limits
 from paxos.core.messages import (
+    Accept,
     Activate,
     CatchUp,
     Decided,
     OpenSession,
+    Settled,
     SnapshotName,
     SnapshotOffer,
     Submit,
+    Support,
     Supports,
     TakeSnapshot,
+    VersionEntry,
 )
 from paxos.core.results import REJECTED
 from paxos.core.state_machine import CRASHED, CommandFailed, start_at_newest
 from paxos.core.value import Value
-from paxos.testing.stepped import WITNESS_ROLES, Stepped
+from paxos.testing.stepped import WITNESS_ROLES
 from tests.core import deployments
 from tests.core.changes import ask, change, voting
 
@@ -311,15 +317,49 @@ def test_peer_that_is_past_the_switch_catches_up_from_the_log():
         assert isinstance(send.message, answer)
 
 
-def test_failing_migration_stops_the_node_and_corrected_code_continues():
-    fleet = running(Notes, Notes, Notes)
-    with pytest.raises(MachineIncompatible, match="migration to version 2 raised ZeroDivision"):
-        fleet.deploy(Broken)
-    for node in list(fleet.replicas):
-        Stepped.stop(fleet, node)
-    fleet.deploy(Notes2)
-    assert fleet.write(b"b") == b"b v2"
-    assert len(fleet.notes()) == 3
+def test_member_without_a_removed_command_joins_from_a_snapshot():
+    for removed_on in ((1, 2, 3), ()):
+        fleet = running(*[letters(b"ab")] * 3)
+        fleet.write(b"b")
+        fleet.snapshot_all()
+        for node in removed_on:
+            fleet.deploy(Letters, node)
+        fleet.code[4] = Letters
+        fleet.join(4)
+        change(fleet, voting([1, 2, 3, 4]))
+        assert fleet.notes() == (b"a v1", b"b v1")
+
+
+@pytest.mark.parametrize("others", ["restart before it", "restart with it", "keep the command"])
+def test_lagging_member_without_a_removed_command_gets_a_snapshot(others):
+    fleet = running(*[letters(b"ab")] * 3)
+    fleet.stop(3)
+    fleet.run(2.0)
+    fleet.write(b"b")
+    fleet.snapshot_all()
+    if others == "restart before it":
+        fleet.deploy(Letters, 1, 2)
+    for node in (1, 2) if others == "restart with it" else ():
+        fleet.stop(node)
+        fleet.code[node] = Letters
+        fleet.start(node)
+    fleet.deploy(Letters, 3)
+    assert fleet.notes() == (b"a v1", b"b v1")
+
+
+def test_witness_leaves_a_lagging_member_to_the_nodes_that_have_a_snapshot():
+    fleet = running(Letters, Letters, Letters)
+    fleet.code[4] = Notes
+    fleet.join(4, WITNESS_ROLES)
+    change(fleet, voting([1, 2, 3]) | {4: Part.WITNESS})
+    fleet.write(b"a")
+    after = fleet.replicas[1].learner.decided_through - 1
+    request = Received(fleet.identity[3], CatchUp(after))
+    (send,) = fleet.replicas[4].handle(request, fleet.now)
+    assert isinstance(send.message, Decided)
+    fleet.ask(1, TakeSnapshot(1))
+    fleet.run(1.0)
+    assert not fleet.replicas[4].handle(request, fleet.now)
 
 
 # --- schemas --------------------------------------------------------------------------------------
@@ -374,22 +414,56 @@ def test_members_with_conflicting_schemas_activate_nothing():
     assert fleet.status(1).activated_at == before
 
 
-def test_migration_that_fails_on_a_copy_is_not_activated_and_is_retried_later():
-    fleet = running(Letters, Letters, Letters)
-    fleet.deploy(letters(b"a", machine_version=2, migration_error=KeyError("x")))
+@pytest.mark.parametrize("has_changed_members", [True, False])
+def test_removed_command_that_waits_for_a_leader_is_refused(has_changed_members):
+    fleet = running(*[letters(b"ab")] * 3)
+    if has_changed_members:
+        fleet.raise_feature_level()  # a new leader must settle this configuration again
+    for node in (1, 2, 3):
+        fleet.stop(node)
+    for node in (1, 2, 3):
+        fleet.code[node] = Letters
+        fleet.start(node)
+    while not fleet.leaders():
+        fleet.run(0.05, lambda transit: not isinstance(transit.message, Accept | Settled))
+    assert fleet.write(b"b") == b"unknown"
+
+
+def test_commands_wait_briefly_for_a_returning_member_that_lacks_one():
+    fleet = running(*[letters(b"ab")] * 3)
+    node = fleet.follower
+    fleet.stop(node)
+    fleet.code[node] = Letters
+    fleet.start(node)
+    fleet.settle(lambda transit: isinstance(transit.message, Supports))
+    assert fleet.write(b"b") == b"unknown"
+
+
+def test_leader_drops_its_removed_command_although_a_member_conflicts():
+    def common_schema(self, version, described, active, may_widen):
+        return None if b"x" in described else b"a"
+
+    fleet = running(*[letters(b"ab")] * 3)
     leader = fleet.machine[fleet.leader]
-    assert (fleet.versions(), leader.rehearsals) == ([1, 1, 1], 1)
-    assert fleet.status(fleet.leader).migration_error == "KeyError('x')"
-    leader.migration_error = None
-    fleet.run(REHEARSAL_RETRY_S, step=0.1)
-    assert (fleet.versions(), leader.rehearsals) == ([2, 2, 2], 2)
-    assert fleet.status(fleet.leader).migration_error == ""
+    leader.common_schema = partial(common_schema, leader)
+    report = Supports(False, (Support("m", 1, 1, b"x"),))
+    fleet.replicas[fleet.leader].activation._compared.clear()
+    fleet.handle(fleet.leader, Received(fleet.identity[fleet.follower], report))
+    fleet.run(0.5)
+    assert fleet.status(1).disabled == ["b"]
 
 
-def test_migration_that_succeeded_on_a_copy_is_not_rehearsed_again():
+def test_schema_comparisons_are_not_kept_without_limit():
     fleet = running(Letters, Letters, Letters)
-    fleet.deploy(letters(b"a", machine_version=2, common_schema=lambda *_: None))
-    assert (fleet.versions(), fleet.machine[fleet.leader].rehearsals) == ([1, 1, 1], 1)
+    for number in range(3 * COMPARISONS_KEPT):
+        report = Supports(False, (Support("m", 1, 1, b"a%d" % number),))
+        fleet.handle(fleet.leader, Received(fleet.identity[fleet.follower], report))
+    assert len(fleet.replicas[fleet.leader].activation._compared) <= COMPARISONS_KEPT
+
+
+def test_new_cluster_whose_members_share_no_version_or_schema_activates_nothing():
+    assert Fleet(Letters, Letters, letters(b"b")).status(1).version is None
+    assert Fleet(Only3, Only3, Notes).status(1).version is None
 
 
 # --- the executor ---------------------------------------------------------------------------------
@@ -402,7 +476,7 @@ def executor_of(machine):
 def apply(executor, *items):
     commands = b"".join(
         versions.for_batch(item)
-        if isinstance(item, Activate)
+        if isinstance(item, VersionEntry)
         else codec.wrap_submission(codec.encode_submission(item))
         for item in items
     )

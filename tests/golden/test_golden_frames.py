@@ -28,6 +28,7 @@ from paxos.core.messages import (
     GaveResults,
     Heartbeat,
     Message,
+    Rehearsed,
     Supports,
 )
 from paxos.core.records import Record
@@ -52,7 +53,16 @@ for line in sys.stdin:
         print("refused:", error, flush=True)
 """
 
-LATER = (BarrierRequest, BarrierAnswer, FreshRead, FreshAnswer, FindRequest, GaveResults, Supports)
+LATER = (
+    BarrierRequest,
+    BarrierAnswer,
+    FreshRead,
+    FreshAnswer,
+    FindRequest,
+    GaveResults,
+    Supports,
+    Rehearsed,
+)
 """Messages that later features added: nobody sends them before, nor to whom knows less."""
 
 Echo = subprocess.Popen[str]

@@ -51,6 +51,15 @@ def test_failing_migration_is_urgent():
     assert failure.is_urgent
 
 
+def test_held_version_shows_who_has_rehearsed_it_and_how_to_release_it():
+    found = document(node(1, 2, rehearsed=2), node(2, 2, rehearsed=2), node(3, 2), feature=8)
+    found["configuration"]["holds_versions"] = True
+    assert str(next(machine_versions(found))).endswith("; rehearsed on nodes 1, 2")
+    (held,) = _of_versions(found)
+    assert "version 2 is on hold" in held.text
+    assert "paxos upgrade --release" in held.remedy
+
+
 def test_migration_error_may_quote_stored_data_and_is_hidden_from_other_clients():
     status = redacted_status(node(1, 2, migration_error="KeyError('secret')"))
     assert status["machines"]["shop"]["migration_error"] == HIDDEN

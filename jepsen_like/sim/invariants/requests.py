@@ -9,7 +9,7 @@ from collections.abc import Mapping
 
 from paxos.codec import unpack_batch
 from paxos.core.ids import Slot
-from paxos.core.messages import Activate, OpenSession, Proved, Submit
+from paxos.core.messages import OpenSession, Proved, Submit, VersionEntry
 from paxos.core.value import Value
 
 
@@ -41,7 +41,7 @@ def session_that_came_back(chosen: Mapping[Slot, Value], most: int) -> str:
                     del known[oldest]
                     gone[oldest] = f"was evicted in slot {slot}, when session {opened} was opened"
                 known[opened] = None
-            elif isinstance(submission, Proved | Activate):
+            elif isinstance(submission, Proved | VersionEntry):
                 continue
             elif submission.session in known:
                 del known[submission.session]

@@ -73,7 +73,7 @@ class StockModel:
             text = "slot {} lowers the version from {} to {}"
             require(entry.version > before.version, 20, text, slot, before.version, entry.version)
             self.switched_at = slot
-        self._active = entry
+        entry = self._active = entry._replace(digest=b"")
         commands = json.loads(entry.schema)["commands"]
         fields = {name: set(each["fields"]["fields"]) for name, each in commands.items()}
         self._changed_at.append(slot)

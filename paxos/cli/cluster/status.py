@@ -33,7 +33,7 @@ from paxos.cli.output import (
 from paxos.input.quantities import duration_text
 from paxos.net.urls import troubles_text
 from paxos.operations.diagnostics import Diagnostic, different_states, findings
-from paxos.operations.machine_versions import machine_versions
+from paxos.operations.machine_versions import HELD, machine_versions
 from paxos.operations.status import cluster_document
 from paxos.security.credentials import warning
 
@@ -118,6 +118,8 @@ def _print_for_people(document: dict[str, Any], found: Sequence[Diagnostic]) -> 
     print_table(COLUMNS, rows, f"cluster {document['cluster_id']}", SPARE)
     for machine in machine_versions(document):
         print_line(str(machine))
+    if (document["configuration"] or {}).get("holds_versions"):
+        print_line(HELD)
 
 
 def _edge_row(node: dict[str, Any]) -> list[str]:

@@ -1,4 +1,4 @@
-"""``paxos upgrade``: the release of each member, and the cluster's feature level."""
+"""``paxos upgrade``: the members' releases, the feature level, and the hold on versions."""
 
 from __future__ import annotations
 
@@ -16,10 +16,13 @@ from paxos.client.admin.discovery import Survey
 from paxos.core.config import Configuration
 from paxos.operations import membership_plans as plans
 from paxos.operations.live import LiveCluster
+from paxos.operations.machine_versions import HELD
 
 EXAMPLES = [
     ("show each member's release and supported feature level", "paxos upgrade --show"),
     ("raise the feature level to the highest that all members support", "paxos upgrade"),
+    ("keep the state machines at their versions while you deploy", "paxos upgrade --hold"),
+    ("let the deployed versions take effect", "paxos upgrade --release"),
 ]
 
 
@@ -31,8 +34,13 @@ EXAMPLES = [
     metavar="FEATURE",
     help="Target feature level. Default: the highest that every member supports.",
 )
+@click.option(
+    "--hold/--release",
+    default=None,
+    help="Hold new state machine versions, or let them take effect. Keeps the feature level.",
+)
 @operator_options
-def upgrade(target: Target, *, show: bool, to: int | None) -> None:
+def upgrade(target: Target, *, show: bool, to: int | None, hold: bool | None) -> None:
     """Show node releases and raise the feature level.
 
     For a rolling upgrade, install the new release on one machine at a time. Restart its node, and
@@ -41,13 +49,23 @@ def upgrade(target: Target, *, show: bool, to: int | None) -> None:
 
     Then run this command once to enable the new features. After that, the old release can no longer
     take part in the cluster.
+
+    A new version of a state machine takes effect by itself once every member has rehearsed its
+    migration. With --hold it waits until --release, which also retries a failed rehearsal.
     """
+    if show and hold is not None:
+        raise click.UsageError("--show changes nothing: use it without --hold and --release.")
 
     async def work(cluster: LiveCluster) -> tuple[Survey, Configuration]:
         found = await cluster.survey()
         latest = found.governing.configuration
-        wanted = latest.feature if show else to or _understood_by_all(found)
-        if wanted != latest.feature:
+        wanted = latest.feature if show else to or latest.feature
+        if not show and to is None and hold is None:
+            wanted = _understood_by_all(found)
+        if hold is not None:
+            await cluster.reconfigure(plans.with_hold(plans.with_feature(latest, wanted), hold))
+            found = await cluster.survey()
+        elif wanted != latest.feature:
             await cluster.reconfigure(plans.with_feature(latest, wanted))
             found = await cluster.survey()
         return found, latest
@@ -55,14 +73,20 @@ def upgrade(target: Target, *, show: bool, to: int | None) -> None:
     found, before = operate(target, work)
     now = max(found.governing.configuration.feature, before.feature)
     rows = [_row(found, node.node) for node in found.governing.configuration.members]
+    is_held = before.holds_versions if hold is None else hold
     if target.json:
-        print_json({"feature": now, "feature_before": before.feature, "members": rows})
+        levels = {"feature": now, "feature_before": before.feature}
+        print_json({**levels, "holds_versions": is_held, "members": rows})
         return
     print_table(("node", "release", "understands"), [_text(row) for row in rows])
-    if now == before.feature:
-        print_line(f"the cluster is at feature level {now}; nothing was changed")
-    else:
+    if now != before.feature:
         print_line(f"raised from feature level {before.feature} to {now}")
+    elif hold is None:
+        print_line(f"the cluster is at feature level {now}; nothing was changed")
+    if is_held:
+        print_line(HELD)
+    elif hold is not None:
+        print_line("new state machine versions take effect once every member has rehearsed them")
     known = {row["node"]: row["feature_known"] for row in rows if row["feature_known"] is not None}
     behind = [str(node) for node, feature in known.items() if feature < max(known.values())]
     if behind:

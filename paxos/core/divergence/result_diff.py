@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from paxos.core.executor import Submissions
 from paxos.core.ids import RequestName, SessionId, Slot, Voter
-from paxos.core.messages import Activate, GaveResults, Malformed, OpenSession, Proved, Submit
+from paxos.core.messages import GaveResults, Malformed, OpenSession, Proved, Submit, VersionEntry
 
 DIGEST_BYTES = 8
 
@@ -66,7 +66,7 @@ class _Exchange:
 
     slot: Slot
     results: list[bytes]
-    submissions: list[Submit | OpenSession | Malformed | Proved | Activate]
+    submissions: list[Submit | OpenSession | Malformed | Proved | VersionEntry]
     position: int = 0  # of the first differing result, once known
     said: int = 0  # messages sent
     told: int = 0  # messages sent with this node's result

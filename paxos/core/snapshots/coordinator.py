@@ -174,9 +174,10 @@ class Snapshots:
         """Capture a snapshot if one is due. The state and configurations must include ``slot``."""
         if not self._is_on(slot):
             return
-        # After a migration, replicas compare their states at once, and the old code can be deleted.
-        has_migrated = self._executor.versions.migrated_at == slot
-        if self._compaction.is_due(slot, self._executor.log_bytes, has_migrated):
+        # After an activation, replicas compare their states at once, and peers can catch up without
+        # the code that came before it.
+        has_changed = self._executor.versions.changed_at == slot
+        if self._compaction.is_due(slot, self._executor.log_bytes, has_changed):
             self._taken = self._executor.snapshot(self._configurations.recorded(slot))
 
     def flush(self, out: list[Effect]) -> None:
@@ -224,7 +225,7 @@ class Snapshots:
             self._waiting = [each for each in self._waiting if each[2] > name.through]
             offered = SnapshotOffer(name, name.through)
             out.extend(Reply(client, offered) for client, _, _ in served)
-            self._wanted = bool(self._waiting)
+            self._wanted = bool(self._waiting) or self._executor.versions.changed_at > name.through
         else:
             self._head_through = max(self._head_through, name.through)
             self._compaction.cover(name.through)
@@ -270,13 +271,19 @@ class Snapshots:
 
     # --- serving ---
 
-    def replaces_log(self, after: Slot) -> bool:
+    def replaces_log(self, after: Slot, may_lack_code: bool) -> bool:
         """Whether a peer that needs the slots above ``after`` should get a snapshot instead.
 
-        Slots before an activation may need a version or a command that the peer's code has dropped.
+        Slots that a snapshot covers may need a version or a command that the peer's code has
+        dropped. A witness cannot tell, so it leaves such a peer to the nodes that have a snapshot.
         """
-        latest = self._compaction.latest
-        return latest is not None and self._executor.versions.changed_between(after, latest.through)
+        if not self._executes:
+            return may_lack_code and any(slot > after for slot in self._saved_by.values())
+        latest, versions = self._compaction.latest, self._executor.versions
+        if latest is None or latest.through <= after:
+            return False
+        is_new = not after and bool(versions.supported)  # it may not have reported its code yet
+        return may_lack_code or is_new or versions.changed_at > after
 
     def offer(self, peer: Voter, after: Slot, out: list[Effect]) -> None:
         """Offer the latest snapshot to a peer that requested compacted slots."""
