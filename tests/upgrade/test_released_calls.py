@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import subprocess
 import sys
 from dataclasses import replace
@@ -18,6 +19,16 @@ from statemachines.edge_config.machine import EdgeConfig
 from tests.golden import release
 from tests.mutation.command import mutants_command
 from tests.upgrade import public_api, surface
+
+READ_THE_VARIABLE = {
+    "serve": "--node 1",
+    "cert found": "",
+    "cert issue": "client ann out",
+    "cert list": "",
+    "cert renew": "",
+    "cert revoke": "client ann",
+}
+"""Commands that read ``PAXOS_CONFIG`` themselves, with arguments. Their options do not list it."""
 
 
 def each_release(releases):
@@ -102,7 +113,20 @@ def test_commands_of_the_release_have_the_flags_that_they_had(unpacked, recorded
     released = report_of(surface, release.environment(unpacked(recorded)))
     assert "paxos config put --if-value" in released["commands"]
     handed_on = surface.words("jepsen_like mutants", mutants_command)
-    assert sorted(set(released["commands"]) - {*surface.commands(), *handed_on}) == []
+    by_hand = (f"PAXOS_CONFIG= paxos {each}" for each in READ_THE_VARIABLE)
+    present = {*surface.commands(), *handed_on, *by_hand}
+    assert sorted(set(released["commands"]) - present) == []
+
+
+@pytest.mark.processes
+@pytest.mark.parametrize(("name", "arguments"), READ_THE_VARIABLE.items())
+def test_command_reads_the_cluster_file_that_the_environment_names(tmp_path, name, arguments):
+    environment = os.environ | {"PAXOS_CONFIG": str(tmp_path / "named.toml")}
+    command = release.command(*name.split(), *arguments.split())
+    done = subprocess.run(
+        command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False
+    )
+    assert "named.toml: cannot be read" in done.stderr
 
 
 def test_history_in_a_format_of_ones_own_is_read_by_its_parser(tmp_path):
