@@ -19,7 +19,7 @@ import trio
 import transports
 from paxos import service
 from paxos.cluster import FILE_NAME, ClusterFile
-from paxos.cluster.machines import DEFAULT_MACHINES, check_machine, load_machines
+from paxos.cluster.machines import DEFAULT_MACHINES, MachineInvalid, check_machine, load_machines
 from paxos.connect import TransportFor, transports_for
 from paxos.core.state_machine import StateMachine
 from paxos.exception_groups import plain_errors
@@ -27,13 +27,14 @@ from paxos.formation import probes
 from paxos.formation.directory import NodeDirectory
 from paxos.formation.driver import Driver
 from paxos.formation.files import locked_files
-from paxos.formation.rules import Bind, Done, Install, Replaced
+from paxos.formation.rules import Bind, Done, Install, Replaced, address
 from paxos.formation.settings import NodeSettings
 from paxos.logging.setup import logger
 from paxos.runtime.node import Node
 from paxos.runtime.removal import Removal
 from paxos.storage.base import DataDamaged, StorageError
 from paxos.storage.rollback_detection import WentBack
+from transports.tls_only import encrypted
 
 CHECK_INTERVAL_S = 1.0
 """How often a running node checks its own view for a reason to probe its peers."""
@@ -66,6 +67,8 @@ async def open_node(
         RestartNeeded: The node must be opened again, with new state machines.
         ConfigurationInvalid, StorageError, TransportError: As for ``service.open_node``.
     """
+    if machines is not None and not machines:
+        raise MachineInvalid("no state machine was given: pass one, or omit machines")
     for name, machine in (machines or {}).items():
         check_machine(name, machine)
     defaults = ClusterFile(settings.data / FILE_NAME, "", (), DEFAULT_MACHINES, tls=settings.tls)
@@ -172,7 +175,7 @@ class _Member:
             driver.reason = "looking for its peers"
             await nursery.start(
                 probes.listen,
-                self._settings.listen,
+                encrypted(self._settings.listen) if file.tls else self._settings.listen,
                 transport_for,
                 lambda may_form: formation.answer(may_form=may_form),
                 lambda: driver.reason,
@@ -199,6 +202,7 @@ class _Member:
         if directory.is_joining:
             await self._settle(node)
             directory.finish_joining()
+        self._warn_if_moved(node)
         task_status.started()
         while not self.removed.is_set():
             await trio.sleep(CHECK_INTERVAL_S)
@@ -206,6 +210,16 @@ class _Member:
             me = view.configuration.member(node.id)
             if not (view.leader and me and me.url):
                 await self._settle(node)
+
+    def _warn_if_moved(self, node: Node) -> None:
+        url = self._settings.placement.url
+        me = probes.view_of(node).configuration.member(node.id)
+        if me is not None and me.url and address(me.url) != address(url):
+            self._log.warning(
+                "the cluster may know this node under another URL",
+                known=me.url,
+                advice=f"if it has moved, run `paxos member update {node.id} --url {url}`",
+            )
 
     async def _settle(self, node: Node) -> None:
         formation, cluster = self._directory.formation(), self._directory.file.cluster

@@ -1,7 +1,7 @@
 """Options shared by many commands: cluster selection, timeout and output format.
 
-``--config``, ``--endpoints`` and ``PAXOS_CONFIG`` are resolved to one ``Target``, which is passed
-to every command that connects to replicas.
+``--config``, ``--endpoints`` and the ``PAXOS_*`` variables are resolved to one ``Target``, which is
+passed to every command that connects to replicas.
 """
 
 from __future__ import annotations
@@ -246,7 +246,7 @@ def unresolved_options(default_timeout_s: float) -> Callable[[F], F]:
             "--endpoints",
             callback=split_endpoints,
             metavar="URL,...",
-            help="Replica URLs, instead of a cluster file.",
+            help="Replica URLs, instead of a cluster file. Default: $PAXOS_PEERS.",
         )
         @config_option(required=False)
         @wraps(command)
@@ -273,7 +273,7 @@ def resolve_target(
     timeout_s: float,
     as_json: bool,
 ) -> Target:
-    """Find the replicas from a cluster file, from URLs, or from ``PAXOS_CONFIG``.
+    """Find the replicas from a cluster file, from URLs, or from the environment.
 
     Raises:
         click.UsageError: Both a file and URLs were given, or no cluster was specified.
@@ -287,12 +287,32 @@ def resolve_target(
     named = os.environ.get(ENVIRONMENT)
     if config_file is None:
         if not named:
-            raise click.UsageError(
-                "no cluster specified: give --config FILE or --endpoints URL,..., or set "
-                f"{ENVIRONMENT} to the cluster.toml that `paxos init` wrote"
-            )
+            return _target_of_node(timeout_s, as_json)
         config_file = Path(named)
     return target_of(read_cluster(config_file), timeout_s, as_json)
+
+
+def _target_of_node(timeout_s: float, as_json: bool) -> Target:
+    """Find the replicas from the variables that ``paxos serve`` reads."""
+    from paxos.cluster import FILE_NAME
+
+    data = os.environ.get("PAXOS_DATA")
+    if data and os.path.exists(Path(data, FILE_NAME)):
+        return target_of(read_cluster(Path(data, FILE_NAME)), timeout_s, as_json)
+    listed = f"{os.environ.get('PAXOS_PEERS', '')},{os.environ.get('PAXOS_URL', '')}"
+    urls = tuple(dict.fromkeys(listed.replace(",", " ").split()))
+    if not urls:
+        raise click.UsageError(
+            "no cluster specified: give --config FILE or --endpoints URL,..., or set "
+            f"{ENVIRONMENT} to a cluster.toml, or PAXOS_PEERS to the URLs"
+        )
+    for url in urls:
+        try:
+            _check_url(url)
+        except click.BadParameter as error:
+            raise click.UsageError(f"PAXOS_PEERS or PAXOS_URL: {error.message}") from error
+    use_certificate_for(urls)
+    return Target(urls, timeout_s, as_json, os.environ.get("PAXOS_CLUSTER") or None, {}, None)
 
 
 def use_certificate_for(endpoints: Iterable[str]) -> None:

@@ -118,7 +118,7 @@ async def listen(
                 return
             may_form = handshake.decode_probe(frames[0]) if frames else None
             if may_form is None:
-                frame = handshake.encode(handshake.Rejected(f"waiting: {reason()}"))
+                frame = handshake.encode(handshake.Rejected(handshake.WAITING + reason()))
             else:
                 frame = handshake.encode_probe_answer(encode_answer(answer(may_form)))
             channel.send_nowait([frame])

@@ -70,6 +70,10 @@ WENT_BACK = "this data directory went back"
 """Prefix of the refusal from a node that has detected its own rollback. Peers match on it."""
 
 
+WAITING = "waiting: "
+"""Prefix of the refusal from a node that has no log yet. The reason follows."""
+
+
 MUST_BE_THE_SAME = "it must be the same on every node"
 """Suffix of the message about differing settings. Other code matches on it."""
 

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from paxos.core.config import FEATURE_OWNERS, FEATURE_QUOTAS, FEATURE_VERSIONS
-from paxos.net.handshake import MUST_BE_THE_SAME, WENT_BACK
+from paxos.net.handshake import MUST_BE_THE_SAME, WAITING, WENT_BACK
 from paxos.operations.machine_versions import machine_versions
 from paxos.operations.status import NodeAnswer, differing
 
@@ -154,10 +154,11 @@ def _unreachable(answer: NodeAnswer, part: str) -> Diagnostic:
     return Diagnostic(
         f"{text}: {why}" if why else text,
         ""
-        if node is None
+        if node is None or why.startswith(WAITING)
         else (
-            f"start it on its host: `paxos serve --node {node}`; if its host or its data is lost:"
-            f" `paxos member replace {node} --url URL DIR`"
+            "start it as before, with its peer list (it replaces lost data itself) or with"
+            f" `paxos serve --node {node}` (if its data is lost: `paxos member replace {node} --url"
+            f" URL DIR`); if it is gone for good: `paxos member remove {node}`"
         ),
         is_urgent=part in ("voter", "witness"),
     )

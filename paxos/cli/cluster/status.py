@@ -31,6 +31,7 @@ from paxos.cli.output import (
     warn,
 )
 from paxos.input.quantities import duration_text
+from paxos.net.handshake import WAITING
 from paxos.net.urls import troubles_text
 from paxos.operations.diagnostics import Diagnostic, different_states, findings
 from paxos.operations.machine_versions import HELD, machine_versions
@@ -86,7 +87,9 @@ def status(target: Target, check: bool) -> None:
         raise CommandError(
             Exit.UNREACHABLE,
             f"no replica responded ({reasons})",
-            "Are they running? Start each with `paxos serve`.",
+            "A node that is waiting gives the reason above. Start the others with `paxos serve`."
+            if any(WAITING in answer.reason for answer in answers)
+            else "Are they running? Start each with `paxos serve`.",
         )
     found = findings(document, answers)
     different = different_states(document)

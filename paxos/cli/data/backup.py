@@ -22,7 +22,12 @@ from paxos.cli.options import (
     unresolved_options,
 )
 from paxos.cli.output import bytes_text, print_json, print_line
+from paxos.cluster import ClusterFile, NodeEntry
+from paxos.cluster.machines import DEFAULT_MACHINES
 from paxos.codec.snapshot import SnapshotInvalid
+from paxos.core.acl import ACCESS
+from paxos.core.snapshot import SESSIONS, Snapshot
+from paxos.core.versions import VERSIONS
 from paxos.input.text import read_text
 from paxos.operations.backups import (
     BackupHead,
@@ -164,16 +169,28 @@ def restore(wanted: Wanted, *, file: Path, like: Path | None, as_json: bool) -> 
     with damaged(file), operator_errors():
         found, _ = verify_backup(file)
         text = open_backup(file).head.cluster_file
-        if like is None and text is None:
-            raise CommandError(
-                Exit.USAGE,
-                f"{file} was taken with --endpoints and holds no cluster.toml",
-                "Give --like FILE, a cluster.toml with the same state machines.",
-            )
         if like is not None:
             model = read_cluster(like)
+        elif text is not None:
+            model = cluster_file.parse(text, file)
         else:
-            model = cluster_file.parse(text or "", file)
+            model = _default_model(file, found.snapshot, wanted)
         with bar("restoring", as_json) as progress:
-            made = wanted.create(found.snapshot, model, progress)
+            made = wanted.create(found.snapshot, wanted.with_machines(model), progress)
     print_new_cluster(made, found.head.through, as_json)
+
+
+def _default_model(file: Path, state: Snapshot, wanted: Wanted) -> ClusterFile:
+    """Return default settings for a backup without a cluster file, if its classes are given."""
+    names = {part.section for part in state.parts()} - {SESSIONS, ACCESS, VERSIONS}
+    if not wanted.machines or not names <= wanted.machines.keys():
+        options = (
+            f"--machine {n}={DEFAULT_MACHINES.get(n, 'MODULE:CLASS')}" for n in sorted(names)
+        )
+        raise CommandError(
+            Exit.USAGE,
+            f"{file} was taken with --endpoints and holds no cluster.toml",
+            "Give --like FILE, a cluster.toml with the same state machines. Or, for default"
+            f" settings without TLS, name every state machine: {' '.join(options)}",
+        )
+    return ClusterFile(file, "", (NodeEntry(1, wanted.urls[0], "", 0),), {})

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from functools import wraps
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 import click
 
 from paxos.cli.hosts import hosts_option
-from paxos.cli.options import base_port_option
+from paxos.cli.options import base_port_option, machines_option
 from paxos.cli.output import print_json, print_line, serve_line
 
 if TYPE_CHECKING:
@@ -35,6 +35,7 @@ class Wanted:
         storage: The storage backend for the logs, or None for the old cluster's.
         http: The monitoring address, empty for none, or None for the old cluster's.
         by_host: Whether to create one subdirectory per host.
+        machines: ``module:Class`` of state machines, which override the old cluster file's.
     """
 
     directory: Path
@@ -42,6 +43,11 @@ class Wanted:
     storage: StorageKind | None
     http: str | None = None
     by_host: bool = False
+    machines: Mapping[str, str] = field(default_factory=dict)
+
+    def with_machines(self, like: ClusterFile) -> ClusterFile:
+        """Return the old cluster file, with the classes that ``--machine`` names."""
+        return replace(like, machines={**like.machines, **self.machines})
 
     def founding(self, like: ClusterFile) -> BootstrapPlan:
         """Return a ``BootstrapPlan`` with the settings of the cluster file ``like``."""
@@ -111,6 +117,10 @@ def new_cluster_options(command: Callable[..., Any]) -> Callable[..., Any]:
         help="Address of the HTTP monitoring endpoints, or '' for none. Replicas on the same "
         "machine use consecutive ports. Default: as in the old cluster.",
     )
+    @machines_option(
+        "The class or factory function of a state machine that an application passed as an "
+        "instance. Repeatable."
+    )
     @wraps(command)
     def with_wanted(
         *args: Any,
@@ -122,6 +132,7 @@ def new_cluster_options(command: Callable[..., Any]) -> Callable[..., Any]:
         urls: tuple[str, ...],
         storage: StorageKind | None,
         http: str | None,
+        machines: dict[str, str],
         **kwargs: Any,
     ) -> Any:
         from paxos.operations.bootstrap import urls_from
@@ -131,7 +142,8 @@ def new_cluster_options(command: Callable[..., Any]) -> Callable[..., Any]:
         scheme = transport or ""
         given = urls or tuple(f"{scheme}://{host}:{base_port}" for host in hosts)
         given = given or tuple(urls_from(scheme, base_port, replicas or 0))
-        return command(Wanted(directory, given, storage, http, bool(hosts)), *args, **kwargs)
+        wanted = Wanted(directory, given, storage, http, bool(hosts), machines)
+        return command(wanted, *args, **kwargs)
 
     return with_wanted
 
@@ -159,6 +171,11 @@ def print_new_cluster(new: NewCluster, through: int, as_json: bool) -> None:
             )
         http = f", monitoring at http://{made.http(entry.id)}" if made.http(entry.id) else ""
         print_line(f"  {start}    # {entry.url}{http}")
+    if len(made.nodes) == 1 and not new.bundles:
+        print_line(
+            f"  with a peer list, make {made.path.parent} the data directory of"
+            f" {made.nodes[0].url}, empty those of the other nodes, and start all"
+        )
     if rights.grants and made.tls is None:
         print_line(
             "  the ACL was not restored: this cluster has no TLS, so every client has full access"

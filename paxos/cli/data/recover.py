@@ -6,6 +6,7 @@ writes anything. The analysis is in ``paxos.operations.disaster_recovery``.
 
 from __future__ import annotations
 
+import os
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -19,10 +20,11 @@ from paxos.cli.data.backup import bar
 from paxos.cli.data.bootstrap_options import Wanted, new_cluster_options, print_new_cluster
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
-from paxos.cli.options import config_option, json_option, read_cluster
+from paxos.cli.options import ENVIRONMENT, config_option, json_option, read_cluster
 from paxos.cli.output import print_json, print_line
 from paxos.cli.standard_streams import stdout_ok
-from paxos.cluster import ClusterFile
+from paxos.cluster import FILE_NAME, ClusterFile
+from paxos.cluster.machines import load_machines
 from paxos.codec.snapshot import SnapshotInvalid
 from paxos.operations.disaster_recovery import (
     RecoveredState,
@@ -50,10 +52,10 @@ EXAMPLES = [
     required=True,
     type=click.Path(path_type=Path),
     metavar="DATA_DIR",
-    help="A surviving data directory. Repeat for all of them: each may contain writes that the "
-    "others lack.",
+    help="A surviving data directory: a node's --data, or its node-N. Repeat for all of them: each "
+    "may contain writes that the others lack.",
 )
-@config_option()
+@config_option(required=False)
 @click.option(
     "--yes-lose-data",
     "confirmed",
@@ -65,22 +67,25 @@ def recover(
     wanted: Wanted,
     *,
     directories: tuple[Path, ...],
-    config_file: Path,
+    config_file: Path | None,
     confirmed: str | None,
     as_json: bool,
 ) -> None:
     """Bootstrap a new cluster after permanent loss of quorum.
 
     Creates the cluster in DIR from the surviving data directories. --config is the old cluster's
-    cluster.toml. If a quorum still exists, use `paxos member replace` instead.
+    cluster.toml, unless a --from directory has one. If a quorum still exists, use `paxos member
+    replace` instead.
 
     Acknowledged writes may be lost. The command first prints what the directories contain and what
     may be missing, then asks for the old cluster's ID as confirmation. It does not modify the old
     directories. The new cluster has a new ID, so an old node that comes back cannot join it.
     """
-    file = read_cluster(config_file)
+    file = wanted.with_machines(read_cluster(config_file or _find_cluster_file(directories)))
     with operator_errors(), _damaged():
-        remains = sum_up(file, read_survivors(file, directories))
+        load_machines(file.machines)  # fail before the prompt
+        logs = [log for directory in directories for log in _logs_in(directory)]
+        remains = sum_up(file, read_survivors(file, logs))
     print_recovered_state(file, remains, as_json)
     if remains.has_quorum:
         raise CommandError(
@@ -93,6 +98,24 @@ def recover(
         state = recovered_state(file, remains)
         made = wanted.create(state, file, progress)
     print_new_cluster(made, remains.through, as_json)
+
+
+def _find_cluster_file(directories: Sequence[Path]) -> Path:
+    if named := os.environ.get(ENVIRONMENT):
+        return Path(named)
+    for directory in directories:
+        if (directory / FILE_NAME).exists():
+            return directory / FILE_NAME
+    raise click.UsageError(f"no --from directory has a {FILE_NAME}: give --config FILE")
+
+
+def _logs_in(directory: Path) -> list[Path]:
+    """Return the logs in a directory that has a cluster file, or else the directory itself."""
+    if not (directory / FILE_NAME).exists():
+        return [directory]
+    file = read_cluster(directory / FILE_NAME)
+    logs = (file.data_directory(entry.id) for entry in file.entries)
+    return [log for log in logs if log.is_dir()] or [directory]
 
 
 def _confirm(file: ClusterFile, confirmed: str | None) -> None:
