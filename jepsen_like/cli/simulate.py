@@ -36,8 +36,8 @@ from jepsen_like.verdict import Verdict
 STORY_LINES = 40
 """The number of trailing trace lines printed for a violation that is not shrunk."""
 
-EDGES = "edges"
-"""The profile that runs ``jepsen_like.edge_sim`` instead of the protocol simulator."""
+MODELS = ("edges", "formation")
+"""The profiles that run a separate simulator instead of the protocol simulator."""
 
 VERDICTS: dict[int, Verdict] = {Exit.YES: "yes", Exit.NO: "no", Exit.UNKNOWN: "unknown"}
 
@@ -113,12 +113,12 @@ OUTPUT_FILE = click.Path(dir_okay=False, writable=True, path_type=Path)
 )
 @click.option(
     "--profile",
-    type=click.Choice((*PROFILES, EDGES)),
+    type=click.Choice((*PROFILES, *MODELS)),
     default=PROFILES[0],
     show_default=True,
     help="The focus of the runs: swarm (a random mix), churn (continuous membership changes), tasks"
-    " (the task log), locks (a leased lock), rights (ACLs), versions (state machine upgrades) or"
-    " edges (edges of a modeled cluster).",
+    " (the task log), locks (a leased lock), rights (ACLs), versions (state machine upgrades),"
+    " edges (edges of a modeled cluster) or formation (starting from a peer list).",
 )
 @click.option(
     "--jobs", type=click.IntRange(min=1), help="Number of processes. Defaults to the CPU count."
@@ -179,9 +179,9 @@ def simulate_command(
     every fault type must also have an effect, and every coverage point (mark) must be reached.
     """
     settings = Settings(factory_name, as_json, 0 if no_shrink else shrink_runs, page, save, profile)
-    if profile == EDGES and (page or save or case_file or factory_name != PRODUCTION):
+    if profile in MODELS and (page or save or case_file or factory_name != PRODUCTION):
         raise click.UsageError(
-            "--profile edges supports no --report, --save, --replay or --replica"
+            f"--profile {profile} supports no --report, --save, --replay or --replica"
         )
     if page is not None and (trouble := report.available()):
         raise click.UsageError(trouble)
@@ -189,8 +189,8 @@ def simulate_command(
         return _replay(replay.load(case_file), case_file, settings, trace)
     if trace is not None and len(seeds) != 1:
         raise click.UsageError("--trace takes one seed: --seeds N:N+1")
-    if profile == EDGES:
-        return _simulate_edges(seeds, jobs or os.cpu_count() or 1, as_json, trace)
+    if profile in MODELS:
+        return _simulate_model(profile, seeds, jobs or os.cpu_count() or 1, as_json, trace)
     if trace is not None:
         with _sink(trace) as sink:
             run_case(whole_case(seeds[0], profile), settings.factory, sink)
@@ -200,16 +200,17 @@ def simulate_command(
     return _conclude(seeds, summary, time.perf_counter() - began, settings)
 
 
-def _simulate_edges(seeds: range, jobs: int, as_json: bool, trace: Path | None) -> int:
+def _simulate_model(
+    profile: str, seeds: range, jobs: int, as_json: bool, trace: Path | None
+) -> int:
     # Imported lazily, because the other profiles need neither trio nor the runtime.
-    from jepsen_like.cli.simulate_edges import simulate_edges
-    from jepsen_like.edge_sim.simulation import simulate
+    from jepsen_like.cli.simulate_models import SIMULATORS, simulate_model
 
     if trace is not None:
         with _sink(trace) as sink:
-            simulate(seeds[0], sink)
+            SIMULATORS[profile].simulate(seeds[0], sink)
     with _progress(len(seeds), as_json) as advance:
-        return simulate_edges(seeds, jobs, as_json, advance)
+        return simulate_model(profile, seeds, jobs, as_json, advance)
 
 
 def _conclude(seeds: range, summary: Summary, seconds: float, settings: Settings) -> int:

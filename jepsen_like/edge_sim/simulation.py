@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Iterator, Mapping
+from collections import Counter
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
 from typing import Any, Final
 from unittest import mock
 
@@ -15,6 +15,7 @@ from trio.testing import MockClock
 from jepsen_like.edge_sim import etcd_writer
 from jepsen_like.edge_sim.program import SHARED_KEYS, Program, Violation
 from jepsen_like.edge_sim.world import Cluster, Edge, Run
+from jepsen_like.outcome import Outcome
 from jepsen_like.sim.rng import stream
 from paxos.core.state_machine import CommandFailed
 from paxos.edge import staleness
@@ -42,21 +43,12 @@ EXPECTED: Final = (
 """The events that a range of seeds must reach. Most are log events of the production code."""
 
 
-@dataclass(frozen=True, slots=True)
-class Outcome:
-    """The result of one seed.
-
-    Attributes:
-        seed: The seed.
-        name: The violated property, or "" if there was no violation.
-        text: A description of the violation.
-        marks: How often each event occurred.
-    """
-
-    seed: int
-    name: str
-    text: str
-    marks: Mapping[str, int]
+def summary(marks: Counter[str]) -> str:
+    """Describe what a range of seeds did."""
+    return (
+        f"{marks['write acknowledged']} writes, {marks['read checked']} reads,"
+        f" {marks['answer lost']} lost answers, {marks['crash']} crashes"
+    )
 
 
 def simulate(seed: int, trace: Callable[[str], None] | None = None) -> Outcome:

@@ -1,4 +1,4 @@
-"""``simulate --profile edges``, which runs ``jepsen_like.edge_sim`` over a range of seeds."""
+"""``simulate`` for the profiles ``edges`` and ``formation``, which are separate simulators."""
 
 from __future__ import annotations
 
@@ -11,26 +11,32 @@ from concurrent.futures import ProcessPoolExecutor
 import click
 
 from jepsen_like.cli.exits import Exit
-from jepsen_like.edge_sim.simulation import EXPECTED, Outcome, simulate
+from jepsen_like.edge_sim import simulation as edges
+from jepsen_like.formation_sim import simulation as formation
+from jepsen_like.outcome import Outcome
+
+SIMULATORS = {"edges": edges, "formation": formation}
+"""Each has ``simulate``, ``summary`` and ``EXPECTED``."""
 
 CHUNK = 5
 """Seeds per work item."""
 
 
-def simulate_edges(
-    seeds: range, jobs: int, as_json: bool, advance: Callable[[object], None]
+def simulate_model(
+    profile: str, seeds: range, jobs: int, as_json: bool, advance: Callable[[object], None]
 ) -> int:
     """Run the seeds, print each violation and a summary, and return the exit status."""
+    simulator = SIMULATORS[profile]
     began = time.perf_counter()
     marks: Counter[str] = Counter()
     violations = 0
-    for outcome in _outcomes(seeds, jobs):
+    for outcome in _outcomes(simulator.simulate, seeds, jobs):
         advance(outcome)
         marks.update(outcome.marks)
         if outcome.name:
             violations += 1
-            _print_violation(outcome, as_json)
-    shortfalls = [f"never reached: {event}" for event in EXPECTED if not marks[event]]
+            _print_violation(profile, outcome, as_json)
+    shortfalls = [f"never reached: {event}" for event in simulator.EXPECTED if not marks[event]]
     status = Exit.NO if violations else Exit.UNKNOWN if shortfalls else Exit.YES
     seconds = round(time.perf_counter() - began, 1)
     if as_json:
@@ -41,15 +47,11 @@ def simulate_edges(
         for text in () if violations else shortfalls:
             click.echo(f"insufficient coverage: {text}")
         verdict = f"{violations} seeds violate a property" if violations else "no violation"
-        click.echo(
-            f"{verdict}: {len(seeds)} seeds in {seconds} s, {marks['write acknowledged']} writes,"
-            f" {marks['read checked']} reads, {marks['answer lost']} lost answers,"
-            f" {marks['crash']} crashes"
-        )
+        click.echo(f"{verdict}: {len(seeds)} seeds in {seconds} s, {simulator.summary(marks)}")
     return status
 
 
-def _outcomes(seeds: range, jobs: int) -> Iterator[Outcome]:
+def _outcomes(simulate: Callable[[int], Outcome], seeds: range, jobs: int) -> Iterator[Outcome]:
     if jobs == 1 or len(seeds) <= CHUNK:
         yield from map(simulate, seeds)
         return
@@ -61,9 +63,10 @@ def _outcomes(seeds: range, jobs: int) -> Iterator[Outcome]:
             raise
 
 
-def _print_violation(outcome: Outcome, as_json: bool) -> None:
+def _print_violation(profile: str, outcome: Outcome, as_json: bool) -> None:
     seed = outcome.seed
-    line = f"python -m jepsen_like simulate --profile edges --seeds {seed}:{seed + 1} --trace FILE"
+    line = f"python -m jepsen_like simulate --profile {profile} --seeds {seed}:{seed + 1}"
+    line += " --trace FILE"
     if as_json:
         fields = {"seed": seed, "name": outcome.name, "text": outcome.text, "replay": line}
         click.echo(json.dumps({"event": "violation", **fields}))

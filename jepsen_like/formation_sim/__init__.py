@@ -1,0 +1,5 @@
+"""A simulator of cluster formation, joining and self-replacement.
+
+The rules, the wire formats and the order of durable writes are the production code of
+``paxos.formation``. The disks, the network and Multi-Paxos itself are modeled.
+"""

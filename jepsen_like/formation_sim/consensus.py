@@ -1,0 +1,111 @@
+"""A model of Multi-Paxos: each decision is one atomic step of a majority of the voters.
+
+As in the real protocol, a vote counts only under the voter's node ID and incarnation, and a leader
+knows only what its electors hold. The real leader's validation applies to membership changes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from random import Random
+
+from jepsen_like.formation_sim.disk import Log
+from paxos.core.config import Configuration
+from paxos.core.ids import Voter
+from paxos.core.membership import refusal
+from paxos.formation.messages import View
+
+Running = Mapping[Voter, Log]
+"""The open logs of a cluster's nodes that can reach each other."""
+
+
+class Violation(Exception):
+    """A property does not hold."""
+
+    def __init__(self, name: str, text: str) -> None:
+        super().__init__(text)
+        self.name = name
+
+
+class Cluster:
+    """The decided history of one cluster.
+
+    Attributes:
+        history: The configuration after each decision, starting with the bootstrap configuration.
+        leader: The current leader, if any.
+        writes: The number of acknowledged writes.
+    """
+
+    def __init__(self, founding: Configuration) -> None:
+        self.history = [founding]
+        self.leader: Voter | None = None
+        self.writes = 0
+
+    @property
+    def latest(self) -> Configuration:
+        """The latest decided configuration."""
+        return self.history[-1]
+
+    def has_quorum(self, voters: Iterable[Voter]) -> bool:
+        """Return whether these nodes include a majority of the voters."""
+        return self.latest.quorums.is_phase2(set(voters) & self.latest.quorums.voters)
+
+    def view(self, me: Voter, log: Log, running: Running) -> View:
+        """Return what a node knows. One that is cut off, or not a member, knows no leader."""
+        configuration = self.history[log.held]
+        is_led = self.leader in running and me in running and me in self.latest.everyone
+        leader = self.leader.node if self.leader and is_led else 0
+        peers = [each.node for each in running if each != me and each in configuration.everyone]
+        return View(me.node, configuration, leader, True, tuple(peers), log.held)
+
+    def advance(self, running: Running, rng: Random) -> bool:
+        """Elect a leader if needed, and let the members catch up. Return whether there is one."""
+        if not self.has_quorum(running):
+            self.leader = None
+            return False
+        if self.leader not in running or self.leader not in self.latest.voters:
+            electors = _quorum(self.latest, running, rng)
+            known = max(running[each].held for each in electors)
+            if known < len(self.history) - 1:
+                raise Violation(
+                    "no lost write",
+                    f"the quorum {electors} holds {known} of {len(self.history) - 1} decisions",
+                )
+            self.leader = rng.choice(electors)
+        for voter, log in running.items():
+            if voter == self.leader or (voter in self.latest.everyone and rng.random() < 0.5):
+                log.held = len(self.history) - 1
+        return True
+
+    def write(self, running: Running, rng: Random) -> bool:
+        """Acknowledge a write, if there is a quorum."""
+        if not self.advance(running, rng):
+            return False
+        self._decide(self.latest, running, rng)
+        self.writes += 1
+        return True
+
+    def reconfigure(self, wanted: Configuration, running: Running, rng: Random) -> bool:
+        """Decide a membership change, if it is valid and its new voters are ready."""
+        if not self.advance(running, rng) or refusal(wanted, self.latest, {}):
+            return False
+        ready = wanted.quorums.voters & running.keys()
+        added = wanted.quorums.voters - self.latest.quorums.voters
+        if not (wanted.quorums.is_phase2(ready) and added <= ready):
+            return False
+        self._decide(wanted, running, rng)
+        return True
+
+    def _decide(self, wanted: Configuration, running: Running, rng: Random) -> None:
+        assert self.leader is not None
+        holders = [self.leader, *_quorum(self.latest, running, rng)]
+        if wanted is not self.latest:
+            holders += _quorum(wanted, running, rng)  # these settle the change
+        self.history.append(wanted)
+        for voter in holders:
+            running[voter].held = len(self.history) - 1
+
+
+def _quorum(configuration: Configuration, running: Running, rng: Random) -> list[Voter]:
+    voters = configuration.voters
+    return rng.sample([each for each in voters if each in running], len(voters) // 2 + 1)

@@ -1,0 +1,108 @@
+"""A node's directory in memory, which can crash before, during and after each durable write."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from functools import lru_cache
+from pathlib import Path
+
+from paxos.cluster import FILE_NAME, ClusterFile, parse
+from paxos.core.ids import NodeId
+from paxos.storage.base import Identity
+
+PATH = Path("data", FILE_NAME)
+
+
+class Crash(Exception):
+    """The node's process died."""
+
+
+@dataclass(slots=True)
+class Log:
+    """A node's log.
+
+    Attributes:
+        identity: Its owner, or None if its creation was interrupted.
+        held: The length of the prefix of the cluster's history that it has.
+        is_corrupt: Whether opening it fails.
+    """
+
+    identity: Identity | None = None
+    held: int = 0
+    is_corrupt: bool = False
+
+
+class Disk:
+    """Implements ``paxos.formation.files.Files``.
+
+    Args:
+        mounted_at: The step at which it was put in place.
+        at: Called at each crash point with its name. It may raise ``Crash``.
+
+    Attributes:
+        clusters: The ID of every cluster that it was ever bound to.
+    """
+
+    def __init__(self, mounted_at: int, at: Callable[[str], None]) -> None:
+        self.mounted_at = mounted_at
+        self._at = at
+        self.texts: dict[str, str] = {}
+        self.logs: dict[str, Log] = {}
+        self.clusters: set[str] = set()
+
+    def names(self) -> list[str]:
+        """See ``Files``."""
+        return sorted([*self.texts, *self.logs])
+
+    def exists(self, name: str) -> bool:
+        """See ``Files``."""
+        directory, _, inside = name.partition("/")
+        if inside:
+            return directory in self.logs and self.logs[directory].identity is not None
+        return name in self.texts or name in self.logs
+
+    def read(self, name: str) -> str:
+        """See ``Files``."""
+        return self.texts[name]
+
+    def load(self) -> ClusterFile:
+        """See ``Files``."""
+        return _parse(self.texts[FILE_NAME])
+
+    def write(self, name: str, text: str) -> None:
+        """See ``Files``."""
+        with self._durable(f"writing {name}"):
+            self.texts[name] = text
+
+    def rename(self, old: str, new: str) -> None:
+        """See ``Files``."""
+        with self._durable(f"renaming {old if old in self.texts else 'a log'}"):
+            if old in self.texts:
+                self.texts[new] = self.texts.pop(old)
+            else:
+                self.logs[new] = self.logs.pop(old)
+
+    def remove(self, name: str) -> None:
+        """See ``Files``."""
+        with self._durable(f"removing {name if name in self.texts else 'a log'}"):
+            del (self.texts if name in self.texts else self.logs)[name]
+
+    def create_log(self, file: ClusterFile, node: NodeId) -> None:
+        """See ``Files``."""
+        with self._durable("creating a log"):
+            log = self.logs[file.node(node).data] = Log()
+            self._at("while creating a log")
+            log.identity = file.identity(node)
+
+    @contextmanager
+    def _durable(self, what: str) -> Iterator[None]:
+        self._at(f"before {what}")
+        yield
+        self._at(f"after {what}")
+
+
+@lru_cache(maxsize=64)
+def _parse(text: str) -> ClusterFile:
+    return parse(text, PATH)

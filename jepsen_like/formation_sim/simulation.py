@@ -1,0 +1,222 @@
+"""One seed: a random schedule with faults, and then a fair one in which the cluster must heal."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+from random import Random
+from typing import Final
+
+from jepsen_like.formation_sim.consensus import Cluster, Violation
+from jepsen_like.formation_sim.host import Host
+from jepsen_like.formation_sim.world import World
+from jepsen_like.outcome import Outcome
+from paxos.operations import membership_plans as plans
+
+SIZES = (1, 2, 3, 3, 3, 5)
+STEPS_PER_HOST = 250
+HEALING_ROUNDS_MAX = 100
+
+_WRITES = (
+    *("writing candidate", "creating a log", "writing cluster.toml", "renaming candidate"),
+    *("removing joining", "removing a log", "renaming a log"),
+)
+
+EXPECTED: Final = (
+    *(f"{size} nodes" for size in SIZES),
+    *(f"crash {when} {what}" for what in _WRITES for when in ("before", "after")),
+    *("crash while creating a log", "outdated answer", "write acknowledged", "healed"),
+    *("wipe", "unmount", "remount", "corruption", "lost log", "growth", "removal"),
+    *("take over the", "promote this node", "restore its URL", "replaced", "removed"),
+    "a new cluster after every disk was lost",
+)
+"""The events that a range of seeds must reach."""
+
+
+def simulate(seed: int, trace: Callable[[str], None] | None = None) -> Outcome:
+    """Run one seed. The same seed gives the same run."""
+    run = _Run(World(Random(seed), trace))
+    try:
+        run.disturb()
+        run.heal()
+    except Violation as violation:
+        return Outcome(seed, violation.name, str(violation), run.world.marks)
+    return Outcome(seed, "", "", run.world.marks)
+
+
+def summary(marks: Counter[str]) -> str:
+    """Describe what a range of seeds did."""
+    crashes = sum(marks[event] for event in EXPECTED if event.startswith("crash"))
+    return (
+        f"{marks['write acknowledged']} writes, {crashes} crashes at durable writes,"
+        f" {marks['wipe'] + marks['unmount']} wipes, {marks['take over the']} replacements"
+    )
+
+
+class _Run:
+    def __init__(self, world: World) -> None:
+        self.world, rng = world, world.rng
+        self._rng = rng
+        self._size = rng.choice(SIZES)
+        self._faults = 0
+        self._faults_max = rng.choice((0, 1, 1, 2, 3, 5, 8))
+        # Disk faults do the most harm just after a durable step, which random timing rarely hits.
+        self._early_chance = rng.choice((0.0, 0.1, 0.5))
+        self._may_change = rng.random() < 0.4
+        # Otherwise most runs would lose their quorum before anything is replaced.
+        self._is_one_at_a_time = self._size >= 3 and rng.random() < 0.6
+        self._victim: Host | None = None
+        world.crash_chance = rng.choice((0.0, 0.05, 0.2))
+        world.after_write = self._after_write
+        world.add_hosts(self._size)
+        world.note(f"{self._size} nodes")
+
+    # --- faults -----------------------------------------------------------------------------------
+
+    def disturb(self) -> None:
+        world, rng = self.world, self._rng
+        for world.now in range(1, STEPS_PER_HOST * self._size):
+            hosts, draw = list(world.hosts.values()), rng.random()
+            if draw < 0.6 and world.probes:
+                probe = rng.choice(world.probes)
+                if rng.random() < probe.sender.speed:
+                    world.deliver(probe)
+            elif draw < 0.85:
+                world.run(rng.choice(hosts))
+            elif draw < 0.92 and world.proposals:
+                world.propose(*world.proposals.pop(rng.randrange(len(world.proposals))))
+            elif draw < 0.98 and world.clusters:
+                world.write(rng.choice(list(world.clusters)))
+            elif draw >= 0.98:
+                self._fault(rng.choice(hosts))
+
+    def _after_write(self, host: Host) -> None:
+        if self._rng.random() < self._early_chance:
+            # Answers that have left the host outlive its disk.
+            for probe in self.world.probes:
+                if probe.url == host.placement.url and probe.answer is None:
+                    self.world.deliver(probe)
+                    probe.sender.speed = self._rng.choice((0.02, 1.0))
+            self._disk_fault(host)
+
+    def _fault(self, host: Host) -> None:
+        world, rng = self.world, self._rng
+        kind = rng.choice(("crash", "network", "network", "speed", "disk", "disks", "operator"))
+        if kind == "crash":
+            host.process = None
+        elif kind == "network":
+            for each in world.hosts.values():
+                each.is_cut_off = each is host and rng.random() < 0.4
+        elif kind == "speed":
+            for each in world.hosts.values():
+                each.speed = rng.choice((0.02, 1.0, 1.0))
+        elif kind == "disk":
+            self._disk_fault(rng.choice((host, self._victim or host)))
+        elif kind == "disks" and self._faults_max - self._faults >= self._size - 1:
+            cut_off = [each for each in world.hosts.values() if each.is_cut_off]
+            for each in world.hosts.values():
+                if each not in (cut_off or [host]):
+                    self._disk_fault(each, "wipe")
+        elif kind == "operator" and self._may_change and len(world.clusters) == 1:
+            self._change(host, *next(iter(world.clusters.items())))
+
+    def _disk_fault(self, host: Host, kind: str = "") -> None:
+        world = self.world
+        if self._faults >= self._faults_max:
+            return
+        if self._is_one_at_a_time and host is not self._victim:
+            if not any(map(self._is_healthy, world.clusters)):
+                return
+            self._victim = host
+        log = host.process.log if host.process else None
+        kinds = ["wipe", "wipe", *(("unmount", "corruption", "lost log") if log else ())]
+        kind = kind or ("remount" if host.unmounted else self._rng.choice(kinds))
+        if kind == "corruption" and log:
+            log.is_corrupt = True
+        elif kind == "lost log":
+            host.disk.logs = {n: each for n, each in host.disk.logs.items() if each is not log}
+        elif kind == "remount" and host.unmounted:
+            host.disk, host.unmounted = host.unmounted, None
+            host.disk.mounted_at = world.now
+        else:
+            host.unmounted = host.disk if kind == "unmount" else None
+            host.disk = world.new_disk()
+        host.process = None
+        self._faults += 1
+        world.ids_allowed += 1
+        world.note(kind, host)
+
+    def _change(self, host: Host, name: str, cluster: Cluster) -> None:
+        """Grow or shrink a healthy cluster, once."""
+        world = self.world
+        if not self._is_healthy(name):
+            return
+        if self._size in (1, 3) and self._rng.random() < 0.5:
+            world.add_hosts(self._size + 2)
+            world.ids_allowed += 2
+            world.note("growth")
+        elif self._size > 1 and host.process:
+            wanted = plans.without(cluster.latest, [host.process.voter.node])
+            if not cluster.reconfigure(wanted, world.running(name), self._rng):
+                return
+            world.removed = (host.placement.url, host.disk)
+            world.note("removal", host)
+        self._may_change = False
+
+    # --- healing ----------------------------------------------------------------------------------
+
+    def heal(self) -> None:
+        world = self.world
+        world.crash_chance, world.after_write = 0.0, lambda _: None
+        for host in world.hosts.values():
+            host.is_cut_off = False
+        for rounds in range(HEALING_ROUNDS_MAX):
+            self._fair_round()
+            # Earlier, the requests of a node that has since been wiped may still be in flight.
+            if rounds > 2 and any(map(self._is_healthy, world.clusters)):
+                world.note("healed")
+                return
+            if rounds > 10 and not self._must_heal():
+                return
+        states = {
+            url: host.process and host.process.formation.decide()
+            for url, host in world.hosts.items()
+        }
+        raise Violation("healing", f"after {self._faults} disk faults: {states}")
+
+    def _fair_round(self) -> None:
+        world = self.world
+        world.now += 1
+        for host in world.hosts.values():
+            world.run(host)
+        for probe in world.probes * 2:
+            if any(each is probe for each in world.probes):
+                world.deliver(probe)
+        while world.proposals:
+            world.propose(*world.proposals.pop(0))
+        for name in world.clusters:
+            world.write(name)
+
+    def _must_heal(self) -> bool:
+        """Whether progress is promised: a quorum survives, or the faults were tolerable."""
+        world = self.world
+        processes = [host.process for host in world.hosts.values()]
+        if self._faults <= (self._size >= 3) and world.removed is None:
+            return True
+        if None in processes or len({each.cluster for each in processes if each} - {""}) > 1:
+            return False  # these are left to the operator
+        return any(each.has_quorum(world.running(name)) for name, each in world.clusters.items())
+
+    def _is_healthy(self, name: str) -> bool:
+        """Whether the members are exactly the hosts, apart from a removed one, and all vote."""
+        world = self.world
+        members = {(m.voter, m.url) for m in world.clusters[name].latest.members}
+        if not all(each.part for each in world.clusters[name].latest.members):
+            return False
+        for url, host in world.hosts.items():
+            process = host.process
+            if process and (process.voter, url) in members and not process.directory.is_joining:
+                members.remove((process.voter, url))
+            elif world.removed is None or world.removed[0] != url:
+                return False
+        return not members

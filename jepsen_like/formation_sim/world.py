@@ -1,0 +1,204 @@
+"""The hosts, the messages in flight between them, and the safety properties."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+from dataclasses import dataclass
+from random import Random
+
+from jepsen_like.formation_sim.consensus import Cluster, Running, Violation
+from jepsen_like.formation_sim.disk import Crash, Disk, Log
+from jepsen_like.formation_sim.host import Host, Process
+from paxos.core.ids import Voter
+from paxos.formation.messages import Answer, View, decode_answer, encode_answer
+from paxos.formation.rules import Bind, Formation, Placement, Propose, Wait
+from paxos.storage.base import StorageError
+
+
+@dataclass(slots=True)
+class Probe:
+    """A probe in flight. Once it has arrived, its answer is in flight."""
+
+    sender: Host
+    formation: Formation
+    url: str
+    epoch: int
+    may_form: bool
+    answer: bytes | str | None = None
+
+
+class World:
+    """The state of one run.
+
+    Attributes:
+        crash_chance: The probability of a crash at each crash point of a durable write.
+        ids_allowed: How many node IDs the faults and new hosts so far justify.
+        removed: The URL and disk of the node that an operator has removed, if any.
+        after_write: Called after a host has made a durable step.
+    """
+
+    def __init__(self, rng: Random, trace: Callable[[str], None] | None) -> None:
+        self.rng = rng
+        self._trace = trace
+        self.now = 0
+        self.marks: Counter[str] = Counter()
+        self.hosts: dict[str, Host] = {}
+        self.clusters: dict[str, Cluster] = {}
+        self.probes: list[Probe] = []
+        self.proposals: list[tuple[str, Propose]] = []
+        self.crash_chance = 0.0
+        self.ids_allowed = 0
+        self.removed: tuple[str, Disk] | None = None
+        self.after_write: Callable[[Host], None] = lambda _: None
+        self._created: dict[str, int] = {}  # when each cluster's record was written
+        self._opened: dict[tuple[str, Voter], Log] = {}
+
+    def note(self, mark: str, who: object = "") -> None:
+        """Count an event, and add it to the trace."""
+        self.marks[mark] += 1
+        if self._trace is not None:
+            self._trace(f"{self.now:5} {who} {mark}")
+
+    def add_hosts(self, count: int) -> None:
+        """Grow the deployment. The hosts that are already there keep their peer list."""
+        peers = tuple(f"tcp://{name}:7001" for name in "abcdefg"[:count])
+        for url in peers[len(self.hosts) :]:
+            self.hosts[url] = Host(Placement(url, peers), self.new_disk())
+
+    def new_disk(self) -> Disk:
+        """Return an empty disk."""
+        return Disk(self.now, self._crash_point)
+
+    def _crash_point(self, where: str) -> None:
+        if self.rng.random() < self.crash_chance:
+            raise Crash(where)
+
+    # --- processes --------------------------------------------------------------------------------
+
+    def run(self, host: Host) -> None:
+        """Start a host's process, or let it decide once and send its probes."""
+        try:
+            if host.process is None:
+                host.process = Process(host.disk, host.placement, self.rng)
+                self._check_open_log(host.process)
+            elif not host.process.has_exited:
+                self._decide(host, host.process)
+        except Crash as crash:
+            self.note(f"crash {crash}", host)
+            host.process = None
+        except StorageError as error:
+            self.note("the node refuses to start", f"{host} ({error})")
+            host.process = None
+
+    def _decide(self, host: Host, process: Process) -> None:
+        formation, own = process.formation, self._view(process)
+        if own is not None and not process.directory.is_joining:
+            me = own.configuration.member(own.node)
+            if own.leader and me and me.url:
+                return
+        step = formation.decide(own)
+        if isinstance(step, Propose | Wait):
+            if isinstance(step, Propose) and not host.is_cut_off:
+                self.proposals.append((process.cluster, step))
+                formation.forget_leader()
+            busy = [each.url for each in self.probes if each.formation is formation]
+            for url in formation.targets(own):
+                if url not in busy:
+                    probe = Probe(host, formation, url, formation.epoch, formation.may_form)
+                    self.probes.append(probe)
+            return
+        self.note(type(step).__name__.lower(), host)
+        if isinstance(step, Bind):
+            self._created.setdefault(step.record.cluster, self.now)
+        process.carry_out(step)
+        self._check_open_log(process)
+        self.after_write(host)
+
+    def running(self, cluster: str) -> Running:
+        """Return the open logs of a cluster's nodes that are not cut off."""
+        processes = (host.process for host in self.hosts.values() if not host.is_cut_off)
+        return {
+            each.voter: each.log
+            for each in processes
+            if each and each.log and each.cluster == cluster and not each.has_exited
+        }
+
+    def _view(self, process: Process) -> View | None:
+        if process.log is None:
+            return None
+        running = self.running(process.cluster)
+        return self.clusters[process.cluster].view(process.voter, process.log, running)
+
+    # --- the network ------------------------------------------------------------------------------
+
+    def deliver(self, probe: Probe) -> None:
+        """Let a probe arrive, or its answer."""
+        if probe.answer is None:
+            probe.answer = self._answer(probe)
+            return
+        self.probes = [each for each in self.probes if each is not probe]
+        body = probe.answer
+        if probe.epoch != probe.formation.epoch:
+            self.marks["outdated answer"] += 1
+        answer = body if isinstance(body, str) else decode_answer(body)
+        probe.formation.hear(probe.url, probe.epoch, answer)
+
+    def _answer(self, probe: Probe) -> bytes | str:
+        host = self.hosts[probe.url]
+        process = host.process
+        if process is None or process.has_exited:
+            return "connection refused"
+        if host is not probe.sender and (host.is_cut_off or probe.sender.is_cut_off):
+            return "timed out"
+        if process.log is None:
+            return encode_answer(process.formation.answer(may_form=probe.may_form))
+        incarnation, record, _ = process.directory.me
+        return encode_answer(Answer(probe.url, incarnation, (), record, self._view(process)))
+
+    def propose(self, name: str, step: Propose) -> None:
+        """Let a request for a membership change reach the leader."""
+        cluster = self.clusters[name]
+        if not cluster.reconfigure(step.configuration, self.running(name), self.rng):
+            return
+        self.note(" ".join(step.text.split()[:3]), f"{name} ({step.text})")
+        used = cluster.latest.next_node - cluster.history[0].next_node
+        if used > self.ids_allowed:
+            raise Violation("one ID per lost disk", f"{used} IDs for {self.ids_allowed} disks")
+        if self.removed is not None:
+            url, disk = self.removed
+            if self.hosts[url].disk is disk and any(m.url == url for m in cluster.latest.members):
+                raise Violation("a removal lasts", f"{url} came back with the same disk")
+
+    def write(self, name: str) -> None:
+        """Let a client write to a cluster."""
+        if self.clusters[name].write(self.running(name), self.rng):
+            self.note("write acknowledged", name)
+            self._check_one_cluster(name)
+
+    # --- safety -----------------------------------------------------------------------------------
+
+    def _check_open_log(self, process: Process) -> None:
+        name, log = process.cluster, process.log
+        if log is None:
+            return
+        if name not in self.clusters:
+            self.clusters[name] = Cluster(process.directory.file.configurations().latest)
+        if self._opened.setdefault((name, process.voter), log) is not log:
+            # The loss itself is found at an election, but only if the wrong quorum elects.
+            raise Violation("no lost write", f"{process.voter} runs without its earlier votes")
+
+    def _check_one_cluster(self, name: str) -> None:
+        for other, old in self.clusters.items():
+            if other == name or not old.writes:
+                continue
+            listed = [each.url for each in old.history[0].members]
+            for member in self.clusters[name].history[0].members:
+                disk = self.hosts[member.url].disk
+                is_old = other in disk.clusters or (member.url in listed and not disk.mounted_at)
+                if is_old and disk.mounted_at < self._created[name]:
+                    raise Violation(
+                        "one cluster",
+                        f"{other} and {name} have both served, although {member.url} has its disk",
+                    )
+            self.marks["a new cluster after every disk was lost"] += 1

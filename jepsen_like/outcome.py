@@ -1,0 +1,23 @@
+"""The result of one seed in the simulators that model consensus: edges and formation."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True, slots=True)
+class Outcome:
+    """The result of one seed.
+
+    Attributes:
+        seed: The seed.
+        name: The violated property, or "" if there was no violation.
+        text: A description of the violation.
+        marks: How often each event occurred.
+    """
+
+    seed: int
+    name: str
+    text: str
+    marks: Mapping[str, int]

@@ -1,0 +1,25 @@
+"""The formation simulator. Its mutants are ``tests/mutants/p*.toml``."""
+
+from __future__ import annotations
+
+import pytest
+from click.testing import CliRunner
+
+from jepsen_like.cli.simulate import simulate_command
+from jepsen_like.formation_sim.simulation import simulate
+
+
+@pytest.mark.costly
+def test_same_seed_gives_the_same_trace() -> None:
+    for seed in range(5):
+        first: list[str] = []
+        second: list[str] = []
+        assert simulate(seed, first.append) == simulate(seed, second.append)
+        assert first == second
+
+
+@pytest.mark.slow
+def test_range_of_seeds_reaches_every_event_without_a_violation() -> None:
+    arguments = ["--profile", "formation", "--jobs", "1", "--seeds", "0:600"]
+    done = CliRunner().invoke(simulate_command, arguments, standalone_mode=False)
+    assert done.return_value == 0, done.output
