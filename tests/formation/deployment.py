@@ -1,0 +1,236 @@
+"""Real ``paxos serve`` processes with a peer list, and a writer whose history is checked."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import signal
+import threading
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from itertools import count
+from multiprocessing.process import BaseProcess
+from pathlib import Path
+from typing import Any, TypeVar
+
+import trio
+
+import paxos
+from jepsen_like.checkers.linearizability import check
+from jepsen_like.history import Entry
+from paxos.testing.processes import free_base_port
+from statemachines.edge_config.client import EdgeConfigClient
+from tests.formation.forks import fork
+
+T = TypeVar("T")
+
+PATIENCE_S = 90.0
+POLL_S = 0.1
+NAMES = "abcdef"
+
+
+class Deployment:
+    """Hosts named a to f, each with a URL, a directory and a log file."""
+
+    def __init__(self, root: Path, scheme: str = "tcp") -> None:
+        self.root = root
+        self.port = free_base_port(len(NAMES) + 2)
+        self.urls = {n: f"{scheme}://127.0.0.1:{self.port + i}" for i, n in enumerate(NAMES)}
+        self.processes: dict[str, BaseProcess] = {}
+        self.peers = "abc"
+
+    def listed(self, names: str) -> str:
+        return ",".join(self.urls[name] for name in names)
+
+    def environment(self, name: str, peers: str | None = None) -> dict[str, str]:
+        return {
+            **os.environ,
+            "PAXOS_DATA": str(self.root / name),
+            "PAXOS_URL": self.urls[name[0]],
+            "PAXOS_PEERS": self.listed(self.peers if peers is None else peers),
+        }
+
+    def start(
+        self, names: Sequence[str], *options: str, peers: str | None = None, crash_after: int = 0
+    ) -> None:
+        for name in names:
+            self.launch(name, ["serve", *options], self.environment(name, peers), crash_after)
+
+    def launch(
+        self, name: str, words: Sequence[str], environment: Mapping[str, str], crash_after: int = 0
+    ) -> None:
+        self.processes[name] = fork(words, environment, self.root / f"{name}.log", crash_after)
+
+    def exit_status(self, name: str) -> int | None:
+        self.processes[name].join(PATIENCE_S)
+        return self.processes[name].exitcode
+
+    def kill(self, names: Sequence[str]) -> None:
+        for name in names:
+            process = self.processes.pop(name)
+            process.kill()
+            process.join()
+            process.close()
+
+    def wipe(self, names: str) -> None:
+        self.kill([name for name in names if name in self.processes])
+        for name in names:
+            shutil.rmtree(self.root / name)
+
+    @contextmanager
+    def paused(self, name: str) -> Iterator[None]:
+        pid = self.processes[name].pid
+        assert pid
+        os.kill(pid, signal.SIGSTOP)
+        yield
+        os.kill(pid, signal.SIGCONT)
+
+    def run(self, name: str, *words: str | Path, status: int | None = 0) -> str:
+        """Run a command as in a shell on that host, and return what it prints."""
+        self.launch("command", list(map(str, words)), self.environment(name))
+        ended = self.exit_status("command")
+        self.kill(["command"])
+        assert status in (None, ended), self.log("command")
+        return self.log("command")
+
+    def log(self, name: str) -> str:
+        return (self.root / f"{name}.log").read_text()
+
+    def until(self, condition: Callable[[], T | None]) -> T:
+        deadline = time.monotonic() + PATIENCE_S
+        while not (found := condition()):
+            logs = (
+                f"--- {path.name}\n{path.read_text()[-3000:]}" for path in self.root.glob("*.log")
+            )
+            assert time.monotonic() < deadline, "\n".join(logs)
+            time.sleep(POLL_S)
+        return found
+
+    def status(self, name: str) -> dict[str, Any] | str:
+        try:
+            return trio.run(paxos.node_status, self.urls[name])
+        except paxos.NoReplicaReachable as error:
+            return error.reason
+
+    def waits(self, names: str, *facts: str) -> None:
+        """Wait until each node refuses clients, and gives a reason with all these facts."""
+
+        def says(name: str) -> bool:
+            told = self.status(name)
+            return isinstance(told, str) and all(fact in told for fact in ("waiting: ", *facts))
+
+        self.until(lambda: all(map(says, names)))
+
+    def healthy(self, names: str) -> tuple[str, dict[str, int]]:
+        """Wait until exactly these hosts are members and vote. Return the cluster and node IDs."""
+
+        def look() -> tuple[str, dict[str, int]] | None:
+            told = [each for each in map(self.status, names) if not isinstance(each, str)]
+            if len(told) < len(names) or any((self.root / n / "joining").exists() for n in names):
+                return None
+            ids = {name: each["node"] for name, each in zip(names, told, strict=True)}
+            wanted = {(ids[name], self.urls[name], "voter") for name in names}
+            for each in told:
+                members = each["configuration"]["members"]
+                if {(m["node"], m["url"], m["part"]) for m in members} != wanted:
+                    return None
+            (cluster,) = {each["cluster_id"] for each in told}
+            return (cluster, ids) if any(each["settled"] for each in told) else None
+
+        began = time.monotonic()
+        found = self.until(look)
+        print(f"{names} healthy after {time.monotonic() - began:.1f} s")
+        return found
+
+    def candidate(self, name: str) -> dict[str, Any] | None:
+        path = self.root / name / "candidate"
+        return json.loads(path.read_text().splitlines()[0]) if path.exists() else None
+
+    @contextmanager
+    def writing(self, names: str = "abc") -> Iterator[Writer]:
+        """Write and read throughout the block. The history must be linearizable."""
+        writer = Writer(self, [self.urls[name] for name in names])
+        thread = threading.Thread(target=trio.run, args=(writer.run,))
+        thread.start()
+        try:
+            yield writer
+        finally:
+            writer.must_stop = True
+            thread.join()
+        if writer.acknowledged:
+            result = check(writer.history, "cas-register")
+            assert result.verdict == "yes", result.reason
+
+
+class Writer:
+    """Clients that write and read registers.
+
+    Each operation uses a new client, which would accept a second cluster at the same URLs. Every
+    write has a new key, and all keys are read again and again, so any lost write is seen.
+    """
+
+    def __init__(self, deployment: Deployment, urls: list[str]) -> None:
+        self._deployment = deployment
+        self._urls = urls
+        self._numbers = count(1)
+        self._written: list[str] = []
+        self.history: list[Entry] = []
+        self.must_stop = False
+
+    @property
+    def acknowledged(self) -> int:
+        return len(self._written)
+
+    def progresses(self) -> None:
+        """Wait for new writes, and until every earlier write was read again."""
+        earlier, since = set(self._written), len(self.history)
+        self._deployment.until(lambda: self.acknowledged >= len(earlier) + 3)
+        self._deployment.until(
+            lambda: earlier <= {e.key for e in self.history[since:] if e[1:3] == ("ok", "read")}
+        )
+
+    async def run(self) -> None:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._loop, self._write)
+            nursery.start_soon(self._loop, self._read)
+
+    async def _loop(self, operate: Callable[..., Any]) -> None:
+        while not self.must_stop:
+            self._urls.append(self._urls.pop(0))
+            async with paxos.open_client(list(self._urls), timeout=1.5) as client:
+                await operate(EdgeConfigClient(client))
+            await trio.sleep(POLL_S)
+
+    def _note(
+        self, process: int, kind: Any, f: str, key: str, value: Any, error: Any = None
+    ) -> None:
+        self.history.append(Entry(process, kind, f, key, value, time.monotonic_ns(), error))
+
+    async def _write(self, store: EdgeConfigClient) -> None:
+        number = next(self._numbers)
+        key = f"key/{number}"
+        self._note(number, "invoke", "write", key, number)
+        try:
+            await store.put(key, b"%d" % number)
+        except paxos.OutcomeUnknown as error:
+            self._note(number, "info", "write", key, number, str(error))
+        except paxos.RequestRefused as error:
+            self._note(number, "fail", "write", key, number, str(error))
+        else:
+            self._note(number, "ok", "write", key, number)
+            self._written.append(key)
+
+    async def _read(self, store: EdgeConfigClient) -> None:
+        reads = {key: next(self._numbers) for key in self._written}
+        for key, process in reads.items():
+            self._note(process, "invoke", "read", key, None)
+        try:
+            found = {item.key: int(item.value) async for item in store.items("key")}
+        except (paxos.OutcomeUnknown, paxos.RequestRefused) as error:
+            for key, process in reads.items():
+                self._note(process, "fail", "read", key, None, str(error))
+        else:
+            for key, process in reads.items():
+                self._note(process, "ok", "read", key, found.get(key))

@@ -1,0 +1,323 @@
+"""What can happen to a deployment, with real processes, under a writer and the history checker."""
+
+from __future__ import annotations
+
+import shutil
+import urllib.error
+import urllib.request
+
+import pytest
+
+from tests.formation.deployment import PATIENCE_S, Deployment
+from tests.formation.forks import CRASHED
+
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
+
+FOUNDERS = {"a": 1, "b": 2, "c": 3}
+
+
+def crash_after(hosts: Deployment, name: str, writes: int) -> None:
+    hosts.start(name, crash_after=writes)
+    assert hosts.exit_status(name) == CRASHED, hosts.log(name)
+
+
+def crash_after_every_write(hosts: Deployment, name: str) -> int:
+    """Return the node's incarnation. An interrupted log is removed, which is a write too."""
+    crash_after(hosts, name, 1)
+    candidate = hosts.candidate(name)
+    assert candidate
+    assert candidate["record"] is None
+    for writes in (1, 1, 1, 2, 4):  # record; log; its removal; log, cluster.toml; ..., rename
+        crash_after(hosts, name, writes)
+    assert hosts.candidate(name) is None
+    crash_after(hosts, name, 1)
+    assert not (hosts.root / name / "joining").exists()
+    return int(candidate["incarnation"])
+
+
+def http_get(port: int, path: str) -> tuple[int, str]:
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    try:
+        with opener.open(f"http://127.0.0.1:{port}{path}", timeout=PATIENCE_S) as response:
+            return response.status, response.read().decode()
+    except urllib.error.HTTPError as error:
+        with error:
+            return error.code, error.read().decode()
+
+
+def test_crash_loop_at_every_durable_write_uses_one_id_per_lost_disk(hosts: Deployment) -> None:
+    with hosts.writing() as writer:
+        hosts.start("bc")
+        for node in (1, 4):  # as the node that forms the cluster, and then as its own successor
+            incarnation = crash_after_every_write(hosts, "a")
+            hosts.start("a")
+            assert hosts.healthy("abc")[1] == FOUNDERS | {"a": node}
+            status = hosts.status("a")
+            assert isinstance(status, dict)
+            assert status["incarnation"] == incarnation
+            assert status["configuration"]["next_node"] == max(node, 3) + 1
+            writer.progresses()
+            hosts.wipe("a")
+
+
+def test_peer_down_at_first_start_is_named_until_it_comes(hosts: Deployment) -> None:
+    port = hosts.port + 6
+    with hosts.writing() as writer:
+        hosts.start("a", "--http", f"127.0.0.1:{port}")
+        hosts.start("b")
+        hosts.waits("ab", hosts.urls["c"])
+        assert http_get(port, "/healthz") == (200, "ok\n")
+        code, reason = http_get(port, "/readyz")
+        assert (code, hosts.urls["c"] in reason) == (503, True)
+        assert "every peer" in hosts.run("a", "status", status=4)
+        hosts.until(lambda: "every peer is running" in hosts.log("a"))
+        assert not writer.acknowledged
+        hosts.start("c")
+        assert hosts.healthy("abc")[1] == FOUNDERS
+        hosts.until(lambda: http_get(port, "/readyz")[0] == 200)
+        writer.progresses()
+
+
+@pytest.mark.parametrize("wiped", ["a", "b"])
+def test_one_disk_wiped_during_formation_gives_one_cluster(hosts: Deployment, wiped: str) -> None:
+    with hosts.writing() as writer:
+        hosts.start("abc".replace(wiped, ""))
+        crash_after(hosts, wiped, 2)  # it has stored the record
+        hosts.wipe(wiped)
+        hosts.start(wiped)
+        assert hosts.healthy("abc")[1][wiped] in (FOUNDERS[wiped], 4)
+        writer.progresses()
+
+
+def test_two_disks_wiped_during_formation_make_all_wait(hosts: Deployment) -> None:
+    with hosts.writing() as writer:
+        hosts.start("a")
+        hosts.start("b", crash_after=2)
+        crash_after(hosts, "c", 2)
+        hosts.wipe("ab")
+        hosts.start("abc")
+        hosts.waits("ab", "no quorum", "paxos recover")
+        assert not writer.acknowledged
+
+
+@pytest.mark.parametrize("hosts", ["tcp", "ws"], indirect=True)
+def test_each_disk_lost_in_turn_rejoins_with_a_new_id(hosts: Deployment) -> None:
+    with hosts.writing() as writer:
+        hosts.start("abc")
+        cluster, _ = hosts.healthy("abc")
+        writer.progresses()
+        hosts.wipe("a")
+        writer.progresses()
+        hosts.start("a")
+        assert hosts.healthy("abc") == (cluster, {"a": 4, "b": 2, "c": 3})
+
+        hosts.kill("b")
+        for segment in (hosts.root / "b" / "node-2").iterdir():
+            if segment.name != "identity" and segment.is_file():
+                with segment.open("r+b") as file:
+                    file.write(b"\xff" * 8192)
+        hosts.start("b")
+        assert hosts.healthy("abc") == (cluster, {"a": 4, "b": 5, "c": 3})
+        assert (hosts.root / "b" / "node-2.old" / "identity").exists()
+
+        hosts.kill("c")
+        shutil.rmtree(hosts.root / "c" / "node-3")
+        hosts.start("c")
+        assert hosts.healthy("abc") == (cluster, {"a": 4, "b": 5, "c": 6})
+        writer.progresses()
+
+        hosts.kill("abc")
+        hosts.start("abc")
+        assert hosts.healthy("abc") == (cluster, {"a": 4, "b": 5, "c": 6})
+        writer.progresses()
+
+
+def test_two_of_three_wiped_wait_for_the_survivor_and_then_for_recovery(hosts: Deployment) -> None:
+    with hosts.writing() as writer:
+        hosts.start("abc")
+        old, _ = hosts.healthy("abc")
+        writer.progresses()
+        hosts.kill("a")
+        writer.progresses()  # so that c has every write
+        hosts.wipe("ab")
+        with hosts.paused("c"):
+            hosts.start("ab")
+            hosts.waits("ab", f"{hosts.urls['c']}: no answer within")
+            assert [(hosts.candidate(name) or {})["record"] for name in "ab"] == [None, None]
+        hosts.waits("ab", old, "1 of 3 voters", "paxos recover")
+        hosts.until(lambda: "paxos recover" in hosts.log("c"))
+
+        hosts.kill("abc")
+        lost = (hosts.root / "c").rename(hosts.root / "lost")
+        words = ("--from", lost, "--url", hosts.urls["c"], "--yes-lose-data", old)
+        assert "peer list" in hosts.run("c", "recover", hosts.root / "c", *words)
+        hosts.start("abc")
+        hosts.waits("ab", "empty this node's data directory")
+        hosts.wipe("ab")
+        hosts.start("ab")
+        assert hosts.healthy("abc")[0] != old
+        writer.progresses()
+
+
+def test_all_wiped_wait_with_a_cluster_id_and_start_empty_without(hosts: Deployment) -> None:
+    with hosts.writing() as writer:
+        hosts.start("abc")
+        old, _ = hosts.healthy("abc")
+        writer.progresses()
+        hosts.wipe("abc")
+        hosts.start("abc", "--cluster", old)
+        hosts.waits("abc", f"no peer is a node of cluster {old}", "all are empty")
+        hosts.kill("abc")
+    with hosts.writing() as writer:
+        hosts.start("abc")
+        assert hosts.healthy("abc")[0] != old
+        writer.progresses()
+
+
+def test_differing_lists_form_only_among_equals_and_the_others_join(hosts: Deployment) -> None:
+    with hosts.writing() as writer:
+        hosts.start("ab")
+        hosts.start("cd", peers="abcd")
+        hosts.waits("ab", f"{hosts.urls['c']}: has another peer list")
+        hosts.kill("c")
+        hosts.start("c")
+        assert hosts.healthy("abcd")[1] == FOUNDERS | {"d": 4}
+        writer.progresses()
+
+
+def test_three_grow_to_five_and_shrink_again(hosts: Deployment) -> None:
+    with hosts.writing() as writer:
+        hosts.start("abc")
+        hosts.healthy("abc")
+        writer.progresses()
+        for name in "abc":
+            hosts.run(name, "snapshot", "--endpoints", hosts.urls[name])
+        hosts.start("de", peers="abcde")
+        _, ids = hosts.healthy("abcde")
+        assert {ids["d"], ids["e"]} == {4, 5}
+        writer.progresses()
+
+        hosts.kill("de")
+        writer.progresses()
+        warnings = hosts.run("a", "status", "--check", status=1)
+        assert "voter 4 is unreachable" in warnings
+        assert "paxos member remove 4" in warnings
+        hosts.run("a", "member", "remove", "4", "5")
+        assert hosts.healthy("abc")[1] == FOUNDERS
+        writer.progresses()
+
+
+def test_list_of_new_hosts_is_a_new_cluster_unless_old_hosts_are_listed(hosts: Deployment) -> None:
+    with hosts.writing("abcdef") as writer:
+        hosts.start("abc")
+        old, _ = hosts.healthy("abc")
+        hosts.start("def", "--cluster", old, peers="def")
+        hosts.waits("def", f"no peer is a node of cluster {old}")
+        hosts.kill("def")
+        hosts.start("def", peers="abcdef")
+        assert hosts.healthy("abcdef")[0] == old
+        writer.progresses()
+        hosts.run("d", "member", "remove", "1", "2", "3")
+        assert [hosts.exit_status(name) for name in "abc"] == [0, 0, 0]
+        assert hosts.healthy("def")[0] == old
+        writer.progresses()
+        hosts.wipe("abc")
+    hosts.start("abc")
+    assert hosts.healthy("abc")[0] != old
+
+
+def test_address_reused_by_a_stranger_draws_nobody_in(hosts: Deployment) -> None:
+    with hosts.writing("cde") as writer:
+        hosts.start("cde", peers="cde")
+        stranger = hosts.healthy("cde")
+        hosts.start("ab")
+        hosts.waits("ab", stranger[0], "not this node's")
+        assert [(hosts.candidate(name) or {})["record"] for name in "ab"] == [None, None]
+        writer.progresses()
+        assert hosts.healthy("cde") == stranger
+
+
+def test_second_process_with_one_url_waits(hosts: Deployment) -> None:
+    with hosts.writing() as writer:
+        hosts.start("abc")
+        before = hosts.healthy("abc")
+        hosts.start(["b2"], "--listen", hosts.urls["f"])
+        hosts.waits("f", "another process answers there")
+        writer.progresses()
+        assert hosts.healthy("abc") == before
+
+
+def test_old_self_returns_and_rejoins_with_a_new_id(hosts: Deployment) -> None:
+    with hosts.writing() as writer:
+        hosts.start("abc")
+        hosts.healthy("abc")
+        hosts.kill("b")
+        away = (hosts.root / "b").rename(hosts.root / "away")
+        hosts.start("b")
+        assert hosts.healthy("abc")[1]["b"] == 4
+        writer.progresses()
+        hosts.wipe("b")
+        away.rename(hosts.root / "b")
+        hosts.start("b")
+        assert hosts.healthy("abc")[1] == FOUNDERS | {"b": 5}
+        writer.progresses()
+
+
+def test_older_copy_of_a_directory_is_detected_and_replaced(hosts: Deployment) -> None:
+    with hosts.writing() as writer:
+        hosts.start("abc")
+        hosts.healthy("abc")
+        hosts.kill("b")
+        copy = shutil.copytree(hosts.root / "b", hosts.root / "copy")
+        hosts.start("b")
+        hosts.healthy("abc")
+        writer.progresses()
+        hosts.kill("b")  # its peers learn the end of its log when it connects
+        hosts.start("b")
+        hosts.healthy("abc")
+        hosts.wipe("b")
+        copy.rename(hosts.root / "b")
+        hosts.start("b")
+        hosts.until(lambda: "replaces itself" in hosts.log("b"))
+        assert hosts.healthy("abc")[1] == FOUNDERS | {"b": 4}
+        writer.progresses()
+
+
+def test_removed_node_exits_at_each_start_until_its_disk_is_emptied(hosts: Deployment) -> None:
+    with hosts.writing() as writer:
+        hosts.start("abc")
+        hosts.healthy("abc")
+        hosts.run("a", "member", "remove", "3")
+        assert hosts.exit_status("c") == 0
+        hosts.start("c")
+        assert hosts.exit_status("c") == 0
+        assert '"event":"removed"' in hosts.log("c")
+        hosts.healthy("ab")
+        hosts.wipe("c")
+        hosts.start("c")
+        assert hosts.healthy("abc")[1] == FOUNDERS | {"c": 4}
+        writer.progresses()
+
+
+def test_one_node_is_durable_and_starts_empty_after_a_wipe(hosts: Deployment) -> None:
+    with hosts.writing("a") as writer:
+        hosts.start("a", peers="")
+        before = hosts.healthy("a")
+        writer.progresses()
+        hosts.kill("a")
+        hosts.start("a", peers="")
+        assert hosts.healthy("a") == before
+        writer.progresses()
+        hosts.wipe("a")
+    hosts.start("a", peers="")
+    assert hosts.healthy("a")[0] != before[0]
+
+
+def test_two_nodes_need_recovery_after_any_wipe(hosts: Deployment) -> None:
+    with hosts.writing("ab") as writer:
+        hosts.start("ab", peers="ab")
+        hosts.healthy("ab")
+        writer.progresses()
+        hosts.wipe("a")
+        hosts.start("a", peers="ab")
+        hosts.waits("a", "1 of 2 voters", "paxos recover")
