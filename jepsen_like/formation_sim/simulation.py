@@ -14,8 +14,9 @@ from jepsen_like.outcome import Outcome
 from paxos.operations import membership_plans as plans
 
 SIZES = (1, 2, 3, 3, 3, 5)
-STEPS_PER_HOST = 250
+STEPS_PER_HOST = 120
 HEALING_ROUNDS_MAX = 100
+CRASHING_ROUNDS = 15
 
 _WRITES = (
     *("writing candidate", "creating a log", "writing cluster.toml", "renaming candidate"),
@@ -61,11 +62,18 @@ class _Run:
         self._faults = 0
         self._faults_max = rng.choice((0, 1, 1, 2, 3, 5, 8))
         # Disk faults do the most harm just after a durable step, which random timing rarely hits.
-        self._early_chance = rng.choice((0.0, 0.1, 0.5))
+        self._early_chance = rng.choice((0.0, 0.1, 0.5, 0.5))
         self._may_change = rng.random() < 0.4
-        # Otherwise most runs would lose their quorum before anything is replaced.
-        self._is_one_at_a_time = self._size >= 3 and rng.random() < 0.6
+        # Unrestricted faults usually destroy the quorum before anything is replaced.
+        focus = rng.choice(("any", "any", "first record", "straggler", *["one at a time"] * 4))
+        self._is_one_at_a_time = focus == "one at a time"  # after the cluster has formed
         self._victim: Host | None = None
+        self._has_straggler = focus == "straggler"
+        self._has_bursts = self._is_one_at_a_time or self._has_straggler  # of fair rounds
+        if focus == "straggler":
+            self._faults_max, self._early_chance = 8, 0.0
+        elif focus == "first record":
+            self._faults_max, self._early_chance = 1, 0.7
         world.crash_chance = rng.choice((0.0, 0.05, 0.2))
         world.after_write = self._after_write
         world.add_hosts(self._size)
@@ -75,7 +83,10 @@ class _Run:
 
     def disturb(self) -> None:
         world, rng = self.world, self._rng
-        for world.now in range(1, STEPS_PER_HOST * self._size):
+        for _ in range(CRASHING_ROUNDS * self._is_one_at_a_time):
+            self._fair_round()
+        for _ in range(STEPS_PER_HOST * self._size):
+            world.now += 1
             hosts, draw = list(world.hosts.values()), rng.random()
             if draw < 0.6 and world.probes:
                 probe = rng.choice(world.probes)
@@ -85,23 +96,40 @@ class _Run:
                 world.run(rng.choice(hosts))
             elif draw < 0.92 and world.proposals:
                 world.propose(*world.proposals.pop(rng.randrange(len(world.proposals))))
-            elif draw < 0.98 and world.clusters:
-                world.write(rng.choice(list(world.clusters)))
-            elif draw >= 0.98:
+            elif draw < 0.97 and world.clusters:
+                self._write(rng.choice(list(world.clusters)))
+            elif draw >= 0.97:
                 self._fault(rng.choice(hosts))
+                for _ in range(rng.randrange(5) * self._has_bursts):
+                    self._fair_round()
+
+    def _write(self, name: str) -> None:
+        """Let a client write. Sometimes, only a host that is cut off keeps its disk afterwards."""
+        world, hosts = self.world, self.world.hosts.values()
+        world.write(name)
+        is_split = any(each.is_cut_off for each in hosts) and world.clusters[name].writes
+        if is_split and not self._is_one_at_a_time and self._rng.random() < 0.2:
+            for each in hosts:
+                if not each.is_cut_off:
+                    self._disk_fault(each, "wipe")
+                each.is_cut_off = False
 
     def _after_write(self, host: Host) -> None:
+        unbound = [each for each in self.world.hosts.values() if not each.disk.clusters]
+        if self._has_straggler and unbound:
+            # It has told the first peer that it is empty, and has yet to store the record.
+            self._rng.choice(unbound).is_cut_off, self._has_straggler = True, False
         if self._rng.random() < self._early_chance:
             # Answers that have left the host outlive its disk.
             for probe in self.world.probes:
                 if probe.url == host.placement.url and probe.answer is None:
                     self.world.deliver(probe)
-                    probe.sender.speed = self._rng.choice((0.02, 1.0))
+                    probe.sender.speed = self._rng.choice((0.02, 0.02, 0.02, 1.0))
             self._disk_fault(host)
 
     def _fault(self, host: Host) -> None:
         world, rng = self.world, self._rng
-        kind = rng.choice(("crash", "network", "network", "speed", "disk", "disks", "operator"))
+        kind = rng.choice(("crash", "network", "speed", "disk", "disk", "operator"))
         if kind == "crash":
             host.process = None
         elif kind == "network":
@@ -112,24 +140,23 @@ class _Run:
                 each.speed = rng.choice((0.02, 1.0, 1.0))
         elif kind == "disk":
             self._disk_fault(rng.choice((host, self._victim or host)))
-        elif kind == "disks" and self._faults_max - self._faults >= self._size - 1:
-            cut_off = [each for each in world.hosts.values() if each.is_cut_off]
-            for each in world.hosts.values():
-                if each not in (cut_off or [host]):
-                    self._disk_fault(each, "wipe")
         elif kind == "operator" and self._may_change and len(world.clusters) == 1:
             self._change(host, *next(iter(world.clusters.items())))
 
     def _disk_fault(self, host: Host, kind: str = "") -> None:
         world = self.world
-        if self._faults >= self._faults_max:
+        if self._faults >= self._faults_max and not host.unmounted:
             return
         if self._is_one_at_a_time and host is not self._victim:
             if not any(map(self._is_healthy, world.clusters)):
                 return
             self._victim = host
         log = host.process.log if host.process else None
-        kinds = ["wipe", "wipe", *(("unmount", "corruption", "lost log") if log else ())]
+        kinds = [
+            "wipe",
+            "wipe",
+            *(("unmount", "unmount", "corruption", "corruption", "lost log") if log else ()),
+        ]
         kind = kind or ("remount" if host.unmounted else self._rng.choice(kinds))
         if kind == "corruption" and log:
             log.is_corrupt = True
@@ -167,16 +194,18 @@ class _Run:
 
     def heal(self) -> None:
         world = self.world
-        world.crash_chance, world.after_write = 0.0, lambda _: None
+        world.after_write = lambda _: None
         for host in world.hosts.values():
             host.is_cut_off = False
         for rounds in range(HEALING_ROUNDS_MAX):
+            if rounds == CRASHING_ROUNDS:
+                world.crash_chance = 0.0
             self._fair_round()
             # Earlier, the requests of a node that has since been wiped may still be in flight.
             if rounds > 2 and any(map(self._is_healthy, world.clusters)):
                 world.note("healed")
                 return
-            if rounds > 10 and not self._must_heal():
+            if rounds > CRASHING_ROUNDS + 5 and not self._must_heal():
                 return
         states = {
             url: host.process and host.process.formation.decide()

@@ -71,7 +71,8 @@ class World:
         return Disk(self.now, self._crash_point)
 
     def _crash_point(self, where: str) -> None:
-        if self.rng.random() < self.crash_chance:
+        is_rare = where.endswith("renaming a log")
+        if self.rng.random() < self.crash_chance * (4 if is_rare else 1):
             raise Crash(where)
 
     # --- processes --------------------------------------------------------------------------------

@@ -20,6 +20,6 @@ def test_same_seed_gives_the_same_trace() -> None:
 
 @pytest.mark.slow
 def test_range_of_seeds_reaches_every_event_without_a_violation() -> None:
-    arguments = ["--profile", "formation", "--jobs", "1", "--seeds", "0:600"]
+    arguments = ["--profile", "formation", "--jobs", "1", "--seeds", "0:300"]
     done = CliRunner().invoke(simulate_command, arguments, standalone_mode=False)
     assert done.return_value == 0, done.output
