@@ -86,6 +86,7 @@ async def open_node(
             directory.file = replace(directory.file, machines=classes)
         rng = rng or Random(secrets.randbits(128))
         member = _Member(settings, directory, transport_for)
+        node = None
         try:
             async with AsyncExitStack() as stack:
                 node = await member.start(stack, machines, rng, wall_clock_us)
@@ -95,7 +96,8 @@ async def open_node(
                     yield Opened(node, member.file, member.removed)
                     nursery.cancel_scope.cancel()
         except WentBack as error:
-            if not member.has_started:
+            # The caller's block may raise the error of another node.
+            if not member.has_started or (node is not None and node.failure is not error):
                 raise
             member.give_up_log(error)
 

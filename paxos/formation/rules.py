@@ -353,7 +353,7 @@ class Formation:
             return f"this node joins once its URL reaches it ({troubles_text({url: why})})"
         holder = self._holder(leader.configuration.members)
         if holder is not None and holder.part is Part.WITNESS:
-            return f"{url} is a witness: run `paxos member replace {holder.node}`"
+            return f"{url} is a witness: run `paxos member replace {holder.node} --url {url} DIR`"
         if holder is not None and holder.node in (leader.node, *leader.connected):
             return f"node {holder.node} has the URL {url} and is still running; stop one of the two"
         return ""

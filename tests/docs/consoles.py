@@ -147,7 +147,9 @@ class Console:
             process = self._bash(f"exec env {text}", stderr=log)
         self._background.append(process)
         shows_ready = any(line.startswith(READY.removesuffix("...")) for line in command.output)
-        if shows_ready or text.startswith(("paxos serve", "paxos gateway")):
+        # A node with a peer list is not ready before its peers have started.
+        is_server = text.startswith(("paxos serve", "paxos gateway")) and "--data" not in text
+        if shows_ready or is_server:
             ready = command.output or (READY,)
             self._expect_lines(Command(command.line, command.text, ready), process)
         elif command.output:
