@@ -1,9 +1,8 @@
 """A FastAPI application with a replica inside: three instances form a cluster.
 
-PAXOS_CONFIG=cluster.toml PAXOS_NODE=1 uvicorn web_replica:app --port 8001
+Set PAXOS_DATA, PAXOS_URL and PAXOS_PEERS, and run: uvicorn web_replica:app --port 8001
 """
 
-import os
 from contextlib import asynccontextmanager
 from typing import Annotated, Any
 
@@ -14,9 +13,8 @@ import paxos
 
 @asynccontextmanager
 async def lifespan(app: FastAPI):
-    node = int(os.environ["PAXOS_NODE"])
     # Uvicorn keeps serving after an error in a lifespan, so let a failed replica end the process.
-    async with paxos.open_node(os.environ["PAXOS_CONFIG"], node, exit_on_failure=True) as replica:
+    async with paxos.open_node(exit_on_failure=True) as replica:
         app.state.replica = replica
         app.state.config = replica.client.config
         yield

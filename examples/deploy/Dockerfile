@@ -2,7 +2,7 @@
 #
 #   docker build -t multipaxos:0.7.0 -f examples/deploy/Dockerfile .
 FROM python:3.13-slim AS build
-COPY pyproject.toml README.md LICENSE /source/
+COPY pyproject.toml hatch_build.py README.md LICENSE /source/
 COPY paxos /source/paxos
 COPY transports /source/transports
 COPY statemachines /source/statemachines
@@ -11,8 +11,8 @@ RUN python -m venv /opt/paxos && /opt/paxos/bin/pip install --no-cache-dir "/sou
 
 FROM python:3.13-slim
 COPY --from=build /opt/paxos /opt/paxos
-COPY examples/deploy/start.sh /usr/local/bin/
 ENV PATH=/opt/paxos/bin:$PATH
-RUN useradd --system --uid 10001 paxos && install --directory --owner paxos /data /founding
+ENV PAXOS_DATA=/data PAXOS_LISTEN=tcp://0.0.0.0:7001 PAXOS_HTTP=0.0.0.0:9101
+RUN useradd --system --uid 10001 paxos && install --directory --owner paxos /data
 USER 10001
-CMD ["start.sh", "/founding/node.tgz"]
+CMD ["paxos", "serve", "--log-format", "json"]

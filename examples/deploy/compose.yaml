@@ -1,17 +1,21 @@
 # Three replicas in containers on one machine. Run these commands in this directory:
 #
 #   docker compose up --build --detach
-#   docker compose run --rm client config put site-7/cam-3/fps 25
-#   docker compose run --rm client status
+#   docker compose exec node-1 paxos config put site-7/cam-3/fps 25
+#   docker compose exec node-1 paxos status
 name: paxos
 
+x-settings: &settings
+  PAXOS_PEERS: tcp://node-1:7001,tcp://node-2:7001,tcp://node-3:7001
+  # For mutual TLS, mount the bundle from `paxos cert found --shared` in each replica, and set:
+  # PAXOS_TLS_CERT: /tls/node-any.pem
+
 x-replica: &replica
-  image: multipaxos
+  build:
+    context: ../..
+    dockerfile: examples/deploy/Dockerfile
   restart: unless-stopped # on-failure would leave the replicas down after a reboot
   stop_grace_period: 10s
-  depends_on:
-    found:
-      condition: service_completed_successfully
   healthcheck:
     test:
       - CMD
@@ -22,51 +26,26 @@ x-replica: &replica
     start_period: 60s
 
 services:
-  # Bootstraps the cluster on the first run.
-  found:
-    image: multipaxos
-    build:
-      context: ../..
-      dockerfile: examples/deploy/Dockerfile
-    command:
-      - sh
-      - -c
-      - |
-        set -e
-        test ! -e /founding/cluster || exit 0
-        rm -rf /founding/new
-        paxos init /founding/new --host node-1 --host node-2 --host node-3 --http 0.0.0.0:9101
-        cd /founding/new
-        for machine in machine-*; do
-            (cd $$machine && tar czf ../$$machine.tgz *)
-            rm -r $$machine
-        done
-        mv /founding/new /founding/cluster
-    volumes: ["founding:/founding"]
-
   node-1:
     <<: *replica
-    command: [start.sh, /founding/cluster/machine-1.tgz]
-    volumes: ["founding:/founding", "data-1:/data"]
+    environment:
+      <<: *settings
+      PAXOS_URL: tcp://node-1:7001
+    volumes: ["data-1:/data"]
   node-2:
     <<: *replica
-    command: [start.sh, /founding/cluster/machine-2.tgz]
-    volumes: ["founding:/founding", "data-2:/data"]
+    environment:
+      <<: *settings
+      PAXOS_URL: tcp://node-2:7001
+    volumes: ["data-2:/data"]
   node-3:
     <<: *replica
-    command: [start.sh, /founding/cluster/machine-3.tgz]
-    volumes: ["founding:/founding", "data-3:/data"]
-
-  # The paxos command, for `docker compose run`. `docker compose up` does not start this service.
-  client:
-    image: multipaxos
-    profiles: [client]
-    entrypoint: [paxos]
-    environment: {PAXOS_CONFIG: /founding/cluster/cluster.toml}
-    volumes: ["founding:/founding:ro"]
+    environment:
+      <<: *settings
+      PAXOS_URL: tcp://node-3:7001
+    volumes: ["data-3:/data"]
 
 volumes:
-  founding:
   data-1:
   data-2:
   data-3:

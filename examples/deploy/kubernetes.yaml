@@ -1,16 +1,4 @@
-# Three replicas in Kubernetes. Bootstrap the cluster first, and give each pod its archive:
-#
-#   paxos init ./founding --host paxos-0.paxos --host paxos-1.paxos --host paxos-2.paxos \
-#     --http 0.0.0.0:9101
-#   for n in 1 2 3; do (cd founding/machine-$n && tar czf ../machine-$n.tgz *); done
-#   kubectl create secret generic paxos-founding --from-file=paxos-0=founding/machine-1.tgz \
-#     --from-file=paxos-1=founding/machine-2.tgz --from-file=paxos-2=founding/machine-3.tgz
-#   kubectl apply -f kubernetes.yaml
-#   kubectl rollout status statefulset/paxos
-#   kubectl delete secret paxos-founding
-#
-# Do not skip the last command: a pod that loses its volume must not restart from its archive.
-# For mutual TLS, add --secure to `paxos init`; the --url below then listens with TLS.
+# Three replicas in Kubernetes. They form the cluster by themselves; see docs/deploy.md.
 apiVersion: v1
 kind: Service
 metadata:
@@ -40,7 +28,7 @@ metadata:
 spec:
   serviceName: paxos
   replicas: 3
-  podManagementPolicy: Parallel # no pod becomes ready until a majority is running
+  podManagementPolicy: Parallel # the cluster forms only once every pod is running
   selector:
     matchLabels: {app: paxos}
   template:
@@ -65,11 +53,26 @@ spec:
         - name: paxos
           # Add your registry. Without a fixed tag, any pod restart could change the release.
           image: multipaxos:0.7.0
-          command: [start.sh, /founding/$(POD), --url, "tcp://0.0.0.0:7001"]
+          command: [paxos, serve, --log-format, json]
           env:
             - name: POD
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
+            - {name: PAXOS_DATA, value: /data}
+            - {name: PAXOS_URL, value: "tcp://$(POD).paxos:7001"}
+            - {name: PAXOS_LISTEN, value: "tcp://0.0.0.0:7001"}
+            - {name: PAXOS_HTTP, value: "0.0.0.0:9101"}
+            - name: PAXOS_PEERS
+              value: tcp://paxos-0.paxos:7001,tcp://paxos-1.paxos:7001,tcp://paxos-2.paxos:7001
+            # After the first start, set the ID from `paxos status --json`:
+            # - {name: PAXOS_CLUSTER, value: ""}
+            # Mutual TLS with one bundle:
+            # - {name: PAXOS_TLS_CERT, value: /tls/node-any.pem}
+            # Mutual TLS with cert-manager:
+            # - {name: PAXOS_TLS_CERT, value: /tls/tls.crt}
+            # - {name: PAXOS_TLS_KEY, value: /tls/tls.key}
+            # - {name: PAXOS_TLS_CA, value: /tls/ca.crt}
+            # - {name: PAXOS_TLS_NAMES, value: "*.paxos=node any"}
           ports:
             - {name: paxos, containerPort: 7001}
             - {name: http, containerPort: 9101}
@@ -91,11 +94,11 @@ spec:
             limits: {memory: 2Gi} # the whole state is in memory
           volumeMounts:
             - {name: data, mountPath: /data}
-            - {name: founding, mountPath: /founding, readOnly: true}
+            - {name: tls, mountPath: /tls, readOnly: true}
       volumes:
-        - name: founding
+        - name: tls
           secret:
-            secretName: paxos-founding
+            secretName: paxos-tls
             optional: true
   volumeClaimTemplates:
     - metadata:

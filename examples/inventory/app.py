@@ -1,12 +1,11 @@
-"""The inventory service. Each process runs one replica: NODE=1 uvicorn app:app --port 7004"""
+"""The inventory service. Each process runs one replica, set up by the PAXOS_* variables."""
 
-import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 from fastapi import FastAPI, Request
 from fastapi.responses import JSONResponse
-from inventory import Confirm, Reserve, Restock, Stock
+from inventory import Confirm, Reserve, Restock, Stock, machine
 
 import paxos
 from paxos import typed
@@ -17,8 +16,7 @@ inventory: typed.Client
 @asynccontextmanager
 async def lifespan(app: FastAPI) -> AsyncIterator[None]:
     global inventory
-    node_id = int(os.environ["NODE"])
-    async with paxos.open_node("data/cluster.toml", node_id, exit_on_failure=True) as node:
+    async with paxos.open_node(machines={"inventory": machine()}, exit_on_failure=True) as node:
         inventory = typed.Client(node.client, "inventory")
         yield
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import importlib.util
+import shutil
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
@@ -103,7 +104,15 @@ def test_web_applications_with_replicas_inside_need_nothing_else(
     with ExitStack() as stack:
         applications = []
         for node in file.urls:
+            # The released examples use the cluster file, and today's uses a directory of its own.
             monkeypatch.setenv("PAXOS_NODE", str(node))
+            if has_health:
+                data = tmp_path / str(node)
+                shutil.copytree(file.data_directory(node), data / f"node-{node}")
+                shutil.copy(file.path, data)
+                monkeypatch.setenv("PAXOS_DATA", str(data))
+                monkeypatch.setenv("PAXOS_URL", file.urls[node])
+                monkeypatch.setenv("PAXOS_PEERS", ",".join(file.urls.values()))
             applications.append(stack.enter_context(fastapi_served("web_replica")))
         for fps, ask in enumerate(applications):
             assert ask("PUT", "/settings/fps", json=fps).status_code == 200

@@ -27,11 +27,11 @@ def run(tool: str, *arguments: str | Path) -> subprocess.CompletedProcess[str]:
 
 
 def test_systemd_unit_is_sound(tmp_path: Path) -> None:
-    unit = (DEPLOY / "paxos@.service").read_text()
+    unit = (DEPLOY / "paxos.service").read_text()
     assert "Type=notify" in unit
     assert "/opt/paxos/bin/paxos serve" in unit
-    (tmp_path / "paxos@.service").write_text(unit.replace("/opt/paxos/bin/paxos", sys.executable))
-    checked = run("systemd-analyze", "verify", tmp_path / "paxos@.service")
+    (tmp_path / "paxos.service").write_text(unit.replace("/opt/paxos/bin/paxos", sys.executable))
+    checked = run("systemd-analyze", "verify", tmp_path / "paxos.service")
     assert (checked.returncode, checked.stderr) == (0, "")
 
 
@@ -50,21 +50,21 @@ def test_image_has_all_that_the_package_is_built_of(tmp_path: Path) -> None:
     packages = re.search(r"^packages = \[(.+)\]", project, re.M)
     assert packages is not None
     assert set(re.findall(r'"(\w+)"', packages[1])) <= set(sources)
+    assert "hatch_build.py" in sources
     for name in ("readme", "license-files"):
         assert re.search(rf'^{name} = \[?"(.+?)"', project, re.M)[1] in sources
 
 
-def test_compose_file_starts_each_replica_from_its_own_archive_and_volume() -> None:
+def test_compose_file_gives_each_replica_its_own_url_and_volume() -> None:
     file = yaml.safe_load((DEPLOY / "compose.yaml").read_text())
-    replicas = {name: each for name, each in file["services"].items() if name.startswith("node-")}
-    assert len(replicas) == 3
-    for name, replica in replicas.items():
-        machine = name.replace("node", "machine")
-        assert replica["command"] == ["start.sh", f"/founding/cluster/{machine}.tgz"]
-        assert f"--host {name} " in file["services"]["found"]["command"][-1]
+    replicas = file["services"]
+    urls = [f"tcp://{name}:7001" for name in replicas]
+    assert len(urls) == 3
+    assert [each["environment"] for each in replicas.values()] == [
+        {"PAXOS_URL": url, "PAXOS_PEERS": ",".join(urls)} for url in urls
+    ]
     volumes = [replica["volumes"][-1].split(":")[0] for replica in replicas.values()]
-    assert len({*volumes}) == 3
-    assert {*volumes, "founding"} == set(file["volumes"])
+    assert volumes == list(file["volumes"])
 
 
 def test_compose_file_is_understood_by_docker() -> None:

@@ -39,21 +39,20 @@ ExecStart=/bin/sh -c 'sh -eux /opt/paxos/story >/opt/paxos/said 2>/opt/paxos/tra
 """
 
 STORY = """
-trap 'journalctl --unit paxos@1 >&2' EXIT
-export PATH=/opt/paxos/bin:$PATH PAXOS_CONFIG=/tmp/founding/cluster.toml
-show() {{ systemctl show paxos@1 --value --property "$1"; }}
+trap 'journalctl --unit paxos >&2' EXIT
+export PATH=/opt/paxos/bin:$PATH PAXOS_PEERS=tcp://127.0.0.1:7001
+show() {{ systemctl show paxos --value --property "$1"; }}
 cd /tmp
 cp /opt/source/examples/deploy/paxos* .
-paxos init founding --host 127.0.0.1 >&2
-(cd founding/machine-1 && tar czf /tmp/machine-1.tgz *)
+sed -i 's/a.example/127.0.0.1/; s/,.*//' paxos.env
 {page}
 show StatusText
 paxos config put fps 25
 kill -9 "$(show MainPID)"
 paxos config get fps --timeout 60s
-systemctl start paxos@1
+systemctl start paxos
 show NRestarts
-systemctl stop paxos@1
+systemctl stop paxos
 echo "$(show Result) $(show ExecMainStatus)"
 """
 
@@ -89,7 +88,7 @@ def test_replica_under_systemd_gets_ready_survives_a_kill_and_stops_cleanly(tmp_
     if not (home / "said").exists():
         pytest.skip(f"systemd does not boot here: {booted.stdout[-300:]} {booted.stderr[-300:]}")
     assert (home / "said").read_text().splitlines() == [
-        "listens on tcp://127.0.0.1:7001",
+        "listens on tcp://0.0.0.0:7001",
         "put fps (revision 1)",
         "25",
         "1",

@@ -274,7 +274,7 @@ def renew(*, directory: Path | None, days: int, ca: _Ca, as_json: bool) -> None:
         if not present:
             raise CommandError(
                 Exit.USAGE,
-                f"{directory or authority.directory.parent} contains no certificate of this cluster",
+                f"{directory or authority.directory} contains no certificate of this cluster",
                 "Issue one with `paxos cert issue`.",
             )
         for role, name in present:

@@ -13,7 +13,7 @@ import click
 
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
-from paxos.cli.options import json_option
+from paxos.cli.options import json_option, machines_option
 from paxos.cli.output import bytes_text, print_json, print_line, print_table
 from paxos.core.messages import SnapshotName
 from paxos.storage.base import SLOT_UNBOUNDED, Damage, DataDamaged, StorageError
@@ -55,8 +55,11 @@ EXAMPLES = [
     help="Instead, replay the log through the state machines of this cluster file, and compare the "
     "results with those that the node recorded.",
 )
+@machines_option("Replay through this state machine, with or without --replay. Repeatable.")
 @json_option
-def inspect(directory: Path, cluster_file: Path | None, as_json: bool) -> None:
+def inspect(
+    directory: Path, cluster_file: Path | None, machines: dict[str, str], as_json: bool
+) -> None:
     """Summarize and validate a node's write-ahead log (WAL).
 
     The command only reads DATA_DIR, so it is safe while the node runs, although the latest write
@@ -68,10 +71,10 @@ def inspect(directory: Path, cluster_file: Path | None, as_json: bool) -> None:
     With --replay, it names the first command whose result differs and exits with status 7. If no
     command can be checked, it exits with status 1.
     """
-    if cluster_file is not None:
+    if cluster_file is not None or machines:
         from paxos.cli.data.replay_check import check_replay  # lazy: it imports the executor
 
-        check_replay(directory, cluster_file, as_json)
+        check_replay(directory, cluster_file, machines, as_json)
         return
     try:
         found = inspect_directory(directory)

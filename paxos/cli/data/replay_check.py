@@ -14,10 +14,13 @@ from paxos.replay.check import NothingToReplay, ReplayDiffers, check_data_direct
 from paxos.storage.base import DataDamaged, StorageError
 
 
-def check_replay(directory: Path, cluster_file: Path, as_json: bool) -> None:
-    """Replay a data directory through a cluster file's state machines, and print the result."""
+def check_replay(
+    directory: Path, cluster_file: Path | None, machines: dict[str, str], as_json: bool
+) -> None:
+    """Replay a data directory through the named state machines, and print the result."""
     try:
-        report = check_data_directory(directory, load_machines(cluster.load(cluster_file).machines))
+        of_file = {} if cluster_file is None else cluster.load(cluster_file).machines
+        report = check_data_directory(directory, load_machines({**of_file, **machines}))
     except ReplayDiffers as error:
         if as_json:
             found = {"result": error.result, "state": error.state}

@@ -1,0 +1,27 @@
+import time
+from dataclasses import dataclass
+
+import paxos
+from paxos import typed
+
+
+@dataclass
+class Counter(typed.State):  # the replicated state
+    total: int = 0
+
+
+@dataclass(frozen=True)
+class Add(typed.Command[Counter, int]):  # changes a Counter and returns an int
+    amount: int
+
+    def apply(self, state: Counter, at: paxos.Stamp) -> int:
+        state.total += self.amount
+        return state.total
+
+
+# The directory, the URL and the peers come from PAXOS_DATA, PAXOS_URL and PAXOS_PEERS.
+with paxos.blocking.open_node(machines={"counter": typed.Machine(Counter, Add)}) as node:
+    counter = typed.BlockingClient(node.client, "counter")
+    while True:
+        print("total:", counter.submit(Add(1)), flush=True)  # on a majority of the disks
+        time.sleep(1)
