@@ -6,6 +6,7 @@ other proxies, they pass ``isinstance`` through ``__class__``. Their copies and 
 
 from __future__ import annotations
 
+import sys
 from collections.abc import (
     Callable,
     ItemsView,
@@ -16,9 +17,10 @@ from collections.abc import (
     MutableSequence,
     ValuesView,
 )
-from itertools import chain, filterfalse
+from itertools import chain, filterfalse, islice
 from operator import index as as_index
 from operator import setitem
+from traceback import walk_stack
 from typing import Any, ClassVar, Self
 
 from statemachines.typed.encoding import Mismatch
@@ -65,6 +67,10 @@ class Container:
         return self._plain
 
     def __repr__(self) -> str:
+        # ``json.dumps(field, default=str)`` would silently write this text instead of the items.
+        callers = islice(walk_stack(sys._getframe(1)), 3)
+        if any(frame.f_globals.get("__name__") == "json.encoder" for frame, _ in callers):
+            raise TypeError(f"Object of type {self._plain.__name__} is not JSON serializable")
         return repr(self.copy())
 
     def __eq__(self, other: object) -> bool:

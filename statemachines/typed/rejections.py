@@ -29,7 +29,7 @@ def raise_with_class(error: CommandFailed) -> None:
     names = tuple(each.__name__ for each in type(error).__mro__ if _is_rejection(each))
     if not names:
         return
-    own = {} if isinstance(error, RequestFailed) else vars(error)
+    own = {} if isinstance(error, RequestFailed) else {"args": error.args, **vars(error)}
     attributes = {name: value for name, value in own.items() if _is_plain(value)}
     text = f"{error}{SEPARATOR}{b64encode(to_bytes((names, attributes))).decode()}"
     raise CommandFailed(text) from error
@@ -49,7 +49,10 @@ def as_raised(failure: CommandFailed) -> CommandFailed:
     found = ([each for each in known if each.__name__ == name] for name in names)
     made = _combined(tuple(dict.fromkeys(next(filter(None, found), []))))
     error: CommandFailed = made.__new__(made, reason)
-    vars(error).update({"reason": reason, "slot": getattr(failure, "slot", 0)} | attributes)
+    if type(arguments := attributes.pop("args", None)) is tuple and made.__module__ == __name__:
+        BaseException.__init__(error, *arguments)
+    own = {"_message": reason, "reason": reason, "slot": getattr(failure, "slot", 0)}
+    vars(error).update(own | attributes)
     return error
 
 
@@ -81,7 +84,11 @@ def _combined(classes: tuple[type, ...]) -> Any:
     if len(bases) == 1:
         return bases[0]
     # The message is complete, and the user's ``__str__`` may need attributes that were not sent.
-    members = {"__module__": __name__, "__str__": Exception.__str__, "__repr__": Exception.__repr__}
+    members = {
+        "__module__": __name__,
+        "__str__": lambda self: self._message,
+        "__repr__": lambda self: f"{type(self).__name__}({self._message!r})",
+    }
     try:
         return type(classes[0].__name__, tuple(bases), members)
     except TypeError:  # classes of the same name that cannot be combined

@@ -114,6 +114,8 @@ STEPS = [
     swap,
     assign_then_change,
     lambda state, k, v: json.dumps([state.numbers, state.row]),
+    lambda state, k, v: json.dumps(state.boxes, default=str),
+    lambda state, k, v: json.dumps(state.stack, default=lambda value: f"{value}"),
     lambda state, k, v: dataclasses.asdict(state),
 ]
 small = st.integers(0, 7)
@@ -168,6 +170,12 @@ def test_query_reads_like_plain_python_or_fails_and_never_changes_the_state(scri
         assert seen == expected
         assert trial == filled()
     assert repr(store.state) == repr(filled())
+
+
+@pytest.mark.parametrize("step", range(-4, 0))
+def test_json_and_asdict_see_the_items(step):
+    store = TransactionalStore(Layout(Shelves), filled())
+    assert store.read(STEPS[step], 0, 0) == STEPS[step](filled(), 0, 0)
 
 
 def test_heap_operation_does_not_copy_a_larger_list():

@@ -395,6 +395,13 @@ def test_rejection_arrives_with_its_class_message_and_plain_attributes(kind):
     assert str(error) == error.reason == "ann lacks 5 in sys"
 
 
+def test_rejection_keeps_its_arguments():
+    request = raising(typed.Command, lambda: Refusal("ann", 5))
+    with pytest.raises(Refusal) as caught:
+        client_of(request).submit(request())
+    assert (caught.value.args, str(caught.value)) == (("ann", 5), "('ann', 5)")
+
+
 def test_rejection_of_a_class_that_the_client_lacks_arrives_as_its_base():
     made = type("OnlyOnTheReplica", (Refusal,), {})
     request = raising(typed.Command, lambda: made("no"))
