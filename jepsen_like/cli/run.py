@@ -119,9 +119,11 @@ class Kinds(ParamType[tuple[str, ...]]):
     show_default=True,
     metavar="KIND,...",
     help="The faults to inject, or none: kill, kill-all, restart-storm, pause, partition, delay,"
-    " loss, churn (adds, removes and replaces nodes), damage (corrupts log files) and more. An"
+    " loss, churn (adds, removes and replaces nodes), wipe (deletes a disk), damage (corrupts"
+    " log files) and more. An"
     " unknown name prints the full list. With storage or clock faults, nodes run in a test wrapper"
-    " instead of plain `paxos serve`. Churn and damage cannot be combined with network faults.",
+    " instead of plain `paxos serve`. Churn, wipe and damage cannot be combined with network"
+    " faults.",
 )
 @click.option(
     "--time",

@@ -30,6 +30,7 @@ from paxos import cluster as cluster_file
 from paxos import service
 from paxos.client.client import Client
 from paxos.cluster import ClusterFile, NodeEntry
+from paxos.cluster.machines import DEFAULT_MACHINES
 from paxos.core.ids import NodeId
 from paxos.core.limits import Limits, Timing
 from paxos.errors import NoReplicaReachable
@@ -47,8 +48,11 @@ from paxos.transport import Channel
 if TYPE_CHECKING:
     from paxos.net.poller import Poller
 
-Program = Literal["serve", "node"]
-"""The node program: plain ``paxos serve``, or the variant with fault injection points."""
+Program = Literal["serve", "peers", "node"]
+"""The node program: ``paxos serve`` with a cluster file or a peer list, or one with fault points.
+
+With a peer list, the harness keeps calling each process by its first node ID.
+"""
 
 NetworkKind = Literal["proxy", "namespaces", "direct"]
 
@@ -98,7 +102,10 @@ class LiveCluster:
         network_kind: NetworkKind,
         sites: int,
         files: dict[NodeId, Path],
+        *,
+        heals: bool = False,
     ) -> None:
+        self._heals = heals  # whether the nodes replace themselves
         self.file = file
         """The cluster file at bootstrap, with the nodes' original listen addresses."""
         self.processes = processes
@@ -191,7 +198,8 @@ class LiveCluster:
                 told = await service.node_status(url, cluster=self.file.cluster, timeout=timeout)
             except NoReplicaReachable:
                 return
-            if told["node"] == node:  # a replacement node may have reused the address
+            # Otherwise a replacement node has reused the address.
+            if told["node"] == node or self._heals:
                 answers[node] = told
 
         async with trio.open_nursery() as nursery:
@@ -280,7 +288,8 @@ def _ballot(status: Mapping[str, Any]) -> tuple[int, ...]:
 
 
 def _is_followed(leader: NodeId, statuses: Mapping[NodeId, dict[str, Any] | None]) -> bool:
-    following = [status for status in statuses.values() if status and status["leader"] == leader]
+    own = statuses[leader]
+    following = [s for s in statuses.values() if own and s and s["leader"] == own["node"]]
     return 2 * len(following) > len(statuses)
 
 
@@ -370,7 +379,7 @@ async def open_cluster(
     file = cluster_file.found(
         directory / "cluster",
         replicas=replicas,
-        machines=machines,
+        machines={**DEFAULT_MACHINES, **machines} if program == "peers" else machines,
         transport=transport,
         base_port=free_base_port(replicas),
     )
@@ -394,17 +403,19 @@ async def open_cluster(
             places = _places(file)
             parties = [site_party(site) for site in range(sites)]
             between = await stack.enter_async_context(open_proxy(places, parties, rng))
-        files = _write_node_files(file, between)
+        files = _split(file) if program == "peers" else _write_node_files(file, between)
         processes = await stack.enter_async_context(
             replica_processes(
-                _command(program, files, between),
+                _command(program, file, files, between),
                 logs,
                 started=reaper.guard,
                 asked=program == "node",
             )
         )
         await processes.start_all(tuple(file.urls))
-        cluster = LiveCluster(file, processes, between, network, sites, files)
+        cluster = LiveCluster(
+            file, processes, between, network, sites, files, heals=program == "peers"
+        )
         if with_edges:
             doors = [_SiteTransport(cluster, site).doors for site in cluster.sites]
             opening = open_edges(file, doors, logs / "edges", reaper.guard)
@@ -458,10 +469,29 @@ def _write_node_files(file: ClusterFile, network: Network) -> dict[NodeId, Path]
     return paths
 
 
-def _command(program: Program, files: Mapping[NodeId, Path], network: Network) -> CommandFor:
+def _split(file: ClusterFile) -> dict[NodeId, Path]:
+    """Give each node a directory of its own, with its log and the cluster file."""
+    paths = {}
+    for entry in file.nodes:
+        path = paths[entry.id] = file.path.parent / f"disk-{entry.id}" / file.path.name
+        path.parent.mkdir()
+        file.data_directory(entry.id).rename(path.parent / entry.data)
+        path.write_text(cluster_file.dump(file), encoding="utf-8")
+    return paths
+
+
+def _command(
+    program: Program, file: ClusterFile, files: Mapping[NodeId, Path], network: Network
+) -> CommandFor:
     def command_for(node: NodeId) -> Sequence[str]:
         if program == "serve":
             command = serve_command(files[node])(node)
+        elif program == "peers":
+            command = [
+                *(sys.executable, "-m", "paxos.cli", "serve", "--data", str(files[node].parent)),
+                *("--url", file.urls[node], "--peers", ",".join(file.urls.values())),
+                *(f"--machine={name}={made}" for name, made in file.machines.items()),
+            ]
         else:
             own = [sys.executable, "-m", "jepsen_like.live.node"]
             command = [*own, "--config", str(files[node]), "--node", str(node)]

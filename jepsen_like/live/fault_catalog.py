@@ -6,7 +6,7 @@ import random
 from collections.abc import Callable, Mapping, Sequence
 
 from jepsen_like.live.bit_rot import Aim
-from jepsen_like.live.cluster import NetworkKind
+from jepsen_like.live.cluster import NetworkKind, Program
 from jepsen_like.live.corruption_faults import Damage
 from jepsen_like.live.fault import Fault, Target
 from jepsen_like.live.injected_faults import ClockJump, ClockRate, DiskFull, FailedSync, SlowSync
@@ -15,6 +15,7 @@ from jepsen_like.live.member_faults import Churn
 from jepsen_like.live.network import Cut, Weather
 from jepsen_like.live.partitions import shapes_for
 from jepsen_like.live.process_faults import Kill, KillAll, KillGateway, Pause, RestartStorm
+from jepsen_like.live.wipe_fault import Wipe
 from jepsen_like.sim.partitions import ONE_WAY
 from jepsen_like.workload.base import Workload
 
@@ -100,6 +101,7 @@ DRAWS: Mapping[str, Sequence[Draw]] = {
         lambda rng, nodes: Churn("replace"),
         lambda rng, nodes: Churn("replace-wiped", _target(rng)),
     ),
+    "wipe": (lambda rng, nodes: Wipe("leader"), lambda rng, nodes: Wipe()),
     "damage": (
         _damage("decided"),
         _damage("decided"),
@@ -120,7 +122,7 @@ LANES: Mapping[str, Sequence[str]] = {
     "processes": ("kill", "kill-all", "restart-storm", "pause", "failed-sync"),
     "links": ("partition", "delay", "loss", "bandwidth", "client-cut", "edge-reboot"),
     "inside": ("disk-full", "slow-sync", "clock-jump", "clock-rate"),
-    "years": ("churn", "damage"),
+    "years": ("churn", "damage", "wipe"),
     "gateways": ("kill-gateway",),
 }
 """The grouping of fault types into lanes.
@@ -138,6 +140,7 @@ LENGTHS_S: Mapping[str, tuple[float, float]] = {
     "partition": (0.5, 1.8),
     "churn": (0.0, 0.2),
     "damage": (0.0, 0.2),
+    "wipe": (0.0, 0.2),
 }
 """(minimum, maximum) duration per fault type. Other types use ``LENGTH_S``."""
 
@@ -163,6 +166,9 @@ PROXY_KINDS = frozenset({"delay", "bandwidth"})
 DIRECT_KINDS = frozenset(LANES["years"])
 """Faults that add or remove nodes. They need the direct network, where links cannot be cut."""
 
+WITH_WIPE = ("wipe", "kill", "kill-all", "kill-gateway", "restart-storm", "pause")
+"""The faults that work on plain ``paxos serve`` processes whose node IDs change."""
+
 NODES_MIN = 3
 """Minimum cluster size that tolerates the permanent loss of a node."""
 
@@ -181,6 +187,8 @@ def refusal(kinds: Sequence[str], network: NetworkKind, nodes: int = NODES_MIN) 
             return f"{kind!r} is not supported on this network, which cannot add nodes"
         if kind in DIRECT_KINDS and nodes < NODES_MIN:
             return f"{kind!r} needs {NODES_MIN} nodes: it destroys one node's data"
+        if "wipe" in kinds and kind not in WITH_WIPE:
+            return f"{kind!r} cannot be combined with 'wipe'; these can: {', '.join(WITH_WIPE[1:])}"
         if kind in LANES["links"] and network == "direct":
             return f"{kind!r} cannot be combined with 'churn' or 'damage': nodes connect directly"
         if kind in PROXY_KINDS and network != "proxy":
@@ -201,6 +209,11 @@ def misfit(workload: Workload, kinds: Sequence[str], network: NetworkKind, gatew
     if workload.asks == "edges" and network != "proxy":
         return "edges need the proxy network: omit --network, 'churn' and 'damage'"
     return ""
+
+
+def program_for(kinds: Sequence[str]) -> Program:
+    """Return the node program that faults of these kinds need."""
+    return "peers" if "wipe" in kinds else "node" if needs_node_program(kinds) else "serve"
 
 
 def needs_node_program(kinds: Sequence[str]) -> bool:

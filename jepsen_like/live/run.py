@@ -29,7 +29,7 @@ from jepsen_like.live.client import Asker, ClientAsker, hosted_as
 from jepsen_like.live.cluster import ClusterFailed, LiveCluster, open_cluster
 from jepsen_like.live.driver import Connect, Driver
 from jepsen_like.live.etcd_client import EtcdAsker, OpenWatch
-from jepsen_like.live.fault_catalog import needs_node_program, network_for
+from jepsen_like.live.fault_catalog import network_for, program_for
 from jepsen_like.live.gateways import LiveGateways
 from jepsen_like.live.generator import TimeLimit
 from jepsen_like.live.nemesis import Nemesis
@@ -198,7 +198,7 @@ class Run:
                 self._directory,
                 replicas=plan.replicas,
                 machines={"config" if plan.gateways else hosted_as(plan.workload): plan.machine},
-                program="node" if needs_node_program(plan.kinds) else "serve",
+                program=program_for(plan.kinds),
                 network=network_for(plan.kinds, plan.network),
                 transport=plan.transport,
                 sites=SITES,
@@ -272,12 +272,12 @@ class Run:
             await cluster.wait_equal(HEAL_TIMEOUT_S)
         except ClusterFailed as failure:
             self.findings.append(f"the cluster did not recover: {failure}")
-        for node, status in (await cluster.statuses(HEAL_TIMEOUT_S)).items():
+        statuses = await cluster.statuses(HEAL_TIMEOUT_S)
+        running = sorted(status["node"] if status else node for node, status in statuses.items())
+        for node, status in statuses.items():
             members = status and [each["node"] for each in status["configuration"]["members"]]
-            if members != list(cluster.nodes):
-                self.findings.append(
-                    f"node {node} reports the members {members}, not {list(cluster.nodes)}"
-                )
+            if members != running:
+                self.findings.append(f"node {node} reports the members {members}, not {running}")
 
     async def _all(self, step: Callable[[Load], Awaitable[None]]) -> None:
         async with trio.open_nursery() as nursery:

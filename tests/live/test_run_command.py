@@ -213,6 +213,16 @@ def test_run_under_churn_and_kill_tells_what_changed_and_loses_nothing(tmp_path:
 
 @pytest.mark.slow
 @pytest.mark.processes
+def test_run_under_wipes_and_kills_heals_and_loses_nothing(tmp_path: Path) -> None:
+    out = tmp_path / "out"
+    ended = run("--workload", "append", "--nemesis", "wipe,kill", "--time", "12",
+                "--no-report", "--out", out, "--seed", "1")  # fmt: skip
+    assert ended.returncode == 0, ended.stdout + ended.stderr
+    assert result(out)["faults_in_flight"]["wipe"] > 0
+
+
+@pytest.mark.slow
+@pytest.mark.processes
 def test_run_under_damage_tells_what_was_hit_and_that_it_was_mended(tmp_path: Path) -> None:
     out = tmp_path / "out"
     ended = run("--workload", "append", "--nemesis", "damage", "--time", "9",
