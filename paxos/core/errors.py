@@ -51,6 +51,13 @@ class Abort(BaseException):
     """
 
 
+class CommandUnreadable(MachineIncompatible):
+    """The cluster accepts a command that this node's typed classes cannot decode.
+
+    It stops the node. A ``MachineIncompatible`` from user code only fails the command.
+    """
+
+
 def ensure(condition: object, text: str) -> None:
     """Stop the node unless ``condition`` holds. Survives ``python -O``, unlike ``assert``.
 

@@ -29,7 +29,7 @@ from paxos.core.authorizer import Authorizer
 from paxos.core.config import FEATURE_FIRST, FEATURE_OWNERS, FEATURE_VERSIONS, Governing
 from paxos.core.divergence.recent_results import RecentResults
 from paxos.core.divergence.snapshot_digests import SnapshotDigest, SnapshotDigests, omits_texts
-from paxos.core.errors import ConfigurationInvalid, InvariantBroken, ensure
+from paxos.core.errors import CommandUnreadable, ConfigurationInvalid, InvariantBroken, ensure
 from paxos.core.ids import SessionId, Slot
 from paxos.core.messages import Malformed, OpenSession, Proved, Result, Status, Submit, VersionEntry
 from paxos.core.recursion import even_recursion_budget
@@ -664,7 +664,7 @@ class Executor:
         return Status.EXPIRED, b"session expired"
 
     def _command_failure(self, machine: str, error: BaseException) -> bytes:
-        if hooks.is_unreadable_command(error):
+        if isinstance(error, CommandUnreadable):
             raise incompatible(machine, self._applied_through, str(error)) from None
         return self._failure(machine, error)
 

@@ -33,8 +33,6 @@ from paxos.core.errors import Abort, InvariantBroken, MachineIncompatible, Paxos
 from paxos.core.interrupts import interrupt_behind
 from paxos.core.state_machine import CommandFailed, Numbered, Stamp, StateMachine
 
-_TYPED_PACKAGE = "statemachines.typed."
-
 
 class HookFailed(Exception):
     """Replaces an exception that ``except Exception`` would miss, or that cannot be printed."""
@@ -49,16 +47,6 @@ def raise_if_fatal(error: BaseException) -> None:
         raise error
     if (interrupt := interrupt_behind(error)) is not None:
         raise interrupt
-
-
-def is_unreadable_command(error: BaseException) -> bool:
-    """Whether the typed layer, and not user code, found that this code cannot decode a command."""
-    entry = error.__traceback__
-    if not isinstance(error, MachineIncompatible) or entry is None:
-        return False
-    while entry.tb_next is not None:
-        entry = entry.tb_next
-    return str(entry.tb_frame.f_globals.get("__name__")).startswith(_TYPED_PACKAGE)
 
 
 def message_of(error: BaseException) -> str | None:

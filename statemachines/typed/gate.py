@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from paxos.core.errors import MachineIncompatible
+from paxos.core.errors import CommandUnreadable
 from statemachines.typed.arms import Schema
 from statemachines.typed.compatibility import conflict, intersect
 from statemachines.typed.defaults import adder, resolver
@@ -64,7 +64,7 @@ class Gate:
 
         Raises:
             CommandFailed: The cluster does not accept it.
-            MachineIncompatible: The cluster accepts it, but the classes cannot decode it.
+            CommandUnreadable: The cluster accepts it, but the classes cannot decode it.
         """
         if name not in self._accepted:
             raise unknown_name(is_exact)
@@ -79,8 +79,8 @@ class Gate:
         return resolved
 
 
-def _missing(why: str) -> MachineIncompatible:
-    return MachineIncompatible(f"the cluster applied a command there, but {why}. {_RETIRE}")
+def _missing(why: str) -> CommandUnreadable:
+    return CommandUnreadable(f"the cluster applied a command there, but {why}. {_RETIRE}")
 
 
 def _disabled(name: str, own: Any, accepted: Any) -> list[str]:

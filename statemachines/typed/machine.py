@@ -10,7 +10,7 @@ from operator import methodcaller
 from typing import Any, Generic, TypeVar
 
 from paxos.core.config import FEATURE_EXACT_REQUESTS
-from paxos.core.errors import MachineIncompatible
+from paxos.core.errors import CommandUnreadable, MachineIncompatible
 from paxos.core.state_machine import FROM_FEATURE_EXACT, CommandFailed, Need, Ownership, Stamp
 from statemachines.typed import active_schema
 from statemachines.typed.encoding import Mismatch, to_bytes
@@ -108,7 +108,10 @@ class Machine(Generic[S]):
                 add_defaults = self._gate.add_result_defaults[name]
             elif is_exact:
                 add_defaults = codec_of(type(request)).add_result_defaults
-            return self._store.write(_apply, request, at, add_defaults)
+            store = self._store
+            if isinstance(store, PlainStore):  # no extra frame: old logs may depend on the depth
+                return _encoded(request, request.apply(store.state, at), add_defaults)
+            return store.write(_apply, request, at, add_defaults)
         except CommandFailed as error:
             if is_exact:
                 raise_with_class(error)
@@ -166,8 +169,11 @@ class Machine(Generic[S]):
 
     def pass_time(self, at: Stamp) -> None:
         """Fire the state's timers that are due."""
-        if self._has_timers:
-            self._store.write(methodcaller("pass_time", at.at_version(self._version)))
+        at = at.at_version(self._version)
+        if self._has_timers and isinstance(self._store, PlainStore):
+            self._store.state.pass_time(at)  # no extra frame, as in ``apply``
+        elif self._has_timers:
+            self._store.write(methodcaller("pass_time", at))
 
     def skip_numbers(self, least: int) -> None:
         """Call the state's ``skip_numbers``, if it has one."""
@@ -193,7 +199,7 @@ class Machine(Generic[S]):
     def _needs(self, create: Callable[[], Any], whole: Iterable[Need]) -> Iterable[Any]:
         try:
             request = create()
-        except (MemoryError, MachineIncompatible):
+        except (MemoryError, CommandUnreadable):
             raise
         except Exception:  # noqa: BLE001 - once authorized, the request is decoded again and fails
             return whole

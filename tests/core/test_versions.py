@@ -13,6 +13,7 @@ from paxos.core.config import FEATURE, FEATURE_VERSIONS, Part
 from paxos.core.divergence.detector import NOT_COMPUTED
 from paxos.core.effects import Send
 from paxos.core.errors import (
+    CommandUnreadable,
     ConfigurationInvalid,
     InvariantBroken,
     MachineIncompatible,
@@ -133,17 +134,8 @@ class Letters(Notes2):
         if command not in self.accepted:
             raise CommandFailed("unknown")
         if command not in self.known:
-            raise_in_typed_layer(MachineIncompatible(f"no command {command.decode()}"))
+            raise CommandUnreadable(f"no command {command.decode()}")
         return super().apply(command, at)
-
-
-def raise_in_typed_layer(error):
-    """Raise an error as the typed layer does. From any other code, it only fails the command."""
-
-    def fail(error):
-        raise error
-
-    type(fail)(fail.__code__, {"__name__": "statemachines.typed.gate"})(error)
 
 
 def letters(known, **members):
