@@ -298,7 +298,8 @@ def _target_of_node(timeout_s: float, as_json: bool) -> Target:
 
     data = os.environ.get("PAXOS_DATA")
     if data and os.path.exists(Path(data, FILE_NAME)):
-        return target_of(read_cluster(Path(data, FILE_NAME)), timeout_s, as_json)
+        file = read_cluster(Path(data, FILE_NAME))
+        return target_of(_with_tls_variables(file) or file, timeout_s, as_json)
     listed = f"{os.environ.get('PAXOS_PEERS', '')},{os.environ.get('PAXOS_URL', '')}"
     urls = tuple(dict.fromkeys(listed.replace(",", " ").split()))
     if not urls:
