@@ -10,7 +10,9 @@ import pytest
 
 from tests.docs.pages import ROOT
 
-EXAMPLES = sorted((ROOT / "examples").rglob("*.py"))
+SERVICE = ROOT / "examples" / "counter_service.py"
+"""It runs until it is stopped. The README's test starts three instances of it."""
+EXAMPLES = sorted(set((ROOT / "examples").rglob("*.py")) - {SERVICE})
 TIMEOUT_S = 300.0
 
 
