@@ -305,7 +305,7 @@ def _target_of_node(timeout_s: float, as_json: bool) -> Target:
     if not urls:
         raise click.UsageError(
             "no cluster specified: give --config FILE or --endpoints URL,..., or set "
-            f"{ENVIRONMENT} to a cluster.toml, or PAXOS_PEERS to the URLs"
+            f"{ENVIRONMENT} to the cluster.toml, or PAXOS_PEERS to the URLs"
         )
     for url in urls:
         try:

@@ -229,7 +229,9 @@ def _from_peers(
 def _from_file(config_file: Path | None, node: int, url: str | None) -> Run:
     named = config_file or os.environ.get(ENVIRONMENT)
     if not named:
-        raise click.UsageError(f"--node needs a cluster file: give --config or set {ENVIRONMENT}")
+        raise click.UsageError(
+            f"--node needs a cluster file: give --config, or set {ENVIRONMENT} to the cluster.toml"
+        )
     cluster = read_cluster(Path(named))
     use_certificate(cluster, node)
 

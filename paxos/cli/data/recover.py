@@ -106,7 +106,10 @@ def _find_cluster_file(directories: Sequence[Path]) -> Path:
     for directory in directories:
         if (directory / FILE_NAME).exists():
             return directory / FILE_NAME
-    raise click.UsageError(f"no --from directory has a {FILE_NAME}: give --config FILE")
+    raise click.UsageError(
+        f"no --from directory has a {FILE_NAME}: give --config FILE, or set PAXOS_CONFIG to the"
+        f" {FILE_NAME}"
+    )
 
 
 def _logs_in(directory: Path) -> list[Path]:
