@@ -29,7 +29,7 @@ def settings():
         "switch interval": sys.getswitchinterval(),
         "hooks": (sys.excepthook, sys.unraisablehook, threading.excepthook),
         "module path": list(sys.path),
-        "gc": (gc.isenabled(), gc.get_threshold(), gc.get_freeze_count()),
+        "gc": (gc.isenabled(), gc.get_threshold()),
         "signals": {number: signal.getsignal(number) for number in signal.valid_signals()},
         "logging": (logging.root.level, list(logging.root.handlers), logging.getLoggerClass()),
         "structlog": (structlog.is_configured(), structlog.get_config()),
@@ -51,6 +51,7 @@ class Observer(Counter):
 @pytest.mark.costly
 def test_node_changes_no_setting_even_while_it_applies_a_command(tmp_path):
     before, machine = settings(), Observer()
+    frozen = gc.get_freeze_count()
     made = cluster.found(
         tmp_path, replicas=1, machines={"m": "app:machine"}, base_port=free_base_port(1)
     )
@@ -61,3 +62,5 @@ def test_node_changes_no_setting_even_while_it_applies_a_command(tmp_path):
         client.submit("m", b"")
     assert machine.seen == before
     assert settings() == before
+    assert gc.get_freeze_count() <= frozen  # it falls whenever a frozen object is freed
+    assert bool(gc.get_freeze_count()) == bool(frozen)
