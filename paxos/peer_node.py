@@ -90,9 +90,8 @@ async def open_node(
         try:
             async with AsyncExitStack() as stack:
                 node = await member.start(stack, machines, rng, wall_clock_us)
-                directory.record_machines(classes)
                 async with trio.open_nursery() as nursery:
-                    await nursery.start(node.lifecycle.guard, member.keep_place, node)
+                    await nursery.start(node.lifecycle.guard, member.keep_place, node, classes)
                     yield Opened(node, member.file, member.removed)
                     nursery.cancel_scope.cancel()
         except WentBack as error:
@@ -197,7 +196,11 @@ class _Member:
             nursery.cancel_scope.cancel()
 
     async def keep_place(
-        self, node: Node, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+        self,
+        node: Node,
+        classes: Mapping[str, str],
+        *,
+        task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
     ) -> None:
         """Get the node's vote, report that it has started, and then react if it loses its URL."""
         directory = self._directory
@@ -205,13 +208,23 @@ class _Member:
             await self._settle(node)
             directory.finish_joining()
         self._warn_if_moved(node)
+        self._record_machines(node, classes)
         task_status.started()
         while not self.removed.is_set():
             await trio.sleep(CHECK_INTERVAL_S)
+            self._record_machines(node, classes)
             view = probes.view_of(node)
             me = view.configuration.member(node.id)
             if not (view.leader and me and me.url):
                 await self._settle(node)
+
+    def _record_machines(self, node: Node, classes: Mapping[str, str]) -> None:
+        """Record a new state machine only once it is added, so that it can be rolled back."""
+        listed = self._directory.file.machines
+        if listed != classes:
+            pending = {n for n, m in node.figures().replica.machines.items() if m.version == 0}
+            kept = {n: where for n, where in classes.items() if n in listed or n not in pending}
+            self._directory.record_machines(kept)
 
     def _warn_if_moved(self, node: Node) -> None:
         url = self._settings.placement.url

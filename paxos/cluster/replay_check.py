@@ -26,6 +26,7 @@ from paxos.core.errors import ConfigurationInvalid
 from paxos.core.ids import Slot
 from paxos.core.messages import Activate, Submit
 from paxos.core.records import replay
+from paxos.core.roster import ROSTER, names_in
 from paxos.core.snapshot import SESSIONS, Snapshot
 from paxos.core.state_machine import StateMachine
 from paxos.core.value import Value
@@ -111,19 +112,23 @@ def check_values(
     """
     previous = _read_schemas(directory)
     typed = {name: each for name, each in machines.items() if isinstance(each, HasCommandSchema)}
-    for name in _activated_in(snapshot):
-        typed.pop(name, None)
+    activated = _activated_in(snapshot)
+    typed = {n: m for n, m in typed.items() if n not in activated or not activated[n].schema}
     is_first = snapshot is None or not snapshot.head.results_digest
     for slot, value in sorted(values.items()):
         if value.stamp is None:
             continue
         for submit in codec.unpack_batch(value.commands):
             # An entry of epoch 0 is ignored outside the first batch.
-            if isinstance(submit, Activate) and submit.schema and (submit.epoch or is_first):
-                typed.pop(submit.machine, None)
+            if isinstance(submit, Activate) and (submit.epoch or is_first):
+                activated.setdefault(submit.machine, submit)
+                if submit.schema:
+                    typed.pop(submit.machine, None)
             if not isinstance(submit, Submit):
                 continue
             name = submit.machine
+            if ROSTER in activated and name not in names_in(activated[ROSTER]):
+                continue  # it is pending, or was added with an activation entry
             if previous is not None and name not in previous:
                 continue
             if previous is not None and name not in machines:
@@ -136,13 +141,13 @@ def check_values(
         is_first = False
 
 
-def _activated_in(snapshot: Snapshot | None) -> list[str]:
-    """Return the state machines for which a snapshot has a schema in force."""
+def _activated_in(snapshot: Snapshot | None) -> dict[str, Activate]:
+    """Return the activation entries that are in force in a snapshot."""
     parts = () if snapshot is None else snapshot.parts()
     before_machines = takewhile(lambda part: part.section in (SESSIONS, ACCESS, VERSIONS), parts)
     versions = Versions({})
     versions.restore(part.chunk for part in before_machines if part.section == VERSIONS)
-    return [name for name, active in versions.active.items() if active.entry.schema]
+    return {name: active.entry for name, active in versions.active.items()}
 
 
 def _schemas_of(machines: Mapping[str, StateMachine]) -> Schemas:

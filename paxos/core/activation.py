@@ -9,6 +9,7 @@ state machines and are not asked.
   the reports that it has at its first batch.
 - The schema is what the members have in common. It widens only when every member has reported. It
   narrows when a member returns with code that lacks a command, which makes a rollback possible.
+- A state machine is added when every member has reported it; see ``paxos.core.roster``.
 
 In a running cluster, the leader pauses new commands while an entry is due, and writes the entry
 once it has applied all earlier slots. No command can then overtake the entry that would reject it.
@@ -24,14 +25,16 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from paxos.core import roster
 from paxos.core.agreement import Agreement
-from paxos.core.config import FEATURE_REHEARSALS, FEATURE_VERSIONS, Part
+from paxos.core.config import FEATURE_REHEARSALS, FEATURE_ROSTER, FEATURE_VERSIONS, Part
 from paxos.core.effects import Effect, Send
 from paxos.core.elector import Elector
 from paxos.core.executor import Executor
 from paxos.core.ids import Instant, Slot, Voter
 from paxos.core.messages import Activate, Rehearse, Support, Supports, VersionEntry
 from paxos.core.rehearsal import Rehearsals
+from paxos.core.roster import ROSTER
 from paxos.core.versions import for_batch
 
 RECHECK_S = 2.0
@@ -44,6 +47,8 @@ COMPARISONS_KEPT = 16
 @dataclass(slots=True)
 class _Report:
     machines: Mapping[str, Support]
+    names: list[str]
+    """All state machines in the peer's code. Empty if it has not listed them."""
     slot: Slot
     """This node's decided prefix when the report arrived."""
     at: float
@@ -59,7 +64,7 @@ class MachineStatus(NamedTuple):
     """The versions of one state machine on one node.
 
     Attributes:
-        version: The version in force, or None if nothing was applied yet.
+        version: The version in force, 0 if the machine is pending, or None if nothing was applied.
         oldest: The oldest version that this node's code supports.
         newest: The newest version that this node's code supports.
         activated_at: The slot of the last activation, or 0 if there was none.
@@ -88,8 +93,8 @@ class Activation:
         timeout_s: The election timeout.
 
     Attributes:
-        is_needed: Whether this node runs a typed or versioned state machine. If not, it only
-            answers the leader's requests.
+        is_needed: Whether this node runs a typed or versioned state machine, or would change the
+            roster. If not, it only answers the leader's requests.
         rehearsals: The trial runs of migrations.
     """
 
@@ -108,6 +113,7 @@ class Activation:
         self._versions = executor.versions
         self._own = tuple(self._versions.supported.values())
         self.is_needed = bool(self._own)
+        self._names: list[str] = []  # see ``maintain_roster``
         self._reports: dict[Voter, _Report] = {}
         self._recheck_at = -math.inf
         self._timeout_s = timeout_s
@@ -124,6 +130,36 @@ class Activation:
     def _is_enabled(self) -> bool:
         return self._feature >= FEATURE_VERSIONS
 
+    def maintain_roster(self) -> None:
+        """Report this node's state machines, and write the roster while it leads.
+
+        A host that does not call this on every node must give all nodes the same state machines.
+        """
+        self._names = list(self._versions.machines)
+        self.refresh()
+
+    def refresh(self) -> None:
+        """Update ``is_needed``, which spares a cluster of plain state machines all other calls."""
+        has_work = self._lacks_roster or self._pending() or self._agreement.proposer.is_activating
+        self.is_needed = bool(self._own or has_work)
+
+    @property
+    def _lacks_roster(self) -> bool:
+        return ROSTER not in self._versions.active and bool(self._listed())
+
+    def _listed(self) -> list[str]:
+        return self._names if self._feature >= FEATURE_ROSTER else []
+
+    def _pending(self) -> list[str]:
+        return [name for name in self._names if name not in self._versions.running]
+
+    def _running(self) -> list[Support]:
+        return [own for own in self._own if own.machine in self._versions.running]
+
+    def _report(self, wants_answer: bool) -> Supports:
+        listed = (roster.report(self._names),) if self._listed() else ()
+        return Supports(wants_answer, self._own + listed)
+
     def next_deadline(self) -> float:
         """Return when a rehearsal continues or the proposer has new work, in monotonic seconds."""
         return min(self._propose_at, self.rehearsals.deadline)
@@ -139,9 +175,12 @@ class Activation:
         return True
 
     def status(self) -> dict[str, MachineStatus]:
-        """Return the versions of each typed or versioned state machine."""
+        """Return the versions of each typed, versioned or pending state machine."""
         found = {}
-        for name, oldest, newest, _ in self._own:
+        for name in self._pending():
+            _, oldest, newest, _ = self._versions.supported.get(name, _plain(name))
+            found[name] = MachineStatus(0, oldest, newest, 0, (), "")
+        for name, oldest, newest, _ in self._running():
             active, described = self._versions.active.get(name), self._versions.described(name)
             found[name] = MachineStatus(
                 self._versions.of(name) if self._executor.has_started else None,
@@ -160,7 +199,7 @@ class Activation:
         """Report to a new peer, so that it knows this node's code before it can lead."""
         self.disconnected(peer)
         if self.is_needed and self._is_enabled and feature >= FEATURE_VERSIONS:
-            out.append(Send(peer.node, Supports(False, self._own)))
+            out.append(Send(peer.node, self._report(wants_answer=False)))
 
     def disconnected(self, peer: Voter) -> None:
         """Forget a peer's reports."""
@@ -172,22 +211,25 @@ class Activation:
 
         A witness has no code to compare, so it answers whether the cluster has such a machine.
         """
-        if not self.is_needed:
+        if not self._own:
             return any(report.machines for report in self._reports.values())
-        lacks_here = any(self._schema_change(own, [], is_complete=False) for own in self._own)
+        lacks_here = any(self._schema_change(own, [], is_complete=False) for own in self._running())
         return lacks_here or self._differs(peer)
 
     def _differs(self, peer: Voter) -> bool:
-        return peer in self._reports and self._reports[peer].machines != self._versions.supported
+        report, own = self._reports.get(peer), (self._versions.supported, self._listed())
+        return report is not None and (report.machines, report.names) != own
 
     def on_supports(self, peer: Voter, m: Supports, now: Instant, out: list[Effect]) -> None:
         """Record a peer's report, and answer if it asks for this node's."""
         machines = {support.machine: support for support in m.machines}
-        if peer not in self._reports or self._reports[peer].machines != machines:
+        names = roster.names_in(machines.pop(ROSTER)) if ROSTER in machines else []
+        known = self._reports.get(peer)
+        if known is None or (known.machines, known.names) != (machines, names):
             through = self._agreement.learner.decided_through
-            self._reports[peer] = _Report(machines, through, now.monotonic)
+            self._reports[peer] = _Report(machines, names, through, now.monotonic)
         if m.wants_answer:
-            out.append(Send(peer.node, Supports(False, self._own)))
+            out.append(Send(peer.node, self._report(wants_answer=False)))
 
     def on_progress(self, peer: Voter, decided_through: Slot) -> bool:
         """Record how far a peer has applied the log. Return whether that proves its report."""
@@ -211,7 +253,7 @@ class Activation:
         for voter in self._peers():
             is_due = voter not in self._reports or (rechecks and self._differs(voter))
             if voter in reached and is_due:
-                out.append(Send(voter.node, Supports(True, self._own)))
+                out.append(Send(voter.node, self._report(wants_answer=True)))
 
     def _peers(self) -> list[Voter]:
         members = self._agreement.configurations.latest.members
@@ -231,29 +273,53 @@ class Activation:
         proposer, applied = self._agreement.proposer, self._executor.applied_through
         peers = self._peers()
         known = [self._reports[voter] for voter in peers if voter in self._reports]
-        preamble, entries = b"", None
+        first: list[Activate] = []
+        entries = None
         if applied < proposer.highest_reported:
             entries = b""  # the slots of an earlier leader may change what is in force
         elif self._executor.has_started:
             entries = self._entries(peers, known, is_settled, now)
         else:
-            preamble = b"".join(map(for_batch, self._first_entries(known)))
+            first = self._first_entries(known)
         # A new cluster waits for its first request, because more members may report until then.
-        proposer.set_preamble(preamble, len(known) == len(peers))
+        is_urgent = len(known) == len(peers) and any(each.machine != ROSTER for each in first)
+        proposer.set_preamble(b"".join(map(for_batch, first)), is_urgent)
         if proposer.set_pause(None if entries is None else (applied + 1, entries)):
             self._propose_at = now.monotonic
 
     def _first_entries(self, reports: list[_Report]) -> list[Activate]:
         """Return the entries of a new cluster's first batch."""
-        entries = []
-        for own in self._own:
-            supports = _supports(own, reports)
-            version = min(each.newest for each in supports)
-            if version >= max(each.oldest for each in supports):  # otherwise a member stops
-                schema = self._common(version, supports, b"", may_widen=True)
-                if schema is not None and (version, schema) != (1, b""):
-                    entries.append(Activate(own.machine, 0, version, schema))
-        return entries
+        names, entries = list(self._versions.running), []
+        if self._lacks_roster:
+            names = [name for name in names if all(name in r.names for r in reports if r.names)]
+            entries.append(roster.entry(0, names))
+        initial = (self._initial_entry(name, reports) for name in names)
+        return entries + [each for each in initial if each and (each.version > 1 or each.schema)]
+
+    def _initial_entry(self, name: str, reports: list[_Report]) -> Activate | None:
+        """Return the entry that starts a state machine, or None if a member could not run it."""
+        supports = _supports(self._versions.supported.get(name, _plain(name)), reports)
+        oldest, version = max(s.oldest for s in supports), min(s.newest for s in supports)
+        if version < oldest:
+            return None
+        if self._executor.has_started and not supports[0].schema:
+            # A hand-written machine reaches later versions by migrations, which must be rehearsed.
+            if any(each.schema or each.oldest != oldest for each in supports):
+                return None
+            version = oldest
+        schema = self._common(version, supports, b"", may_widen=True)
+        return None if schema is None else Activate(name, 0, version, schema)
+
+    def _roster_change(self, reports: list[_Report], is_complete: bool) -> list[Activate]:
+        """Return the entries that record the roster of an upgraded cluster, or add to it."""
+        added = []
+        if is_complete and not self._agreement.configurations.latest.holds_versions:
+            common = (n for n in self._pending() if all(n in report.names for report in reports))
+            added = [entry for name in common if (entry := self._initial_entry(name, reports))]
+        if not added and not self._lacks_roster:
+            return []
+        names = [*self._versions.running, *(entry.machine for entry in added)]
+        return [roster.entry(self._versions.next_epoch(ROSTER), names), *added]
 
     def _entries(
         self, peers: list[Voter], known: list[_Report], is_settled: bool, now: Instant
@@ -261,18 +327,20 @@ class Activation:
         """Return the entries for the next slot. Empty pauses the commands, and None does not."""
         proven = [report for report in known if report.is_proven]
         is_complete = is_settled and len(proven) == len(peers)
-        changes = [self._schema_change(own, proven, is_complete) for own in self._own]
+        running = self._running()
+        changes = [self._schema_change(own, proven, is_complete) for own in running]
+        changes += self._roster_change(proven, is_complete)
         if any(changes):
             return b"".join(for_batch(entry) for entry in changes if entry)
-        pausing = [own for own in self._own if self.rehearsals.is_pausing(own.machine, peers, now)]
-        for own in (pausing or self._own) if is_complete else ():
+        pausing = [own for own in running if self.rehearsals.is_pausing(own.machine, peers, now)]
+        for own in (pausing or running) if is_complete else ():
             if entry := self._version_step(_supports(own, proven), peers):
                 return for_batch(entry)
         # A member that has just returned without a command would stop at its next use, so it gets
         # a moment to prove that it can run the log so far.
         recent = [r for r in known if r.is_proven or now.monotonic < r.at + self._timeout_s]
         may_narrow = len(recent) > len(proven) and any(
-            self._schema_change(own, recent, is_complete=False) for own in self._own
+            self._schema_change(own, recent, is_complete=False) for own in running
         )
         return b"" if pausing or may_narrow else None
 
@@ -330,5 +398,8 @@ class Activation:
 
 def _supports(own: Support, reports: list[_Report]) -> tuple[Support, ...]:
     """Return what this node and the reporting members support of one state machine."""
-    plain = Support(own.machine, 1, 1, b"")
-    return (own, *(report.machines.get(own.machine, plain) for report in reports))
+    return (own, *(report.machines.get(own.machine, _plain(own.machine)) for report in reports))
+
+
+def _plain(name: str) -> Support:
+    return Support(name, 1, 1, b"")

@@ -59,8 +59,12 @@ class Authorizer:
 
     def __init__(self, machines: Mapping[str, StateMachine], sessions: SessionTable) -> None:
         self.rights = AccessControlList()
-        self.rights.task_logs = [n for n, m in machines.items() if getattr(m, "is_task_log", False)]
         self._sessions = sessions
+        self.guard(machines)
+
+    def guard(self, machines: Mapping[str, StateMachine]) -> None:
+        """Set the state machines whose requests are checked."""
+        self.rights.task_logs = [n for n, m in machines.items() if getattr(m, "is_task_log", False)]
         self._guarded = {n: m for n, m in machines.items() if isinstance(m, Guarded)}
 
     def open_session(self, name: str) -> SessionId:

@@ -79,6 +79,8 @@ FEATURE_STRICT_BATCHES = 8
 """The feature level at which ``apply_all`` may not return extra results, a mapping or a set."""
 FEATURE_REHEARSALS = 8
 """The feature level at which every member rehearses a migration, and versions can be held."""
+FEATURE_ROSTER = 8
+"""The feature level at which the log names the state machines, so that one can be added."""
 FEATURE = 8
 """The highest feature level that this release supports."""
 

@@ -26,7 +26,13 @@ from typing import cast
 from paxos.core import hooks
 from paxos.core.acl import ACCESS, Did, NotAllowed, no_rights, plain
 from paxos.core.authorizer import Authorizer
-from paxos.core.config import FEATURE_FIRST, FEATURE_OWNERS, FEATURE_VERSIONS, Governing
+from paxos.core.config import (
+    FEATURE_FIRST,
+    FEATURE_OWNERS,
+    FEATURE_ROSTER,
+    FEATURE_VERSIONS,
+    Governing,
+)
 from paxos.core.divergence.recent_results import RecentResults
 from paxos.core.divergence.snapshot_digests import SnapshotDigest, SnapshotDigests, omits_texts
 from paxos.core.errors import CommandUnreadable, ConfigurationInvalid, InvariantBroken, ensure
@@ -86,8 +92,8 @@ ANY_SIZE = sys.maxsize
 """A size limit that no state reaches."""
 
 _SAME_MACHINES_HINT = (
-    "every node must run the state machines that the cluster was bootstrapped with; to add one,"
-    " restore a backup into a new cluster with `paxos restore --like`"
+    "every node must run the cluster's state machines; before you add one, start the previous code"
+    " and run `paxos upgrade`"
 )
 
 _RESULTS_BYTES = 8  # the length of the digest prefix kept for each slot
@@ -99,7 +105,7 @@ class Executor:
     """One node's state machines and their position in the log.
 
     Args:
-        machines: State machines by the name that commands use. They must be the same on every node.
+        machines: State machines by the name that commands use; see ``paxos.core.roster``.
         unpack: Decodes a batch.
         sessions_max: See ``Limits``.
         session_requests_max: See ``Limits``.
@@ -126,14 +132,13 @@ class Executor:
         for reserved in (ACCESS, VERSIONS):
             ensure(reserved not in machines, f"no state machine can be named {reserved}")
         self.on_results: OnResults | None = None
-        self._machines = dict(sorted(machines.items()))
+        self._machines: Mapping[str, StateMachine] = dict(sorted(machines.items()))
         self.versions = Versions(self._machines)
+        self.versions.on_roster = self._follow_roster
         self.snapshot_digests = SnapshotDigests()
         self._watchable = {n: m for n, m in self._machines.items() if isinstance(m, Watchable)}
-        self._batched = {n: batched(m) for n, m in self._machines.items()}
         self._stirring = {n: m for n, m in self._machines.items() if isinstance(m, Stirring)}
         self._by_query = {n: m for n, m in self._machines.items() if isinstance(m, StirringByQuery)}
-        self._timers = Timers(self._machines, self._note_now)
         self._unpack = unpack
         self._session_requests_max = session_requests_max
         self._sessions = SessionTable(sessions_max)
@@ -151,6 +156,17 @@ class Executor:
         self._window_after: Slot = 0
         self._window = bytearray()
         self._digest = (-1, b"")  # the cached state digest, as (slot, digest)
+        self._follow_roster()
+
+    def _follow_roster(self) -> None:
+        """Limit everything that is replicated to the running state machines.
+
+        A pending one still answers reads, from the initial state that it will start with.
+        """
+        self._machines = self.versions.running
+        self._batched = {n: batched(m) for n, m in self._machines.items()}
+        self._timers = Timers(self._machines, self._note_now)
+        self._authorizer.guard(self._machines)
 
     @property
     def applied_through(self) -> Slot:
@@ -309,7 +325,7 @@ class Executor:
                 name = submission.name
                 continue
             elif isinstance(submission, VersionEntry):
-                self.versions.apply(submission, self._stamp(position))
+                self.versions.apply(submission, self._stamp(position), self._unpack(value.commands))
             else:
                 failed = Result(submission.first, Status.REFUSED, slot, b"malformed submission")
                 applied.of(submission.session, name).append(failed)
@@ -318,14 +334,15 @@ class Executor:
 
     def query(self, machine: str, query: bytes, name: str = "") -> tuple[Status, bytes]:
         """Query a state machine on behalf of ``name``. An exception becomes a FAILED result."""
-        if machine not in self._machines and not (machine == ACCESS and name):
+        machines = self.versions.machines
+        if machine not in machines and not (machine == ACCESS and name):
             return Status.FAILED, self._unknown_machine(machine)
         try:
             if machine == ACCESS:
                 return Status.DONE, self.rights.query(name, query)
             if self.rights.grants:
                 self._authorizer.check_query(name, machine, query)
-            return Status.DONE, hooks.checked_result(self._machines[machine].query(query))
+            return Status.DONE, hooks.checked_result(machines[machine].query(query))
         except BaseException as error:  # noqa: BLE001 - the exception becomes the result
             return Status.FAILED, self._failure(machine, error)
 
@@ -360,7 +377,7 @@ class Executor:
         Permissions are checked for every result. They are also checked before polling if
         ``is_new``, which means that the watch is new or the ACL has changed.
         """
-        if machine not in self._machines:
+        if machine not in self.versions.machines:
             return Status.FAILED, self._unknown_machine(machine)
         watched = self._watchable.get(machine)
         if watched is None:
@@ -438,13 +455,21 @@ class Executor:
         head = snapshot.head
         digest = SnapshotDigest(head)
         self.versions.restore(())
-        missing = dict.fromkeys((SESSIONS, ACCESS, *self._machines))
+        feature = min(
+            (each.configuration.feature for each in head.governing), default=FEATURE_FIRST
+        )
+        # Such a snapshot has the initial states of whichever state machines its node had.
+        precedes_roster = feature >= FEATURE_ROSTER and not head.results_digest
+        missing = dict.fromkeys((SESSIONS, ACCESS, *self.versions.machines))
         parts = digest.passing(chain((first,), parts))
         for section, of_section in groupby(parts, key=attrgetter("section")):
             if section == VERSIONS:  # it precedes the state machines
                 self.versions.restore(part.chunk for part in of_section)
+                self.versions.follow_roster(head.through, has_started=self.has_started)
                 continue
             if section not in (SESSIONS, ACCESS) and section not in self._machines:
+                if precedes_roster:
+                    continue
                 raise ConfigurationInvalid(
                     f"the snapshot at slot {head.through} holds state of {section!r}, which this"
                     f" node does not run (it runs: {', '.join(self._machines) or 'nothing'}):"
@@ -457,15 +482,14 @@ class Executor:
             self._restore_section(section, (part.chunk for part in of_section))
         ensure(SESSIONS not in missing, f"the snapshot at slot {head.through} has no sessions")
         for name in missing:
-            self._adopt(name, head)
-            self._restore_nothing(name, head.through)
+            if name == ACCESS or (name in self._machines and not precedes_roster):
+                self._adopt(name, head)
+                self._restore_nothing(name, head.through)
         if omits_texts(head.governing):
             deque(self._sessions.chunks(digest.sessions.update), maxlen=0)
             self.snapshot_digests.add(head.through, digest)
         self._applied_through = head.through
-        self.rights.feature = min(
-            (each.configuration.feature for each in head.governing), default=FEATURE_FIRST
-        )
+        self.rights.feature = feature
         self._has_calendar = head.calendar is not None
         self._moment = Moment(head.time, head.time if head.calendar is None else head.calendar)
         self._log_bytes, self._results_digest = head.log_bytes, head.results_digest

@@ -539,7 +539,7 @@ class Proved:
 class Activate(NamedTuple):
     """The leader's entry in a batch that sets a state machine's version and schema.
 
-    ``epoch`` is 0 in a new cluster's first batch, and otherwise one above that of the entry in
+    ``epoch`` is 0 in a state machine's first batch, and otherwise one above that of the entry in
     force. From feature level 8 on, an entry that raises the version of a running cluster has the
     ``digest`` of the final rehearsal, and is alone in its batch. It is never sent by itself.
     """

@@ -930,6 +930,7 @@ class Replica:
         if self.activation.is_needed and self.activation.on_deadline(is_heartbeat, now, out):
             self._plan_activation(now)
         if is_heartbeat:
+            self.activation.refresh()
             self._send_heartbeats(now, out, event.log_end)
             if self.proposer.leading:
                 self._ask_settling(True, now, out)

@@ -9,6 +9,8 @@ in a replay. ``paxos.core.activation`` decides when the leader writes one. The r
    machine is at version 1, as it is in every cluster below feature level 6.
 3. A node never guesses. If its code cannot run what is in force, it raises ``MachineIncompatible``
    and stops before it applies anything differently from its peers.
+4. A state machine that is added later starts at the version that the same batch names; see
+   ``paxos.core.roster``.
 """
 
 from __future__ import annotations
@@ -22,6 +24,7 @@ from paxos.core.errors import ConfigurationInvalid, MachineIncompatible
 from paxos.core.hooks import ordinary, raise_if_fatal, read_snapshot
 from paxos.core.ids import Slot
 from paxos.core.messages import Activate, Rehearse, Support, VersionEntry
+from paxos.core.roster import ROSTER, names_in
 from paxos.core.state_machine import (
     Described,
     Stamp,
@@ -91,6 +94,8 @@ class Versions:
 
     Attributes:
         machines: The constructor argument.
+        running: Those of them that the roster names, or all if there is no roster.
+        on_roster: Called when ``running`` has been replaced.
         supported: What the code supports, for each typed or versioned state machine.
         active: The activation in force, for each state machine that has had one.
         on_rehearse: Receives each ``Rehearse`` entry. A replay leaves it unset, and skips them.
@@ -103,7 +108,8 @@ class Versions:
     """
 
     def __init__(self, machines: Mapping[str, StateMachine]) -> None:
-        self.machines = machines
+        self.machines = self.running = machines
+        self.on_roster: Callable[[], None] = lambda: None
         self._described = {n: m for n, m in machines.items() if isinstance(m, Described)}
         self.supported: dict[str, Support] = {}
         for name, machine in machines.items():
@@ -141,28 +147,69 @@ class Versions:
 
     def start(self, submissions: Iterable[object], at: Stamp) -> None:
         """Put each state machine at its initial version, before the first batch is applied."""
-        for entry in submissions:
-            if isinstance(entry, Activate) and not entry.epoch and entry.machine in self.machines:
-                self.active.setdefault(entry.machine, Active(entry, at.slot))
-        for name in self.machines:
+        entries = _initial_entries(submissions)
+        if ROSTER in entries:
+            self.active.setdefault(ROSTER, Active(entries[ROSTER], at.slot))
+            self.follow_roster(at.slot, has_started=False)
+        self._start(self.running, entries, at)
+
+    def _start(self, names: Iterable[str], entries: Mapping[str, Activate], at: Stamp) -> None:
+        for name in names:
+            if name in entries:
+                self.active.setdefault(name, Active(entries[name], at.slot))
             self.adopt(name, at.slot)
             if name in self.supported and name not in self._described:
                 # A new hand-written instance is at its oldest version.
                 self._migrate(name, self.supported[name].oldest, at)
 
-    def apply(self, entry: VersionEntry, at: Stamp) -> None:
-        """Apply an entry of the leader. An outdated activation is ignored."""
+    def follow_roster(self, slot: Slot, *, has_started: bool) -> None:
+        """Run the state machines that the roster in force names, if there is one.
+
+        Args:
+            slot: The current slot.
+            has_started: Whether the running state machines may have left their initial state.
+
+        Raises:
+            MachineIncompatible: The code lacks one, or has already run one that is not named.
+        """
+        if ROSTER not in self.active:
+            return
+        names = names_in(self.active[ROSTER].entry)
+        for name in names:
+            if name not in self.machines:
+                why = (
+                    f"the cluster runs it, and this node has only: {', '.join(self.machines)}. A"
+                    " state machine cannot be renamed or removed: deploy code that has it"
+                )
+                raise incompatible(name, slot, why)
+        for name in self.running if has_started else ():
+            if name not in names:
+                why = (
+                    "it is new, and this node's log begins before the upgrade to feature level 8."
+                    " Start the node once without it, and run `paxos snapshot`"
+                )
+                raise incompatible(name, slot, why)
+        self.running = {name: self.machines[name] for name in names}
+        self.on_roster()
+
+    def apply(self, entry: VersionEntry, at: Stamp, batch: Iterable[object] = ()) -> None:
+        """Apply an entry of the leader from ``batch``. An outdated activation is ignored."""
         if isinstance(entry, Rehearse):
             if self.on_rehearse is not None:
                 self.on_rehearse(entry)
             return
         name, before = entry.machine, self.of(entry.machine)
-        if name not in self.machines or entry.epoch != self.next_epoch(name):
+        if name not in (ROSTER, *self.running) or entry.epoch != self.next_epoch(name):
             return
         if entry.version < before:
             return
         self.active[name] = Active(entry._replace(digest=b""), at.slot)
         self.changed_at = at.slot
+        if name == ROSTER:
+            added = [each for each in names_in(entry) if each not in self.running]
+            self.follow_roster(at.slot, has_started=True)
+            self._start(added, _initial_entries(batch), at)
+            return
         self._check_range(name, at.slot)
         if entry.version > before:
             self._migrate(name, before, at)
@@ -248,7 +295,7 @@ class Versions:
         return [_SLOT.pack(slot) + encode(entry) for entry, slot in sorted(self.active.values())]
 
     def restore(self, chunks: Iterable[bytes]) -> None:
-        """Replace the activations. Call ``adopt`` for each state machine afterwards."""
+        """Replace the activations. Call ``follow_roster`` and ``adopt`` afterwards."""
         self.active = {each.entry.machine: each for each in _actives(chunks)}
         changes = (each.slot for each in self.active.values() if each.entry.epoch)
         self.changed_at = max(changes, default=0)
@@ -259,6 +306,10 @@ def incompatible(machine: str, slot: Slot, why: str) -> MachineIncompatible:
     return MachineIncompatible(
         f"this code cannot run state machine {machine!r} at slot {slot}: {why}. No data was lost"
     )
+
+
+def _initial_entries(batch: Iterable[object]) -> dict[str, Activate]:
+    return {each.machine: each for each in batch if isinstance(each, Activate) and not each.epoch}
 
 
 def _actives(chunks: Iterable[bytes]) -> Iterator[Active]:

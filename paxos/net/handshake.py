@@ -179,7 +179,8 @@ Handshake = Hello | Welcome | Rejected
 def machines_text(names: Iterable[str]) -> str:
     """Return the names of state machines for a handshake: sorted, and truncated if too long.
 
-    The field is empty on nodes that run none, and absent in releases that predate it.
+    The field is empty on nodes that run none or whose log has a roster (see ``paxos.core.roster``),
+    and absent in releases that predate it.
     """
     return ", ".join(sorted(names))[:MACHINES_CHARS_MAX]
 
@@ -446,7 +447,8 @@ def _differing(member: Voter, theirs: str, me: NodeId, mine: str) -> str | None:
         return None
     return (
         f"node {member.node} runs the state machines {theirs}, and node {me} runs {mine}: "
-        "[machines] must be the same in the configuration file of every node"
+        "[machines] must be the same in the configuration file of every node. Before you add one,"
+        " run `paxos upgrade`"
     )
 
 

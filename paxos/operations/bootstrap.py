@@ -18,9 +18,9 @@ from __future__ import annotations
 import secrets
 import shutil
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
-from itertools import groupby
+from itertools import chain, groupby
 from operator import attrgetter
 from pathlib import Path
 
@@ -30,7 +30,7 @@ from paxos.cluster.http_addresses import with_consecutive_ports, with_http
 from paxos.cluster.machines import MachineInvalid, load_machines
 from paxos.cluster.storage import open_storage
 from paxos.codec.snapshot import encode, read
-from paxos.core import hooks
+from paxos.core import hooks, roster
 from paxos.core.acl import ACCESS, AccessControlList
 from paxos.core.config import FEATURE, Governing
 from paxos.core.errors import ensure
@@ -38,7 +38,7 @@ from paxos.core.messages import SnapshotName
 from paxos.core.sessions import SessionTable
 from paxos.core.snapshot import SESSIONS, Snapshot, SnapshotPart
 from paxos.core.state_machine import Numbered, StateMachine, supported_versions
-from paxos.core.versions import VERSIONS, Versions
+from paxos.core.versions import VERSIONS, Active, Versions
 from paxos.operations.membership_plans import DirectoryTaken
 from paxos.security.authority import ADMINISTRATOR, DIRECTORY, FIRST_SETTINGS, Authority
 from paxos.storage.disk import create_private
@@ -179,8 +179,8 @@ def _initial_parts(
     machines = load_machines(cluster.machines)
     ahead, versions = sorted(machines), Versions(machines)
     known = _without_sessions(state, rights, cluster.tls is not None)
-    for section, parts in groupby(known, key=attrgetter("section")):
-        while ahead and ahead[0] < section:
+    for section, parts in groupby(_with_roster(known, machines), key=attrgetter("section")):
+        while section not in (SESSIONS, ACCESS, VERSIONS) and ahead and ahead[0] < section:
             name = ahead.pop(0)
             yield from _added(name, machines[name])
         if section == VERSIONS:
@@ -194,6 +194,25 @@ def _initial_parts(
             yield from parts
     for name in ahead:
         yield from _added(name, machines[name])
+
+
+def _with_roster(parts: Iterator[SnapshotPart], names: Iterable[str]) -> Iterator[SnapshotPart]:
+    """Yield a snapshot's parts, with ``names`` added to its roster."""
+    versions, chunks = Versions({}), []
+    for part in parts:
+        if part.section == VERSIONS:
+            chunks.append(part.chunk)
+        elif part.section in (SESSIONS, ACCESS):
+            yield part
+        else:
+            parts = chain([part], parts)
+            break
+    versions.restore(chunks)
+    before = versions.active.get(roster.ROSTER)
+    names = {*names, *(roster.names_in(before.entry) if before else ())}
+    versions.active[roster.ROSTER] = Active(roster.entry(0, names), 0)
+    yield from (SnapshotPart(VERSIONS, chunk) for chunk in versions.capture())
+    yield from parts
 
 
 def _added(name: str, machine: StateMachine) -> Iterator[SnapshotPart]:

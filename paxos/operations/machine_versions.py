@@ -33,6 +33,9 @@ class MachineVersions(NamedTuple):
         return max(newest for _, newest in self.supported.values())
 
     def __str__(self) -> str:
+        if self.latest["version"] == 0:
+            deployed = _nodes(list(self.supported))
+            return f"state machine {self.name}: not added yet; deployed on {deployed}"
         nodes: dict[tuple[int, int], list[int]] = {}
         for node, versions in self.supported.items():
             nodes.setdefault(versions, []).append(node)
@@ -66,6 +69,7 @@ def machine_versions(document: Mapping[str, Any]) -> Iterator[MachineVersions]:
         supported = {
             node: (report[name]["oldest"], report[name]["newest"]) if name in report else (1, 1)
             for node, report in reports.items()
+            if name in report or found[-1]["version"] != 0
         }
         latest = {
             **found[-1],

@@ -91,7 +91,8 @@ def check_data_directory(directory: Path, machines: Mapping[str, StateMachine]) 
     history = read_history(directory)
     run = _run_of(history, machines)
     own = {name: machines[name] for name in run.own}
-    notes = []
+    added = (name for name in machines if name not in run.own + run.built_in)
+    notes = [f"the node did not run a state machine named {name!r}" for name in added]
     if history.is_damaged:
         notes.append("the log is corrupt or was copied during a write; see `paxos inspect`")
     *older, latest = history.starting_points()
@@ -126,11 +127,6 @@ def _run_of(history: History, machines: Mapping[str, StateMachine]) -> Run:
             f"the node ran state machine {missing[0]!r}, but the check was given only"
             f" {', '.join(map(repr, machines)) or 'none'}. A state machine cannot be renamed or"
             " removed"
-        )
-    if added := [name for name in machines if name not in run.own + run.built_in]:
-        raise ReplayDiffers(
-            f"the node did not run a state machine named {added[0]!r}. It ran"
-            f" {', '.join(map(repr, run.own + run.built_in))}"
         )
     return run
 
@@ -215,7 +211,7 @@ def _migrate(
     migrated = {}
     for name, machine in machines.items():
         before, (_, newest) = executor.versions.of(name), supported_versions(machine)
-        if newest == before:
+        if newest == before or name not in executor.versions.running:
             continue
         entry = for_batch(Activate(name, executor.versions.next_epoch(name), newest, b""))
         time, calendar = executor.moment

@@ -209,7 +209,7 @@ class Comparison:
 
     def _compare_states(self, slot: Slot, digests: Mapping[str, bytes]) -> None:
         for name, machine in self._machines.items():
-            if name not in digests:
+            if name not in digests or name not in self.executor.versions.running:
                 continue
             if chunks_digest(read_snapshot(machine)) != digests[name]:
                 first = self.state_through.get(name, self.start) + 1

@@ -271,6 +271,7 @@ class Handshakes:
     Args:
         welcome: This node's identity, as it is sent in a ``Welcome``.
         limits: Consulted before a client is admitted.
+        machines: Returns the ``machines`` field of the next handshake.
         voters: The nodes that may connect, with their expected incarnations.
         peers: The node's admitted peers.
         rival_window_s: A second process that claims a node ID is refused if the first one sent a
@@ -296,6 +297,7 @@ class Handshakes:
         welcome: Welcome,
         limits: ConnectionLimits,
         *,
+        machines: Callable[[], str],
         voters: Mapping[NodeId, Voter],
         peers: Mapping[NodeId, Connection],
         rival_window_s: float,
@@ -312,6 +314,7 @@ class Handshakes:
     ) -> None:
         self._welcome = welcome
         self._limits = limits
+        self._machines = machines
         self._voters = voters
         self._peers = peers
         self._rival_window_s = rival_window_s
@@ -347,7 +350,7 @@ class Handshakes:
             me.boot,
             expected.node,
             me.feature,
-            me.machines,
+            self._machines(),
             self._log_of(expected),
             me.settings,
         )
@@ -376,7 +379,8 @@ class Handshakes:
             self.frames_bad += 1
             return self._refuse(connection, str(error))
         voters = self._acceptable_voters(hello)
-        reason = handshake.refusal(hello, self._welcome, voters, self._feature)
+        welcome = replace(self._welcome, machines=self._machines())
+        reason = handshake.refusal(hello, welcome, voters, self._feature)
         if reason is None:
             reason = self._capacity_refusal(connection, hello)
         elif self._was_removed(hello):
@@ -386,7 +390,7 @@ class Handshakes:
             )
         if reason is not None:
             return self._refuse(connection, reason)
-        peer, welcome = Voter(hello.node, hello.incarnation), self._welcome
+        peer = Voter(hello.node, hello.incarnation)
         if hello.kind is Kind.REPLICA:
             if self._lacks(hello.your_log):
                 return self._report_rollback(connection, peer, hello.your_log)

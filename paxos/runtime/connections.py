@@ -240,7 +240,7 @@ class Connections:
         options: Limits on clients and send buffers.
         election_timeout_s: A second process that claims a node ID is refused if the first one sent
             a frame within this time.
-        machines: A description of this node's state machines, or empty. A member with a different
+        machines: Describes this node's state machines, or returns "". A member with a different
             description is refused.
         settings: The settings that must be the same on all nodes, as sent in the handshake.
         log_of: Returns the last known end of a peer's log, which the handshake sends to that peer
@@ -261,7 +261,7 @@ class Connections:
         rng: random.Random,
         options: NodeOptions,
         election_timeout_s: float,
-        machines: str = "",
+        machines: Callable[[], str] = str,
         settings: str = "",
         log_of: Callable[[Voter], LogEnd] = lambda _: NO_LOG_END,
         lacks: Callable[[LogEnd], bool] = lambda _: False,
@@ -314,10 +314,10 @@ class Connections:
                 identity.incarnation,
                 boot,
                 feature=FEATURE,
-                machines=machines,
                 settings=settings,
             ),
             self._limits,
+            machines=machines,
             voters=self._voters,
             peers=self._peers,
             rival_window_s=election_timeout_s,

@@ -25,7 +25,7 @@ import trio
 from paxos import codec
 from paxos.clocks import read_slept_us
 from paxos.core.client_events import Done
-from paxos.core.config import Configurations, Governing, Part
+from paxos.core.config import FEATURE_ROSTER, Configurations, Governing, Part
 from paxos.core.effects import (
     Compact,
     SaveSnapshot,
@@ -76,6 +76,7 @@ from paxos.core.reads.staleness import Staleness
 from paxos.core.records import PeerLogRecord
 from paxos.core.recursion import locate_counter
 from paxos.core.replica import ALL_ROLES, Replica, ReplicaStatus, Role
+from paxos.core.roster import ROSTER
 from paxos.core.state_machine import StateMachine
 from paxos.core.step_order import StepOrder
 from paxos.core.thrifty import Thrifty
@@ -297,6 +298,7 @@ class Node(StepOrder):
             roles=frozenset({Role.ACCEPTOR}) if self.part is Part.WITNESS else ALL_ROLES,
             on_results=None if self._results is None else self._results.on_results,
         )
+        self._replica.activation.maintain_roster()
         self._react, self._execute = self._replica.take, self._replica.execute
         self._thrifty: Thrifty = Thrifty(self._replica.agreement, setup.timing)
         self._serves = False
@@ -340,6 +342,12 @@ class Node(StepOrder):
 
     def _make_connections(self, machines: Mapping[str, StateMachine]) -> Connections:
         setup = self._setup
+        starts_with_roster = setup.configurations.at(1).feature >= FEATURE_ROSTER
+
+        def compared_machines() -> str:
+            has_roster = starts_with_roster or ROSTER in self._replica.executor.versions.active
+            return "" if has_roster else machines_text(machines)
+
         return Connections(
             identity=setup.identity,
             boot=setup.rng.getrandbits(62),
@@ -349,7 +357,7 @@ class Node(StepOrder):
             rng=setup.rng,
             options=setup.options,
             election_timeout_s=setup.timing.election_timeout_s,
-            machines=machines_text(machines),
+            machines=compared_machines,
             settings=settings_text(setup.configurations.alpha, setup.limits),
             log_of=self._log_of,
             lacks=self._lacks,
@@ -946,7 +954,7 @@ class Node(StepOrder):
 
     def _note_versions(self) -> None:
         for name, (entry, slot) in self._replica.executor.versions.active.items():
-            if self._versions.get(name) != entry.version:
+            if name != ROSTER and self._versions.get(name) != entry.version:
                 self._versions[name] = entry.version
                 self._log.info("machine version", machine=name, version=entry.version, slot=slot)
 

@@ -9,6 +9,7 @@ from functools import partial
 from itertools import repeat
 from typing import Any, Protocol, TypeVar
 
+from paxos.core.roster import UNKNOWN_MACHINE
 from paxos.core.state_machine import CommandFailed
 from paxos.errors import RequestFailed, RequestForbidden
 from statemachines.common.client import Level, MachineClient
@@ -115,6 +116,9 @@ class _Calls:
         """
         reason = getattr(failure, "reason", str(failure))
         is_denied = isinstance(failure, RequestForbidden)
+        if reason.startswith(f"{UNKNOWN_MACHINE} {self._machine!r}"):
+            hint = "Either the name is wrong, or not every member runs code that has it yet"
+            raise _not_known(f"{reason}. Nothing was applied. {hint}", reason, failure) from None
         if not is_denied and not reason.startswith(NOT_KNOWN):
             raise as_raised(failure) from failure.__cause__
         if tried is Encoding.EXACT:
@@ -136,14 +140,19 @@ class _Calls:
             raise failure
         name, wire = type(request).__name__, wire_name(type(request))
         stored = "" if wire == name else f" (wire name {wire!r})"
-        error = RequestNotKnown(
+        raise _not_known(
             f"state machine {self._machine!r} does not know {name}{stored}"
             f"{reason.removeprefix(NOT_KNOWN)}. Nothing was applied. Either {name} is not listed in"
             " typed.Machine(...), or not every member runs code that knows it and its fields yet",
-            getattr(failure, "slot", 0),
-        )
-        error.reason = reason
-        raise error from None
+            reason,
+            failure,
+        ) from None
+
+
+def _not_known(message: str, reason: str, failure: Exception) -> RequestNotKnown:
+    error = RequestNotKnown(message, getattr(failure, "slot", 0))
+    error.reason = reason
+    return error
 
 
 class Client(_Calls):

@@ -23,13 +23,16 @@ class Fleet(Stepped):
         self.run(2.0)
 
     def start(self, node):
-        self.machine[node] = self.code[node]()
-        self._machines = lambda: {"m": self.machine[node]}
-        replica = super().start(node)
+        replica = self.start_replica(node)
         for peer in [each for each in self.replicas if each != node]:
             self.handle(node, PeerConnected(self.identity[peer]))
             self.handle(peer, PeerConnected(self.identity[node]))
         return replica
+
+    def start_replica(self, node):
+        self.machine[node] = self.code[node]()
+        self._machines = lambda: {"m": self.machine[node]}
+        return super().start(node)
 
     def stop(self, node):
         if node not in self.replicas:
@@ -55,10 +58,12 @@ class Fleet(Stepped):
     def follower(self):
         return max(node for node in self.replicas if node != self.leader)
 
-    def write(self, command, number=None):
+    def write(self, command, number=None, machine="m"):
         self.session = self.session or self.open_session(self.leader, 7)
         self.sent += number is None
-        self.submit(self.leader, 7, Submit(self.session, number or self.sent, 0, "m", (command,)))
+        self.submit(
+            self.leader, 7, Submit(self.session, number or self.sent, 0, machine, (command,))
+        )
         self.run(0.3)
         return [a for _, _, a in self.replies if isinstance(a, Results)][-1].results[0].data
 

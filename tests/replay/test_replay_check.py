@@ -78,11 +78,11 @@ def test_change_of_the_state_alone_is_found_with_its_slots(directory):
     assert error.state.first <= first_reserve <= error.state.last
 
 
-def test_renamed_and_unknown_state_machines_fail(directory):
+def test_renamed_state_machine_fails_and_a_new_one_is_noted(directory):
     with pytest.raises(ReplayDiffers, match=r"ran state machine 'shop'.*only 'store'"):
         check_replay(directory, {"store": machine})
-    with pytest.raises(ReplayDiffers, match="did not run a state machine named 'more'"):
-        check_replay(directory, {"shop": machine, "more": machine})
+    report = check_replay(directory, {"shop": machine, "more": machine})
+    assert "the node did not run a state machine named 'more'" in report.notes
 
 
 def test_directory_without_a_record_does_not_pass(directory, tmp_path):

@@ -1,4 +1,4 @@
-"""Nodes whose files name other state machines: kept apart before one of them answers a client."""
+"""Until the log has a roster, the handshake keeps apart nodes whose state machines differ."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ import trio
 
 from paxos import cluster as cluster_file
 from paxos import service
+from paxos.core.config import FEATURE_ROSTER
 from paxos.core.state_machine import CommandFailed
 from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.requests import task_spec
@@ -24,6 +25,7 @@ def test_node_with_a_machine_that_the_others_lack_is_kept_out_and_acknowledges_n
 ) -> None:
     file = cluster_file.found(tmp_path / "c", replicas=3, machines=MACHINES)
     nodes = zip(file.nodes, memory_urls(3), strict=True)
+    file = replace(file, feature=FEATURE_ROSTER - 1)
     file = replace(file, nodes=tuple(replace(node, url=url) for node, url in nodes))
     wider = replace(file, machines={**MACHINES, **TASK_LOG})
 
