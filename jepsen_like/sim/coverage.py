@@ -294,6 +294,26 @@ MARKS = (
         "replicas must not take that for divergence",
         example=_ROLLOUTS,
     ),
+    Mark(
+        "failed migration was corrected",
+        "the first corrected node must not switch the version alone",
+        example=_ROLLOUTS,
+    ),
+    Mark(
+        "all nodes restarted without a retired command",
+        "a late client's command must be refused before any node reads it",
+        example=_ROLLOUTS,
+    ),
+    Mark(
+        "member joined without a retired command",
+        "it needs a snapshot instead of the slots that used the command",
+        example=_ROLLOUTS,
+    ),
+    Mark(
+        "state machine was added under faults",
+        "every replica and replay must start it at one slot",
+        example=_ROLLOUTS,
+    ),
     # Not implemented yet.
     Mark("lease held against a campaign", "no other ballot may complete phase 1", "leases"),
     Mark("lease ended while reads waited", "the reads must fall back to a read barrier", "leases"),

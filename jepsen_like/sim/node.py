@@ -93,6 +93,8 @@ class SimNode(Machine):
             code, which takes effect at the next start.
         on_incompatible: Called after the node has stopped because its code cannot run the log. If
             it is None, that is an error.
+        on_start: Called with each new replica.
+        on_step: If set, receives the current event and the effects of each call to the replica.
     """
 
     def __init__(
@@ -112,6 +114,8 @@ class SimNode(Machine):
         self._setup = setup
         self.machines = setup.machines
         self.on_incompatible: Callable[[MachineIncompatible], None] | None = None
+        self.on_start: Callable[[Replica], None] = lambda _: None
+        self.on_step: Callable[[Event, list[Effect]], None] | None = None
         self.is_halted = False  # the replica has raised, and the process is about to end
         self.witness = witness
         self.configurations = setup.configurations()  # membership history; rebuilt at each start
@@ -170,6 +174,7 @@ class SimNode(Machine):
             self.disk.crash(self._disk_rng, False)
             self.on_incompatible(error)
             return
+        self.on_start(self._replica)
         self._thrifty = Thrifty(self._replica.agreement, self._plan.timing)
         self.is_halted = False
         self.up = True
@@ -472,6 +477,8 @@ class SimNode(Machine):
             self._world.after(0.0, self._stop, error, self.life)
             return []
         self.facts.learned_through = self.replica.learner.decided_through
+        if self.on_step is not None:
+            self.on_step(self._event, effects)
         return effects
 
     def _stop(self, error: MachineIncompatible, life: int) -> None:

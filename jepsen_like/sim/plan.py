@@ -171,6 +171,7 @@ class Plan:
         rights: Whether clients authenticate and run only the ACL workload.
         versions: Whether nodes run a typed state machine whose code changes during the run.
         kv: Whether all clients but the first send etcd's requests to a configuration store.
+        retires: Whether the first change of the typed machine retires a command, between two joins.
     """
 
     nodes: int
@@ -220,6 +221,7 @@ class Plan:
     rights: bool = False
     versions: bool = False
     kv: bool = False
+    retires: bool = False
 
 
 def draw_plan_of(profile: str, seed: int) -> Plan:
@@ -256,6 +258,12 @@ def draw_plan_of(profile: str, seed: int) -> Plan:
         )
     if profile == "versions":
         plan = _churning(seed, plan) if seed % 3 == 0 else plan
+        if seed % 5 == 1:  # frequent snapshots, and a log that still has the slots below them
+            kept = {"kept_entries": Limits().kept_entries, "kept_bytes": Limits().kept_bytes}
+            limits = replace(plan.limits, snapshot_entries=10, **kept)
+            plan = replace(
+                _churning(seed, plan), retires=True, limits=limits, churn=("take snapshot",)
+            )
         return replace(
             plan,
             versions=True,

@@ -7,22 +7,34 @@ release that supports both versions.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from functools import partial
 from typing import cast
 
+from jepsen_like.sim.admin_steps import add_member
+from jepsen_like.sim.administrator import Administrator
 from jepsen_like.sim.cluster import Cluster
 from jepsen_like.sim.invariants import require
 from jepsen_like.sim.invariants.versions import StockModel, one_wording
 from jepsen_like.sim.node import SimNode
+from jepsen_like.sim.origins import Origins
 from jepsen_like.sim.rng import stream
-from jepsen_like.workload.releases import STOCK, release
+from jepsen_like.workload.releases import (
+    BOTH,
+    EXTENDED,
+    FIRST,
+    FLAWED,
+    LAST,
+    RETIRED,
+    STOCK,
+    machines_of,
+)
 from paxos.core.config import Part
 from paxos.core.errors import MachineIncompatible
+from paxos.core.ids import Slot
+from paxos.core.replica import Replica
 from paxos.core.state_machine import StateMachine
-
-BOTH = 3
-"""The release that can run every log."""
 
 DIVERGED = "another state at an equal slot"
 """The reason under which a replica counts heartbeats whose digests differ from its own."""
@@ -30,10 +42,10 @@ DIVERGED = "another state at an equal slot"
 ROLLBACK_SHARE = 0.15
 """Fraction of deployments that install an older release."""
 
+MIXED_SHARE = 0.3
+"""Fraction of clusters whose founders start with different releases."""
 
-def machines_of(number: int) -> dict[str, StateMachine]:
-    """Return the state machines of a release."""
-    return {STOCK: release(number)}
+_SLOT = re.compile(r"at slot (\d+)")
 
 
 class Rollout:
@@ -41,6 +53,7 @@ class Rollout:
 
     Attributes:
         model: The reference for results and reads.
+        is_retiring: Whether clients avoid the command that the next release retires.
     """
 
     def __init__(self, cluster: Cluster) -> None:
@@ -53,17 +66,34 @@ class Rollout:
         invariants.machines.canonical = invariants.snapshots.canonical = one_wording
         self._timeout_s = self._world.plan.timing.election_timeout_s
         self._pause_s = self._timeout_s * self._rng.choice((0.2, 0.5, 1.0))
-        self._target = self._rng.choice((1, 1, 1, 2, 2, BOTH))
+        self._retires = self._world.plan.retires
+        initial = (EXTENDED,) if self._retires else (FIRST, FIRST, FIRST, EXTENDED, EXTENDED, BOTH)
+        self._target = self._rng.choice(initial)
+        self.is_retiring = False
+        self._origins = Origins(invariants.ledger)
+        self._covered: dict[SimNode, Slot] = {}  # by every peer's snapshot, when the node joined
         self._release: dict[SimNode, int] = {}
         # The nodes that may lack what the cluster has activated: they joined, or were rolled back.
         self._excused: set[SimNode] = set()
         self._is_active = True
+        is_mixed = not self._retires and self._rng.random() < MIXED_SHARE
         for node in cluster.nodes:
-            self._install(node, self._target)
+            self._install(
+                node, self._rng.choice((FIRST, EXTENDED, BOTH)) if is_mixed else self._target
+            )
         cluster.on_join = self._join
 
-    def start(self) -> None:
-        """Schedule the next deployment."""
+    def start(self, admin: Administrator) -> None:
+        """Schedule the deployments."""
+        self._admin = admin
+        if self._retires:
+            self._add_member()
+        self._schedule()
+
+    def _add_member(self) -> None:
+        self._admin.take(partial(add_member, self._admin, self._rng), lambda: None)
+
+    def _schedule(self) -> None:
         self._world.after(self._rng.expovariate(1 / self._pause_s), self._deploy_next)
 
     def finish(self) -> None:
@@ -71,18 +101,20 @@ class Rollout:
         self._is_active = False
         if self._switched():
             self._invariants.marks.hit("version changed under faults")
+        if self.model.added_at and self.model.added_at > self.model.first_batch()[0]:
+            self._invariants.marks.hit("state machine was added under faults")
         for node in self._cluster.nodes:
             if self._release[node] != BOTH and not node.witness:
                 self._deploy(node, BOTH)
 
     def lacking(self, healed: Sequence[SimNode]) -> str:
-        """Return a complaint if every member is healthy and version 2 is not in force."""
+        """Return a complaint if every member is healthy and the last changes are not in force."""
         self._check_nodes()
         members = self._invariants.timeline.latest.members
         asked = {member.voter for member in members if member.part is not Part.WITNESS}
-        version = self.model.follow()
-        is_stuck = version < 2 and asked <= {node.voter for node in healed}
-        return "every member supports version 2, but it is not in force" if is_stuck else ""
+        is_done = self.model.follow() == 2 and self.model.added_at
+        is_stuck = not is_done and asked <= {node.voter for node in healed}
+        return "every member has the latest code, but it is not in force" if is_stuck else ""
 
     def _check_nodes(self) -> None:
         """Check each running node's activation, and that none takes a peer for diverged."""
@@ -104,15 +136,27 @@ class Rollout:
         return self.model.switched_at
 
     def _join(self, node: SimNode) -> None:
-        is_old = self._is_active and self._rng.random() < 0.3
+        is_old = self._is_active and not self._retires and self._rng.random() < 0.3
         self._excused.add(node)
-        self._install(node, 1 if is_old else self._target if self._is_active else BOTH)
+        self._covered[node] = self._covered_everywhere()
+        self._install(node, FIRST if is_old else self._target if self._is_active else BOTH)
+        if self._release[node] == RETIRED and not node.witness:
+            self._invariants.marks.hit("member joined without a retired command")
         if self._switched() and not node.witness:
             self._invariants.marks.hit("member joined after a version change")
+
+    def _covered_everywhere(self) -> Slot:
+        nodes = (node for node in self._release if not node.witness and not node.retired)
+        return min((node.facts.snapshot_through for node in nodes), default=0)
+
+    def _started(self, node: SimNode, replica: Replica) -> None:
+        replica.activation.maintain_roster()
+        node.on_step = self._origins.observer(node, self._release[node])
 
     def _install(self, node: SimNode, number: int) -> None:
         self._release[node] = number
         node.machines = partial(machines_of, number)
+        node.on_start = partial(self._started, node)
         node.on_incompatible = partial(self._refused, node)
 
     def _deploy_next(self) -> None:
@@ -121,7 +165,9 @@ class Rollout:
         self._check_nodes()
         rng, nodes = self._rng, [node for node in self._cluster.nodes if not node.witness]
         behind = [node for node in nodes if self._release[node] < self._target]
-        if rng.random() < ROLLBACK_SHARE:
+        if self._retires:
+            self._retire(nodes)
+        elif rng.random() < ROLLBACK_SHARE:
             node = rng.choice(nodes)
             self._excused.add(node)
             self._deploy(node, rng.randint(1, max(1, self._release[node] - 1)))
@@ -130,12 +176,28 @@ class Rollout:
         elif self._target < BOTH:
             self._target = rng.randint(self._target + 1, BOTH)
         elif self._switched():
-            self._target = BOTH + 1
-        self.start()
+            self._target = LAST
+        self._schedule()
+
+    def _retire(self, nodes: Sequence[SimNode]) -> None:
+        """Retire a command once snapshots cover its last use. Late clients then send it again."""
+        self.model.follow()
+        used = self.model.unreadable[RETIRED]
+        self.is_retiring = bool(used)
+        if not used or max(used) > self._covered_everywhere():
+            return
+        self._target, self.is_retiring, self._retires = RETIRED, False, False
+        if self._rng.random() < 0.7:  # otherwise one at a time
+            self._invariants.marks.hit("all nodes restarted without a retired command")
+            for node in nodes:
+                self._deploy(node, RETIRED)
+        self._add_member()
 
     def _deploy(self, node: SimNode, number: int) -> None:
         if self._world.tracing:
             self._world.say(f"operator: release {number} for {node.voter}")
+        if node.up and number == BOTH and node.replica.activation.status()[STOCK].migration_error:
+            self._invariants.marks.hit("failed migration was corrected")
         self._install(node, number)
         if node.up:
             node.crash(power_cut=False)
@@ -152,19 +214,32 @@ class Rollout:
 
     def _refused(self, node: SimNode, error: MachineIncompatible) -> None:
         number = self._release[node]
-        version = self.model.follow()
-        if number > BOTH:  # it needs a snapshot from after the switch
-            is_right = node.facts.restoring < self._switched()
-        else:
-            is_behind = version == 2 or (number == 1 and self.model.used_addition)
-            is_removed = node.voter not in self._invariants.timeline.latest.everyone
-            # A new cluster has no data, and does not wait for a member whose report is missing.
-            was_missed = is_behind and number < self.model.first_release()
-            is_excused = is_removed or was_missed or node in self._excused
-            is_right = number < BOTH and is_behind and is_excused
+        is_right = self._may_stop(node, number, int(_SLOT.findall(str(error))[0]))
         require(is_right, 20, "{} stops with release {}: {}", node.voter, number, error)
         self._invariants.marks.hit("node refused code that could not run the log")
         if self._world.tracing:
             self._world.say(f"{node.voter} stops: {error}")
         self._install(node, BOTH)
         self._start_soon(node)
+
+    def _may_stop(self, node: SimNode, number: int, slot: Slot) -> bool:
+        """Whether a release cannot run a slot, and the cluster could not have spared it that."""
+        model, version = self.model, self.model.follow()
+        if number >= BOTH:  # the last release needs a snapshot from after the switch
+            return number == LAST and node.facts.restoring < model.switched_at
+        is_removed = node.voter not in self._invariants.timeline.latest.everyone
+        is_excused = is_removed or node in self._excused
+        if number == FLAWED:
+            return is_excused and slot == model.switched_at
+        # A new cluster has no data, and does not wait for a member whose report is missing.
+        first_slot, oldest = model.first_batch()
+        first = self._origins.of(first_slot)
+        is_excused |= number < oldest and first is not None and node.voter not in first.reported
+        if (version == 2 and slot >= model.switched_at) or 0 < model.added_at <= slot:
+            return is_excused
+        origin = self._origins.of(slot)
+        if origin is not None and (origin.node, origin.release) == (node, number):
+            return False  # a leader must disable a command that it lacks, before it proposes any
+        if slot <= self._covered.get(node, 0):
+            return False  # it should have received a snapshot
+        return slot in model.unreadable.get(number, ()) and (is_excused or number == RETIRED)

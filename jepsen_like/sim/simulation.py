@@ -35,13 +35,14 @@ from jepsen_like.sim.reader import Reader
 from jepsen_like.sim.recorder import Recorder
 from jepsen_like.sim.rights_client import RightsClient
 from jepsen_like.sim.rng import stream
-from jepsen_like.sim.rollout import Rollout, machines_of
+from jepsen_like.sim.rollout import Rollout
 from jepsen_like.sim.schedule import Episode, Schedule, draw_schedule
 from jepsen_like.sim.setup import ReplicaFactory
 from jepsen_like.sim.stock_client import StockClient
 from jepsen_like.sim.task_client import TaskBoard, TaskClient
 from jepsen_like.sim.world import Sink, World
 from jepsen_like.workload.registers import make_machines
+from jepsen_like.workload.releases import machines_of
 from paxos.core.config import Configuration
 from paxos.core.ids import Slot
 from paxos.core.replica import Replica
@@ -194,7 +195,7 @@ class Simulation:
         if caller.number > self._plan.clients:
             return Reader(self.world, caller, schedule, self._invariants)
         if self._rollout is not None:
-            return StockClient(self.world, caller, schedule, histories, self._rollout.model)
+            return StockClient(self.world, caller, schedule, histories, self._rollout)
         if self._plan.locks:
             return LockClient(self.world, caller, schedule, self._invariants, self._fence)
         if self._plan.rights:
@@ -297,7 +298,7 @@ class Simulation:
         if self._kv is not None:
             upgrade_soon(self._admin, stream(self.world.seed, "upgrade"))
         if self._rollout is not None:
-            self._rollout.start()
+            self._rollout.start(self._admin)
 
     def _run_faults(self) -> None:
         world = self.world

@@ -9,8 +9,9 @@ import msgpack
 
 from jepsen_like.sim.client_driver import Caller
 from jepsen_like.sim.invariants import Histories, require
-from jepsen_like.sim.invariants.versions import StockModel, one_wording
+from jepsen_like.sim.invariants.versions import one_wording
 from jepsen_like.sim.pacer import Pacer
+from jepsen_like.sim.rollout import Rollout
 from jepsen_like.sim.schedule import Schedule
 from jepsen_like.sim.world import World
 from jepsen_like.workload.releases import STOCK, Add, Count, Double, Take
@@ -24,7 +25,7 @@ class StockClient(Pacer):
     """A client of ``jepsen_like.workload.releases``. See ``Pacer`` for the other arguments.
 
     Args:
-        model: The reference for reads.
+        rollout: Has the reference for reads, and says when to stop using a command.
     """
 
     turns = "stock operation"
@@ -35,10 +36,11 @@ class StockClient(Pacer):
         caller: Caller,
         schedule: Schedule,
         histories: Histories,
-        model: StockModel,
+        rollout: Rollout,
     ) -> None:
         super().__init__(world, caller, schedule, histories)
-        self._model = model
+        self._rollout = rollout
+        self._model = rollout.model
 
     def finish(self) -> None:
         """Stop the workload, and read a counter."""
@@ -51,7 +53,8 @@ class StockClient(Pacer):
             self._read(key, number, patience)
             return
         usual = (Add(unique, key), Take(unique, key, rng.choice((1, 5, 5000))))
-        command = request_bytes(rng.choice((*usual * 3, Add(unique, key, 7), Double(unique, key))))
+        retiring = () if self._rollout.is_retiring else (Double(unique, key),)
+        command = request_bytes(rng.choice((*usual * 3, Add(unique, key, 7), *retiring)))
         ended = partial(self._command_ended, command, self._histories.begins(), number)
         self._begin(1)
         self._caller.submit(STOCK, [command], patience, [ended])

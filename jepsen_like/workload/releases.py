@@ -1,23 +1,33 @@
-"""Four releases of one typed state machine, which the simulator deploys and rolls back.
+"""The releases of one typed state machine, which the simulator deploys and rolls back.
 
 1. ``Add`` and ``Take`` on counters.
 2. Adds the command ``Double`` and the field ``Add.bonus``, and rewords the error of ``Take``.
-3. Version 2: migrates the state to records. ``Add`` is renamed, and adds one more.
-4. Drops the code of version 1.
+3. Retires ``Double``.
+4. Version 2, in which ``Add`` is renamed and adds one more. Its migration raises. This release also
+   brings a second state machine.
+5. Corrects the migration, which turns the counters into records.
+6. Drops the code of version 1.
 
 Every command has a ``number``, because the simulator detects duplicates by comparing bytes.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any
 
-from paxos.core.state_machine import CommandFailed, Stamp
+from paxos.core.state_machine import CommandFailed, Stamp, StateMachine
 from statemachines import typed
 
 STOCK = "stock"
 """The name of the state machine."""
+
+AUDIT = "audit"
+"""The name of the state machine that is added later."""
+
+FIRST, EXTENDED, RETIRED, FLAWED, BOTH, LAST = range(1, 7)
+"""The releases. Only ``BOTH`` can run every log."""
 
 WORDINGS = ("out of stock", "sold out now")
 """The error of ``Take`` in release 1, and in later releases."""
@@ -172,13 +182,58 @@ def _migrate(old: Counts, at: Stamp) -> Items:
     return Items({key: Item(count, at.slot) for key, count in old.counts.items()})
 
 
+def _flawed_migration(old: Counts, at: Stamp) -> Items:
+    raise KeyError("count")
+
+
+class Audit:
+    """Stores the slot at which its timer fires. Replicas differ unless they add it at one slot."""
+
+    def __init__(self) -> None:
+        self._slot = 0
+
+    def due(self) -> int | None:
+        """Ask for the next batch, once."""
+        return None if self._slot else 0
+
+    def pass_time(self, at: Stamp) -> None:
+        """Store the slot."""
+        self._slot = at.slot
+
+    def apply(self, command: bytes, at: Stamp) -> bytes:
+        """Return the slot."""
+        return self.query(command)
+
+    def query(self, query: bytes) -> bytes:
+        """Return the slot."""
+        return b"%d" % self._slot
+
+    def snapshot(self) -> list[bytes]:
+        """Return the state."""
+        return [self.query(b"")]
+
+    def restore(self, chunks: Iterable[bytes]) -> None:
+        """Replace the state."""
+        self._slot = int(b"".join(chunks))
+
+
+def machines_of(number: int) -> dict[str, StateMachine]:
+    """Return the state machines of a release."""
+    return {STOCK: release(number), **({AUDIT: Audit()} if number >= FLAWED else {})}
+
+
 def release(number: int) -> typed.Machine[Any]:
-    """Return a new state machine with the code of a release, from 1 to 4."""
-    if number == 1:
+    """Return a new state machine with the code of a release."""
+    if number == FIRST:
         return typed.Machine(Counts, FirstAdd, FirstTake, Count)
-    if number == 2:
+    if number == EXTENDED:
         return typed.Machine(Counts, Add, Take, Double, Count)
+    if number == RETIRED:
+        return typed.Machine(Counts, Add, Take, Count)
     requests = (Restock, TakeItems, CountItems)  # version 2 retires Double
-    if number == 3:
-        return typed.Machine(Items, *requests, version=2, previous=release(2), migrate=_migrate)
+    if number < LAST:
+        migrate = _flawed_migration if number == FLAWED else _migrate
+        return typed.Machine(
+            Items, *requests, version=2, previous=release(EXTENDED), migrate=migrate
+        )
     return typed.Machine(Items, *requests, version=2, oldest_version=2)

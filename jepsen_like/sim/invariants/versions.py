@@ -15,10 +15,20 @@ import msgpack
 from jepsen_like.sim.coverage import Marks
 from jepsen_like.sim.invariants.ledger import Ledger
 from jepsen_like.sim.invariants.violation import require
-from jepsen_like.workload.releases import MODULUS, WORDINGS
+from jepsen_like.workload.releases import (
+    AUDIT,
+    EXTENDED,
+    FIRST,
+    FLAWED,
+    MODULUS,
+    RETIRED,
+    STOCK,
+    WORDINGS,
+)
 from paxos.codec import unpack_batch
 from paxos.core.ids import Slot
 from paxos.core.messages import Activate, Submit
+from paxos.core.roster import ROSTER
 from paxos.core.state_machine import CommandFailed, Stamp
 from statemachines.typed import NOT_KNOWN
 
@@ -32,12 +42,15 @@ class StockModel:
 
     Attributes:
         switched_at: The slot of the migration to version 2, or 0.
-        used_addition: Whether a command was accepted that release 1 cannot decode.
+        added_at: The slot that added the second state machine, or 0.
+        unreadable: By release, the slots that accepted a command which it cannot decode.
     """
 
     def __init__(self, ledger: Ledger, marks: Marks) -> None:
         self.switched_at: Slot = 0
-        self.used_addition = False
+        self.added_at: Slot = 0
+        self.unreadable: dict[int, set[Slot]] = {FIRST: set(), RETIRED: set()}
+        self._rosters = 0
         self._ledger = ledger
         self._marks = marks
         self._through: Slot = 0
@@ -55,13 +68,23 @@ class StockModel:
             if value.stamp is None:
                 continue
             for entry in unpack_batch(value.commands):
-                if isinstance(entry, Activate):
+                if isinstance(entry, Activate) and entry.machine == ROSTER:
+                    self._set_roster(entry, slot)
+                    continue
+                if isinstance(entry, Activate) and entry.machine == STOCK:
                     self._activate(entry, slot)
                 text = "the first batch, in slot {}, does not set the version"
                 require(self._active is not None, 20, text, slot)
-                if isinstance(entry, Submit) and not self.used_addition:
-                    self.used_addition = any(map(self._is_addition, entry.commands))
+                for command in entry.commands if isinstance(entry, Submit) else ():
+                    for number in self._releases_without(command):
+                        self.unreadable[number].add(slot)
         return 1 if self._active is None else self._active.version
+
+    def _set_roster(self, entry: Activate, slot: Slot) -> None:
+        if entry.epoch == self._rosters:
+            self._rosters += 1
+            if AUDIT.encode() in entry.schema:
+                self.added_at = slot
 
     def _activate(self, entry: Activate, slot: Slot) -> None:
         before = self._active
@@ -86,15 +109,17 @@ class StockModel:
         count = bisect_right(self._changed_at, slot)
         return self._entries[count - 1] if count else None
 
-    def first_release(self) -> int:
-        """Return the oldest release that can run the activation in the cluster's first batch."""
+    def first_batch(self) -> tuple[Slot, int]:
+        """Return the slot of the cluster's first batch, and the oldest release that can run it."""
         version, accepted = self._accepted[0]
-        return 3 if version == 2 else 2 if "Double" in accepted else 1
+        oldest = FLAWED if version == 2 else EXTENDED if "bonus" in accepted["Add"] else FIRST
+        return self._changed_at[0], oldest
 
-    def _is_addition(self, command: bytes) -> bool:
+    def _releases_without(self, command: bytes) -> tuple[int, ...]:
         name, fields = msgpack.unpackb(command)
-        is_accepted = fields.keys() <= self._accepted[-1][1].get(name, set())
-        return is_accepted and (name == "Double" or "bonus" in fields)
+        if not fields.keys() <= self._accepted[-1][1].get(name, set()):
+            return ()
+        return (FIRST, RETIRED) if name == "Double" else (FIRST,) if "bonus" in fields else ()
 
     def apply(self, command: bytes, at: Stamp) -> bytes:
         """Return the result that a command must have at its slot."""
