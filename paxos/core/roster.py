@@ -18,9 +18,6 @@ from paxos.core.messages import Activate, Support
 ROSTER = ".versions"
 """The name in the roster's entries and reports. No state machine can have it."""
 
-UNKNOWN_MACHINE = "no state machine is named"
-"""The start of the error for a state machine that is not in the roster."""
-
 _SEPARATOR = b"\xff"  # never part of UTF-8
 
 

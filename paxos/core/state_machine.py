@@ -84,6 +84,9 @@ class Stamp(_Place):
         return "calendar" in self.__dict__
 
 
+UNKNOWN_MACHINE = "no state machine is named"
+"""The start of the error for a state machine that the cluster does not run."""
+
 CRASHED = "unhandled exception in the state machine: "
 """From feature level 6 on, precedes the class name of any exception but ``CommandFailed``."""
 

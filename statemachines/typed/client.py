@@ -9,8 +9,7 @@ from functools import partial
 from itertools import repeat
 from typing import Any, Protocol, TypeVar
 
-from paxos.core.roster import UNKNOWN_MACHINE
-from paxos.core.state_machine import CommandFailed
+from paxos.core.state_machine import UNKNOWN_MACHINE, CommandFailed
 from paxos.errors import RequestFailed, RequestForbidden
 from statemachines.common.client import Level, MachineClient
 from statemachines.common.requests import AnswerInvalid

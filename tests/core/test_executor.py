@@ -234,7 +234,7 @@ def test_snapshot_of_other_machines_stops_the_node(
     parts: list[SnapshotPart], error: type[Exception], text: str
 ) -> None:
     with pytest.raises(error, match=text):
-        Log().executor.restore(Snapshot(SnapshotHead(9, 0, 0, b"", GOVERNING), lambda: parts))
+        Log().executor.restore(Snapshot(SnapshotHead(9, 0, 0, b"ran", GOVERNING), lambda: parts))
 
 
 class Wary(Tally):

@@ -14,6 +14,7 @@ from paxos.core.executor import Executor
 from paxos.core.ids import Voter
 from paxos.core.messages import Activate, Reconfigure, Status
 from paxos.core.quorum import Quorums
+from paxos.core.state_machine import UNKNOWN_MACHINE
 from paxos.core.value import Value
 from paxos.core.versions import for_batch
 from paxos.testing.stepped import Stepped
@@ -22,7 +23,7 @@ from tests.core.test_versions import Broken, Notes, Notes2, Notes3, Only3, lette
 
 OLD = {"m": Notes}
 NEW = {"m": Notes, "audit": Notes}
-REFUSED = f"{roster.UNKNOWN_MACHINE} 'audit'; this cluster has: m".encode()
+REFUSED = f"{UNKNOWN_MACHINE} 'audit'; this cluster has: m".encode()
 GOVERNING = (Governing(1, Configuration(1, Quorums.majority([Voter(1, 1)]), feature=FEATURE)),)
 
 

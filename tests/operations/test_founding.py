@@ -172,7 +172,9 @@ def test_machines_that_the_old_cluster_did_not_run_begin_empty_on_every_node(
     task_log = "statemachines.task_log:TaskLog"
     like = replace(old, machines={"another": task_log, **MACHINES, "tasks": task_log})
     made = bootstrap_from(state(THROUGH), replace(founding(old, 3), like=like))
-    assert [sections(made, node) for node in made.urls] == [["", "another", "config", "tasks"]] * 3
+    assert [sections(made, node) for node in made.urls] == [
+        ["", ".versions", "another", "config", "tasks"]
+    ] * 3
     trio.run(_use_all, made)
 
 
@@ -186,16 +188,16 @@ def test_added_machine_that_lacks_version_1_is_refused_before_a_cluster_exists(o
     assert not list(plan.directory.iterdir())
 
 
-def test_node_of_a_cluster_founded_without_a_machine_refuses_to_run_it(old: ClusterFile) -> None:
+def test_restored_cluster_adds_a_machine_that_is_deployed_later(old: ClusterFile) -> None:
     made = bootstrap_from(state(THROUGH), founding(old, 1))
     wider = replace(made, machines={**MACHINES, "tasks": "statemachines.task_log:TaskLog"})
 
     async def start() -> None:
-        async with service.open_node(wider, 1):
-            raise AssertionError("it started")
+        async with service.open_node(wider, 1), service.open_client(wider) as client:
+            await TaskLogClient(client).submit([task_spec("t", "work")])
+            assert await TaskLogClient(client).get("t") is not None
 
-    with pytest.raises(ConfigurationInvalid, match="no state of 'tasks', which this node runs"):
-        trio.run(start)
+    trio.run(start)
 
 
 async def _grow(file: ClusterFile) -> None:
