@@ -18,6 +18,7 @@ from paxos.client.freshness import Answer
 from paxos.client.sync.wrappers import finished
 from paxos.core.state_machine import CommandFailed
 from paxos.edge.saved_conflicts import read_saved
+from paxos.edge.staleness import elapsed
 from paxos.fleet.key_layout import is_setting
 from statemachines.config_copy.requests import (
     Copy,
@@ -33,6 +34,7 @@ from statemachines.edge_config.mvcc import KEY, REVISION, VALUE
 
 OWN_KEYS: Final = 8
 OWN_VALUES: Final = (b"open", b"open", b"shut", None)
+ROUNDING_US: Final = 10
 SHARED_KEYS: Final = ("shared/a", "shared/b")
 
 
@@ -57,6 +59,7 @@ class Program:
         self._shared: dict[bytes, str] = {}  # the key of each acknowledged shared value
         self._revision = 0
         edge.check = self._check_revision
+        edge.check_age = self._check_age
 
     def _about(self) -> Copy:
         return decode_about(self.edge.machine.query(about_query()))
@@ -139,6 +142,19 @@ class Program:
             }
             if self._names(prefix) != {key: at for key, at in state.items() if at}:
                 raise Violation("exact copy", f"{prefix} at {site} is wrong at {about.revision}")
+
+    def _check_age(self, age: int) -> None:
+        """Check that the copy has every setting that was written more than ``age`` us ago."""
+        about, cluster, site = self._about().about, self.edge.cluster, self.edge.site
+        for revision in range(about.revision + 1, len(cluster.revisions)):
+            keys = [item[KEY] for item in cluster.revisions[revision]]
+            if any(key.startswith(about.scope) and is_setting(key) for key in keys):
+                actual = elapsed() - cluster.acknowledged_at[revision]
+                if actual > age + ROUNDING_US:
+                    text = f"{site} reports an age of {age} us, but lacks revision {revision}"
+                    raise Violation("bounded staleness", f"{text}, written {actual} us ago")
+                self.edge.run.note(site, "age checked while behind")
+                return
 
     def _names(self, prefix: str) -> dict[str, int]:
         found: dict[str, int] = {}

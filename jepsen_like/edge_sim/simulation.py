@@ -36,7 +36,7 @@ EXPECTED: Final = (
     *("write acknowledged", "read checked", "equal writes in one batch", "crash", "compaction"),
     *("answer lost", "command arrived late", "upload postponed", "copy brought up to date"),
     *("a write of this site was refused", "a write of this site was put aside"),
-    "odd key written",
+    *("odd key written", "age checked while behind"),
     "certificate unusable: this edge cannot connect to the cluster",
     "data directory not writable: this edge cannot update its copy",
 )
@@ -78,7 +78,7 @@ def _deterministic(seed: int) -> Iterator[None]:
 
 async def _play(run: Run, etcd_rng: random.Random) -> None:
     rng = run.rng
-    cluster = Cluster(keep_revisions=rng.choice([10, 100, 10_000]))
+    cluster = Cluster(keep_revisions=rng.choice([10, 100, 10_000]), lag_s=run.lag_s)
     cluster.apply(put_command("elsewhere/key", b""))
     for number in range(rng.choice([1, 25])):
         cluster.apply(put_command(f"defaults/{number}", b"x" * 1000))

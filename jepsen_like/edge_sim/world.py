@@ -12,13 +12,15 @@ from typing import Any, Final
 
 import trio
 
+from jepsen_like.edge_sim.lagging_replica import LaggingReplica
+from jepsen_like.sim.rng import stream
 from paxos.client.freshness import Answer
 from paxos.core.client_events import Done
 from paxos.core.config import FEATURE
 from paxos.core.state_machine import CommandFailed, Stamp
 from paxos.edge.conflicts import Rules, UploadResult
 from paxos.edge.follower import Follower
-from paxos.edge.staleness import CopyStaleness
+from paxos.edge.staleness import CopyStaleness, elapsed
 from paxos.edge.uplink import Uplink
 from paxos.errors import OutcomeUnknown, RequestRefused
 from paxos.security.settings import CredentialsInvalid
@@ -35,6 +37,9 @@ COMMAND_BYTES_MAX: Final = 4096
 RATE: Final = 2000
 """An edge's download rate in bytes per second, at which a download can outlast the history."""
 
+LAGS_S: Final = (0.0, 0.0, 0.3, 0.9, 3.0)
+"""Choices for the replication lag of the replica that edges follow. 0 means the leader."""
+
 EDGE_LIMITS: Final = EdgeConfigLimits(answer_items_max=3, keep_revisions=200)
 
 
@@ -43,6 +48,7 @@ class Run:
 
     def __init__(self, seed: int, trace: Callable[[str], None] | None) -> None:
         self.rng = random.Random(seed)
+        self.lag_s = stream(seed, "lag").choice(LAGS_S)
         self.marks: Counter[str] = Counter()
         self._trace = trace
 
@@ -84,17 +90,25 @@ class Cluster(Host):
 
     Attributes:
         revisions: The changes of every revision, including compacted ones. Index 0 is empty.
+        replica: Serves watches and bounded-staleness reads, if the run has replication lag.
+        acknowledged_at: When each revision was written, in microseconds.
         changes: The same changes, by the first segment of their keys, such as ``shared/``.
     """
 
-    def __init__(self, keep_revisions: int) -> None:
-        super().__init__(EdgeConfig(EdgeConfigLimits(keep_revisions=keep_revisions)))
+    def __init__(self, keep_revisions: int, lag_s: float = 0.0) -> None:
+        limits = EdgeConfigLimits(keep_revisions=keep_revisions)
+        super().__init__(EdgeConfig(limits))
+        self.replica = LaggingReplica(EdgeConfig(limits), lag_s) if lag_s else None
         self.revisions: list[list[Item]] = [[]]
+        self.acknowledged_at = [0]
         self.changes: defaultdict[str, list[Item]] = defaultdict(list)
 
     def apply(self, command: bytes) -> Answer:
         """Apply a command in a slot of its own."""
-        data = self.machine.apply(command, self.stamp())
+        at = self.stamp()
+        data = self.machine.apply(command, at)
+        if self.replica is not None:
+            self.replica.append(command, at)
         changes: list[Item] = []
         while True:
             query = since_query([""], len(self.revisions) - 1, FORMAT_WITH_LEASES, len(changes))
@@ -104,9 +118,22 @@ class Cluster(Host):
                 break
         if changes:
             self.revisions.append(changes)
+            self.acknowledged_at.append(elapsed())
         for item in changes:
             self.changes[f"{item[KEY].partition('/')[0]}/"].append(item)
         return Answer(self.slot, data)
+
+
+class _CheckedStaleness(CopyStaleness):
+    """A staleness tracker that runs an edge's checks whenever the reported age drops."""
+
+    def __init__(self, edge: Edge) -> None:
+        super().__init__("")
+        self._edge = edge
+
+    def reflects(self, note: int) -> None:
+        super().reflects(note)
+        self._edge.check_age(self.age(elapsed(), 0))
 
 
 class Edge(Host):
@@ -115,6 +142,7 @@ class Edge(Host):
     Attributes:
         faults: The active faults: "link down", "lossy link", "disk full" and "bad certificate".
         results: Every ``UploadResult`` that the edge has reported.
+        check_age: Called with the reported staleness in microseconds, whenever it drops.
         check: Called after each slot.
     """
 
@@ -125,6 +153,7 @@ class Edge(Host):
         self.faults: set[str] = set()
         self.results: list[UploadResult] = []
         self.check: Callable[[], None] = lambda: None
+        self.check_age: Callable[[int], None] = lambda _: None
         self._rules = Rules({"shared/": rule})
         self._snapshot = list(self.machine.snapshot())
         self._log: list[tuple[bytes, Stamp]] = []
@@ -176,7 +205,7 @@ class Edge(Host):
             name="edge",
             local=local,
             rate=RATE,
-            ages=CopyStaleness(""),
+            ages=_CheckedStaleness(self),
             uplink=Uplink(log),
             log=log,
             rng=self.run.rng,
@@ -231,6 +260,7 @@ class ClusterClient:
 
     def __init__(self, edge: Edge) -> None:
         self._edge, self._run, self._cluster = edge, edge.run, edge.cluster
+        self._seen = 0  # the last slot that it read at the leader; later reads are never older
 
     async def _arrives(self) -> bool:
         """Carry one message. If it is lost, return False after the client's timeout."""
@@ -242,10 +272,15 @@ class ClusterClient:
             return False
         return True
 
-    async def read(self, _machine: str, query: bytes, *_: object, **__: object) -> Answer:
+    async def read(
+        self, _machine: str, query: bytes, *_: object, max_age: float | None = None, **__: object
+    ) -> Answer:
         """Run a query."""
         if not await self._arrives():
             raise RequestRefused("no answer before the deadline")
+        if max_age and self._cluster.replica is not None:
+            return self._cluster.replica.read(query, max_age, self._seen)
+        self._seen = self._cluster.slot
         return Answer(self._cluster.slot, self._cluster.machine.query(query))
 
     query = read
@@ -254,12 +289,15 @@ class ClusterClient:
         """Run queries in one round trip."""
         if not await self._arrives():
             raise RequestRefused("no answer before the deadline")
+        self._seen = self._cluster.slot
         return [Done(self._cluster.slot, self._cluster.machine.query(each)) for each in queries]
 
     async def watch_once(self, _machine: str, query: bytes) -> Answer:
         """Wait for the response to a watch, which the client repeats until it arrives."""
         while True:
             if await self._arrives():
+                if self._cluster.replica is not None:
+                    return await self._cluster.replica.watch(query, self._seen)
                 return await self._cluster.watch(query)
 
     async def execute(self, _machine: str, command: bytes) -> Answer:
