@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from itertools import chain, permutations, product
 
-from paxos.core.config import Configuration
+from paxos.core.config import FEATURE_CHAINED_TIME, Configuration
 from paxos.core.ids import NodeId, Voter
 from paxos.core.quorum import Quorums
 
@@ -15,6 +15,10 @@ from paxos.core.quorum import Quorums
 def voter(node: NodeId) -> Voter:
     """Return the voter with this ID. No node ever loses its data directory."""
     return Voter(node, 1)
+
+
+# From that level on, batches differ in a field that consensus ignores, which multiplies the states.
+_FEATURE = FEATURE_CHAINED_TIME - 1
 
 
 @dataclass(frozen=True)
@@ -61,13 +65,13 @@ class Bounds:
         """The bootstrap configuration. Raises ``ConfigurationInvalid`` for unsafe quorums."""
         voters = frozenset(self.nodes[: self.voters])
         quorums = Quorums(voters, *self.quorums) if self.quorums else Quorums.majority(voters)
-        return Configuration(1, quorums)
+        return Configuration(1, quorums, feature=_FEATURE)
 
     @cached_property
     def changed(self) -> Configuration:
         """The configuration with the voters ``change_to``."""
         quorums = Quorums.majority(set(map(voter, self.change_to)))
-        return Configuration(2, quorums, next_node=len(self.nodes) + 1)
+        return Configuration(2, quorums, next_node=len(self.nodes) + 1, feature=_FEATURE)
 
     def symmetries(self) -> Iterable[dict[Voter, Voter]]:
         """Yield every permutation of interchangeable nodes, except the identity.

@@ -21,6 +21,7 @@ class Clock:
         wall_error_us: The injected wall clock error. A positive value means that the clock is
             ahead.
         slept_us: Total suspend time, which the monotonic clock did not count.
+        leaped_s: The sum of the monotonic clock's forward jumps.
         touched_at: Simulation time of the last clock adjustment.
         shown: The last reading.
         shown_at: Simulation time of the last reading.
@@ -31,9 +32,15 @@ class Clock:
         self._offset = offset
         self.wall_error_us = 0
         self.slept_us = 0
+        self.leaped_s = 0.0
         self.touched_at = 0.0
         self.shown_at = 0.0
         self.shown = self.read(0.0)
+
+    @property
+    def rate(self) -> float:
+        """Seconds on this clock per second of simulation time."""
+        return self._rate
 
     @property
     def is_steady(self) -> bool:
@@ -53,6 +60,7 @@ class Clock:
     def leap(self, seconds: float) -> None:
         """Make the monotonic clock jump forward."""
         self._offset += seconds
+        self.leaped_s += seconds
         self.touched_at = self.shown_at
 
     def sleep(self, seconds: float) -> None:

@@ -14,6 +14,7 @@ from functools import partial
 from jepsen_like.checkers.fencing import Fence
 from jepsen_like.sim.client_driver import Caller
 from jepsen_like.sim.invariants import Invariants
+from jepsen_like.sim.invariants.exclusion import Exclusion
 from jepsen_like.sim.pacer import Pacer
 from jepsen_like.sim.schedule import Schedule
 from jepsen_like.sim.world import World
@@ -47,6 +48,7 @@ class LockClient(Pacer):
 
     Args:
         fence: Collects all clients' acquisitions and writes for the final check.
+        exclusion: Checks what all clients believe about the lock.
     """
 
     turns = "lock operation"
@@ -58,10 +60,13 @@ class LockClient(Pacer):
         schedule: Schedule,
         invariants: Invariants,
         fence: Fence,
+        exclusion: Exclusion,
     ) -> None:
         super().__init__(world, caller, schedule, invariants.histories)
         self._marks = invariants.marks
         self._fence = fence
+        self._exclusion = exclusion
+        self._clocks = invariants.ledger.clocks
         self._asked = 0
         self._lease = 0
         self._tokens: list[int] = []  # oldest first; only the last can be current
@@ -69,30 +74,40 @@ class LockClient(Pacer):
     def finish(self) -> None:
         """Stop the workload and request a final lease, which must be granted."""
         self._busy = False
-        self._submit(grant_command(1.0), self._patience_s, 0, self._granted)
+        self._grant(1.0, self._patience_s, 0)
+
+    def _now(self) -> float:
+        return self._clocks.fastest_s(self._world.now)
+
+    def _grant(self, ttl_s: float, patience: float, turn: int) -> None:
+        self._submit(
+            grant_command(ttl_s), patience, turn, partial(self._granted, ttl_s, self._now())
+        )
 
     def _take_turn(self, number: int, rng: random.Random, patience: float) -> None:
         """Obtain, renew or end the lease, acquire the lock, or make a fenced write."""
         timeout = self._plan.timing.election_timeout_s
         chance = rng.random()
         if not self._lease:
-            command = grant_command(rng.choice((0.5, 1.0, 4.0)) * timeout)
-            self._submit(command, patience, number, self._granted)
+            self._grant(rng.choice((0.5, 1.0, 4.0, 8.0)) * timeout, patience, number)
         elif chance < 0.25:
-            self._submit(renew_command(self._lease), patience, number, self._renewed)
+            renewed = partial(self._renewed, self._lease, self._now())
+            self._submit(renew_command(self._lease), patience, number, renewed)
         elif chance < 0.3:
+            self._exclusion.revoking(self._lease)
             self._submit(end_command(self._lease), patience, number, self._ended_lease)
         elif chance < 0.5 or not self._tokens:
             free = Condition(LOCK, "version", "==", 0)
             name = b"%d" % self.number
             command = transaction_command([free], [Put(LOCK, name, lease=self._lease)])
-            self._submit(command, patience, number, self._taken)
+            self._submit(command, patience, number, partial(self._taken, self._lease))
         else:
             stale = rng.random() < STALE_SHARE
             token = rng.choice(self._tokens) if stale else self._tokens[-1]
             mine = Condition(LOCK, "created", "==", token)
             then: list[Operation] = [Put(GUARDED, b"%d" % token)]
             if chance > 0.95:
+                self._exclusion.releasing(token)
                 then.append(Delete(LOCK))
             command = transaction_command([mine], then)
             self._submit(command, patience, number, partial(self._written, token))
@@ -127,18 +142,21 @@ class LockClient(Pacer):
         elif not isinstance(outcome, Done):
             self._world.after(self._think_s, self.finish)
 
-    def _granted(self, outcome: Outcome) -> None:
+    def _granted(self, ttl_s: float, sent_at: float, outcome: Outcome) -> None:
         if isinstance(outcome, Done):
             self._lease = decode_granted(outcome.data).lease
+            self._exclusion.granted(self._lease, ttl_s, sent_at)
 
-    def _renewed(self, outcome: Outcome) -> None:
+    def _renewed(self, lease: int, sent_at: float, outcome: Outcome) -> None:
         if isinstance(outcome, Failed):
             self._lease = 0  # the lease expired
+        elif isinstance(outcome, Done):
+            self._exclusion.renewed(lease, sent_at, self._now())
 
     def _ended_lease(self, _outcome: Outcome) -> None:
         self._lease = 0
 
-    def _taken(self, outcome: Outcome) -> None:
+    def _taken(self, lease: int, outcome: Outcome) -> None:
         if isinstance(outcome, Failed):
             self._lease = 0
         elif isinstance(outcome, Done):
@@ -146,6 +164,7 @@ class LockClient(Pacer):
             if result.succeeded:
                 self._tokens.append(result.revision)
                 self._fence.takes(result.revision)
+                self._exclusion.acquired(result.revision, lease, self._now())
 
     def _written(self, token: int, outcome: Outcome) -> None:
         if isinstance(outcome, Done):

@@ -22,8 +22,10 @@ from jepsen_like.sim.client import SimClient
 from jepsen_like.sim.client_driver import Caller
 from jepsen_like.sim.cluster import Cluster, Machines
 from jepsen_like.sim.fault_budget import FaultBudget
+from jepsen_like.sim.faults.clocks import scramble_wall_clocks
 from jepsen_like.sim.faults.targets import Site
 from jepsen_like.sim.invariants import Violation, require
+from jepsen_like.sim.invariants.exclusion import Exclusion
 from jepsen_like.sim.invariants.kv import KvLog, with_kv_store
 from jepsen_like.sim.kv_client import KvWorker
 from jepsen_like.sim.lock_client import LockClient
@@ -179,6 +181,7 @@ class Simulation:
         self._board = TaskBoard(world) if plan.task_log else None
         self._kv = KvLog(self._invariants) if plan.kv else None
         self._fence = Fence()
+        self._exclusion = Exclusion()
         self._charter = Charter()
         self._clients = [self._make_client(caller, schedule) for caller in callers]
         self._admin = Administrator(self._cluster, self._make_fault_budget)
@@ -197,7 +200,9 @@ class Simulation:
         if self._rollout is not None:
             return StockClient(self.world, caller, schedule, histories, self._rollout)
         if self._plan.locks:
-            return LockClient(self.world, caller, schedule, self._invariants, self._fence)
+            return LockClient(
+                self.world, caller, schedule, self._invariants, self._fence, self._exclusion
+            )
         if self._plan.rights:
             return RightsClient(self.world, caller, schedule, self._invariants, self._charter)
         if self._kv is not None and caller.number > 1:
@@ -291,6 +296,8 @@ class Simulation:
     def _begin(self) -> None:
         if self.world.tracing:
             self.world.say(f"seed {self.world.seed}: {self._plan}")
+        if self._plan.locks and self._plan.faults:
+            scramble_wall_clocks(self._site, stream(self.world.seed, "wall clocks"))
         self._cluster.start()
         for client in self._clients:
             client.start()

@@ -162,6 +162,15 @@ def check_value(found: Wire) -> Value:
         raise wrong_field("a value", found)
     if len(found) == 3:
         return _extended(found)
+    if len(found) == 4:
+        stamp, commands, calendar, follows = found
+        return Value(
+            check_integer(stamp),
+            check_bytes(commands),
+            None,
+            check_integer(calendar),
+            check_integer(follows),
+        )
     stamp, commands = found
     if type(commands) is not bytes:
         raise wrong_field("a value's commands as bytes", commands)
@@ -189,6 +198,8 @@ def pack_items(items: Sequence[object]) -> bytes:
 
 def wire_value(value: Value) -> tuple[object, ...]:
     """Return the fields that represent a slot value on the wire."""
+    if value.follows is not None:
+        return (value.stamp, value.commands, value.calendar, value.follows)
     if value.calendar is not None:
         return (value.stamp, value.commands, value.calendar)
     if value.change is None:

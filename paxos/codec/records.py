@@ -52,6 +52,10 @@ It is also used for a membership change that names its requester.
 """
 
 
+RECORD_VERSION_CHAINED_TIME = 4
+"""The format of records whose value has ``follows``."""
+
+
 _RECORD_ROWS: dict[int, Row] = {
     0x11: (PromisedRecord, (check_ballot,)),
     0x12: (IssuedRecord, (check_ballot,)),
@@ -92,6 +96,8 @@ def _value_in_record(payload: bytes, found: Wire) -> Value:
 
 
 def _version_of(value: Value) -> int:
+    if value.follows is not None:
+        return RECORD_VERSION_CHAINED_TIME
     if value.calendar is not None:
         return RECORD_VERSION_CALENDAR
     if value.change is None:
@@ -131,6 +137,8 @@ _DECODE_RECORD: dict[int, Callable[[bytes], Record]] = {
     0x24: _decode_decided_record,
     0x33: _decode_accepted_record,
     0x34: _decode_decided_record,
+    0x43: _decode_accepted_record,
+    0x44: _decode_decided_record,
 }
 
 

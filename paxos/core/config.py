@@ -81,6 +81,8 @@ FEATURE_REHEARSALS = 8
 """The feature level at which every member rehearses a migration, and versions can be held."""
 FEATURE_ROSTER = 8
 """The feature level at which the log names the state machines, so that one can be added."""
+FEATURE_CHAINED_TIME = 8
+"""The feature level at which a pipelined batch names the timestamp that it was measured from."""
 FEATURE = 8
 """The highest feature level that this release supports."""
 

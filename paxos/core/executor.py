@@ -39,7 +39,7 @@ from paxos.core.errors import CommandUnreadable, ConfigurationInvalid, Invariant
 from paxos.core.ids import SessionId, Slot
 from paxos.core.messages import Malformed, OpenSession, Proved, Result, Status, Submit, VersionEntry
 from paxos.core.recursion import even_recursion_budget
-from paxos.core.replicated_clock import Moment
+from paxos.core.replicated_clock import CHECKPOINT_US, TIMER_CHECKPOINT_US, Moment
 from paxos.core.results import Applied, describe_failure, result_pieces
 from paxos.core.sessions import Session, SessionTable
 from paxos.core.snapshot import SESSIONS, Snapshot, SnapshotHead, SnapshotPart
@@ -193,6 +193,13 @@ class Executor:
         """The replicated time at which a state machine's timer needs a batch, or None."""
         return self._timers.next_batch_at() if self._has_calendar else None
 
+    @property
+    def next_batch_at(self) -> int | None:
+        """The replicated time at which a timer or a checkpoint of the clock needs a batch."""
+        if (due := self.due) is not None:
+            return min(due, self.time + TIMER_CHECKPOINT_US)
+        return self.time + CHECKPOINT_US if self._has_calendar else None
+
     def timer_errors(self) -> dict[str, str]:
         """Return the cause for each state machine whose timer is failing."""
         return self._timers.errors() if self._has_calendar else {}
@@ -255,7 +262,8 @@ class Executor:
             try:
                 if value.commands.startswith(SWITCH_PREFIX):
                     self.versions.switch(self._unpack(value.commands), self._stamp(0))
-                self._advance(value.stamp, value.calendar)
+                self._moment = self._moment.after(value)
+                self._has_calendar |= value.calendar is not None
                 if not self._results_digest:
                     self.versions.start(self._unpack(value.commands), self._stamp(0))
                 if self._timers.machines and self._has_calendar:
@@ -281,16 +289,6 @@ class Executor:
         by = value.commands.decode(errors="replace")
         what = f"change members to configuration {value.change.configuration.version}"
         self.rights.did.append(Did(slot, self._moment.calendar, by, what))
-
-    def _advance(self, stamp: int, calendar: int | None) -> None:
-        time = max(self._moment.time, stamp)
-        if calendar is None:
-            self._moment = Moment(time, time)
-        else:
-            # Keep the offset between ``calendar`` and ``stamp``, even if replicated time is already
-            # past ``stamp``.
-            self._moment = Moment(time, time + calendar - stamp)
-            self._has_calendar = True
 
     def _note_results(self) -> None:
         self._window += self._results_digest[:_RESULTS_BYTES].ljust(_RESULTS_BYTES, b"\0")

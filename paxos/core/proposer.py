@@ -23,7 +23,13 @@ from enum import Enum
 from operator import attrgetter
 
 from paxos.core.ballot import BALLOT_ZERO, Ballot
-from paxos.core.config import FEATURE_CALENDAR, Change, Configuration, Configurations
+from paxos.core.config import (
+    FEATURE_CALENDAR,
+    FEATURE_CHAINED_TIME,
+    Change,
+    Configuration,
+    Configurations,
+)
 from paxos.core.effects import Effect, Persist, Send
 from paxos.core.ids import ClientId, Instant, Slot, Voter
 from paxos.core.limits import Limits, Timing
@@ -446,14 +452,14 @@ class Proposer:
             return accepts
         attempt.pending.note_time(now.monotonic)
         if attempt.next_slot <= decided_through:
-            attempt.next_slot = decided_through + 1
-            attempt.reports = {s: r for s, r in attempt.reports.items() if s > decided_through}
+            self._skip_decided(decided_through, now)
         window_end = decided_through + self._configurations.alpha
         while attempt.next_slot <= window_end:
             slot = attempt.next_slot
             report = attempt.reports.get(slot)
             if report is not None and report.ballot is None:
                 del attempt.reports[slot]
+                self._clock.recovered(report.value, latest_stamp, now)
                 attempt.next_slot += 1  # already decided
                 continue
             reported = report is not None or slot < attempt.highest_reported
@@ -469,16 +475,26 @@ class Proposer:
             batch = None
             if report is not None:
                 value = attempt.reports.pop(slot).value
+                self._clock.recovered(value, latest_stamp, now)
             elif reported:
                 value = NOOP
             else:
-                value, batch = self._new_value(slot, configuration, latest_stamp, now)
+                value, batch = self._new_value(slot, decided_through, latest_stamp, now)
             attempt.next_slot += 1
             attempt.in_flight[slot] = InFlight(value, now.monotonic, batch)
             accepts.append(Accept(self.ballot, slot, value, decided_through))
             attempt.told_through = decided_through
             attempt.notice_at = math.inf
         return accepts
+
+    def _skip_decided(self, decided_through: Slot, now: Instant) -> None:
+        """Skip the slots that were decided at other ballots, which may not be applied yet."""
+        attempt = self._attempt
+        for slot in sorted(slot for slot in attempt.reports if slot <= decided_through):
+            report = attempt.reports.pop(slot)
+            if slot >= attempt.next_slot and report.ballot is None:
+                self._clock.recovered(report.value, 0, now)
+        attempt.next_slot = decided_through + 1
 
     def written(self, ballot: Ballot, slot: Slot) -> None:
         """Record that ``slot`` is durable in the local acceptor, so the next batch can form."""
@@ -537,7 +553,7 @@ class Proposer:
     def start_clock(self, decided_through: Slot, now: Instant) -> None:
         """Initialize the replicated clock when this node starts leading."""
         self._clock.read(self._me, now.wall, now)
-        self._clock.lead(frozenset(self._voters(decided_through)), now)
+        self._clock.lead(frozenset(self._voters(decided_through)), self.ballot)
 
     # --- retransmission and timers ---
 
@@ -717,10 +733,10 @@ class Proposer:
         return pause[1] if pause is not None and pause[0] == slot else b""
 
     def _new_value(
-        self, slot: Slot, configuration: Configuration, latest_stamp: int, now: Instant
+        self, slot: Slot, decided_through: Slot, latest_stamp: int, now: Instant
     ) -> tuple[Value, Batch | None]:
         """Build the value for a slot for which phase 1 reported nothing."""
-        attempt = self._attempt
+        attempt, configuration = self._attempt, self._configurations.at(slot)
         if attempt.change is not None:
             change, attempt.change = attempt.change, None
             by, attempt.changer = attempt.changer.encode(), ""
@@ -743,8 +759,11 @@ class Proposer:
         voters = configuration.quorums.voters
         if configuration.feature < FEATURE_CALENDAR:
             return Value(self._clock.stamp(voters, latest_stamp, now), commands), batch
+        follows = None
+        if slot > decided_through + 1 and configuration.feature >= FEATURE_CHAINED_TIME:
+            follows = max(self._clock.last.time, latest_stamp)
         time, calendar = self._clock.moment(voters, latest_stamp, now)
-        return Value(time, commands, None, calendar), batch
+        return Value(time, commands, None, calendar, follows), batch
 
 
 def goes_on(part: Promise, covered: Slot) -> bool:

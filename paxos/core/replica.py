@@ -935,7 +935,7 @@ class Replica:
             if self.proposer.leading:
                 self._ask_settling(True, now, out)
                 out.extend(self.administration.hand_over(now))
-                if (due := self.executor.due) is not None:
+                if (due := self.executor.next_batch_at) is not None:
                     self.proposer.pass_time(due, self.executor.time, now)
                 if self.activation.is_needed:
                     self.activation.ask(now, out)

@@ -38,10 +38,10 @@ class Stamp(_Place):
         slot: The log slot.
         position: The index of the command in the slot's batch, starting at 0.
         time: Replicated time in microseconds, for leases, retries and other durations. It starts at
-            the wall-clock time of bootstrap, advances with real time, and never decreases, even if
-            the nodes' clocks are changed.
+            the wall-clock time of bootstrap, never decreases, and ignores changes of the nodes'
+            wall clocks. It pauses while all nodes are down, so it is not a date.
         calendar: Wall-clock time in microseconds since the Unix epoch, according to most voters. It
-            jumps forward or backward when their clocks are corrected.
+            includes outages, and jumps forward or backward when their clocks are corrected.
         feature: The cluster's feature level at this slot. Levels below 5 are reported as 1.
         caller: The authenticated name of the client. It is empty unless the cluster has ACLs and
             is at feature level 5 or higher.

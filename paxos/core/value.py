@@ -25,12 +25,16 @@ class Value:
         calendar: The wall-clock time of ``stamp``, in microseconds since the Unix epoch. It is None
             at feature levels below ``FEATURE_CALENDAR``, where ``stamp`` is used both for durations
             and for dates.
+        follows: The replicated time that the leader expected before this batch, if earlier slots
+            were still undecided; see ``paxos.core.replicated_clock``. It is None at feature levels
+            below ``FEATURE_CHAINED_TIME``.
     """
 
     stamp: int | None
     commands: bytes
     change: Change | None = None
     calendar: int | None = None
+    follows: int | None = None
 
     @property
     def is_noop(self) -> bool:

@@ -201,6 +201,14 @@ DATED = Value(1_000, b"commands", None, 5)
 RECORDS_DATED: tuple[Record, ...] = (AcceptedRecord(_BALLOT, 42, DATED), DecidedRecord(42, DATED))
 """Records of format 3 that hold a value with a calendar."""
 
+CHAINED = Value(1_000, b"commands", None, 5, 9)
+
+RECORDS_CHAINED: tuple[Record, ...] = (
+    AcceptedRecord(_BALLOT, 42, CHAINED),
+    DecidedRecord(42, CHAINED),
+)
+"""Records of format 4, whose value names the timestamp that it follows."""
+
 # Small numbers often, and the borders of every width that msgpack has.
 numbers = st.one_of(
     st.integers(0, 300),

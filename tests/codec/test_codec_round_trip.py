@@ -43,6 +43,7 @@ from tests.codec.examples import (
     RECORDS,
     RECORDS_2,
     RECORDS_3,
+    RECORDS_CHAINED,
     RECORDS_DATED,
     blobs,
     firsts,
@@ -128,7 +129,7 @@ def test_tables_as_listed_cover_every_type_once() -> None:
     }
     assert len(set(tags.values())) == len(MESSAGE_TYPES)
     assert sorted([*tags.values(), codec.SUBMIT_NAMED]) == sorted(codec.messages._DECODE)
-    records = (*RECORDS, *RECORDS_2, *RECORDS_3, *RECORDS_DATED)
+    records = (*RECORDS, *RECORDS_2, *RECORDS_3, *RECORDS_DATED, *RECORDS_CHAINED)
     entries = {codec.encode_record(each)[0] for each in records}
     assert entries == set(codec.records._DECODE_RECORD)
 

@@ -15,6 +15,7 @@ from paxos.core.limits import DEFAULT_TIMING, Limits
 from paxos.core.messages import Accept, HeartbeatAnswer, Prepare, Promise, Report
 from paxos.core.proposer import Phase, Proposer, outweighs
 from paxos.core.quorum import Quorums
+from paxos.core.replicated_clock import Moment
 from paxos.core.value import NOOP, Value
 
 ME, SECOND, THIRD = VOTERS = tuple(Voter(node, 100 + node) for node in (1, 2, 3))
@@ -268,13 +269,14 @@ def test_clocks_in_old_promises_do_not_count_although_the_prepare_was_just_repea
 
 def test_stamp_has_the_voters_clock_and_is_fixed_with_the_value() -> None:
     proposer = leading(new(feature=FEATURE_CALENDAR))
+    proposer.note_time(Moment(7, 7), at(0.0))
     proposer.start_clock(0, at(0.0))
     proposer.read_clock(
         THIRD, HeartbeatAnswer(1, proposer.ballot, OLD, True, 0, 3_000_000), at(0.0)
     )
     proposer.submit(7, b"a")
     (accept,) = proposer.propose(0, 7, at(0.5))
-    assert (accept.value.stamp, accept.value.calendar) == (500_000, 1_500_000)
+    assert (accept.value.stamp, accept.value.calendar) == (500_007, 1_500_000)
 
 
 def test_stamp_has_one_part_before_the_feature_that_brings_the_calendar() -> None:

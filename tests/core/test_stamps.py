@@ -6,8 +6,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from paxos.core.ballot import Ballot
 from paxos.core.ids import Instant, Voter
 from paxos.core.replicated_clock import CORRECTION_MIN, Moment, ReplicatedClock
+from paxos.core.value import Value
 
 VOTERS = tuple(Voter(node, 1) for node in range(1, 6))
 
@@ -76,7 +78,7 @@ NOON = 1_700_000_000 * S
 def led(clock: ReplicatedClock, walls: list[int], now: Instant) -> ReplicatedClock:
     """Let a clock read the voters' times of day and begin to lead."""
     show(clock, walls, now)
-    clock.lead(voters(3), now)
+    clock.lead(voters(3), Ballot(1, 1))
     return clock
 
 
@@ -108,6 +110,7 @@ def test_one_clock_put_wrong_moves_nothing() -> None:
 
 def test_calendar_does_not_flicker_with_every_reading() -> None:
     clock = led(ReplicatedClock(), [NOON] * 3, at(0.0))
+    clock.moment(voters(3), 0, at(0.0))
     show(clock, [NOON - CORRECTION_MIN] * 3, at(0.0))
     assert clock.moment(voters(3), 0, at(1.0)) == Moment(NOON + S, NOON + S)
     show(clock, [NOON - CORRECTION_MIN - 1] * 3, at(0.0))
@@ -121,18 +124,18 @@ def test_new_leader_goes_on_by_its_own_clock_where_the_calendar_went_back() -> N
     assert clock.moment(voters(3), NOON + YEAR, at(66.0)) == Moment(NOON + YEAR + 61 * S, NOON + S)
 
 
-def test_new_leader_counts_the_time_that_all_were_down_by_the_calendar() -> None:
+def test_new_leader_counts_the_time_that_all_were_down_only_in_the_calendar() -> None:
     clock = ReplicatedClock()
     clock.applied(Moment(NOON + YEAR, NOON), at(0.0))  # read from its log
     led(clock, [NOON + HOUR] * 3, at(1.0))
-    assert clock.moment(voters(3), 0, at(1.0)) == Moment(NOON + YEAR + HOUR, NOON + HOUR)
+    assert clock.moment(voters(3), 0, at(1.0)) == Moment(NOON + YEAR + S, NOON + HOUR)
 
 
 def test_time_of_a_new_leader_is_fixed_once_whatever_is_read_later() -> None:
     clock = ReplicatedClock()
     clock.applied(Moment(NOON, NOON), at(0.0))
     clock.read(VOTERS[0], NOON + 10 * S, at(10.0))  # a phase-1 quorum may be small
-    clock.lead(voters(3), at(10.0))
+    clock.lead(voters(3), Ballot(1, 1))
     first = clock.moment(voters(3), NOON, at(10.0))
     assert first == Moment(NOON + 10 * S, NOON + 10 * S)
     show(clock, [NOON + HOUR] * 3, at(10.0))
@@ -142,12 +145,13 @@ def test_time_of_a_new_leader_is_fixed_once_whatever_is_read_later() -> None:
 def test_time_of_a_leader_that_has_read_no_clock_goes_on_by_its_own() -> None:
     clock = ReplicatedClock()
     clock.applied(Moment(NOON, NOON + HOUR), at(0.0))
-    clock.lead(voters(3), at(10.0))
+    clock.lead(voters(3), Ballot(1, 1))
     assert clock.moment(voters(3), NOON, at(11.0)) == Moment(NOON + 11 * S, NOON + HOUR + 11 * S)
 
 
 def test_time_goes_on_over_a_sleep_of_the_machine() -> None:
     clock = led(ReplicatedClock(), [NOON], Instant(1.0, NOON))
+    clock.moment(voters(1), 0, Instant(1.0, NOON))
     awake = Instant(2.0, NOON + HOUR, HOUR - S)
     clock.read(VOTERS[0], awake.wall, awake)
     assert clock.moment(voters(1), NOON, awake) == Moment(NOON + HOUR, NOON + HOUR)
@@ -155,6 +159,7 @@ def test_time_goes_on_over_a_sleep_of_the_machine() -> None:
 
 def test_time_goes_on_from_what_an_earlier_leader_proposed_last() -> None:
     clock = led(ReplicatedClock(), [NOON] * 3, at(0.0))
+    clock.moment(voters(3), 0, at(0.5))
     assert clock.moment(voters(3), NOON + YEAR, at(1.0)).time == NOON + YEAR
     assert clock.moment(voters(3), NOON + YEAR, at(2.0)) == Moment(NOON + YEAR + S, NOON + 2 * S)
 
@@ -165,3 +170,17 @@ def test_log_that_gets_a_calendar_goes_on_from_its_latest_stamp() -> None:
     assert clock.stamp(voters(3), stuck, at(3600.0)) == NOON + HOUR
     after = clock.moment(voters(3), stuck, at(3601.0))
     assert after == Moment(stuck + S, NOON + HOUR + S)
+
+
+def test_leaders_that_recover_the_same_batch_choose_different_timestamps() -> None:
+    times = {NOON}
+    for ballot in (Ballot(2, 1), Ballot(2, 2), Ballot(3, 1)):
+        clock = ReplicatedClock()
+        clock.lead(voters(3), ballot)
+        clock.recovered(Value(NOON, b"", None, NOON), 0, at(5.0))
+        times.add(clock.moment(voters(3), 0, at(5.0)).time)
+    assert len(times) == 4
+
+
+def test_first_batch_of_a_cluster_sets_the_time_even_if_its_predecessor_was_lost() -> None:
+    assert Moment(0, 0).after(Value(NOON, b"", None, NOON, NOON - S)) == Moment(NOON, NOON)

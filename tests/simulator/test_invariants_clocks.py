@@ -116,3 +116,26 @@ def test_calendar_that_follows_one_wrong_clock_of_five_is_found() -> None:
     stage.clocks[2].set_wall(-YEAR, 0.0)
     with pytest.raises(Violation, match=r"I17.*enough clocks are correct"):
         stage.stamp(17, 17 * S, EPOCH_US - YEAR)
+
+
+def test_new_leader_may_lose_only_the_time_before_it_saw_the_last_batch() -> None:
+    def resume_at(time: int) -> None:
+        stage = Stage()
+        stage.stamp(10, 10 * S)
+        stage.checker.chosen(1, Value(10 * S, b"x", None, EPOCH_US + 10 * S), stage.voting)
+        stage.clocks[2].read(30)
+        stage.checker.learned(2)
+        stage.stamp(40, time, node=2)
+
+    resume_at(20 * S)
+    with pytest.raises(Violation, match=r"I17.*drifted by"):
+        resume_at(11 * S)
+
+
+def test_chosen_batch_that_adds_more_than_real_time_is_found() -> None:
+    stage = Stage()
+    stage.stamp(1, 1 * S, 0)
+    stage.stamp(2, 3 * S, 0, node=2)
+    stage.checker.chosen(1, Value(1 * S, b"x", None, 0), stage.voting)
+    with pytest.raises(Violation, match=r"I17.*at most 1000000 us have passed"):
+        stage.checker.chosen(2, Value(3 * S, b"x", None, 0), stage.voting)

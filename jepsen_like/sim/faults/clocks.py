@@ -1,8 +1,10 @@
-"""Clock faults: temporary wall clock skew and forward jumps of the monotonic clock."""
+"""Clock faults: skewed or arbitrary wall clocks, and forward jumps of the monotonic clock."""
 
 from __future__ import annotations
 
-from jepsen_like.sim.faults.targets import Begin, Strike, Undo
+import random
+
+from jepsen_like.sim.faults.targets import Begin, Site, Strike, Undo
 
 MINUTE_US = 60 * 1_000_000
 YEAR_US = 365 * 24 * 60 * MINUTE_US
@@ -35,6 +37,19 @@ def clock_jump(strike: Strike) -> Undo | None:
 
     world.after(strike.episode.spell.length_s, put_right)
     return None
+
+
+def scramble_wall_clocks(site: Site, rng: random.Random, share: float = 1.0) -> None:
+    """Set every wall clock up to ten years ahead or behind, and again at random until healed."""
+    world = site.world
+    if not site.active:
+        return
+    for node in site.nodes:
+        if rng.random() < share:
+            node.clock.set_wall(rng.choice((-1, 1)) * int(10 ** rng.uniform(3, 14.5)), world.now)
+            world.effects["clock jump"] += 1
+    pause_s = rng.expovariate(1 / site.plan.timing.election_timeout_s)
+    world.after(pause_s, scramble_wall_clocks, site, rng, rng.random())
 
 
 def time_jump(strike: Strike) -> Undo | None:

@@ -215,6 +215,7 @@ class Invariants:
     def started(self, facts: NodeFacts, replica: Replica) -> None:
         """Called after a replica has recovered from disk."""
         facts.up = True
+        self.ledger.clocks.learned(facts.voter.node)
         facts.full = facts.failed = False
         facts.unwritten.clear()
         facts.reads.clear()
@@ -289,6 +290,7 @@ class Invariants:
         if applied != facts.applied_through:
             self._watermarks.applied(facts, applied)
             self.ages.applied(facts, applied)
+            self.ledger.clocks.learned(facts.voter.node)
         grown = self._grown.get(type(event))
         if grown is not None:
             grown(facts, replica)

@@ -9,9 +9,9 @@ from __future__ import annotations
 from jepsen_like.sim.clock import EPOCH_US, Clock
 from jepsen_like.sim.invariants.violation import require
 from paxos.core.ballot import Ballot
-from paxos.core.config import Configuration
-from paxos.core.ids import NodeId
-from paxos.core.replicated_clock import CORRECTION_MIN
+from paxos.core.config import FEATURE_CHAINED_TIME, Configuration
+from paxos.core.ids import NodeId, Slot
+from paxos.core.replicated_clock import CORRECTION_MIN, FIRST_STEP_MAX, Moment
 from paxos.core.value import Value
 
 ROUNDING_US = 100
@@ -25,9 +25,21 @@ READING_TIMEOUTS = 2
 
 
 class Clocks:
-    """Checks proposed timestamps against the nodes' clocks."""
+    """Checks proposed timestamps against the nodes' clocks.
+
+    Attributes:
+        times: The replicated time of each chosen batch.
+    """
 
     def __init__(self) -> None:
+        self.times: dict[Slot, int] = {}
+        self._moment = Moment(0, 0)  # of the last chosen batch
+        # When each timestamp was created, and the latest such time in the chosen log, both in
+        # microseconds on the fastest clock.
+        self._created: dict[tuple[int | None, int | None], int] = {}
+        self._log_created = 0
+        self._learned: dict[NodeId, float] = {}  # in simulation time
+        self._rate_max = 1.0
         self._clocks: dict[NodeId, Clock] = {}
         self._timeout_s = 0.0
         self._highest = 0  # highest timestamp so far
@@ -46,22 +58,53 @@ class Clocks:
     def add(self, node: NodeId, clock: Clock, timeout_s: float) -> None:
         """Register a node's clock."""
         self._clocks[node] = clock
+        self._rate_max = max(self._rate_max, clock.rate)
         self._timeout_s = timeout_s
 
     def of(self, node: NodeId) -> Clock:
         """Return a node's clock."""
         return self._clocks[node]
 
+    def fastest_s(self, now: float) -> float:
+        """Read an imaginary clock that no node's monotonic clock ever outruns."""
+        clocks = self._clocks.values()
+        return now * self._rate_max + sum(clock.leaped_s for clock in clocks)
+
+    def learned(self, node: NodeId) -> None:
+        """Record that a node started or saw a batch. As leader, it counts time only from here."""
+        if (clock := self._clocks.get(node)) is not None:
+            self._learned[node] = clock.shown_at
+
+    def chosen(self, slot: Slot, value: Value, voting: Configuration) -> None:
+        """Check that the next batch in the log adds no more time than has really passed."""
+        before, self._moment = self._moment.time, self._moment.after(value)
+        self.times[slot] = self._moment.time
+        created = self._created.get((value.stamp, value.calendar))
+        if created is None:
+            return
+        gained, passed = self._moment.time - before, max(0, created - self._log_created)
+        self._log_created = max(self._log_created, created)
+        if before and voting.feature >= FEATURE_CHAINED_TIME:
+            text = "slot {}: replicated time advanced by {} us, but at most {} us have passed"
+            require(gained <= passed + FIRST_STEP_MAX, 17, text, slot, gained, passed)
+
     def proposed(self, ballot: Ballot, value: Value, voting: Configuration, is_new: bool) -> None:
-        """Check a proposed value. ``is_new`` is whether it is the slot's first proposal."""
+        """Check a proposed value. ``is_new`` is whether its proposer has just created it."""
+        if not is_new or value.is_noop:
+            self.learned(ballot.node)
         if value.stamp is None or value.calendar is None:
             return
         clock = self._clocks.get(ballot.node)
         if is_new and clock is not None:
+            self._created[value.stamp, value.calendar] = int(self.fastest_s(clock.shown_at) * 1e6)
             lead = value.stamp - int(clock.shown_at * 1e6)
             self._lead_max = lead if self._lead_max is None else max(self._lead_max, lead)
             self._rises_by_one_clock(ballot, value.stamp, clock.shown.elapsed)
             self._shows_the_truth(ballot, value.stamp, value.calendar, clock.shown_at, voting)
+        else:
+            # A late promise can report a batch, from which the leader then measures again.
+            self._last.pop(ballot, None)
+            self._led.discard(ballot)
         self._highest = max(self._highest, value.stamp)
 
     def _rises_by_one_clock(self, ballot: Ballot, stamp: int, elapsed: int) -> None:
@@ -106,6 +149,9 @@ class Clocks:
         if self._lead is None:
             assert self._lead_max is not None
             self._lead, self._misled = lead, self._lead_max
+        if ballot not in self._led and ballot.node in self._learned:
+            # A new leader cannot count the time before it saw the last batch.
+            self._lead = min(self._lead, self._moment.time - int(self._learned[ballot.node] * 1e6))
         self._led.add(ballot)
         text = "ballot {}: replicated time has drifted by {} us since {} s, across {} leaders"
         drift = lead - self._lead

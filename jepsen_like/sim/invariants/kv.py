@@ -77,7 +77,7 @@ class KvLog:
 
     def __init__(self, invariants: Invariants) -> None:
         self.oracle = KvOracle()
-        self._chosen = invariants.ledger.chosen
+        self._times = invariants.ledger.clocks.times
         self._marks = invariants.marks
         reference = invariants.machines.models[KV]
         assert isinstance(reference, NumberedStore)
@@ -129,8 +129,8 @@ class KvLog:
         """Show the oracle the timestamps of slots in which no timer fired."""
         with _checking():
             for slot in range(self._through + 1, through + 1):
-                if (stamp := self._chosen[slot].stamp) is not None:
-                    self.oracle.pass_time(stamp)
+                if (time := self._times.get(slot)) is not None:
+                    self.oracle.pass_time(time)
         self._through = max(self._through, through)
 
     # --- responses ---

@@ -52,7 +52,9 @@ class Ledger:
             text = "two values at ballot {} in slot {}: {} and {}"
             require(known == value, 3, text, ballot, slot, known, value)
             return
-        self.clocks.proposed(ballot, value, self._timeline.at(slot), not proposals)
+        self.clocks.proposed(
+            ballot, value, self._timeline.at(slot), value not in proposals.values()
+        )
         if proposals or value.is_noop:
             self._mark_proposal(accept, proposals)
         proposals[ballot] = value
@@ -142,6 +144,9 @@ class Ledger:
             self._timeline.chosen(self.chosen_through, through)
             stamp = through.stamp
             if stamp is not None:
+                self.clocks.chosen(
+                    self.chosen_through, through, self._timeline.at(self.chosen_through)
+                )
                 if stamp < self._stamp:
                     self._marks.hit("stamp went back")
                 self._stamp = max(self._stamp, stamp)

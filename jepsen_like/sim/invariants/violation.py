@@ -28,6 +28,7 @@ NAMES = {
     19: "requests are authorized according to the ACL",
     20: "a state machine version takes effect at one slot, once every member supports it",
     21: "the configuration store follows etcd's semantics for keys and leases",
+    22: "two clients never both believe that they hold a lock",
 }
 
 

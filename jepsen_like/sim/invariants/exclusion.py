@@ -1,0 +1,60 @@
+"""Invariant 22: two clients never both believe that they hold a lock.
+
+A client believes that it holds the lock until it sends a release, or until its lease's TTL has
+passed since it sent the last acknowledged grant or renewal.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from jepsen_like.sim.invariants.violation import require
+
+TRUSTED_FRACTION = 0.98
+"""The part of a TTL that simulated clients rely on. Real ones keep a wider margin for drift."""
+
+
+@dataclass(slots=True)
+class _Lease:
+    ttl_s: float
+    renewed_at: float
+
+
+class Exclusion:
+    """The beliefs of all clients about one lock. Times are ``Clocks.fastest_s`` readings."""
+
+    def __init__(self) -> None:
+        self._leases: dict[int, _Lease] = {}
+        self._holders: dict[int, int] = {}  # the lease of each token that was not released
+
+    def granted(self, lease: int, ttl_s: float, sent_at: float) -> None:
+        """Record an acknowledged grant."""
+        self._leases[lease] = _Lease(ttl_s, sent_at)
+
+    def renewed(self, lease: int, sent_at: float, now: float) -> None:
+        """Record an acknowledged renewal."""
+        if (known := self._leases.get(lease)) is not None:
+            known.renewed_at = max(known.renewed_at, sent_at)
+            self._check(now)
+
+    def acquired(self, token: int, lease: int, now: float) -> None:
+        """Record an acknowledged acquisition."""
+        self._holders[token] = lease
+        self._check(now)
+
+    def revoking(self, lease: int) -> None:
+        """Record that a client is about to revoke its lease."""
+        self._leases.pop(lease, None)
+
+    def releasing(self, token: int) -> None:
+        """Record that a client is about to release the lock."""
+        self._holders.pop(token, None)
+
+    def _check(self, now: float) -> None:
+        tokens = [
+            token
+            for token, number in self._holders.items()
+            if (lease := self._leases.get(number)) is not None
+            and now < lease.renewed_at + TRUSTED_FRACTION * lease.ttl_s
+        ]
+        require(len(tokens) < 2, 22, "the holders of the tokens {} all trust their leases", tokens)

@@ -1,0 +1,117 @@
+"""Replicated time across failovers and restarts: it never outruns real time, and loses little."""
+
+from __future__ import annotations
+
+import pytest
+
+from paxos.core.config import FEATURE_CHAINED_TIME, Configuration
+from paxos.core.ids import Instant, Voter
+from paxos.core.messages import Accept, OpenSession
+from paxos.core.quorum import Quorums
+from paxos.core.replicated_clock import CHECKPOINT_US, TIMER_CHECKPOINT_US
+from paxos.core.state_machine import Stamp
+from paxos.testing.stepped import Stepped
+from statemachines.edge_config.lease_requests import grant_command
+from statemachines.edge_config.machine import EdgeConfig
+
+S = 1_000_000
+
+
+class Cluster(Stepped):
+    wall_error = 0
+
+    def _set_clock(self, monotonic: float) -> None:
+        self.now = Instant(monotonic, 10**15 + int(monotonic * S) + self.wall_error)
+
+    def leader(self) -> int:
+        self.run(4, step=0.05)
+        (leader,) = self.leaders()
+        return leader
+
+    def write(self) -> tuple[int, int]:
+        """Wait for a leader, and return the time and calendar of a new batch."""
+        leader = self.leader()
+        self.open_session(leader, 1)
+        return self.replicas[leader].executor.moment
+
+    def restart(self, down_s: float = 0.0) -> None:
+        for node in self.identity:
+            self.stop(node)
+        self.advance(down_s)
+        for node in self.identity:
+            self.start(node)
+
+
+@pytest.mark.parametrize("error", [-3600 * S, 3600 * S])
+def test_wall_clocks_that_jump_before_a_failover_do_not_change_elapsed_time(error: int) -> None:
+    cluster = Cluster()
+    before, _ = cluster.write()
+    cluster.stop(cluster.leader())
+    cluster.wall_error = error
+    after, calendar = cluster.write()
+    assert after - before == pytest.approx(8 * S, abs=0.2 * S)
+    assert calendar == pytest.approx(cluster.now.wall, abs=0.1 * S)
+
+
+def test_outage_of_all_nodes_advances_only_the_calendar() -> None:
+    cluster = Cluster()
+    before, _ = cluster.write()
+    cluster.restart(3600)
+    after, calendar = cluster.write()
+    assert 0 < after - before < 5 * S
+    assert calendar == pytest.approx(cluster.now.wall, abs=0.1 * S)
+
+
+def store_with_a_timer() -> EdgeConfig:
+    store = EdgeConfig()
+    store.apply(grant_command(3600), Stamp(0, 0, 10**15, 10**15))
+    return store
+
+
+@pytest.mark.parametrize(
+    ("machine", "interval"),
+    [(EdgeConfig, CHECKPOINT_US), (store_with_a_timer, TIMER_CHECKPOINT_US)],
+)
+def test_idle_time_up_to_the_last_checkpoint_survives_a_restart(
+    machine: type[EdgeConfig], interval: int
+) -> None:
+    cluster = Cluster((1,), machines=lambda: {"config": machine()})
+    before, _ = cluster.write()
+    slot = cluster.replicas[1].executor.applied_through
+    cluster.run(2.5 * interval / S, step=0.1)
+    assert cluster.replicas[1].executor.applied_through == slot + 2
+    cluster.restart()
+    assert cluster.write()[0] - before > 2 * interval
+
+
+def test_batch_of_a_deposed_leader_adds_no_time_after_a_newer_batch() -> None:
+    cluster = Cluster()
+    cluster.write()
+    cluster.run(40, step=0.1)
+    deposed = cluster.leader()
+    for client in (2, 3):  # two batches that only this leader accepts
+        cluster.submit(deposed, client, OpenSession(client))
+    cluster.messages.clear()
+    cluster.restart()  # the others forget the idle time
+    cluster.stop(deposed)
+    granted, _ = cluster.write()  # replaces the first of the two batches
+    cluster.stop(cluster.leader())
+    cluster.start(deposed)
+    executor = cluster.replicas[cluster.leader()].executor
+    assert executor.applied_through == 3
+    assert executor.time == granted + 1
+    assert 4 * S < cluster.write()[0] - granted < 9 * S
+
+
+@pytest.mark.parametrize("feature", [FEATURE_CHAINED_TIME - 1, FEATURE_CHAINED_TIME])
+def test_only_a_pipelined_batch_at_the_new_feature_level_names_its_predecessor(
+    feature: int,
+) -> None:
+    quorums = Quorums.majority({Voter(node, 100 + node) for node in (1, 2, 3)})
+    cluster = Cluster(founding=Configuration(1, quorums, feature=feature))
+    leader = cluster.leader()
+    for client in (2, 3):
+        cluster.submit(leader, client, OpenSession(client))
+    values = {m.slot: m.value for _, _, m in cluster.messages if isinstance(m, Accept)}
+    assert values[1].follows is None
+    assert values[2].follows == (values[1].stamp if feature == FEATURE_CHAINED_TIME else None)
