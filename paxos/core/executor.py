@@ -262,12 +262,13 @@ class Executor:
             try:
                 if value.commands.startswith(SWITCH_PREFIX):
                     self.versions.switch(self._unpack(value.commands), self._stamp(0))
-                self._moment = self._moment.after(value)
+                before, self._moment = self._moment, self._moment.after(value)
                 self._has_calendar |= value.calendar is not None
                 if not self._results_digest:
                     self.versions.start(self._unpack(value.commands), self._stamp(0))
                 if self._timers.machines and self._has_calendar:
-                    self._timers.fire(self._moment.time, self._stamp)
+                    jumped = self._moment.offset != before.offset
+                    self._timers.fire(self._moment.time, self._stamp, jumped)
                 applied = self._apply_batch(slot, value)
             finally:
                 counter.value += taken

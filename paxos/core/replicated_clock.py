@@ -53,6 +53,11 @@ class Moment(NamedTuple):
     time: int
     calendar: int
 
+    @property
+    def offset(self) -> int:
+        """The calendar minus elapsed time."""
+        return self.calendar - self.time
+
     def after(self, value: Value) -> Moment:
         """Return the time of the log once the batch ``value`` is appended to it."""
         assert value.stamp is not None
@@ -116,7 +121,7 @@ class ReplicatedClock:
         time = max(self.time(latest, now), self.last.time + self._step_min)
         if not self.last.time:
             time = max(0, (self._wall(voters, 1) or 0) + now.elapsed)
-        calendar = time + self.last.calendar - self.last.time
+        calendar = time + self.last.offset
         wall = self._wall(voters, len(voters) // 2 + 1)
         if wall is not None and abs(wall + now.elapsed - calendar) > CORRECTION_MIN:
             calendar = max(0, wall + now.elapsed)
@@ -131,7 +136,7 @@ class ReplicatedClock:
     def _catch_up(self, latest: int, now: Instant) -> None:
         """Continue from an applied batch that this leader neither proposed nor recovered."""
         if latest > self.last.time:
-            calendar = latest + self.last.calendar - self.last.time
+            calendar = latest + self.last.offset
             self.last, self._last_at = Moment(latest, calendar), now.elapsed
 
     def stamp(self, voters: Set[Voter], latest: int, now: Instant) -> int:

@@ -3,6 +3,9 @@
 Every replica calls ``pass_time`` before each batch whose time has reached ``due``, whether or not
 the previous call failed. That rule is replicated. The backoff is not: it only delays the empty
 batches that a leader proposes for a timer, so replicas need not agree on it.
+
+A state machine that derives ``due`` from a date sets ``has_calendar_timers``. While it has a timer,
+``pass_time`` is also called whenever the calendar jumps, for example after an outage.
 """
 
 from __future__ import annotations
@@ -50,13 +53,16 @@ class Timers:
         self._failures: dict[str, _Failure] = {}
         self._unreadable: dict[str, str] = {}  # why the last call of ``due`` failed
 
-    def fire(self, time: int, stamp: Callable[[int, str], Stamp]) -> None:
+    def fire(
+        self, time: int, stamp: Callable[[int, str], Stamp], calendar_jumped: bool = False
+    ) -> None:
         """Fire the timers that are due at ``time``. ``stamp`` takes a position and a machine."""
         for name, machine in self.machines.items():
             hook = "due"
             try:
                 due = checked_due(machine.due())
-                if due is None or due > time:
+                is_outdated = calendar_jumped and getattr(machine, "has_calendar_timers", False)
+                if due is None or (due > time and not is_outdated):
                     if self._failures:
                         self._failures.pop(name, None)
                     continue

@@ -61,6 +61,7 @@ class TaskLog:
         ValueError: A limit exceeds what a snapshot record can hold.
     """
 
+    has_calendar_timers = True  # see ``paxos.core.timers``
     is_task_log = True
     """Marks this state machine as one where ``submit`` and ``claim`` permissions imply ``read``."""
 

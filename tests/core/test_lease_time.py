@@ -115,3 +115,32 @@ def test_only_a_pipelined_batch_at_the_new_feature_level_names_its_predecessor(
     values = {m.slot: m.value for _, _, m in cluster.messages if isinstance(m, Accept)}
     assert values[1].follows is None
     assert values[2].follows == (values[1].stamp if feature == FEATURE_CHAINED_TIME else None)
+
+
+class Alarm(EdgeConfig):
+    """Rings at a date, from which it derives its timer."""
+
+    has_calendar_timers = True
+    date, offset, rang_at = 10**15 + 3660 * S, 0, 0
+
+    def due(self) -> int | None:
+        return None if self.rang_at else self.date - self.offset
+
+    def pass_time(self, at: Stamp) -> None:
+        self.offset = at.calendar - at.time
+        if at.calendar >= self.date:
+            self.rang_at = at.calendar
+
+
+def test_timer_for_a_date_fires_on_time_after_an_outage() -> None:
+    alarms: list[Alarm] = []
+
+    def machines() -> dict[str, Alarm]:
+        alarms.append(Alarm())
+        return {"alarm": alarms[-1]}
+
+    cluster = Cluster((1,), machines=machines)
+    cluster.write()
+    cluster.restart(3600)
+    cluster.run(70, step=0.1)
+    assert alarms[-1].rang_at == pytest.approx(Alarm.date, abs=0.2 * S)
