@@ -1,7 +1,8 @@
 """Unwrapping of single-exception groups at the library's API boundary.
 
 Trio nurseries wrap every exception in a group, which ``except StorageFailed`` would not catch. A
-group that contains exactly one exception is therefore replaced by that exception.
+group that contains exactly one exception is therefore replaced by that exception. So is a group of
+concurrent requests that all failed with the same configuration error.
 """
 
 from __future__ import annotations
@@ -9,17 +10,18 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from paxos.core.errors import ConfigurationInvalid
+
 
 @contextmanager
 def plain_errors() -> Iterator[None]:
-    """Replace a group of exactly one error, however deeply nested, by that error."""
+    """Replace a group of one distinct error, however deeply nested, by that error."""
     try:
         yield
     except BaseExceptionGroup as group:
-        errors = list(_leaves(group))
-        if len(errors) > 1:
+        error, *others = _leaves(group)
+        if not all(_repeats(other, error) for other in others):
             raise
-        error = errors[0]
         cause, context, hidden = error.__cause__, error.__context__, error.__suppress_context__
         try:
             raise error
@@ -27,6 +29,10 @@ def plain_errors() -> Iterator[None]:
             # Re-raising must not make the group appear as the exception's context.
             error.__cause__, error.__context__ = cause, context
             error.__suppress_context__ = hidden
+
+
+def _repeats(other: BaseException, error: BaseException) -> bool:
+    return isinstance(error, ConfigurationInvalid) and repr(other) == repr(error)
 
 
 def _leaves(group: BaseExceptionGroup[BaseException]) -> Iterator[BaseException]:

@@ -28,6 +28,7 @@ from paxos.errors import (
     RequestForbidden,
     RequestRefused,
 )
+from paxos.exception_groups import plain_errors
 from paxos.operations.live import STATUS_TIMEOUT_S, LiveCluster
 from paxos.operations.status import NodeAnswer, answers_of
 from paxos.transport import TransportError
@@ -44,7 +45,7 @@ def run(command: Callable[..., Awaitable[T]], *args: Any) -> T:
         SystemExit: The command was interrupted.
     """
     try:
-        with exit_statuses():
+        with exit_statuses(), plain_errors():
             return trio.run(command, *args, strict_exception_groups=True)
     except KeyboardInterrupt:
         raise SystemExit(INTERRUPTED) from None

@@ -22,6 +22,7 @@ from paxos.core.errors import PaxosError
 from paxos.input.text import read_text
 from paxos.net.peer_identity import ANY, Role, check_name
 from paxos.security import certificates
+from paxos.security.credentials import day
 from paxos.security.revocation import read_revoked
 from paxos.security.settings import NODE, TlsSettings
 from paxos.storage.disk import rename_durably, sync_written
@@ -145,6 +146,47 @@ class Authority:
             )
 
     @property
+    def certificate(self) -> Path:
+        """The path of the CA's certificate."""
+        return self.directory / _AUTHORITY
+
+    def expiry(self) -> float:
+        """Return when the CA's certificate expires, in seconds since the Unix epoch."""
+        return certificates.expiry_of(self.certificate.read_bytes())
+
+    def require_valid(self) -> None:
+        """Check that a certificate that is issued now would be usable.
+
+        Raises:
+            AuthorityRefused: The CA's private key is missing, or its certificate has expired.
+        """
+        self.require_key()
+        if (ends := self.expiry()) <= time.time():
+            raise AuthorityRefused(
+                f"{self.certificate}: the CA's certificate expired on {day(ends)}",
+                "Run `paxos cert renew` first, which also renews the CA.",
+            )
+
+    def extend(self) -> None:
+        """Renew the CA's certificate. The certificates that it has issued stay valid.
+
+        Raises:
+            AuthorityRefused: The CA's private key is missing, or did not sign its certificate.
+            OSError: A file could not be read or written.
+        """
+        self.require_key()
+        key = self.directory / _AUTHORITY_KEY
+        try:
+            renewed = certificates.extend_authority(self.certificate.read_bytes(), key.read_bytes())
+        except ValueError as error:
+            raise AuthorityRefused(
+                f"{self.certificate} expires on {day(self.expiry())}, and cannot be renewed:"
+                f" {error}",
+                f"Restore the matching {key}, or ask the CA's issuer for a new certificate.",
+            ) from error
+        _update_trust(self.certificate, renewed)
+
+    @property
     def revoked(self) -> Path:
         """The path of the revocation list."""
         return self.directory / _REVOKED
@@ -175,14 +217,14 @@ class Authority:
                 replaced, or else the loopback addresses.
 
         Raises:
-            AuthorityRefused: The CA's private key is missing.
+            AuthorityRefused: The CA's private key is missing, or its certificate has expired.
             MakingUnavailable: The ``cryptography`` package is not installed.
             ValueError: The name or a host is invalid.
             OSError: A file could not be read or written.
         """
         check_name(role, name)
-        self.require_key()
-        authority = (self.directory / _AUTHORITY).read_bytes()
+        self.require_valid()
+        authority = self.certificate.read_bytes()
         key = (self.directory / _AUTHORITY_KEY).read_bytes()
         path = self.path(role, name, directory)
         if role is Role.GATEWAY and not hosts:
@@ -193,6 +235,7 @@ class Authority:
         ends = time.strftime(_TIME, time.gmtime(made.ends))
         # Write the register first, because only registered certificates can be revoked.
         _append(self.directory / _ISSUED, f"{made.serial} {ends} {role.value} {name}\n")
+        _update_trust(path.with_name(_AUTHORITY), authority)
         is_bundle = self._cluster == ANY or (role, name) == (Role.NODE, ANY)
         _write(path, made.certificate + made.key + (authority if is_bundle else b""))
         return Issued(role, name, made.serial, made.ends, revoked=False)
@@ -242,10 +285,7 @@ class Authority:
     def _make_plain(self) -> None:
         """Convert the revocation list to UTF-8 with a final newline, so lines can be appended."""
         plain = (read_text(self.revoked).removesuffix("\n") + "\n").encode()
-        if plain != self.revoked.read_bytes():
-            mode = self.revoked.stat().st_mode
-            _write(self.revoked, plain)
-            self.revoked.chmod(mode)
+        _update(self.revoked, plain)
 
     def equip(self, settings: TlsSettings, directory: Path) -> None:
         """Copy the CA certificate and the revocation list to another cluster file's directory.
@@ -285,6 +325,20 @@ def joining(settings: TlsSettings, node: int) -> TlsSettings:
     """
     own = settings.node_certificate.replace(NODE, str(node))
     return replace(settings, certificate=own, key=settings.node_key.replace(NODE, str(node)))
+
+
+def _update_trust(path: Path, authority: bytes) -> None:
+    """Put the CA's current certificate into a CA file that has an older one."""
+    if path.exists():
+        _update(path, certificates.with_authority(path.read_bytes(), authority))
+
+
+def _update(path: Path, data: bytes) -> None:
+    """Replace a file's contents if they differ, and keep its mode."""
+    if data != path.read_bytes():
+        mode = path.stat().st_mode
+        _write(path, data)
+        path.chmod(mode)
 
 
 def _write(path: Path, data: bytes) -> None:

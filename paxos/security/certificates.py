@@ -25,6 +25,8 @@ LOOPBACK_HOSTS = ("localhost", "127.0.0.1", "::1")
 
 _DNS_NAME = re.compile(r"(\*\.)?([a-z0-9_-]{1,63}\.)*[a-z0-9_-]{1,63}", re.ASCII | re.I).fullmatch
 
+_PEM_BLOCK = re.compile(rb"-----BEGIN CERTIFICATE-----[^-]*-----END CERTIFICATE-----")
+
 _CLOCKS_DIFFER = datetime.timedelta(hours=1)
 """Certificates are backdated by this much to tolerate clock skew."""
 
@@ -62,6 +64,48 @@ def make_authority(cluster: str, days: float = AUTHORITY_DAYS) -> Made:
         .add_extension(c.x509.KeyUsage(**only_sign), critical=True)
     )
     return _sign(c, builder, key, key)
+
+
+def expiry_of(certificate: bytes) -> float:
+    """Return when the first certificate in a PEM file expires, in seconds since the Unix epoch."""
+    first = _cryptography().x509.load_pem_x509_certificate(certificate)
+    return float(first.not_valid_after_utc.timestamp())
+
+
+def extend_authority(authority: bytes, authority_key: bytes) -> bytes:
+    """Return a CA's certificate with a new expiry date. All three are in PEM format.
+
+    The name and key stay, so the old and the new CA certificate validate the same certificates.
+    Processes can therefore switch in any order.
+
+    Raises:
+        ValueError: The CA is not self-signed with this key.
+    """
+    c = _cryptography()
+    old = c.x509.load_pem_x509_certificate(authority)
+    key = c.serialization.load_pem_private_key(authority_key, None)
+    if old.issuer != old.subject or old.public_key() != key.public_key():
+        raise ValueError("the CA's certificate is not self-signed with the CA's private key")
+    builder = _builder(c, old.subject, old.subject, key.public_key(), AUTHORITY_DAYS)
+    for each in old.extensions:
+        if not isinstance(each.value, c.x509.SubjectKeyIdentifier):
+            builder = builder.add_extension(each.value, each.critical)
+    return _sign(c, builder, key, key).certificate
+
+
+def with_authority(trusted: bytes, authority: bytes) -> bytes:
+    """Return a CA file in which ``authority`` replaces older certificates of the same CA."""
+    c = _cryptography()
+    new = c.x509.load_pem_x509_certificate(authority)
+
+    def replaced(block: re.Match[bytes]) -> bytes:
+        old = c.x509.load_pem_x509_certificate(block[0])
+        is_same = (old.subject, old.public_key()) == (new.subject, new.public_key())
+        if is_same and old.not_valid_after_utc < new.not_valid_after_utc:
+            return bytes(new.public_bytes(c.serialization.Encoding.PEM)).strip()
+        return block[0]
+
+    return _PEM_BLOCK.sub(replaced, trusted)
 
 
 def issue(

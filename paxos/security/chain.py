@@ -59,7 +59,7 @@ def validate(
     issuers = certificate.get(_ISSUERS, ())
     for issuer in issuers:
         ends = ssl.cert_time_to_seconds(issuer["notAfter"])
-        if ends < who.ends:
+        if ends <= who.ends:
             who = replace(who, ends=ends, expiring_ca=_name(issuer))
     fault = _revocation(certificate, revoked) or _expiry(who) or _distrust(certificate, trusted)
     return replace(who, fault=fault) if fault else who

@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import ssl
+import time
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from paxos.security.chain import certificates_in, peer_certificate
 from paxos.security.settings import CredentialFiles, CredentialsInvalid
+
+_EXPIRED = 10
+"""OpenSSL's ``X509_V_ERR_CERT_HAS_EXPIRED``."""
 
 _INVALID_PURPOSE = 26
 """OpenSSL's ``X509_V_ERR_INVALID_PURPOSE``."""
@@ -127,6 +131,15 @@ def _refuse_password() -> str:
     )
 
 
+def _renewal_hint(files: CredentialFiles, context: ssl.SSLContext) -> str:
+    """Advise on an expired chain. OpenSSL's error does not say which certificate has expired."""
+    fix = "run `paxos cert renew` on the host with the CA key, or ask your own CA for a new one"
+    for ca in context.get_ca_certs():
+        if ssl.cert_time_to_seconds(str(ca["notAfter"])) < time.time():
+            return f"a CA in {files.authority} expired on {ca['notAfter']}; {fix}"
+    return fix
+
+
 def _self_test(
     files: CredentialFiles, client: ssl.SSLContext, server: ssl.SSLContext, usage: str
 ) -> Mapping[str, Any]:
@@ -143,6 +156,8 @@ def _self_test(
         hint = f"the trusted CAs are in {files.authority}"
         if error.verify_code == _INVALID_PURPOSE:
             hint = f"the extended key usage of the certificate and its CAs must allow {usage}"
+        elif error.verify_code == _EXPIRED:
+            hint = _renewal_hint(files, server)
         raise CredentialsInvalid(
             f"{files.certificate}: peers would reject this certificate: {error.verify_message};"
             f" {hint}"

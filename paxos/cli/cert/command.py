@@ -20,7 +20,7 @@ import click
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples, GroupWithExamples
 from paxos.cli.options import ENVIRONMENT, config_option, json_option, read_cluster
-from paxos.cli.output import TROUBLE, Marked, print_json, print_line, print_table
+from paxos.cli.output import TROUBLE, Marked, print_json, print_line, print_table, warn
 from paxos.cluster import FILE_NAME, ClusterFile, dump, with_tls, write_durably
 from paxos.core.errors import ConfigurationInvalid
 from paxos.input.text import read_text
@@ -221,11 +221,16 @@ def issue(
         for host in hosts:
             check_host(host)
         if ca.cluster is None:
-            authority.require_key()
+            authority.require_valid()
             authority.path(Role(role), name, directory).parent.mkdir(parents=True, exist_ok=True)
         elif not (directory / FILE_NAME).exists():
             _hand_over(ca.cluster, authority, directory, Role(role), name)
         made = authority.issue(Role(role), name, days, directory, hosts)
+        if made.ends == authority.expiry():
+            warn(
+                f"this certificate expires with its CA, on {day(made.ends)}",
+                remedy="`paxos cert renew` also renews the CA.",
+            )
     _report(made, authority.path(made.role, name, directory), as_json)
 
 
@@ -234,7 +239,7 @@ def _hand_over(
 ) -> None:
     """Create a directory with a cluster file and the trust files for a certificate holder."""
     check_name(role, name)
-    authority.require_key()
+    authority.require_valid()
     settings = settings_for(role, name)
     directory.mkdir(parents=True, exist_ok=True)
     authority.equip(settings, directory)
@@ -266,6 +271,9 @@ def renew(*, directory: Path | None, days: int, ca: _Ca, as_json: bool) -> None:
     Running processes need no restart: they present the new certificate on their next connection.
     Copy the new files to any other machine that uses them. The old certificates remain valid until
     they expire.
+
+    If the CA's certificate would expire before the new ones, it is renewed too, for ten years and
+    with the same key. This also works after it has expired.
     """
     authority = ca.authority
     with _exit_statuses():
@@ -276,6 +284,13 @@ def renew(*, directory: Path | None, days: int, ca: _Ca, as_json: bool) -> None:
                 Exit.USAGE,
                 f"{directory or authority.directory} contains no certificate of this cluster",
                 "Issue one with `paxos cert issue`.",
+            )
+        if authority.expiry() < time.time() + days * 86_400:
+            authority.extend()
+            warn(
+                f"renewed the CA in {authority.certificate}, until {day(authority.expiry())}",
+                remedy="Every node and client needs it: copy that file or a renewed bundle, or run "
+                "`paxos cert renew --in DIR`.",
             )
         for role, name in present:
             made = authority.issue(role, name, days, directory)

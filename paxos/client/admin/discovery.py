@@ -22,6 +22,7 @@ from paxos.core.errors import ConfigurationInvalid, PaxosError
 from paxos.core.ids import NodeId, RequestName, Slot
 from paxos.core.messages import FindRequest, StatusAnswer, StatusRequest
 from paxos.errors import NoReplicaReachable
+from paxos.exception_groups import plain_errors
 from paxos.net.urls import distinct, plain, troubles_text
 from paxos.transport import Transport
 
@@ -150,9 +151,10 @@ async def ask_nodes(ask: Ask, urls: Iterable[str]) -> dict[str, Told]:
         except NoReplicaReachable as error:
             told[url] = error.reason
 
-    async with trio.open_nursery() as nursery:
-        for url in told:
-            nursery.start_soon(ask_one, url)
+    with plain_errors():
+        async with trio.open_nursery() as nursery:
+            for url in told:
+                nursery.start_soon(ask_one, url)
     return told
 
 
