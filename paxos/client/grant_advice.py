@@ -12,6 +12,11 @@ from itertools import takewhile
 
 from paxos.core.acl import ADMINISTER, IMPERSONATE, MEMBER, PATH_CHARS_MAX, Grant, grant_fault
 
+STORE = "config"
+"""The state machine that ``paxos access`` assumes for ``KEY_RIGHTS`` on a path."""
+
+KEY_RIGHTS = ("read", "write", "lease")
+
 _ADVICE = re.compile(
     r"(.*?; an administrator can )(allow it|grant some): paxos access grant (.+)", re.DOTALL
 )
@@ -23,6 +28,11 @@ def with_valid_advice(reason: str) -> str:
     missing = _parsed(found[3]) if found else None
     if found is None or missing is None:
         return reason
+    if missing.path and missing.right in KEY_RIGHTS:
+        _, named, machine = found[1].partition(f" may not {missing.right} {missing.path} in ")
+        machine = machine.removesuffix("; an administrator can ")
+        if named and machine != STORE:
+            missing = missing._replace(machine=machine)
     grant, action = grantable(missing), found[2]
     if grant.right != ADMINISTER and grant.path != missing.path.removesuffix("/"):
         action = "allow a parent path"

@@ -22,7 +22,7 @@ from typing import Any, NamedTuple
 from paxos.core.config import FEATURE, FEATURE_KV, FEATURE_OWNERS
 from paxos.core.errors import ensure
 from paxos.core.ids import SessionId, Slot
-from paxos.core.state_machine import CommandFailed, Need, Ownership, Stamp
+from paxos.core.state_machine import CommandFailed, Need, Ownership, Stamp, WorkerNeed
 
 ACCESS = ".access"
 """The reserved state machine name for changing and querying the ACL.
@@ -231,6 +231,8 @@ class AccessControlList:
         right, path = need
         includes = machine in self.task_logs or self.feature < FEATURE_OWNERS
         sufficient = (right, *INCLUDED_IN.get(right, ())) if includes else (right,)
+        if isinstance(need, WorkerNeed):
+            sufficient = (right, "claim")
         for who in self.speaks_for(name):
             if (who, ADMINISTER, "") in self._paths:
                 return Grant(who, ADMINISTER)
@@ -437,7 +439,7 @@ def refusal(name: str, missing: Grant) -> NotAllowed:
     what = f"{missing.right} {missing.path}".strip()
     where = f" in {missing.machine}" if missing.machine else ""
     if missing.path:
-        missing = missing._replace(machine="")  # the path is rarely used in another machine
+        missing = missing._replace(machine="")  # a replicated text; clients restore the machine
     return NotAllowed(
         f"{NOT_ALLOWED}{name} may not {what}{where}; an administrator can allow it:"
         f" paxos access grant {missing}"

@@ -225,6 +225,12 @@ class StoredNeed(Need):
     __slots__ = ()
 
 
+class WorkerNeed(Need):
+    """A ``Need`` to read about a task log's workers, which ``submit`` does not imply."""
+
+    __slots__ = ()
+
+
 class Ownership(NamedTuple):
     """A requirement that the caller is ``owner`` or an administrator, from feature level 5 on.
 

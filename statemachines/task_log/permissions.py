@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from paxos.core.state_machine import Need, Ownership, StoredNeed
+from paxos.core.state_machine import Need, Ownership, StoredNeed, WorkerNeed
 from statemachines.common.fields import Fields, fail_malformed, unpack_fields
 from statemachines.common.quota import MAY_SET_QUOTA, QUOTA
 from statemachines.task_log import format as form
@@ -60,11 +60,13 @@ def query_needs(query: bytes, store: TaskStore) -> Iterator[Need]:
     """Yield the permissions that a query or watch requires."""
     fields = unpack_fields(query, form.FORMAT)
     kind = fields[1]
-    if kind in (form.GET, form.EXPLAIN):
+    if kind in (form.NODES, form.EXPLAIN):  # an explanation lists every worker
+        yield WorkerNeed("read")
+    elif kind == form.GET:
         yield _on_task("read", store, _id(fields))
     elif kind == form.LIST:
         yield Need("read", fields[3] if len(fields) > 3 and type(fields[3]) is str else "")
-    elif kind in (form.NODES, form.STATS, QUOTA):
+    elif kind in (form.STATS, QUOTA):
         yield Need("read", None)
     elif kind == form.WATCH:
         scope, name = fields[2:4] if len(fields) > 3 else (None, None)

@@ -44,7 +44,7 @@ def test_path_with_a_leading_slash_is_granted_and_explained(secure: Replicas) ->
         return secure("access", "explain", "pg", "write", key).output.strip()
 
     assert secure("access", "grant", "pg", "write", "/service/pg/").exit_code == 0
-    assert explain("/service/pg//leader") == "yes: pg write /service/pg"
+    assert explain("/service/pg//leader") == "yes: pg write /service/pg --machine config"
     assert explain("service/pg") == "no: paxos access grant pg write service/pg would allow it"
     assert explain("/service//pg") == "no: paxos access grant pg write /service would allow it"
     assert explain("//service") == "no: paxos access grant pg write would allow it"
@@ -91,6 +91,41 @@ def test_grant_that_would_allow_nothing_of_what_was_meant_is_refused(secure: Rep
     ]:
         refused = secure("access", "grant", *words)
         assert (refused.exit_code, why in refused.output) == (2, True), refused.output
+
+
+def test_grant_for_keys_reveals_no_tasks_until_the_advice_is_followed(
+    secure: Replicas, tmp_path: Path
+) -> None:
+    dana = somebody(secure, "dana", tmp_path / "dana")
+    assert secure("access", "grant", "dana", "read", "site-7").exit_code == 0
+    denied = paxos("task", "list", "--kind", "site-7", env=dana)
+    assert denied.exit_code == 1
+    advice = denied.output.partition("allow it: paxos ")[2].split()
+    assert advice[-2:] == ["--machine", "tasks"]
+    assert secure(*advice).exit_code == 0
+    assert paxos("task", "list", "--kind", "site-7", env=dana).exit_code == 0
+
+
+def test_status_names_a_wide_grant_to_administrators_until_it_is_narrowed(
+    secure: Replicas, tmp_path: Path
+) -> None:
+    fay, grant = somebody(secure, "fay", tmp_path / "fay"), ("fay", "read", "site-7")
+    assert secure("access", "grant", *grant, "--machine", "").exit_code == 0
+    wait_until(lambda: "fay read site-7" in secure("status").output, "status names the grant")
+    own = paxos("status", env=fay)
+    assert (own.exit_code, "grants" in own.output) == (0, False)
+    assert secure("access", "grant", *grant).exit_code == 0
+    assert secure("access", "revoke", *grant, "--machine", "").exit_code == 0
+    wait_until(lambda: "grants" not in secure("status").output, "the warning ends")
+    assert paxos("config", "get", "site-7/fps", env=fay).exit_code == 0
+
+
+def test_revoke_without_a_machine_removes_the_wide_grant_too(secure: Replicas) -> None:
+    grant = ("gil", "read", "site-7")
+    for machine in ("", "config"):
+        assert secure("access", "grant", *grant, "--machine", machine).exit_code == 0
+    assert secure("access", "revoke", *grant).exit_code == 0
+    assert secure("access", "explain", *grant).exit_code == 1
 
 
 def test_revoked_right_is_gone_at_once(secure: Replicas, tmp_path: Path) -> None:

@@ -40,6 +40,23 @@ def test_permission_to_submit_a_kind_does_not_read_keys_of_that_name():
     assert not cluster.may_read("alice", "config", config.get_query(SECRET))
 
 
+@pytest.mark.parametrize(
+    ("right", "path", "allowed"),
+    [
+        ("submit", "resize", False),
+        ("submit", "", False),
+        ("read", "resize", False),
+        ("read", "", True),
+        ("claim", "", True),
+    ],
+)
+def test_workers_are_shown_only_with_claim_or_read_on_the_whole_log(right, path, allowed):
+    cluster = AclCluster(Grant("bob", right, "", path))
+    cluster.run("admin", "jobs", tasks.submit_command([tasks.task_spec("t", "resize", b"")]))
+    for query in (tasks.nodes_query(), tasks.explain_query("t")):
+        assert cluster.may_read("bob", "jobs", query) == allowed
+
+
 def test_log_below_feature_level_5_replays_with_the_old_permissions():
     cluster = AclCluster(Grant("worker", "claim"), feature=4)
     cluster.run("worker", "config", READ_IN_A_COMMAND)

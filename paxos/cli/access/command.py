@@ -14,13 +14,14 @@ from typing import TypeVar
 
 import click
 
+from paxos.cli.access.scope import key_machine, task_logs
 from paxos.cli.connect import open_client, run
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples, GroupWithExamples
 from paxos.cli.options import Target, client_options
 from paxos.cli.output import print_json, print_line, print_table, warn
 from paxos.client.access import Access
-from paxos.client.grant_advice import grant_command, grantable
+from paxos.client.grant_advice import KEY_RIGHTS, grant_command, grantable
 from paxos.core.acl import (
     ACCESS,
     ADMINISTER,
@@ -39,8 +40,6 @@ from paxos.net.peer_identity import is_client_name
 from paxos.security.tokens import hash_of, new_token
 
 T = TypeVar("T")
-
-_TASK_LOG = "statemachines.task_log:TaskLog"
 
 EXAMPLES = [
     ("first, make yourself an administrator", "paxos access grant admin administer"),
@@ -67,21 +66,32 @@ def access() -> None:
 who_argument = click.argument("who", metavar="WHO")
 path_argument = click.argument("path", metavar="[PATH]", default="")
 machine_option = click.option(
-    "--machine", default="", metavar="NAME", help="Limit to this state machine. Default: all."
+    "--machine",
+    metavar="NAME",
+    help="The state machine, or '' for all. Default: config for read, write and lease on a PATH, "
+    "and otherwise all.",
 )
 
 
-def _meant(who: str, rights: str, path: str, machine: str) -> list[Grant]:
+def _meant(who: str, rights: str, path: str, machine: str | None) -> list[Grant]:
     """Parse and validate the arguments into one grant per permission."""
     path = path.removesuffix("/")
     grants = [
-        Grant(who, right, machine, path.removeprefix(GROUP) if right == MEMBER else path)
+        Grant(who, right, machine or "", path.removeprefix(GROUP) if right == MEMBER else path)
         for right in map(str.strip, rights.split(","))
     ]
     for grant in grants:
         if fault := grant_fault(grant):
             raise click.UsageError(fault)
     return grants
+
+
+def _scoped(target: Target, grants: list[Grant], path: str, machine: str | None) -> list[Grant]:
+    """Limit the permissions for a key prefix to one state machine, unless --machine was given."""
+    if machine is not None or not path or not any(each.right in KEY_RIGHTS for each in grants):
+        return grants
+    store = run(key_machine, target)
+    return [each._replace(machine=store) if each.right in KEY_RIGHTS else each for each in grants]
 
 
 def _refuse_slips(target: Target, grant: Grant) -> None:
@@ -124,7 +134,7 @@ def _refuse_slips(target: Target, grant: Grant) -> None:
 @path_argument
 @machine_option
 @client_options
-def grant(target: Target, *, who: str, rights: str, path: str, machine: str) -> None:
+def grant(target: Target, *, who: str, rights: str, path: str, machine: str | None) -> None:
     """Grant permissions to WHO, at PATH and below.
 
     WHO is the name in a certificate, a node such as "node 3", group:NAME, or everyone. RIGHT is a
@@ -142,6 +152,7 @@ def grant(target: Target, *, who: str, rights: str, path: str, machine: str) -> 
     grants = _meant(who, rights, path, machine)
     for each in grants:
         _refuse_slips(target, each)
+    grants = _scoped(target, grants, path, machine)
 
     async def change(rights: Access) -> list[Grant]:
         told = await rights.everything()
@@ -180,7 +191,7 @@ def grant(target: Target, *, who: str, rights: str, path: str, machine: str) -> 
 @path_argument
 @machine_option
 @client_options
-def revoke(target: Target, *, who: str, rights: str, path: str, machine: str) -> None:
+def revoke(target: Target, *, who: str, rights: str, path: str, machine: str | None) -> None:
     """Revoke one or all of WHO's grants.
 
     Takes effect immediately, including for open connections and pending watches. Permissions that
@@ -188,12 +199,14 @@ def revoke(target: Target, *, who: str, rights: str, path: str, machine: str) ->
     grant applies.
     """
     wanted = _meant(who, rights, path, machine) if rights else []
+    scoped = _scoped(target, wanted, path, machine)
 
     async def change(rights: Access) -> list[Grant]:
-        gone = wanted
-        if not gone:
-            told = await rights.everything()
-            gone = sorted(each for each in told.rights.grants if each.who == who)
+        existing = (await rights.everything()).rights.grants
+        gone = [] if wanted else sorted(each for each in existing if each.who == who)
+        for wide, narrow in zip(wanted, scoped, strict=True):
+            # Either one would keep the permission in effect.
+            gone += sorted(existing.keys() & {wide, narrow}) or [narrow]
         if not gone:
             raise CommandError(
                 Exit.REFUSED, f"{who} has no grants", "`paxos access list` shows all grants."
@@ -288,7 +301,7 @@ def list_(target: Target, *, mine: bool) -> None:
 @path_argument
 @machine_option
 @client_options
-def explain(target: Target, *, who: str, right: str, path: str, machine: str) -> None:
+def explain(target: Target, *, who: str, right: str, path: str, machine: str | None) -> None:
     """Check a permission and show the grant that allows it.
 
     Exits with status 1 if WHO does not have the permission RIGHT. Any client may check its own
@@ -302,6 +315,8 @@ def explain(target: Target, *, who: str, right: str, path: str, machine: str) ->
     elif right == IMPERSONATE:
         _refuse_slips(target, asked)
 
+    (scoped,) = _scoped(target, [asked], path, machine)
+
     async def find() -> tuple[bool, Grant | None]:
         async with open_client(target) as client:
             with _names_needed():
@@ -309,13 +324,11 @@ def explain(target: Target, *, who: str, right: str, path: str, machine: str) ->
                 if told.me != who or not told.rights.grants or asked.right == IMPERSONATE:
                     told = await Access(client).everything()
             told.rights.feature = (await client.governing()).configuration.feature
-        if target.file is not None:
-            machines = target.file.machines
-            told.rights.task_logs = [name for name in machines if machines[name] == _TASK_LOG]
+        told.rights.task_logs = task_logs(target)
         if asked.right == IMPERSONATE:
             return bool(told.rights.grants), told.rights.impersonation(who, asked.path)
         need = Need(asked.right, asked.path)
-        return bool(told.rights.grants), told.rights.why(who, machine, need)
+        return bool(told.rights.grants), told.rights.why(who, scoped.machine, need)
 
     has_rights, found = run(find)
     allowed = found is not None or not has_rights

@@ -16,6 +16,7 @@ from typing import Any
 import click
 
 import transports
+from paxos.cli.access.scope import wide_grants
 from paxos.cli.connect import ask_statuses, run
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
@@ -98,6 +99,9 @@ def status(target: Target, check: bool) -> None:
         if different:
             raise CommandError(Exit.DIFFERENT, different.text, different.remedy)
     else:
+        secure = tuple(each.url for each in answers if (each.document or {}).get("certificate"))
+        if secure:
+            found += run(wide_grants, target, secure)
         _print_for_people(document, [different, *found] if different else found)
         if different:
             sys.exit(Exit.DIFFERENT)

@@ -1,0 +1,90 @@
+"""The state machine that a grant applies to if the command line names none.
+
+In the ACL, a grant without a state machine applies to all of them, so the key prefix ``site-7``
+would also match the task kind ``site-7``. The command line therefore names one.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import click
+
+from paxos.cli.connect import open_client
+from paxos.cli.options import Target
+from paxos.client.client import Client
+from paxos.client.grant_advice import KEY_RIGHTS, STORE
+from paxos.core.acl import ACCESS, read_answer
+from paxos.core.state_machine import CommandFailed
+from paxos.errors import RequestForbidden, RequestRefused
+from paxos.operations.diagnostics import Diagnostic
+from paxos.operations.live import STATUS_TIMEOUT_S
+
+_TASK_LOG = "statemachines.task_log:TaskLog"
+
+LISTED_MAX = 10
+"""The most grants that one diagnostic names."""
+
+
+def task_logs(target: Target) -> list[str]:
+    """Return the names of the cluster's task logs."""
+    if target.file is None:
+        return ["tasks"]
+    return [name for name, kind in target.file.machines.items() if kind == _TASK_LOG]
+
+
+async def machine_names(client: Client) -> list[str]:
+    """Return the names of the cluster's state machines."""
+    names = ""
+    try:
+        await client.read("?", b"", level="local")
+    except CommandFailed as error:  # every release lists them in this error, and nowhere else
+        names = str(error).partition("; this cluster has: ")[2]
+    return names.split(", ")
+
+
+async def key_machine(target: Target) -> str:
+    """Return the configuration store, or else the only state machine that a path can refer to."""
+    async with open_client(target) as client:
+        names = await machine_names(client)
+    if STORE in names:
+        return STORE
+    candidates = [name for name in names if name not in task_logs(target)] or names
+    if len(candidates) > 1:
+        raise click.UsageError(f"give --machine with one of {', '.join(names)}")
+    return candidates[0]
+
+
+async def wide_grants(target: Target, urls: tuple[str, ...]) -> list[Diagnostic]:
+    """Report the grants for a path that apply to several state machines, asking ``urls``."""
+    reachable = replace(target, endpoints=urls, file=None)
+    try:
+        async with open_client(reachable, STATUS_TIMEOUT_S) as client:
+            _, acl = read_answer((await client.read(ACCESS, b"all", level="local")).data)
+            names = await machine_names(client)
+    except (RequestForbidden, CommandFailed):
+        return []  # only an authenticated administrator may see grants
+    except RequestRefused as error:
+        return [Diagnostic(f"the grants could not be checked: {error.reason}")]
+    # Of the permissions for keys, a task log uses only read.
+    stores = [name for name in names if name not in task_logs(target)]
+    wide = [
+        str(grant)
+        for grant in sorted(acl.grants)
+        if grant.path
+        and not grant.machine
+        and grant.right in KEY_RIGHTS
+        and len(names if grant.right == "read" else stores) > 1
+    ]
+    if not wide:
+        return []
+    more = f"; and {len(wide) - LISTED_MAX} more" if len(wide) > LISTED_MAX else ""
+    text = (
+        f"these grants apply to their path in every state machine ({', '.join(names)}):"
+        f" {'; '.join(wide[:LISTED_MAX])}{more}"
+    )
+    remedy = (
+        "for each, run `paxos access grant WHO RIGHT PATH --machine NAME`, then"
+        " `paxos access revoke WHO RIGHT PATH --machine ''`"
+    )
+    return [Diagnostic(text, remedy)]

@@ -1,0 +1,15 @@
+"""The permissions that reveal a task log's workers."""
+
+from __future__ import annotations
+
+import pytest
+
+from paxos.core.acl import AccessControlList, Grant, change
+from paxos.core.state_machine import WorkerNeed
+
+
+@pytest.mark.parametrize("right", ["read", "claim", "submit"])
+def test_worker_need_is_met_by_read_and_claim_but_not_by_submit(right: str) -> None:
+    acl = AccessControlList()
+    acl.restore([change("grant", [Grant("bob", right)])])
+    assert (acl.why("bob", "tasks", WorkerNeed("read")) is None) == (right == "submit")
