@@ -66,6 +66,7 @@ class TaskLog:
     """Marks this state machine as one where ``submit`` and ``claim`` permissions imply ``read``."""
 
     def __init__(self, limits: TaskLogLimits = DEFAULT_LIMITS) -> None:
+        self._hides_nodes = False  # from the caller of the current command
         if max(limits.depends_on_max, limits.labels_max) > _RECORD_ITEMS_MAX:
             raise ValueError(f"a task can have at most {_RECORD_ITEMS_MAX} dependencies and labels")
         self._limits = limits
@@ -110,6 +111,7 @@ class TaskLog:
         """
         fields = unpack_fields(command, FORMAT)
         kind = fields[1]
+        self._hides_nodes = permissions.hides_nodes(at)
         handler = self._commands.get(kind)
         self._rules.enforces_quota = at.feature >= FEATURE_QUOTAS
         if (
@@ -248,6 +250,8 @@ class TaskLog:
         if not self._nodes.could_run(spec, able):
             reason = placement.impossible(self._nodes.job(spec), self._nodes.places)
             if reason:
+                if self._hides_nodes:
+                    reason = "no node could run it: check its labels, demand and node kind"
                 raise CommandFailed(f"task {spec.id} cannot be met: {reason}")
 
     def _missing(self, spec: TaskSpec) -> tuple[str, ...]:

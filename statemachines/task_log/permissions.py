@@ -9,7 +9,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from paxos.core.state_machine import Need, Ownership, StoredNeed, WorkerNeed
+from paxos.core.config import FEATURE_HIDDEN_PATHS
+from paxos.core.state_machine import Need, Ownership, Stamp, StoredNeed, WorkerNeed
 from statemachines.common.fields import Fields, fail_malformed, unpack_fields
 from statemachines.common.quota import MAY_SET_QUOTA, QUOTA
 from statemachines.task_log import format as form
@@ -78,6 +79,11 @@ def query_needs(query: bytes, store: TaskStore) -> Iterator[Need]:
             yield Need("claim") if scope == form.WORK else Need("read")
     else:
         fail_malformed("unknown query")
+
+
+def hides_nodes(at: Stamp) -> bool:
+    """Return whether a refusal must not name workers, which an ACL may hide from the caller."""
+    return bool(at.caller) and at.feature >= FEATURE_HIDDEN_PATHS
 
 
 def _id(fields: Fields) -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import re
 import shlex
+from unittest.mock import AsyncMock
 
 import click
 import pytest
@@ -115,6 +116,7 @@ def follow(tmp_path, monkeypatch):
     """Run advice up to the point where it would contact the cluster, and return its grants."""
     assert paxos("init", str(tmp_path / "c"), "--replicas", "1").exit_code == 0
     monkeypatch.setattr(access, "_ask", lambda _target, _change: [])
+    monkeypatch.setattr(access, "key_machine", AsyncMock(return_value="config"))
 
     def run(message):
         advice = with_valid_advice(str(message))

@@ -57,6 +57,16 @@ def test_workers_are_shown_only_with_claim_or_read_on_the_whole_log(right, path,
         assert cluster.may_read("bob", "jobs", query) == allowed
 
 
+@pytest.mark.parametrize(("feature", "is_named"), [(5, True), (6, False)])
+def test_refused_submission_names_workers_only_while_replicas_compare_texts(feature, is_named):
+    cluster = AclCluster(Grant("bob", "submit"), feature=feature)
+    node = tasks.node_spec("payroll-1", "cloud", lease=60_000_000)
+    cluster.run("admin", "jobs", tasks.register_command(node))
+    task = tasks.task_spec("t", "resize", b"", labels={"gpu": "yes"})
+    refusal = cluster.refusal("bob", "jobs", tasks.submit_command([task]))
+    assert ("no node could run it" in refusal, "payroll-1" in refusal) == (True, is_named)
+
+
 def test_log_below_feature_level_5_replays_with_the_old_permissions():
     cluster = AclCluster(Grant("worker", "claim"), feature=4)
     cluster.run("worker", "config", READ_IN_A_COMMAND)

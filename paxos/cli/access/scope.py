@@ -16,7 +16,7 @@ from paxos.client.client import Client
 from paxos.client.grant_advice import KEY_RIGHTS, STORE
 from paxos.core.acl import ACCESS, read_answer
 from paxos.core.state_machine import CommandFailed
-from paxos.errors import RequestForbidden, RequestRefused
+from paxos.errors import RequestRefused
 from paxos.operations.diagnostics import Diagnostic
 from paxos.operations.live import STATUS_TIMEOUT_S
 
@@ -62,7 +62,7 @@ async def wide_grants(target: Target, urls: tuple[str, ...]) -> list[Diagnostic]
         async with open_client(reachable, STATUS_TIMEOUT_S) as client:
             _, acl = read_answer((await client.read(ACCESS, b"all", level="local")).data)
             names = await machine_names(client)
-    except (RequestForbidden, CommandFailed):
+    except CommandFailed:
         return []  # only an authenticated administrator may see grants
     except RequestRefused as error:
         return [Diagnostic(f"the grants could not be checked: {error.reason}")]
