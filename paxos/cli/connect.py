@@ -8,12 +8,12 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 import trio
 
-from paxos import service
+from paxos import connect
 from paxos.cli.exits import INTERRUPTED, CommandError, Exit
 from paxos.cli.options import Seconds, Target
 from paxos.client.client import Client
@@ -30,9 +30,11 @@ from paxos.errors import (
 )
 from paxos.exception_groups import plain_errors
 from paxos.operations.live import STATUS_TIMEOUT_S, LiveCluster
-from paxos.operations.status import NodeAnswer, answers_of
 from paxos.transport import TransportError
 from statemachines.common.requests import AnswerInvalid, RequestInvalid
+
+if TYPE_CHECKING:
+    from paxos.operations.status import NodeAnswer
 
 T = TypeVar("T")
 
@@ -120,7 +122,7 @@ async def open_client(
 ) -> AsyncIterator[Client]:
     """Open a client for the target's replicas. For ``silence_s``, see ``silence_option``."""
     timeout_s = target.timeout_s if timeout_s is None else timeout_s
-    async with service.open_client(
+    async with connect.open_client(
         target.source, timeout=timeout_s, watch_silence=silence_s
     ) as client:
         yield client
@@ -154,4 +156,6 @@ def status_client(target: Target, *, patient: bool = False) -> LiveCluster:
 
 async def ask_statuses(target: Target, *, patient: bool = False) -> list[NodeAnswer]:
     """Fetch each replica's status: the target's endpoints in order, then any newer members."""
+    from paxos.operations.status import answers_of  # lazy: it imports the executor and logging
+
     return answers_of(await status_client(target, patient=patient).ask_members(), target.urls)

@@ -7,7 +7,6 @@ that the two copies match.
 
 from __future__ import annotations
 
-import importlib
 import sys
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
@@ -17,6 +16,7 @@ import click
 
 from paxos.cli.exits import INTERRUPTED
 from paxos.cli.help_examples import GroupWithExamples
+from paxos.cli.lazy_commands import load_command
 from paxos.cli.standard_streams import standard_streams
 from paxos.logging.escape import escape_block
 
@@ -42,12 +42,7 @@ class LazyGroup(GroupWithExamples):
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         """Import and return a command, or return None if the name is unknown."""
-        if cmd_name not in self.lazy:
-            return None
-        module, _, attribute = self.lazy[cmd_name][0].partition(":")
-        command = getattr(importlib.import_module(module), attribute)
-        assert isinstance(command, click.Command)
-        return command
+        return load_command(self.lazy[cmd_name][0]) if cmd_name in self.lazy else None
 
     def invoke(self, ctx: click.Context) -> Any:
         """Run a command; exit with status 130 on Ctrl-C, even while it is being imported."""
@@ -246,7 +241,7 @@ Exit status, for every command:
 
 def _print_version(ctx: click.Context, _param: click.Parameter, asked: bool) -> None:
     if asked:
-        from paxos.runtime.status import version
+        from paxos.release import version
 
         click.echo(f"paxos {version()}")
         ctx.exit()

@@ -24,7 +24,6 @@ from paxos.cluster.reader import parse
 from paxos.cluster.writer import dump, write_durably
 from paxos.core.ids import NodeId
 from paxos.runtime.options import NodeOptions
-from paxos.security import authority
 
 
 def found(
@@ -62,6 +61,8 @@ def found(
         StorageError: A data directory could not be created.
         OSError: The directory or the file could not be written.
     """
+    from paxos.security import authority  # lazy, for faster client startup
+
     directory = Path(directory)
     if directory.exists() and (not directory.is_dir() or any(directory.iterdir())):
         raise ClusterFileInvalid(

@@ -27,8 +27,8 @@ from prometheus_client.registry import Collector
 
 from paxos.core.config import Part
 from paxos.core.messages import Status
+from paxos.release import version
 from paxos.runtime.request_stats import LATENCY_BOUNDS_S, RequestTotals
-from paxos.runtime.status import version
 from paxos.security.credentials import listening
 
 if TYPE_CHECKING:

@@ -10,14 +10,13 @@ import platform
 import time
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
-from functools import cache
-from importlib import metadata
 from typing import TYPE_CHECKING, Any
 
 from paxos.codec.configuration_json import configuration_fields
 from paxos.core.config import FEATURE, Governing, Part
 from paxos.core.ids import NodeId, Slot
 from paxos.core.messages import SnapshotName
+from paxos.release import version
 from paxos.runtime.command_errors import difference_fields
 from paxos.runtime.request_stats import RequestTotals
 from paxos.security.credentials import day, listening, warning
@@ -27,18 +26,6 @@ if TYPE_CHECKING:
     from paxos.runtime.removal import Removal
     from paxos.runtime.snapshots.store import Progress
     from statemachines.common.quota import Usage
-
-
-DISTRIBUTION = "multipaxos"
-
-
-@cache
-def version() -> str:
-    """Return the version of this library, or "unknown" if it is not installed."""
-    try:
-        return metadata.version(DISTRIBUTION)
-    except metadata.PackageNotFoundError:
-        return "unknown"
 
 
 @dataclass(slots=True)

@@ -38,7 +38,7 @@ from paxos.operations.backups import (
     verify_backup,
 )
 from paxos.operations.live import LiveCluster
-from paxos.runtime.status import version
+from paxos.release import version
 
 VERIFY_EXAMPLE = "paxos backup --verify monday.backup"
 

@@ -1,0 +1,32 @@
+"""Short commands do not import what only a node needs."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+
+import pytest
+
+from tests.cli.replicas import Replicas
+
+pytestmark = pytest.mark.processes
+
+NODE_ONLY = {"structlog", "asyncio", "paxos.core.executor", "statemachines.edge_config.machine"}
+
+
+def imported_by(*arguments: str) -> set[str]:
+    command = [sys.executable, "-X", "importtime", "-m", "paxos.cli", *arguments]
+    done = subprocess.run(command, capture_output=True, text=True, check=True)
+    modules = {line.rpartition("|")[2].strip() for line in done.stderr.splitlines()}
+    assert "click" in modules
+    return modules
+
+
+def test_version_imports_neither_a_client_nor_a_node() -> None:
+    assert not imported_by("--version") & {"trio", "paxos.core", *NODE_ONLY}
+
+
+def test_config_get_imports_no_node(tcp_cluster: Replicas) -> None:
+    assert tcp_cluster("config", "put", "startup", "1").exit_code == 0
+    modules = imported_by("config", "get", "startup", "--config", str(tcp_cluster.config))
+    assert not modules & NODE_ONLY
