@@ -79,6 +79,7 @@ LINES = (
             # One msgpack packer per thread. Its output does not depend on the thread.
             "paxos.codec.packer",
             "paxos.core.config.FEATURE_EXACT_REQUESTS",
+            "paxos.core.config.FEATURE_HIDDEN_PATHS",
             "paxos.core.config.FEATURE_KV",
             "paxos.core.config.FEATURE_QUOTAS",
             "paxos.core.errors",

@@ -109,7 +109,7 @@ def test_command_that_is_interrupted_while_it_is_loaded_exits_130(
     def interrupted(name: str) -> None:
         raise KeyboardInterrupt
 
-    monkeypatch.setattr("paxos.cli.program.importlib.import_module", interrupted)
+    monkeypatch.setattr("paxos.cli.lazy_commands.importlib.import_module", interrupted)
     assert run("member", "list").exit_code == 130
 
 

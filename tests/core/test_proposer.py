@@ -596,3 +596,15 @@ def test_reports_of_slots_that_were_decided_elsewhere_are_dropped() -> None:
         proposer.handle_decided(slot, V)
     assert propose(proposer, decided=3) == []
     assert proposer._attempt.reports == {}
+
+
+def test_batch_after_skipped_slots_is_measured_from_the_last_decided_one() -> None:
+    proposer = leading(new(feature=FEATURE_CALENDAR))
+    proposer.start_clock(0, at(0.0))
+    # Slot 1 was only reported, and a snapshot covers it. Slot 2 is decided, but not yet applied.
+    proposer._merge(Report(1, OLD, Value(90_000_000, b"lost", None, 0)))
+    proposer.handle_decided(2, Value(5_000_000, b"decided", None, 0))
+    assert proposer.propose(2, 0, at(30.0)) == []
+    proposer.submit(7, b"a")
+    (accept,) = proposer.propose(2, 0, at(31.0))
+    assert accept.value.stamp == 6_000_000

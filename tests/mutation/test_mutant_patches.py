@@ -48,7 +48,7 @@ def test_known_bug_says_what_it_breaks_and_names_what_finds_it(bug: Patch) -> No
 
 def test_each_invariant_has_a_known_bug_that_it_finds() -> None:
     found = {bug.expected[0] for bug in BUGS if len(bug.expected) == 1}  # by nothing else
-    edge_properties = {"exactly-once upload", "progress", "read-your-writes"}
+    edge_properties = {"exactly-once upload", "progress", "read-your-writes", "bounded staleness"}
     formation_properties = {
         *("one cluster", "no lost write", "one ID per lost disk", "a removal lasts", "healing")
     }
