@@ -49,7 +49,7 @@ class MachineVersions(NamedTuple):
 
 
 def _nodes(ids: Sequence[int]) -> str:
-    return f"node{'s' * (len(ids) > 1)} {', '.join(map(str, ids))}"
+    return f"node{'s' * (len(ids) > 1)} {', '.join(map(str, sorted(ids)))}"
 
 
 def _range(oldest: int, newest: int) -> str:
