@@ -41,7 +41,10 @@ def test_lock_whose_token_is_not_looked_at_is_found(monkeypatch: pytest.MonkeyPa
     outcomes = [simulate(seed, plan=draw_plan_of("locks", seed)) for seed in range(6)]
     found = [outcome for outcome in outcomes if outcome.number is not None]
     assert found
-    assert all(outcome.number == 11 and "locks: " in outcome.text for outcome in found), found
+    # A stale token can now also delete the lock, which gives it a second holder (invariant 22).
+    fenced = [outcome for outcome in found if outcome.number != 22]
+    assert fenced
+    assert all(outcome.number == 11 and "locks: " in outcome.text for outcome in fenced), found
 
 
 def test_fence_tells_a_write_behind_the_next_holder() -> None:
