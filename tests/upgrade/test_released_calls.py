@@ -22,6 +22,7 @@ from tests.upgrade import public_api, surface
 
 READ_THE_VARIABLE = {
     "serve": "--node 1",
+    "recover": "new --from old --replicas 1",
     "cert found": "",
     "cert issue": "client ann out",
     "cert list": "",
