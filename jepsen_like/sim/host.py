@@ -17,7 +17,6 @@ from jepsen_like.sim.log_disk import LogDisk
 from jepsen_like.sim.plan import Plan
 from jepsen_like.sim.rng import stream
 from jepsen_like.sim.world import World
-from paxos.core.config import FEATURE
 from paxos.core.effects import Send
 from paxos.core.events import DiskFull, Event
 from paxos.core.ids import Voter
@@ -193,5 +192,5 @@ class Machine(StepOrder, ABC):
 
 def make_disk(voter: Voter, plan: Plan) -> NodeDisk:
     """Return an empty disk of the type that the plan selects."""
-    changes = bool(plan.churn) or (plan.kv and plan.feature < FEATURE)  # an upgrade is a change too
+    changes = bool(plan.churn) or plan.upgrades  # an upgrade is a change too
     return LogDisk(voter, plan.limits, changes) if plan.real_log else SimDisk()

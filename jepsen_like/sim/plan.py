@@ -11,7 +11,7 @@ import random
 from dataclasses import dataclass, replace
 
 from jepsen_like.sim.rng import stream
-from paxos.core.config import FEATURE, FEATURE_COPIES, FEATURE_FIRST, FEATURE_KV
+from paxos.core.config import FEATURE, FEATURE_COPIES, FEATURE_FIRST, FEATURE_KV, FEATURE_SCHEDULER
 from paxos.core.limits import Limits, Timing
 
 SPELLS = (
@@ -223,6 +223,11 @@ class Plan:
     kv: bool = False
     retires: bool = False
 
+    @property
+    def upgrades(self) -> bool:
+        """Whether the administrator raises the feature level during the run."""
+        return (self.kv or self.task_log) and FEATURE_FIRST < self.feature < FEATURE
+
 
 def draw_plan_of(profile: str, seed: int) -> Plan:
     """Generate the plan for a seed in one of ``PROFILES``."""
@@ -231,8 +236,15 @@ def draw_plan_of(profile: str, seed: int) -> Plan:
     plan = _draw_common(seed)
     if profile == "tasks":
         # A task log run would test little if it exceeded the session or storage limits.
+        upgrades = plan.feature == FEATURE and seed % 5 == 0
         return replace(
-            plan, task_log=True, beyond=False, edge_config=False, watchers=0, reader=False
+            plan,
+            task_log=True,
+            beyond=False,
+            edge_config=False,
+            watchers=0,
+            reader=True,  # the extra client runs the scheduler's workload
+            feature=FEATURE_SCHEDULER - 1 if upgrades else plan.feature,
         )
     if profile == "locks":
         # Leases need the replicated clock. An evicted session also loses its lease.

@@ -39,6 +39,7 @@ from jepsen_like.sim.rights_client import RightsClient
 from jepsen_like.sim.rng import stream
 from jepsen_like.sim.rollout import Rollout
 from jepsen_like.sim.schedule import Episode, Schedule, draw_schedule
+from jepsen_like.sim.scheduler_client import SchedulerClient
 from jepsen_like.sim.setup import ReplicaFactory
 from jepsen_like.sim.stock_client import StockClient
 from jepsen_like.sim.task_client import TaskBoard, TaskClient
@@ -196,7 +197,8 @@ class Simulation:
     def _make_client(self, caller: Caller, schedule: Schedule) -> Pacer:
         histories = self._invariants.histories
         if caller.number > self._plan.clients:
-            return Reader(self.world, caller, schedule, self._invariants)
+            extra = SchedulerClient if self._plan.task_log else Reader
+            return extra(self.world, caller, schedule, self._invariants)
         if self._rollout is not None:
             return StockClient(self.world, caller, schedule, histories, self._rollout)
         if self._plan.locks:
@@ -302,7 +304,7 @@ class Simulation:
         for client in self._clients:
             client.start()
         self._nemesis.start()
-        if self._kv is not None:
+        if self._plan.upgrades:
             upgrade_soon(self._admin, stream(self.world.seed, "upgrade"))
         if self._rollout is not None:
             self._rollout.start(self._admin)

@@ -12,6 +12,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from paxos.core.state_machine import CommandFailed, Need, Ownership, Stamp, StateMachine
 from statemachines.edge_config.format import EdgeConfigLimits
 from statemachines.edge_config.machine import EdgeConfig
+from statemachines.task_log.format import TaskLogLimits
 from statemachines.task_log.machine import TaskLog
 
 REGISTERS = "registers"
@@ -152,6 +153,10 @@ def numbered(number: int, command: bytes) -> bytes:
 SHORT_ANSWERS = EdgeConfigLimits(answer_items_max=3)
 """A low limit that splits watch responses into batches even in a run with few changes."""
 
+SCHEDULER = "scheduler"
+SCHEDULER_LIMITS = TaskLogLimits(tasks_max=20, keep_finished=2, keep_changes=8)
+"""A second task log. It is small, because it is checked in full after every step."""
+
 
 def make_machines(
     edge_config: bool, task_log: bool = False, locks: bool = False
@@ -162,6 +167,7 @@ def make_machines(
         machines[EDGE_CONFIG] = EdgeConfig(SHORT_ANSWERS)
     if task_log:
         machines[TASK_LOG] = NumberedTaskLog()
+        machines[SCHEDULER] = NumberedTaskLog(SCHEDULER_LIMITS)
     if locks:
         machines[LOCKS] = NumberedEdgeConfig()
     return machines

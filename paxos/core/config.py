@@ -83,6 +83,8 @@ FEATURE_ROSTER = 8
 """The feature level at which the log names the state machines, so that one can be added."""
 FEATURE_CHAINED_TIME = 8
 """The feature level at which a pipelined batch names the timestamp that it was measured from."""
+FEATURE_SCHEDULER = 8
+"""The feature level at which the task log binds tasks to nodes late, and has schedules."""
 FEATURE = 8
 """The highest feature level that this release supports."""
 

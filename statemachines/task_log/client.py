@@ -20,8 +20,11 @@ from statemachines.task_log import requests, responses
 from statemachines.task_log.format import (
     DEFAULT_LIMITS,
     UNKNOWN_COMMAND,
+    Backlog,
     NodeChange,
     NodeSpec,
+    ScheduleSpec,
+    ScheduleSummary,
     Stats,
     Task,
     TaskChange,
@@ -41,6 +44,7 @@ from statemachines.task_log.responses import (
     Replanned,
     Reported,
     Retention,
+    SchedulerUnavailable,
     Submitted,
     TaskExplanation,
     TaskPage,
@@ -83,14 +87,17 @@ class TaskLogClient:
 
     # --- tasks -----------------------------------------------------------------------------------
 
-    async def submit(self, tasks: Iterable[TaskSpec]) -> Submitted:
+    async def submit(self, tasks: Iterable[TaskSpec], *, wait_for_node: bool = False) -> Submitted:
         """Submit tasks atomically; see ``task_spec`` and ``submit_command``.
 
         If the cluster accepts only dates, relative times are converted with ``now_us``.
         Resubmitting is then not idempotent, because the dates differ each time.
         """
         specs = tuple(tasks)
-        command = requests.submit_command(specs, self.limits)
+        command = requests.submit_command(specs, self.limits, wait_for_node=wait_for_node)
+        if wait_for_node:
+            slot, data = await self._execute_at_level_8(command, "waiting for a node")
+            return responses.decode_submit(data, slot)
         try:
             slot, data = await self._calls.execute(command)
         except CommandFailed as failure:
@@ -130,12 +137,52 @@ class TaskLogClient:
         slot, data = await self._calls.execute(requests.retain_command(count, age))
         return responses.decode_retain(data, slot)
 
+    # --- schedules -------------------------------------------------------------------------------
+
+    async def schedule(self, spec: ScheduleSpec) -> int:
+        """Create or update a schedule, and return the date of its next occurrence."""
+        command = requests.schedule_command(spec, self.limits)
+        _, data = await self._execute_at_level_8(command, "a schedule")
+        return responses.decode_schedule(data)
+
+    async def unschedule(self, name: str) -> bool:
+        """Delete a schedule, and return whether it existed."""
+        _, data = await self._execute_at_level_8(requests.unschedule_command(name), "a schedule")
+        return responses.decode_unschedule(data)
+
+    async def schedules(self, level: Level = "linearizable") -> list[ScheduleSummary]:
+        """Read all schedules, sorted by name."""
+        _, data = await self._calls.query(requests.schedules_query(), level)
+        return responses.decode_schedules(data)
+
+    async def _execute_at_level_8(self, command: bytes, what: str) -> tuple[int, bytes]:
+        try:
+            return await self._calls.execute(command)
+        except CommandFailed as failure:
+            if str(failure) != UNKNOWN_COMMAND:
+                raise
+            raise SchedulerUnavailable(
+                f"{what} needs feature level 8: upgrade all members, then run `paxos upgrade`"
+            ) from None
+
     # --- nodes -----------------------------------------------------------------------------------
 
     async def register(self, node: NodeSpec, registration: int = 0) -> Registered:
         """Register a node, or update its properties if its current ``registration`` is given."""
         command = requests.register_command(node, registration, self.limits)
         slot, data = await self._calls.execute(command)
+        return responses.decode_register(data, slot)
+
+    async def declare(
+        self, node: NodeSpec, registration: int, kinds: Iterable[str] | None, slots: int
+    ) -> Registered:
+        """Like ``register``, with the worker's task kinds (None for any) and concurrency.
+
+        Raises:
+            SchedulerUnavailable: The cluster is below feature level 8.
+        """
+        command = requests.declare_command(node, registration, kinds, slots, self.limits)
+        slot, data = await self._execute_at_level_8(command, "declaring task kinds")
         return responses.decode_register(data, slot)
 
     async def report(self, node: str, registration: int, load: int) -> Reported:
@@ -156,7 +203,7 @@ class TaskLogClient:
     # --- claims ----------------------------------------------------------------------------------
 
     async def claim(self, node: str, registration: int, count: int, lease: int) -> Claimed:
-        """Claim at most ``count`` tasks that are placed on a node, for ``lease`` microseconds.
+        """Claim at most ``count`` tasks for a node, for ``lease`` microseconds.
 
         After an unknown outcome, tasks may have been claimed without the caller's knowledge; those
         claims expire. A cancelled call releases its tasks if the response arrives within a second.
@@ -252,6 +299,11 @@ class TaskLogClient:
         """Return the task log's statistics."""
         _, data = await self._calls.query(requests.stats_query(), level)
         return responses.decode_stats(data)
+
+    async def backlog(self, level: Level = "linearizable") -> list[Backlog]:
+        """Read the number and age of ready tasks by kind and labels, oldest first."""
+        _, data = await self._calls.query(requests.backlog_query(), level)
+        return responses.decode_backlog(data)
 
     async def explain(self, task_id: str, level: Level = "linearizable") -> TaskExplanation:
         """Explain a task's current placement, and where it would be placed now."""

@@ -16,7 +16,15 @@ from bisect import bisect_right
 from typing import NamedTuple
 
 from paxos.core.state_machine import Stamp
-from statemachines.task_log.format import COUNT_MAX, DONE, WAITING, Task, TaskSpec, clamp_estimate
+from statemachines.task_log.format import (
+    COUNT_MAX,
+    DONE,
+    READY,
+    WAITING,
+    Task,
+    TaskSpec,
+    clamp_estimate,
+)
 
 JUMPS_MAX = 1000
 """The number of calendar jumps to retain. Older times are converted with the oldest offset."""
@@ -130,7 +138,7 @@ class TaskClock:
         """Return a task as clients see it, with all times converted to calendar time."""
         if not self.dated:
             return task
-        until = task.until
+        until = 0 if task.state == READY else task.until
         return task._replace(
             spec=self.spec(task),
             submitted=self.shown(task.submitted),

@@ -22,6 +22,12 @@ follows::
     REPLAN, after, limit                      -> revision, looked at, moved, next after or nil
     TICK                                      -> revision, more, next due or nil
     RETAIN, count, age                        -> revision, count, age
+    ENQUEUE, [TaskSpec, ...]                  -> as SUBMIT
+    DECLARE, NodeSpec, registration, kinds or nil, slots -> as REGISTER
+    SCHEDULE, ScheduleSpec                    -> next occurrence
+    UNSCHEDULE, name                          -> whether it existed
+    BACKLOG                                   -> [Backlog, ...]
+    SCHEDULES                                 -> [ScheduleSummary, ...]
     GET, id                                   -> revision, Task or nil
     LIST, state, kind, node, after, limit     -> revision, [Task, ...], next after or nil
     NODES                                     -> revision, [Node, ...]
@@ -29,6 +35,8 @@ follows::
     EXPLAIN, id                               -> revision, Task, chosen, candidates, refused
     WATCH, scope, name, after                 -> next after, [TaskChange or NodeChange, ...]
 
+* ENQUEUE: like SUBMIT, but accepts a task that no known node could run.
+* DECLARE: like REGISTER, with the task kinds that the worker handles and its concurrency.
 * LIST: a state of 0, an empty kind and an empty node match any task.
 * REGISTER: a registration of 0 starts a new registration, and the node loses all claims made under
   an older one. With its current registration, the node keeps its claims and may change its price,
@@ -52,10 +60,11 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass
-from typing import Final, NamedTuple
+from typing import Final, Literal, NamedTuple
 
 from paxos.core.state_machine import CommandFailed
 from statemachines.common.fields import Fields
+from statemachines.task_log.recurrence import Recurrence
 
 FORMAT: Final = 1
 """The first field of every command, query and response."""
@@ -77,6 +86,12 @@ TICK: Final = 14
 RETAIN: Final = 15
 GIVE_BACK: Final = 16
 """A command that is accepted only from feature level 3 on, when every replica supports it."""
+ENQUEUE: Final = 17
+DECLARE: Final = 18
+SCHEDULE: Final = 19
+UNSCHEDULE: Final = 20
+SCHEDULER_COMMANDS: Final = (ENQUEUE, DECLARE, SCHEDULE, UNSCHEDULE)
+"""The commands that need feature level 8."""
 
 GET: Final = 32
 LIST: Final = 33
@@ -84,6 +99,8 @@ NODES: Final = 34
 STATS: Final = 35
 EXPLAIN: Final = 36
 WATCH: Final = 37
+BACKLOG: Final = 38
+SCHEDULES: Final = 39
 
 UNKNOWN_COMMAND: Final = "malformed: unknown command"
 """The error for a command kind that is unknown, or not enabled at the current feature level."""
@@ -150,6 +167,15 @@ COUNT_MAX: Final = 2**63 - 1
 
 BACKOFF_MAX: Final = 3600 * MICRO
 """The longest wait before another attempt."""
+
+KINDS_MAX: Final = 1024
+"""The number of task kinds that a worker can declare: the longest array in a request."""
+
+SCHEDULES_MAX: Final = 2000
+"""The number of schedules. One response lists them all."""
+
+Missed = Literal["latest", "all", "skip"]
+Overlap = Literal["allow", "skip", "wait"]
 
 
 class TaskSpec(NamedTuple):
@@ -239,6 +265,7 @@ class Task(NamedTuple):
         attempt: The number of attempts since it was submitted or retried.
         token: The fencing token of its last claim; 0 before the first.
         until: The lease expiry if CLAIMED, or the time it becomes ready if WAITING; otherwise 0.
+            Inside the state machine, also the expiry of a READY task's reservation.
         missing: The dependencies that were not done when they were last checked.
         reason: Why it is DEAD, or why its last attempt failed; otherwise empty.
         result: The result, or None until the task is done.
@@ -321,6 +348,64 @@ class NodeChange(NamedTuple):
     kind: int
     state: int
     drained: bool
+
+
+class Backlog(NamedTuple):
+    """The ready tasks with one kind, node kind and set of labels.
+
+    ``ready`` is their number, and ``since`` is the time at which the oldest became ready.
+    """
+
+    kind: str
+    node_kind: int
+    labels: tuple[tuple[str, str], ...]
+    ready: int
+    since: int
+
+
+class ScheduleSpec(NamedTuple):
+    """A recurring task as defined.
+
+    Attributes:
+        task: The template of its tasks. Its ID is the schedule's name.
+        when: Its occurrences.
+        missed: Which overdue occurrences get a task: the "latest", "all", or none ("skip").
+        overlap: What an occurrence does while the previous task is unfinished: create its task
+            ("allow"), create none ("skip"), or "wait".
+    """
+
+    task: TaskSpec
+    when: Recurrence
+    missed: Missed
+    overlap: Overlap
+
+
+class Schedule(NamedTuple):
+    """The state of a schedule, in calendar time.
+
+    Attributes:
+        spec: Its definition.
+        next: The first occurrence that has not been processed.
+        due: When to process it. This is later than ``next`` if it was postponed.
+        last: The last occurrence that got a task, or 0.
+    """
+
+    spec: ScheduleSpec
+    next: int
+    due: int
+    last: int
+
+
+class ScheduleSummary(NamedTuple):
+    """A schedule in a listing. ``when`` is text, and ``last_task`` is a task ID or empty."""
+
+    name: str
+    kind: str
+    when: str
+    missed: Missed
+    overlap: Overlap
+    next: int
+    last_task: str
 
 
 class Stats(NamedTuple):
@@ -424,6 +509,11 @@ def clamp_estimate(estimate: int) -> int:
 def unknown_task(task_id: str) -> CommandFailed:
     """Return the error for a task that was never submitted, or is no longer retained."""
     return CommandFailed(f"unknown task: {task_id}")
+
+
+def no_handler(node: str, kind: str) -> str:
+    """Return the reason with which workers of every release fail a task of an unknown kind."""
+    return f"node {node} has no handler for kind {kind}"
 
 
 def token_invalid(token: int, why: str) -> CommandFailed:

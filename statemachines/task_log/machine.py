@@ -19,7 +19,7 @@ from typing import NoReturn
 
 from msgpack import Packer
 
-from paxos.core.config import FEATURE_QUOTAS
+from paxos.core.config import FEATURE_QUOTAS, FEATURE_SCHEDULER
 from paxos.core.state_machine import CommandFailed, Need, Ownership, Stamp
 from statemachines import placement
 from statemachines.common.fields import Fields, expect_fields, fail_malformed, unpack_fields
@@ -89,6 +89,10 @@ class TaskLog:
             form.REPLAN: self._replan,
             form.TICK: self._tick,
             form.RETAIN: self._retain,
+            form.ENQUEUE: self._submit,
+            form.DECLARE: self._declare,
+            form.SCHEDULE: self._schedule,
+            form.UNSCHEDULE: self._unschedule,
             QUOTA: self._set_quota,
         }
 
@@ -118,22 +122,47 @@ class TaskLog:
             handler is None
             or (kind == form.GIVE_BACK and not (self._clock.dated or at.has_calendar))
             or (kind == QUOTA and not self._rules.enforces_quota)
+            or (kind in form.SCHEDULER_COMMANDS and at.feature < FEATURE_SCHEDULER)
         ):
             fail_malformed("unknown command")
         steps, before = self._limits.steps_max, self._clock.read(at)
         self._rules.begin(steps * 3 // 2 if kind == form.TICK else steps)
+        bound_late = self._rules.binds_late
+        self._rules.binds_late |= at.feature >= FEATURE_SCHEDULER
         try:
             answer = handler(fields)
         except CommandFailed:
             self._clock.show(before)
+            self._rules.binds_late = bound_late
             raise
+        self._finish_step()
+        return self._pack(answer)
+
+    def due(self) -> int | None:
+        """Return the time of the next timer or follow-up; see ``Timed``.
+
+        Below feature level 8, only commands advance the task log's time.
+        """
+        if not self._rules.binds_late:
+            return None
+        due = 0 if self._nodes.vacating or self._store.settled else self._rules.next_due()
+        # Work that exceeded one step's budget continues in the next batch.
+        return None if due is None else form.clamp_estimate(max(due, self._clock.now + 1))
+
+    def pass_time(self, at: Stamp) -> None:
+        """Process a limited number of due timers and follow-ups; see ``Timed``."""
+        self._rules.enforces_quota = at.feature >= FEATURE_QUOTAS
+        self._clock.read(at)
+        self._rules.begin(self._limits.steps_max)
+        self._finish_step()
+
+    def _finish_step(self) -> None:
         self._clock.keep()
         self._rules.follow_up()
         if self._store.overfull:
             # Match changes against pending watches before compacting them.
             self._queries.look_at_changes()
             self._store.forget_changes()
-        return self._pack(answer)
 
     def query(self, query: bytes) -> bytes:
         """Run a query; see ``StateMachine.query`` and ``statemachines.task_log.format``."""
@@ -159,7 +188,7 @@ class TaskLog:
 
     def command_needs(self, command: bytes) -> Iterator[Need | Ownership]:
         """Return the permissions that a command requires; see ``Guarded``."""
-        return permissions.command_needs(command, self._store, self._limits)
+        return permissions.command_needs(command, self._store, self._rules.schedules, self._limits)
 
     def query_needs(self, query: bytes) -> Iterator[Need]:
         """Return the permissions that a query or watch requires; see ``Guarded``."""
@@ -169,6 +198,10 @@ class TaskLog:
         """Return the size of the unfinished and of the finished tasks; see ``HasQuota``."""
         store = self._store
         return Usage(store.state_bytes, store.history_bytes, *store.quota)
+
+    def backlog(self) -> list[form.Backlog]:
+        """Return the ready tasks by kind and labels, for the node's metrics."""
+        return self._queries.backlog()
 
     def snapshot(self) -> Iterator[bytes]:
         """Return the state as chunks: nodes, changes, then tasks in submission order.
@@ -221,7 +254,9 @@ class TaskLog:
             raise quota.exceeded()
         able: dict[str, placement.Node] = {}
         for spec in new.values():
-            self._check_new(spec, new, able)
+            self._check_new(spec, new)
+            if fields[1] == form.SUBMIT:
+                self._check_possible(spec, able)
         for spec in new.values():
             self._rules.create(spec, self._missing(spec))
         created = []
@@ -231,10 +266,8 @@ class TaskLog:
             created.append((spec.id, task.created))
         return FORMAT, self._store.revision, created
 
-    def _check_new(
-        self, spec: TaskSpec, new: dict[str, TaskSpec], able: dict[str, placement.Node]
-    ) -> None:
-        """Reject a task that can never complete. For ``able``, see ``NodeTable.could_run``."""
+    def _check_new(self, spec: TaskSpec, new: dict[str, TaskSpec]) -> None:
+        """Reject a task that can never complete."""
         if 0 < spec.deadline <= self._clock.today:
             raise CommandFailed(f"the deadline of task {spec.id} is in the past")
         now = self._clock.now
@@ -247,6 +280,9 @@ class TaskLog:
             if other is not None and other.state in (DEAD, CANCELLED):
                 state = STATES[other.state]
                 raise CommandFailed(f"task {spec.id} depends on {name}, which is {state}")
+
+    def _check_possible(self, spec: TaskSpec, able: dict[str, placement.Node]) -> None:
+        """Reject a task that no known node could run. For ``able``, see ``NodeTable.could_run``."""
         if not self._nodes.could_run(spec, able):
             reason = placement.impossible(self._nodes.job(spec), self._nodes.places)
             if reason:
@@ -303,6 +339,20 @@ class TaskLog:
             raise form.unknown_task(task_id)
         return task
 
+    # --- schedules --------------------------------------------------------------------------------
+
+    def _schedule(self, fields: Fields) -> Fields:
+        expect_fields(fields, 3)
+        spec, schedules = validation.check_schedule(fields[2], self._limits), self._rules.schedules
+        if spec.task.id not in schedules.by_name and len(schedules.by_name) >= form.SCHEDULES_MAX:
+            raise CommandFailed(f"too many schedules: the limit is {form.SCHEDULES_MAX}")
+        return FORMAT, schedules.define(spec).next
+
+    def _unschedule(self, fields: Fields) -> Fields:
+        expect_fields(fields, 3)
+        validation.check_schedule_name(fields[2])
+        return FORMAT, self._rules.schedules.remove(fields[2])
+
     # --- claims -----------------------------------------------------------------------------------
 
     def _claim(self, fields: Fields) -> Fields:
@@ -313,28 +363,31 @@ class TaskLog:
         validation.check_lease(lease, limits)
         record = self._check_registration(name, registration)
         seat = self._nodes.seat(registration)
+        seat.stalled = False
         if record.drained:
             return FORMAT, store.revision, (), len(seat.queue)
-        if not seat.queue:
+        if not seat.queue and not rules.binds_late:
             rules.follow_up()  # this may place unplaced tasks on the node
         claims: list[Fields] = []
         room = limits.answer_bytes_max
         # Allow a limited number of extra iterations for tasks that have missed their deadline.
         for _ in range(count + limits.steps_max):
-            first = seat.queue.first()
-            if first is None or len(claims) == count:
+            first = rules.next_task(seat) if len(claims) < count and rules.may_claim else None
+            if first is None:
                 break
-            task = rules.settle(store.at(first[1]))
+            task = rules.settle(first)
             if task.state != READY:
                 continue
             spec = task.spec
-            if seat.committed + spec.demand > record.spec.capacity:
+            if not seat.fits(spec.demand):
                 break  # smaller tasks must not starve the head of the queue
             room -= len(spec.payload)
             if claims and room < 0:
                 break
-            task = rules.claim(task, lease)
-            claims.append((self._clock.spec(task), task.attempt, task.token, task.until))
+            task = rules.claim(task, seat, lease)
+            if task.state == CLAIMED:
+                claims.append((self._clock.spec(task), task.attempt, task.token, task.until))
+        rules.review_displaced(seat)
         return FORMAT, store.revision, claims, len(seat.queue)
 
     def _extend(self, fields: Fields) -> Fields:
@@ -432,6 +485,16 @@ class TaskLog:
         self._rules.put_node(NodeRecord(spec, registration, LIVE, drained, until, 0), notify=True)
         self._rules.sweep_all()
         return FORMAT, registration, until, drained
+
+    def _declare(self, fields: Fields) -> Fields:
+        expect_fields(fields, 6)
+        kinds, slots = fields[4:]
+        validation.check_worker(kinds, slots)
+        answer = self._register(fields[:4])
+        seat = self._nodes.seat(answer[1])
+        seat.reset_worker()
+        seat.kinds, seat.slots = None if kinds is None else dict.fromkeys(kinds), slots
+        return answer
 
     def _report(self, fields: Fields) -> Fields:
         expect_fields(fields, 5)

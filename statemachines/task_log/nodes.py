@@ -2,8 +2,8 @@
 
 A ``Seat`` holds the tasks that are placed on or claimed under one registration. When a node's
 registration ends (lapses) or the node registers again, its old seat becomes void immediately,
-however many tasks it holds. Those tasks are then reassigned in order, a few per command. Only node
-records are stored in snapshots; everything else is derived from the tasks.
+however many tasks it holds. Those tasks are then reassigned in order, a few per command. Snapshots
+hold the node records and what is known about each worker; the rest is derived from the tasks.
 
 Invariants:
 
@@ -59,9 +59,13 @@ class Seat:
         committed: The total demand of the claimed tasks.
         place: The node as the placement code sees it, including the load of these tasks. It is
             ``_NOWHERE`` if the seat is void.
+        reserved: The part of ``queue`` that no other node may claim. The rest was placed below
+            feature level 8, and is also in the pool.
+        kinds: The task kinds that the worker declared, as an ordered set, or None for any.
+        lacks: The kinds for which a worker that declared none has reported a missing handler.
+        slots: The number of tasks that the worker runs concurrently.
+        stalled: Whether the worker let a reservation expire, and has not sent a claim since.
     """
-
-    __slots__ = ("claims", "committed", "place", "queue", "registration", "void")
 
     def __init__(self, registration: int, place: placement.Node, void: bool) -> None:
         self.registration = registration
@@ -70,6 +74,23 @@ class Seat:
         self.claims: KeyIndex[int] = KeyIndex()
         self.committed = 0
         self.place = place
+        self.reserved: KeyIndex[tuple[int, int]] = KeyIndex()
+        self.reset_worker()
+
+    def reset_worker(self) -> None:
+        """Forget what is known about the worker."""
+        self.kinds: dict[str, None] | None = None
+        self.lacks: tuple[str, ...] = ()
+        self.slots = form.COUNT_MAX
+        self.stalled = False
+
+    def handles(self, kind: str) -> bool:
+        """Return whether the worker has a handler for a task kind, as far as is known."""
+        return kind not in self.lacks if self.kinds is None else kind in self.kinds
+
+    def fits(self, demand: int) -> bool:
+        """Return whether the node can start a task with this demand now."""
+        return self.committed + demand <= self.place.capacity and len(self.claims) < self.slots
 
 
 class NodeTable:
@@ -107,6 +128,10 @@ class NodeTable:
     def seat(self, registration: int) -> Seat:
         """Return the seat of a registration that is live or still holds tasks."""
         return self._seats[registration]
+
+    def open_seats(self) -> list[Seat]:
+        """Return the seats that accept new tasks, in an order that may differ between replicas."""
+        return [seat for seat in self._seats.values() if not seat.place.closed]
 
     def records(self) -> list[NodeRecord]:
         """Return all node records, sorted by name."""
@@ -223,6 +248,8 @@ class NodeTable:
             seat.committed += task.spec.demand
         else:
             seat.queue.add(queue_key(task))
+            if task.until:
+                seat.reserved.add(queue_key(task))
         if not seat.void:
             seat.place.take(self.job(task.spec))
         if seat.void or seat.place.closed:
@@ -236,6 +263,8 @@ class NodeTable:
             seat.committed -= task.spec.demand
         else:
             seat.queue.remove(queue_key(task))
+            if task.until:
+                seat.reserved.remove(queue_key(task))
         if not seat.void:
             seat.place.release(self.job(task.spec))
         if seat.void or seat.place.closed:
@@ -244,6 +273,7 @@ class NodeTable:
     def _close_seat(self, registration: int) -> None:
         seat = self._seats[registration]
         seat.void, seat.place = True, _NOWHERE
+        seat.reset_worker()
         self._note_vacating(seat)
 
     def _note_vacating(self, seat: Seat) -> None:

@@ -10,16 +10,25 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from paxos.core.config import FEATURE_HIDDEN_PATHS
-from paxos.core.state_machine import Need, Ownership, Stamp, StoredNeed, WorkerNeed
+from paxos.core.state_machine import (
+    FROM_FEATURE_EXACT,
+    Need,
+    Ownership,
+    Stamp,
+    StoredNeed,
+    WorkerNeed,
+)
 from statemachines.common.fields import Fields, fail_malformed, unpack_fields
 from statemachines.common.quota import MAY_SET_QUOTA, QUOTA
 from statemachines.task_log import format as form
 from statemachines.task_log import validation
 from statemachines.task_log.format import TaskChange, TaskLogLimits
+from statemachines.task_log.schedules import ScheduleTable
 from statemachines.task_log.store import TaskStore
 
 _WORK = (
     form.REGISTER,
+    form.DECLARE,
     form.REPORT,
     form.LEAVE,
     form.CLAIM,
@@ -32,12 +41,14 @@ _WORK = (
 
 
 def command_needs(
-    command: bytes, store: TaskStore, limits: TaskLogLimits
+    command: bytes, store: TaskStore, schedules: ScheduleTable, limits: TaskLogLimits
 ) -> Iterator[Need | Ownership]:
     """Yield the permissions that a command requires, given the current tasks in ``store``."""
     fields = unpack_fields(command, form.FORMAT)
     kind = fields[1]
-    if kind == form.SUBMIT:
+    if kind in form.SCHEDULER_COMMANDS:
+        yield FROM_FEATURE_EXACT
+    if kind in (form.SUBMIT, form.ENQUEUE):
         specs = validation.check_submission(fields[2] if len(fields) == 3 else None, limits)
         for spec in specs:
             yield Need("submit", spec.kind)
@@ -45,6 +56,12 @@ def command_needs(
                 yield from (StoredNeed("read", known) for known in _kind(store, other))
     elif kind in (form.CANCEL, form.RETRY):
         yield _on_task("submit", store, _id(fields))
+    elif kind == form.SCHEDULE:
+        task = validation.check_schedule(fields[2] if len(fields) == 3 else None, limits).task
+        yield Need("submit", task.kind)
+        yield _on_schedule(schedules, task.id)
+    elif kind == form.UNSCHEDULE:
+        yield _on_schedule(schedules, _id(fields))
     elif kind in _WORK:
         yield Need("claim")
     elif kind == form.TICK:
@@ -69,6 +86,8 @@ def query_needs(query: bytes, store: TaskStore) -> Iterator[Need]:
         yield Need("read", fields[3] if len(fields) > 3 and type(fields[3]) is str else "")
     elif kind in (form.STATS, QUOTA):
         yield Need("read", None)
+    elif kind in (form.BACKLOG, form.SCHEDULES):
+        yield Need("read")
     elif kind == form.WATCH:
         scope, name = fields[2:4] if len(fields) > 3 else (None, None)
         if scope == form.ONE_TASK and type(name) is str:
@@ -97,6 +116,12 @@ def _on_task(right: str, store: TaskStore, task_id: str) -> Need:
     """Return the need for a permission on a task's kind, or on any kind if it does not exist."""
     task = store.find(task_id)
     return Need(right, None) if task is None else StoredNeed(right, task.spec.kind)
+
+
+def _on_schedule(schedules: ScheduleTable, name: str) -> Need:
+    """Return the need to submit a schedule's kind, or any kind if it does not exist."""
+    found = schedules.by_name.get(name)
+    return Need("submit", None) if found is None else StoredNeed("submit", found.spec.task.kind)
 
 
 def _former_kinds(store: TaskStore, task_id: str, after: int) -> list[str]:

@@ -33,6 +33,7 @@ from statemachines.task_log.format import (
     TaskLogLimits,
 )
 from statemachines.task_log.nodes import NodeTable
+from statemachines.task_log.schedules import occurrence_id
 from statemachines.task_log.store import TaskStore
 from statemachines.task_log.transitions import TaskRules
 
@@ -68,6 +69,8 @@ class TaskQueries:
             form.NODES: self._list_nodes,
             form.STATS: self._stats,
             form.EXPLAIN: self._explain,
+            form.BACKLOG: self._backlog,
+            form.SCHEDULES: self._schedules,
         }
 
     def answer(self, fields: Fields) -> Fields:
@@ -138,6 +141,31 @@ class TaskQueries:
         )
         return FORMAT, *stats
 
+    def backlog(self) -> list[form.Backlog]:
+        """Return the groups of ready tasks, oldest first, up to the size of one response."""
+        rows = sorted(self._store.pool.backlog(), key=lambda row: row.since)
+        room, found = self._limits.answer_bytes_max, []
+        for row in rows[: self._limits.answer_items_max]:
+            found.append(row._replace(since=row.since + self._clock.lead))
+            room -= sum(len(name) + len(value) for name, value in row.labels)
+            if room < 0:
+                break
+        return found
+
+    def _backlog(self, fields: Fields) -> Fields:
+        expect_fields(fields, 2)
+        return FORMAT, self.backlog()
+
+    def _schedules(self, fields: Fields) -> Fields:
+        expect_fields(fields, 2)
+        rows = []
+        for name, schedule in sorted(self._rules.schedules.by_name.items()):
+            task, when, missed, overlap = schedule.spec
+            text = f"every {placement.decimal(when)} s" if isinstance(when, int) else when.text
+            last = occurrence_id(name, schedule.last) if schedule.last else ""
+            rows.append((name, task.kind, text, missed, overlap, schedule.next, last))
+        return FORMAT, rows
+
     def _explain(self, fields: Fields) -> Fields:
         expect_fields(fields, 3)
         validation.check_id(fields[2])
@@ -154,7 +182,10 @@ class TaskQueries:
             place = replace(places[task.node])
             place.release(job)
             places = {**places, task.node: place}
-        found = placement.explain(job, places, self._clock.today)
+        if self._rules.binds_late:
+            found = self._rules.scheduler.explain(task, job, places)
+        else:
+            found = placement.explain(job, places, self._clock.today)
         candidates = [
             (
                 each.id,
@@ -208,16 +239,17 @@ class TaskQueries:
         return self._changes(query, scope, name, after + 1)
 
     def _work(self, name: str, registration: int) -> Fields | None:
-        """Return a response if the node's next claim would get a task or be rejected, else None."""
+        """Return a response if the node should send a claim, else None."""
         record = self._nodes.record(name)
         if record is not None and record.registration == registration and record.state == LIVE:
             seat = self._nodes.seat(registration)
-            first = seat.queue.first()
-            if record.drained or first is None:
+            if record.drained:
                 return None
-            demand = self._store.at(first[1]).spec.demand
-            if seat.committed + demand > record.spec.capacity:
-                return None
+            # A stalled worker gets reservations again once it has sent a claim, even an empty one.
+            if not seat.stalled:
+                first = self._rules.next_task(seat)
+                if first is None or not seat.fits(first.spec.demand):
+                    return None
         elif self._store.revision < registration:
             return None  # this replica lags behind the one that registered the node
         return FORMAT, self._store.revision, ()

@@ -149,8 +149,15 @@ def node_spec(
 # --- commands -------------------------------------------------------------------------------------
 
 
-def submit_command(tasks: Iterable[TaskSpec], limits: TaskLogLimits = DEFAULT_LIMITS) -> bytes:
+def submit_command(
+    tasks: Iterable[TaskSpec],
+    limits: TaskLogLimits = DEFAULT_LIMITS,
+    *,
+    wait_for_node: bool = False,
+) -> bytes:
     """Build the command that submits tasks atomically. Resubmitting the same tasks is idempotent.
+
+    With ``wait_for_node``, a task that no known node could run waits instead of being rejected.
 
     Raises:
         RequestInvalid: There are no tasks or too many, or a task is invalid, is duplicated or
@@ -158,7 +165,7 @@ def submit_command(tasks: Iterable[TaskSpec], limits: TaskLogLimits = DEFAULT_LI
     """
     fields = tuple(tuple(task) for task in tasks)
     check(validation.check_submission, fields, limits)
-    return _bytes(form.SUBMIT, fields)
+    return _bytes(form.ENQUEUE if wait_for_node else form.SUBMIT, fields)
 
 
 def refusal_of_durations(
@@ -193,6 +200,21 @@ def register_command(
     check(validation.check_node, tuple(node), limits)
     check(validation.check_count, registration, "the registration")
     return _bytes(form.REGISTER, node, registration)
+
+
+def declare_command(
+    node: NodeSpec,
+    registration: int,
+    kinds: Iterable[str] | None,
+    slots: int,
+    limits: TaskLogLimits = DEFAULT_LIMITS,
+) -> bytes:
+    """Like ``register_command``, with the worker's task kinds (None for any) and concurrency."""
+    declared = None if kinds is None else tuple(sorted(names(kinds)))
+    check(validation.check_node, tuple(node), limits)
+    check(validation.check_count, registration, "the registration")
+    check(validation.check_worker, declared, slots)
+    return _bytes(form.DECLARE, node, registration, declared, slots)
 
 
 def report_command(node: str, registration: int, load: int) -> bytes:
@@ -323,6 +345,19 @@ def retain_command(count: int, age: int = 0) -> bytes:
     return _bytes(form.RETAIN, count, age)
 
 
+def schedule_command(spec: form.ScheduleSpec, limits: TaskLogLimits = DEFAULT_LIMITS) -> bytes:
+    """Build the command that creates or updates a schedule. It is idempotent."""
+    fields = tuple(tuple(each) if isinstance(each, tuple) else each for each in spec)
+    check(validation.check_schedule, fields, limits)
+    return _bytes(form.SCHEDULE, fields)
+
+
+def unschedule_command(name: str) -> bytes:
+    """Build the command that deletes a schedule. Its existing tasks are unaffected."""
+    check(validation.check_schedule_name, name)
+    return _bytes(form.UNSCHEDULE, name)
+
+
 # --- queries --------------------------------------------------------------------------------------
 
 
@@ -360,6 +395,16 @@ def nodes_query() -> bytes:
 def stats_query() -> bytes:
     """Build the query for the task log's statistics."""
     return _bytes(form.STATS)
+
+
+def backlog_query() -> bytes:
+    """Build the query for the number and age of ready tasks, by kind and labels."""
+    return _bytes(form.BACKLOG)
+
+
+def schedules_query() -> bytes:
+    """Build the query for all schedules."""
+    return _bytes(form.SCHEDULES)
 
 
 def explain_query(task_id: str) -> bytes:

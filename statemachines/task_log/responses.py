@@ -81,6 +81,10 @@ class ChangesCompacted(CommandFailed):
         self.restored = revision < begins
 
 
+class SchedulerUnavailable(CommandFailed):
+    """The request needs feature level 8, and the cluster is below it."""
+
+
 # --- result types ---------------------------------------------------------------------------------
 
 # In all results, ``slot`` is the log slot that a read reflects, or in which a command was decided.
@@ -416,6 +420,27 @@ def decode_nodes(data: bytes, slot: int = 0) -> NodeList:
 def decode_stats(data: bytes) -> Stats:
     """Decode the response to ``stats_query``."""
     return Stats(*_fields(data, len(Stats._fields)))
+
+
+def decode_schedule(data: bytes) -> int:
+    """Decode the response to ``schedule_command``: the date of the next occurrence."""
+    date: int = _fields(data, 1)[0]
+    return date
+
+
+def decode_unschedule(data: bytes) -> bool:
+    """Decode the response to ``unschedule_command``: whether the schedule existed."""
+    return bool(_fields(data, 1)[0])
+
+
+def decode_schedules(data: bytes) -> list[form.ScheduleSummary]:
+    """Decode the response to ``schedules_query``."""
+    return [form.ScheduleSummary(*answer_row(row, 7)) for row in answer_list(*_fields(data, 1))]
+
+
+def decode_backlog(data: bytes) -> list[form.Backlog]:
+    """Decode the response to ``backlog_query``."""
+    return [form.Backlog(*answer_row(row, 5)) for row in answer_list(*_fields(data, 1))]
 
 
 def decode_explain(data: bytes, slot: int = 0) -> TaskExplanation:

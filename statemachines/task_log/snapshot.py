@@ -18,11 +18,14 @@ from statemachines.task_log.clock import Reading, TaskClock
 from statemachines.task_log.format import (
     NodeChange,
     NodeSpec,
+    Schedule,
+    ScheduleSpec,
     Task,
     TaskChange,
     TaskSpec,
 )
-from statemachines.task_log.nodes import NodeRecord, NodeTable
+from statemachines.task_log.nodes import NodeRecord, NodeTable, Seat
+from statemachines.task_log.recurrence import Timetable
 from statemachines.task_log.store import Capture, TaskStore
 from statemachines.task_log.transitions import TaskRules
 
@@ -33,6 +36,11 @@ _FORMAT_DATED = 2
 
 Its header is longer, and records of the calendar's jumps precede the node records.
 """
+
+# The tags of the records that follow the tasks from feature level 8 on.
+_SCHEDULER = "scheduler"
+_WORKER = "worker"
+_SCHEDULE = "schedule"
 
 
 def snapshot_records(
@@ -56,7 +64,23 @@ def snapshot_records(
         *((clock.lead, len(jumps)) if clock.dated else ()),
         *((store.begins,) if store.begins else ()),
     )
-    return chain(_records(head, jumps, records, capture), store.quota.records(store.default_quota))
+    return chain(
+        _records(head, jumps, records, capture),
+        store.quota.records(store.default_quota),
+        list(_scheduler_records(nodes, rules)) if rules.binds_late else (),
+    )
+
+
+def _scheduler_records(nodes: NodeTable, rules: TaskRules) -> Iterator[Fields]:
+    yield (_SCHEDULER,)
+    for record in nodes.records():
+        if record.state == form.LIVE:
+            seat = nodes.seat(record.registration)
+            # Kinds are joined, because an array in a record has at most 64 items.
+            kinds = None if seat.kinds is None else " ".join(seat.kinds)
+            yield _WORKER, seat.registration, kinds, " ".join(seat.lacks), seat.slots, seat.stalled
+    for _, schedule in sorted(rules.schedules.by_name.items()):
+        yield _SCHEDULE, *schedule
 
 
 def _records(
@@ -108,7 +132,13 @@ def load_state(
             of_task = change[2] == form.TASK
             store.changes[change[0]] = TaskChange(*change) if of_task else NodeChange(*change)
         for record in records:
-            if (quota := Quota.from_record(record)) is None:
+            if record[0] == _SCHEDULER:
+                rules.binds_late = True
+            elif record[0] == _WORKER:
+                _load_worker(nodes.seat(record[1]), record[2:])
+            elif record[0] == _SCHEDULE:
+                rules.schedules.put(Schedule(_schedule_spec(record[1]), *record[2:]))
+            elif (quota := Quota.from_record(record)) is None:
                 store.add(Task(TaskSpec(*record[0]), *record[1:]))
             else:
                 store.quota = quota
@@ -118,6 +148,17 @@ def load_state(
         raise SnapshotDamaged("the snapshot has records in an unknown format") from error
     if list(store.changes) != list(range(store.oldest + 1, store.revision + 1)):
         raise SnapshotDamaged("the snapshot lacks changes")
+
+
+def _load_worker(seat: Seat, fields: Fields) -> None:
+    kinds, lacks, seat.slots, seat.stalled = fields
+    seat.kinds = None if kinds is None else dict.fromkeys(kinds.split())
+    seat.lacks = tuple(lacks.split())
+
+
+def _schedule_spec(fields: Fields) -> ScheduleSpec:
+    task, when, *rules = fields
+    return ScheduleSpec(TaskSpec(*task), when if type(when) is int else Timetable(*when), *rules)
 
 
 def _take(records: Iterator[Fields], count: int) -> Iterable[Fields]:

@@ -25,6 +25,7 @@ from statemachines.task_log import format as form
 from statemachines.task_log.clock import date_of, timer_of
 from statemachines.task_log.format import NodeChange, Task, TaskChange
 from statemachines.task_log.nodes import NodeTable, queue_key
+from statemachines.task_log.pool import ReadyPool
 
 
 def task_bytes(task: Task) -> int:
@@ -49,6 +50,7 @@ class TaskStore:
         timers: Task timers in elapsed time, as (time, created).
         dates: Task timers in calendar time, as (date, created).
         unplaced: The READY tasks that are not placed on a node, by ``queue_key``.
+        pool: The READY tasks, by their requirements.
         settled: The finished tasks that still have BLOCKED dependents, as (revision, created).
         forgettable: The finished tasks that no unfinished task depends on, as (revision, created).
         keep_finished: The number of finished tasks to retain. Commands assign it.
@@ -87,6 +89,7 @@ class TaskStore:
         self.timers: KeyIndex[tuple[int, int]] = KeyIndex()
         self.dates: KeyIndex[tuple[int, int]] = KeyIndex()
         self.unplaced: KeyIndex[tuple[int, int]] = KeyIndex()
+        self.pool = ReadyPool()
         self.settled: KeyIndex[tuple[int, int]] = KeyIndex()
         self.forgettable: KeyIndex[tuple[int, int]] = KeyIndex()
         self._captures: list[weakref.ref[Capture]] = []  # captures that may still be read
@@ -230,6 +233,8 @@ class TaskStore:
             self._nodes.add_task(task)
         elif state == form.READY:
             self.unplaced.add(queue_key(task))
+        if state == form.READY:
+            self.pool.add(task)
         if state < form.DONE:
             self.state_bytes += task_bytes(task)
         else:
@@ -250,6 +255,8 @@ class TaskStore:
             self._nodes.remove_task(task)
         elif state == form.READY:
             self.unplaced.remove(queue_key(task))
+        if state == form.READY:
+            self.pool.remove(task)
         if state < form.DONE:
             self.state_bytes -= task_bytes(task)
         else:

@@ -21,6 +21,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from itertools import islice
 from typing import NamedTuple
 
 from statemachines import placement
@@ -45,7 +46,9 @@ from statemachines.task_log.format import (
     TaskLogLimits,
     TaskSpec,
 )
-from statemachines.task_log.nodes import NodeRecord, NodeTable, queue_key
+from statemachines.task_log.nodes import NodeRecord, NodeTable, Seat, queue_key
+from statemachines.task_log.scheduler import RESERVATION, Scheduler
+from statemachines.task_log.schedules import ScheduleTable
 from statemachines.task_log.store import TaskStore
 
 _FROM_THE_START = (-form.COUNT_MAX, 0)
@@ -72,6 +75,10 @@ class TaskRules:
         sweep: The queue key at which to resume placing unplaced tasks, or None if none can be
             placed. This is replicated state.
         enforces_quota: Whether the current command's feature level has quotas.
+        binds_late: Whether ``scheduler`` assigns tasks. Below feature level 8, a task joins one
+            node's queue as soon as it is ready. This is replicated state.
+        scheduler: Matches tasks and nodes.
+        schedules: The recurring tasks.
     """
 
     def __init__(
@@ -85,12 +92,16 @@ class TaskRules:
         self._evaluations = 0  # the nodes that the current command may still evaluate
         self.sweep: tuple[int, int] | None = None
         self.enforces_quota = False
+        self.binds_late = False
+        self.scheduler = Scheduler(store, nodes, clock)
+        self.schedules = ScheduleTable(store, clock)
         # Each runs one follow-up and returns True, or returns False if it has none to run.
         self._follow_ups: tuple[Callable[[], bool], ...] = (
             self._vacate_one,
             self._settle_one_dependent,
             self._sweep_one,
             self._forget_one,
+            self._recur_one,
         )
 
     # --- time and follow-ups ----------------------------------------------------------------------
@@ -110,7 +121,11 @@ class TaskRules:
             if first is None or first[0] > self._clock.now:
                 break
             self._steps -= 1
-            self.settle(self._store.at(first[1]))
+            task = self.settle(self._store.at(first[1]))
+            if task.state == READY and 0 < task.until <= self._clock.now:
+                if self._evaluations <= 0:
+                    break
+                self._review(task)
         for follow_up in self._follow_ups:
             while self._steps > 0 and follow_up():
                 self._steps -= 1
@@ -127,9 +142,11 @@ class TaskRules:
         return date if timer is None else min(timer, date)
 
     def next_due(self) -> int | None:
-        """Return the elapsed time of the next task or node timer, or None."""
+        """Return the elapsed time of the next task, node or schedule timer, or None."""
         node, task = self._nodes.timers.first(), self._first_due()
         times = [first[0] for first in (node, task) if first is not None]
+        if (occurrence := self.schedules.due()) is not None:
+            times.append(occurrence)
         return min(times, default=None)
 
     def is_late(self, task: Task) -> bool:
@@ -213,7 +230,7 @@ class TaskRules:
         if self.sweep is None:
             return False
         key = next(self._store.unplaced.scan(self.sweep), None)
-        if key is None or not self._nodes.open_count:
+        if key is None or self.binds_late or not self._nodes.open_count:
             self.sweep = None
             return False
         if self._evaluations <= 0:
@@ -239,6 +256,18 @@ class TaskRules:
         store.forget(task)
         return True
 
+    def _recur_one(self) -> bool:
+        """Process one due occurrence of a schedule."""
+        due, store = self.schedules.due(), self._store
+        if due is None or due > self._clock.now:
+            return False
+        spec = self.schedules.advance(
+            len(store) >= self._limits.tasks_max or store.state_bytes >= store.quota.state_bytes
+        )
+        if spec is not None:
+            self.create(spec, ())
+        return True
+
     # --- tasks ------------------------------------------------------------------------------------
 
     def create(self, spec: TaskSpec, missing: tuple[str, ...]) -> Task:
@@ -252,11 +281,41 @@ class TaskRules:
         base = task._replace(missing=(), reason=reason or task.reason, progress=b"")
         return self._arrive(task, base, backoff)
 
-    def claim(self, task: Task, lease: int) -> Task:
-        """Claim a task for the node it is placed on. The claim's revision is its fencing token."""
+    def next_task(self, seat: Seat) -> Task | None:
+        """Return the task that a node must start next, which may not fit its free capacity yet."""
+        if self.binds_late:
+            return self.scheduler.next_task(seat)
+        first = seat.queue.first()
+        return None if first is None else self._store.at(first[1])
+
+    @property
+    def may_claim(self) -> bool:
+        """Whether the current command's budget allows another call to ``claim``."""
+        return not self.binds_late or self._evaluations > 0
+
+    def claim(self, task: Task, seat: Seat, lease: int) -> Task:
+        """Claim a node's next task, or reserve it for a node that its policy prefers.
+
+        The claim's revision is its fencing token.
+        """
+        why = task.why
+        if self.binds_late:
+            if task.until:
+                found = self.scheduler.estimate_start(self.job(task), seat)
+            else:
+                self._evaluations -= self._nodes.open_count
+                chosen = self.scheduler.choose(task, self.job(task), seat)
+                assert chosen is not None
+                if chosen.id != seat.place.id:
+                    return self._put(task, self._reserved(task, chosen))
+                found = chosen
+            why = self._why(found)
         return self._put(
             task,
             task._replace(
+                node=seat.place.id,
+                registration=seat.registration,
+                why=why,
                 state=CLAIMED,
                 attempt=task.attempt + 1,
                 token=self._store.revision + 1,
@@ -276,6 +335,12 @@ class TaskRules:
         """End a claim with a failed attempt."""
         if not retry:
             return self.end(task, DEAD, reason)
+        if self.binds_late and reason == form.no_handler(task.node, task.spec.kind):
+            seat = self._nodes.seat(task.registration)
+            if seat.kinds is None and len(seat.lacks) < form.KINDS_MAX:
+                seat.lacks = tuple(sorted({*seat.lacks, task.spec.kind}))
+            if not seat.handles(task.spec.kind):
+                return self.give_back(task, reason)
         backoff = min(task.spec.backoff << (task.attempt - 1), form.BACKOFF_MAX)
         return self._try_again(task, reason, backoff)
 
@@ -348,11 +413,13 @@ class TaskRules:
             return self._put(
                 old, base._replace(state=WAITING, node="", registration=0, until=until, why=())
             )
+        if self.binds_late:
+            return self._put(old, self._offered(base, unable))
         looked = self._evaluations > 0
         choice = self._choose(base, unable)
         if choice is not None:
             return self._put(old, _placed(base, choice))
-        new = self._put(old, base._replace(state=READY, node="", registration=0, until=0, why=()))
+        new = self._put(old, _pooled(base))
         if not looked and self._nodes.open_count:
             key = queue_key(new)
             self.sweep = key if self.sweep is None else min(key, self.sweep)
@@ -365,7 +432,10 @@ class TaskRules:
             new = new._replace(created=revision, revision=revision)
             self._store.add(new)
         else:
-            new = new._replace(revision=revision, changed=self._clock.now)
+            # A reservation does not reset the age of a ready task.
+            waits_on = self.binds_late and old.state == new.state == READY
+            changed = old.changed if waits_on else self._clock.now
+            new = new._replace(revision=revision, changed=changed)
             self._store.replace(old, new)
         spec = new.spec
         self._store.record_change(
@@ -385,6 +455,51 @@ class TaskRules:
         )
         return new
 
+    # --- reservations -----------------------------------------------------------------------------
+
+    def _offered(self, task: Task, unable: str = "") -> Task:
+        """Return a task as READY, and reserved if the scheduler finds a node within the budget."""
+        self._let_nodes_lapse()
+        if self._evaluations <= 0:
+            return _pooled(task)
+        self._evaluations -= self._nodes.open_count
+        if not task.created:  # a new task is last in submission order
+            task = task._replace(created=self._store.revision + 1)
+        found = self.scheduler.choose(task, self.job(task), unable=unable)
+        return _pooled(task) if found is None else self._reserved(task, found)
+
+    def _reserved(self, task: Task, found: placement.Candidate) -> Task:
+        record = self._nodes.record(found.id)
+        assert record is not None
+        return task._replace(
+            state=READY,
+            node=found.id,
+            registration=record.registration,
+            until=self._clock.now + RESERVATION + 2 * record.spec.delay,
+            why=self._why(found),
+        )
+
+    def _review(self, task: Task) -> None:
+        """Renew, move or end a reservation."""
+        seat = self._nodes.seat(task.registration)
+        if not seat.place.closed and seat.fits(task.spec.demand):
+            # The next best worker may be dead too, so let the live ones come for the task.
+            seat.stalled = True
+            new = _pooled(task)
+        else:
+            new = self._offered(task)
+        if new.registration == task.registration:
+            self._store.replace(task, new)
+        else:
+            self._put(task, new)
+
+    def review_displaced(self, seat: Seat) -> None:
+        """Reconsider the tasks that expected to start at once on a node that is now full."""
+        for _, created in list(islice(seat.reserved.scan(), self._limits.claim_tasks_max)):
+            task = self._store.at(created)
+            if not task.why[1] and not seat.fits(task.spec.demand):
+                self._review(task)
+
     # --- placement --------------------------------------------------------------------------------
 
     def replan(self, tasks: Sequence[Task]) -> int:
@@ -394,7 +509,7 @@ class TaskRules:
         """
         nodes = self._nodes
         self._let_nodes_lapse()
-        if not nodes.open_count:
+        if self.binds_late or not nodes.open_count:
             return 0
         tasks = sorted(tasks, key=queue_key)  # earlier tasks get the shortest waits
         jobs = [self.job(task) for task in tasks]
@@ -412,7 +527,7 @@ class TaskRules:
 
     def sweep_all(self) -> None:
         """Retry the placement of all unplaced tasks, because a node has become available."""
-        if self._store.unplaced:
+        if self._store.unplaced and not self.binds_late:
             self.sweep = _FROM_THE_START
 
     def job(self, task: Task) -> placement.Job:
@@ -449,8 +564,10 @@ class TaskRules:
         assert record is not None
         places, job, today = self._nodes.places, self.job(task), self._clock.today
         seen = placement.candidate(job, places[name], places.get(job.data), today)
-        costs = map(form.clamp_estimate, (*seen.terms, seen.cost))
-        return Choice(name, record.registration, (today, *costs))
+        return Choice(name, record.registration, self._why(seen))
+
+    def _why(self, found: placement.Candidate) -> Fields:
+        return self._clock.today, *map(form.clamp_estimate, (*found.terms, found.cost))
 
     # --- nodes ------------------------------------------------------------------------------------
 
@@ -472,6 +589,10 @@ class TaskRules:
         lapsed = record._replace(state=LAPSED)
         self.put_node(lapsed, notify=True)
         return lapsed
+
+
+def _pooled(task: Task) -> Task:
+    return task._replace(state=READY, node="", registration=0, until=0, why=())
 
 
 def _placed(task: Task, choice: Choice) -> Task:

@@ -9,20 +9,25 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from typing import Final, NoReturn
+from typing import Final, NoReturn, get_args
 
 from paxos.core.state_machine import CommandFailed
 from statemachines.common.fields import fail_malformed
+from statemachines.task_log import recurrence
 from statemachines.task_log.format import (
     BACKOFF_MAX,
     CLOUD,
     COUNT_MAX,
     DEFAULT_LIMITS,
     EDGE,
+    KINDS_MAX,
     NODE_KINDS,
     NUMBER_MAX,
     POLICIES,
+    Missed,
     NodeSpec,
+    Overlap,
+    ScheduleSpec,
     TaskLogLimits,
     TaskSpec,
 )
@@ -37,6 +42,10 @@ Relative times are encoded as negative numbers. This minimum ensures that a valu
 rejected as an invalid date instead of being read as a relative time.
 """
 NAME_CHARS_MAX: Final = 64
+INTERVAL_MIN: Final = 100_000
+"""The shortest interval of a schedule, in microseconds. Timers are only as exact as heartbeats."""
+_OFFSETS_MAX = 512  # enough for four clock changes a year
+_CRON_CHARS_MAX = 200
 
 # ASCII only: Unicode's printable set grows with each version, so it could differ between replicas.
 _NAME = re.compile(r"[\x21-\x7e]+").fullmatch
@@ -259,6 +268,17 @@ def check_node(fields: object, limits: TaskLogLimits = DEFAULT_LIMITS) -> NodeSp
     return spec
 
 
+def check_worker(kinds: object, slots: object) -> None:
+    """Validate a worker's task kinds, which are None for any, and its concurrency."""
+    check_count(slots, "the number of slots", 1)
+    if kinds is None:
+        return
+    if type(kinds) is not tuple or len(kinds) > KINDS_MAX:
+        fail_malformed(f"the kinds are not a list of at most {KINDS_MAX}")
+    for kind in kinds:
+        check_name(kind, "the kind")
+
+
 def check_claims(claims: object, limits: TaskLogLimits = DEFAULT_LIMITS) -> None:
     """Validate a list of (ID, token) pairs."""
     if type(claims) is not tuple:
@@ -270,3 +290,48 @@ def check_claims(claims: object, limits: TaskLogLimits = DEFAULT_LIMITS) -> None
             fail_malformed("a claim is not (id, token)")
         check_id(claim[0])
         check_count(claim[1], "the token", 1)
+
+
+# --- schedules ------------------------------------------------------------------------------------
+
+
+def check_schedule_name(name: object) -> None:
+    """Validate the name of a schedule."""
+    check_name(name, "the name of the schedule")
+
+
+def check_schedule(fields: object, limits: TaskLogLimits = DEFAULT_LIMITS) -> ScheduleSpec:
+    """Validate a schedule, and return its spec."""
+    if type(fields) is not tuple or len(fields) != len(ScheduleSpec._fields):
+        fail_malformed("a schedule has the wrong number of fields")
+    template, when, missed, overlap = fields
+    task = check_task(template, limits)
+    check_schedule_name(task.id)
+    if task.depends_on or task.not_before > 0 or task.deadline > 0:
+        raise CommandFailed("a recurring task cannot have dependencies or dates; use durations")
+    if missed not in get_args(Missed):
+        raise CommandFailed("missed must be latest, all or skip")
+    if overlap not in get_args(Overlap):
+        raise CommandFailed("overlap must be allow, skip or wait")
+    if type(when) is not int:
+        when = _check_timetable(when)
+    elif not INTERVAL_MIN <= when <= NUMBER_MAX:
+        raise CommandFailed("the interval must be from 0.1 seconds to 31 years")
+    return ScheduleSpec(task, when, missed, overlap)
+
+
+def _check_timetable(fields: object) -> recurrence.Timetable:
+    if type(fields) is not tuple or tuple(map(type, fields)) != (str, bytes, bytes, bytes, bool):
+        fail_malformed("the timetable has the wrong fields")
+    table = recurrence.Timetable(*fields)
+    check_name(table.text.replace(" ", "_"), "the cron expression", _CRON_CHARS_MAX)
+    bitmaps = (table.minutes, recurrence.DAY_MINUTES), (table.days, recurrence.CYCLE_DAYS)
+    for bitmap, bits in bitmaps:
+        if len(bitmap) != (bits + 7) // 8 or not 0 < int.from_bytes(bitmap, "little") < 1 << bits:
+            fail_malformed("the timetable has an invalid bitmap")
+    count, rest = divmod(len(table.offsets), recurrence.OFFSET.size)
+    entries = () if rest or count > _OFFSETS_MAX else recurrence.OFFSET.iter_unpack(table.offsets)
+    starts = [*(start for start, _ in entries), recurrence.END // recurrence.MINUTE]
+    if starts[0] or starts != sorted(set(starts)):
+        fail_malformed("the timetable has invalid UTC offsets")
+    return table

@@ -8,9 +8,8 @@ The task log makes that decision, rejects late results, and records each result 
 If the outcome of a claim request is unknown, any claims it made are left to expire, which costs one
 attempt each.
 
-While other nodes have queued tasks, an idle worker requests a replan, which redoes the placement of
-unclaimed tasks. The state machine cannot rebalance by itself within one command's work limit, and
-stealing tasks from another node's queue would bypass placement.
+Below feature level 8, the task log neither fires timers nor rebalances by itself. The worker then
+sends a heartbeat when a timer is due, and requests a replan while it is idle and others are not.
 """
 
 from __future__ import annotations
@@ -31,7 +30,14 @@ from paxos.exception_groups import plain_errors
 from statemachines.task_log import format as form
 from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.format import NodeSpec
-from statemachines.task_log.responses import Claim, RegistrationInvalid, TaskUnknown, TokenInvalid
+from statemachines.task_log.responses import (
+    Claim,
+    Registered,
+    RegistrationInvalid,
+    SchedulerUnavailable,
+    TaskUnknown,
+    TokenInvalid,
+)
 from statemachines.worker.events import RETRY_S, Contact, Notifier, Observer, WorkerEvent
 from statemachines.worker.handlers import (
     Handler,
@@ -108,8 +114,8 @@ class TaskWorker:
     Args:
         log: The task log.
         node: The node's properties. Its lease duration also applies to every claim.
-        handlers: The handler for each task kind, with ``ANY_KIND`` as the fallback. A task without
-            a handler fails, and is retried until its attempts are used up.
+        handlers: The handler for each task kind, with ``ANY_KIND`` as the fallback. The worker gets
+            only tasks that it has a handler for.
         outbox: Stores results until the task log acknowledges them. The default is in memory, which
             survives a lost connection but not a process restart.
         slots: The maximum number of concurrent tasks.
@@ -139,6 +145,7 @@ class TaskWorker:
         self._limits = log.limits
         self._beat_s = node.lease / form.MICRO / BEATS_PER_LEASE
         self._registration = 0  # 0 if not registered
+        self._declared = False  # whether the task log knows the kinds, which needs feature level 8
         # Whether one of this worker's register commands had an unknown outcome.
         self._registration_in_doubt = False
         # Running claims by token. When its handler ends, a claim moves to the pending reports until
@@ -266,7 +273,7 @@ class TaskWorker:
         """Register the node, retrying until it succeeds or the worker is stopped."""
         while not self._stopped:
             try:
-                registered = await self._log.register(self._node)
+                registered = await self._declare(0) or await self._log.register(self._node)
             except CommandFailed:
                 raise
             except PaxosError as error:
@@ -279,6 +286,18 @@ class TaskWorker:
                 self._note_due(0)
                 self._observe(WorkerEvent("registered", token=registered.registration))
                 return
+
+    async def _declare(self, registration: int) -> Registered | None:
+        """Register with the task kinds. Return None if the cluster does not support that yet."""
+        # With too many kinds to declare, the task log learns the missing ones from failures.
+        takes_any = ANY_KIND in self._handlers or len(self._handlers) > form.KINDS_MAX
+        kinds = None if takes_any else list(self._handlers)
+        try:
+            registered = await self._log.declare(self._node, registration, kinds, self._slots)
+        except SchedulerUnavailable:
+            return None
+        self._declared = True
+        return registered
 
     async def _register_again(self) -> None:
         """Replace a registration that has ended.
@@ -352,13 +371,15 @@ class TaskWorker:
             for (_, token), held in zip(claims, extended.held, strict=True):
                 if not held:
                     self._lose(token)
+        if not self._declared:
+            await self._declare(registration)
 
     async def _report(self, registration: int) -> None:
         capacity, excess = self._node.capacity, max(0, self._failures - FAILURES_TOLERATED)
         load = max(self._load(), capacity - (capacity >> excess))
         reported = await self._log.report(self._node.name, registration, load)
         now, due = reported.until - self._node.lease, reported.next_due
-        self._note_due(None if due is None else due - now)
+        self._note_due(None if due is None or self._declared else due - now)
 
     async def _keep_time(self) -> None:
         """Send a heartbeat whenever a timer in the task log is due.
@@ -394,7 +415,7 @@ class TaskWorker:
         interval backs off exponentially while replans move nothing.
         """
         wait_s, after = self._beat_s, 0
-        while True:
+        while not self._declared:
             await trio.sleep(wait_s)
             try:
                 busy = self._running or self._stopped or not self._registration
@@ -513,7 +534,7 @@ class TaskWorker:
         handler = self._handlers.get(spec.kind) or self._handlers.get(ANY_KIND)
         try:
             if handler is None:
-                raise TaskFailed(f"node {self._node.name} has no handler for kind {spec.kind}")
+                raise TaskFailed(form.no_handler(self._node.name, spec.kind))
             job = Job(
                 id=spec.id,
                 kind=spec.kind,

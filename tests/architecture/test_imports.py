@@ -82,6 +82,7 @@ LINES = (
             "paxos.core.config.FEATURE_HIDDEN_PATHS",
             "paxos.core.config.FEATURE_KV",
             "paxos.core.config.FEATURE_QUOTAS",
+            "paxos.core.config.FEATURE_SCHEDULER",
             "paxos.core.errors",
             "paxos.core.state_machine",
             "paxos.errors",  # recipes tell a request that timed out from one that was rejected

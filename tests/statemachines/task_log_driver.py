@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from paxos.core.state_machine import CommandFailed, Stamp
+from paxos.core.state_machine import CommandFailed, Stamp, pass_time
 from statemachines.common.key_index import KeyIndex
 from statemachines.task_log import requests, responses
 from statemachines.task_log.format import (
@@ -32,17 +32,30 @@ class Driver:
     ``lead`` is what the calendar shows beyond that; None for a log without a calendar.
     """
 
-    def __init__(self, limits: TaskLogLimits = DEFAULT_LIMITS, lead: int | None = None) -> None:
+    def __init__(
+        self, limits: TaskLogLimits = DEFAULT_LIMITS, lead: int | None = None, feature: int = 1
+    ) -> None:
         self.limits = limits
         self.log = TaskLog(limits)
         self.time = START
         self.lead = lead
         self.slot = 0
+        self.feature = feature
+
+    def stamp(self) -> Stamp:
+        self.slot += 1
+        at = Stamp(self.slot, 0, self.time, self.today)
+        at.feature = self.feature
+        return at
+
+    def idle(self, microseconds: int) -> None:
+        """Let time pass without a command, as an empty batch does."""
+        self.time += microseconds
+        pass_time(self.log, self.stamp())
 
     def apply(self, command: bytes) -> bytes:
-        self.slot += 1
         try:
-            return self.log.apply(command, Stamp(self.slot, 0, self.time, self.today))
+            return self.log.apply(command, self.stamp())
         except CommandFailed as failure:
             raise responses.decode_failure(failure) from None
 
@@ -186,7 +199,7 @@ class Driver:
 
     def restored(self) -> Driver:
         """Return another of the same state, restored from a snapshot of this one."""
-        twin = Driver(self.limits)
+        twin = Driver(self.limits, feature=self.feature)
         twin.log.restore(self.log.snapshot())
         twin.time, twin.slot, twin.lead = self.time, self.slot, self.lead
         return twin

@@ -102,10 +102,11 @@ class StateMachines:
     def ticked(self, machine: str, at: Stamp) -> None:
         """Fire the reference's timers too, because their effect may depend on how late they are."""
         observer = self.observers.get(machine)
-        if observer is not None and at.slot > self._ticked.get(machine, 0):
+        if at.slot > self._ticked.get(machine, 0):
             self._ticked[machine] = at.slot
             pass_time(self.models[machine], at)
-            observer.ticked(at)
+            if observer is not None:
+                observer.ticked(at)
 
     def restored(self, facts: NodeFacts) -> None:
         """Skip the commands covered by the snapshot that a node restored."""

@@ -29,6 +29,9 @@ NAMES = {
     20: "a state machine version takes effect at one slot, once every member supports it",
     21: "the configuration store follows etcd's semantics for keys and leases",
     22: "two clients never both believe that they hold a lock",
+    23: "a worker claims the most urgent task that it may run",
+    24: "each occurrence of a schedule creates one task",
+    25: "no ready task waits for long beside an idle worker",
 }
 
 

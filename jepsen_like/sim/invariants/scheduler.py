@@ -1,0 +1,175 @@
+"""Invariants 23, 24 and 25: priority order, one task per occurrence, and idle workers.
+
+The checker reads the reference task log through its public queries after every step. It shares no
+code with the scheduler, and compares every task with every node.
+"""
+
+from __future__ import annotations
+
+import re
+from calendar import timegm
+from typing import NamedTuple
+
+from jepsen_like.sim.invariants.machines import Ran
+from jepsen_like.sim.invariants.violation import require
+from jepsen_like.workload.registers import NUMBER_BYTES, SCHEDULER_LIMITS
+from paxos.core.config import FEATURE_SCHEDULER
+from paxos.core.state_machine import Stamp
+from statemachines.common.fields import Fields, unpack_fields
+from statemachines.task_log import TaskLog, requests, responses
+from statemachines.task_log import format as form
+from statemachines.task_log.format import CLAIMED, DONE, LIVE, MICRO, READY, Node, Task
+
+IDLE_MAX = MICRO
+"""How long one node may hold a task without good reason while another is idle."""
+
+
+class _Schedule(NamedTuple):
+    interval: int
+    missed: str
+    overlap: str
+    last: int  # the last occurrence with a task, or the one before the schedule was created
+
+
+class SchedulerChecker:
+    """An ``Observer`` of a task log.
+
+    Attributes:
+        tasks: The tasks after the last step, by ID.
+        nodes: The live nodes after the last step, by name.
+        schedules: The schedules, by name.
+    """
+
+    def __init__(self, log: TaskLog) -> None:
+        self.tasks: dict[str, Task] = {}
+        self.nodes: dict[str, Node] = {}
+        self._log = log
+        self._kinds: dict[int, tuple[str, ...]] = {}  # by registration
+        self._started: dict[int, int] = {}  # by token
+        self._held_since: dict[tuple[str, str], int] = {}
+        self.schedules: dict[str, _Schedule] = {}
+
+    def ticked(self, at: Stamp) -> None:
+        """Check the state after timers have fired."""
+        before = self._read()
+        self._check_idle(at)
+        self._check_occurrences(before, at)
+
+    def ran(self, ran: Ran) -> None:
+        """Check a command, and the state after it."""
+        if ran.failed:
+            return
+        fields = unpack_fields(ran.command[NUMBER_BYTES:], form.FORMAT)
+        nodes, before = self.nodes, self._read()
+        self._learn(fields, ran)
+        if ran.at.feature < FEATURE_SCHEDULER:
+            return
+        if fields[1] == form.CLAIM:
+            self._check_claim(nodes[fields[2]], nodes, before, ran)
+        self._check_idle(ran.at)
+        self._check_occurrences(before, ran.at)
+
+    def _read(self) -> dict[str, Task]:
+        """Read the current state, and return the previous tasks."""
+        before, query = self.tasks, self._log.query
+        tasks = responses.decode_list(query(requests.list_query())).tasks
+        nodes = responses.decode_nodes(query(requests.nodes_query())).nodes
+        self.tasks = {task.spec.id: task for task in tasks}
+        self.nodes = {node.spec.name: node for node in nodes if node.state == LIVE}
+        return before
+
+    def _learn(self, fields: Fields, ran: Ran) -> None:
+        if fields[1] == form.DECLARE:
+            self._kinds[responses.decode_register(ran.result).registration] = fields[4]
+        elif fields[1] == form.CLAIM:
+            for claim in responses.decode_claim(ran.result).claims:
+                self._started[claim.token] = ran.at.time
+        elif fields[1] == form.SCHEDULE:
+            task, interval, missed, overlap = fields[2]
+            last = ran.at.calendar - ran.at.calendar % interval
+            self.schedules.setdefault(task[0], _Schedule(interval, missed, overlap, last))
+        elif fields[1] == form.UNSCHEDULE:
+            self.schedules.pop(fields[2], None)
+
+    def _may_run(self, node: Node, task: Task) -> bool:
+        spec = task.spec
+        return (
+            not node.drained
+            and spec.kind in self._kinds.get(node.registration, (spec.kind,))
+            and spec.demand <= node.spec.capacity
+            and all(label in node.spec.labels for label in spec.labels)
+        )
+
+    def _check_idle(self, at: Stamp) -> None:
+        held: dict[tuple[str, str], int] = {}
+        for name, node in self.nodes.items():
+            if node.claimed or self._log.watch(requests.work_query(name, node.registration)):
+                continue
+            for task in self.tasks.values():
+                if task.state != READY or not self._may_run(node, task):
+                    continue
+                key = task.spec.id, task.node
+                text = "{} is idle and is not woken for {}"
+                require(task.node not in ("", name), 25, text, name, task.spec.id)
+                if not self._gains_by_waiting(task, node, at):
+                    held[key] = since = self._held_since.get(key, at.time)
+                    text = "{} has waited for {} for {} microseconds while {} is idle"
+                    require(at.time - since <= IDLE_MAX, 25, text, *key, at.time - since, name)
+        self._held_since = held
+
+    def _gains_by_waiting(self, task: Task, idle: Node, at: Stamp) -> bool:
+        """Return whether a task waits for a faster node whose tasks are within their estimates."""
+        speed = self.nodes[task.node].spec.speed
+        running = [t for t in self.tasks.values() if t.state == CLAIMED and t.node == task.node]
+        on_time = (at.time - self._started[t.token] < t.spec.size * MICRO / speed for t in running)
+        return speed > idle.spec.speed and bool(running) and all(on_time)
+
+    def _check_claim(
+        self, node: Node, nodes: dict[str, Node], before: dict[str, Task], ran: Ran
+    ) -> None:
+        name, claims = node.spec.name, responses.decode_claim(ran.result).claims
+        taken = [before[claim.task.id] for claim in claims]
+        left = [
+            task
+            for task in before.values()
+            if task.state == READY and task.node in ("", name) and self._may_run(node, task)
+            if self.tasks[task.spec.id].revision == task.revision
+        ]
+        require(taken or node.claimed or not left, 25, "{} is idle, but claimed nothing", name)
+        room = _room(node)
+        for number, task in enumerate(taken, 1):
+            fits = self._may_run(node, task) and task.spec.demand <= room
+            require(fits, 23, "{} claimed {}, which it cannot run", name, task.spec.id)
+            for other in (*left, *taken[number:]):
+                if (-other.spec.priority, other.created) < (-task.spec.priority, task.created):
+                    rivals = [n for n in nodes.values() if n != node and self._may_run(n, other)]
+                    may_skip = other.spec.demand > room and any(_room(n) >= room for n in rivals)
+                    text = "{} claimed {} before {}"
+                    require(may_skip, 23, text, name, task.spec.id, other.spec.id)
+            room -= task.spec.demand
+
+    def _check_occurrences(self, before: dict[str, Task], at: Stamp) -> None:
+        for task_id, task in self.tasks.items():
+            name, _, date = task_id.partition("@")
+            if not date or (task_id in before and before[task_id].created == task.created):
+                continue
+            require(name in self.schedules, 24, "{} has no schedule", task_id)
+            interval, missed, _, last = schedule = self.schedules[name]
+            time = timegm(tuple(map(int, re.findall(r"\d+", date)))) * MICRO
+            is_new = last < time <= at.calendar and time % interval == 0
+            require(is_new, 24, "{} is early, repeated or not an occurrence", task_id)
+            if missed != "all":
+                require(at.calendar - time < interval, 24, "{} is not the latest", task_id)
+            elif schedule.overlap != "skip":
+                require(time == last + interval, 24, "the task before {} is missing", task_id)
+            self.schedules[name] = schedule._replace(last=time)
+        for name, (interval, _, overlap, last) in self.schedules.items():
+            if overlap != "allow":
+                own = (t for t in self.tasks.values() if t.spec.id.startswith(f"{name}@"))
+                require(sum(t.state < DONE for t in own) <= 1, 24, "tasks of {} overlap", name)
+            elif last + interval <= at.calendar and len(self.tasks) < SCHEDULER_LIMITS.tasks_max:
+                require(self._log.due() is not None, 24, "{} is overdue without a timer", name)
+
+
+def _room(node: Node) -> int:
+    return node.spec.capacity - node.committed

@@ -1,0 +1,114 @@
+"""A simulated fleet of small, unequal and unreliable workers, with recurring tasks.
+
+The nodes of ``task_client`` never fill up. These compete for tasks, in a task log of their own.
+"""
+
+from __future__ import annotations
+
+import random
+from functools import partial
+from typing import get_args
+
+from jepsen_like.sim.client_driver import Caller
+from jepsen_like.sim.invariants import Invariants
+from jepsen_like.sim.invariants.scheduler import SchedulerChecker
+from jepsen_like.sim.pacer import Pacer
+from jepsen_like.sim.schedule import Schedule
+from jepsen_like.sim.world import World
+from jepsen_like.workload.registers import SCHEDULER, numbered
+from paxos.core.client_events import Outcome
+from paxos.core.ids import Slot
+from statemachines.task_log import TaskLog, requests
+from statemachines.task_log.format import (
+    CLAIMED,
+    MICRO,
+    READY,
+    Missed,
+    Overlap,
+    ScheduleSpec,
+    TaskSpec,
+)
+
+_NODES = {"small": (1, 1), "large": (3, 1), "fast": (2, 8)}  # capacity and speed
+_FIRST_NUMBER = 2**32  # above the numbers of the other clients' commands
+
+
+def draw_command(rng: random.Random, state: SchedulerChecker, number: int) -> bytes:
+    """Generate a command that is likely to succeed in the current state."""
+    name, chance = rng.choice(list(_NODES)), rng.random()
+    node = state.nodes.get(name)
+    claimed = [task for task in state.tasks.values() if task.state == CLAIMED]
+    ready = [task for task in state.tasks.values() if task.state == READY]
+    if node is None or chance < 0.02:
+        return _register(rng, name)
+    if node.drained or chance < 0.03:
+        return requests.drain_command(name, not node.drained)
+    if chance < 0.07:
+        if state.schedules:
+            return requests.unschedule_command(rng.choice(list(state.schedules)))
+        interval = rng.choice((1, 3)) * MICRO
+        missed, overlap = rng.choice(get_args(Missed)), rng.choice(get_args(Overlap))
+        task = _task(rng, f"s{number}")
+        return requests.schedule_command(ScheduleSpec(task, interval, missed, overlap))
+    if chance < 0.3:
+        if len(ready) > 6:
+            return requests.cancel_command(rng.choice(ready).spec.id)
+        return requests.submit_command([_task(rng, f"t{number}")], wait_for_node=chance < 0.15)
+    if claimed and chance < 0.65:
+        held = rng.choice(claimed)
+        if chance < 0.35:
+            return requests.fail_command(held.spec.id, held.token, "failed")
+        return requests.complete_command(held.spec.id, held.token, b"")
+    return requests.claim_command(name, node.registration, rng.choice((1, 3)), 10 * MICRO)
+
+
+def _register(rng: random.Random, name: str) -> bytes:
+    capacity, speed = (each * MICRO for each in _NODES[name])
+    labels, lease = {"zone": rng.choice("ab")}, rng.choice((5, 60)) * MICRO
+    node = requests.node_spec(
+        name, "cloud", lease=lease, capacity=capacity, speed=speed, labels=labels
+    )
+    kinds = rng.choice(((), ("x",), ("x", "y"), ("x", "y", "z")))
+    return requests.declare_command(node, 0, kinds, 8) if kinds else requests.register_command(node)
+
+
+def _task(rng: random.Random, task_id: str) -> TaskSpec:
+    return requests.task_spec(
+        task_id,
+        rng.choice("xxyz"),
+        priority=rng.randrange(3),
+        labels=rng.choice(({}, {}, {}, {"zone": "a"})),
+        demand=rng.choice((1, 1, 2)) * MICRO,
+        size=rng.choice((1, 16)) * MICRO,
+    )
+
+
+class SchedulerClient(Pacer):
+    """The client that plays the whole fleet. See ``Pacer`` for the arguments."""
+
+    turns = "scheduler operation"
+
+    def __init__(
+        self, world: World, caller: Caller, schedule: Schedule, invariants: Invariants
+    ) -> None:
+        super().__init__(world, caller, schedule, invariants.histories)
+        reference = invariants.machines.models[SCHEDULER]
+        assert isinstance(reference, TaskLog)
+        self._checker = invariants.machines.observers[SCHEDULER] = SchedulerChecker(reference)
+
+    def finish(self) -> None:
+        """Stop the workload."""
+        self.stop()
+
+    def _take_turn(self, number: int, rng: random.Random, patience: float) -> None:
+        command = numbered(_FIRST_NUMBER + number, draw_command(rng, self._checker, number))
+        self._begin(1)
+        ended = partial(self._ended, command, self._histories.begins(), number)
+        self._caller.submit(SCHEDULER, [command], patience, [ended])
+        self._caller.leave()
+
+    def _ended(self, command: bytes, floor: Slot, number: int, outcome: Outcome) -> None:
+        self._report_outcome(command, floor, outcome)
+        self.completed = 0  # the other clients must still complete the planned number of commands
+        self._end(outcome)
+        self._go_on(number)

@@ -1,0 +1,107 @@
+"""The pool of ready tasks, indexed by what they require of a node.
+
+Tasks with equal requirements share a queue, and only the head of each queue is indexed by labels
+and kind. Finding a node's most urgent task therefore costs the same for any number of tasks.
+Everything here is derived from the tasks.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from typing import TypeVar
+
+from statemachines.common.key_index import KeyIndex
+from statemachines.task_log.format import ANY, Backlog, Task, TaskSpec
+from statemachines.task_log.nodes import Seat, queue_key
+
+_Name = TypeVar("_Name")
+_Key = tuple[int, int]
+_Selector = tuple[int, tuple[tuple[str, str], ...]]  # a node kind and labels
+_ALL_KINDS = ""
+
+
+class ReadyPool:
+    """The READY tasks. Reserved ones count toward the backlog, but are in no queue."""
+
+    def __init__(self) -> None:
+        self._queues: dict[tuple[str, _Selector, int], KeyIndex[_Key]] = {}
+        self._heads: dict[_Selector, dict[str, KeyIndex[_Key]]] = {}
+        # The selectors without their label values. A node fills in its own values to look them up.
+        self._shapes: Counter[tuple[int, tuple[str, ...]]] = Counter()
+        self._ages: dict[tuple[str, _Selector], KeyIndex[_Key]] = {}
+
+    def add(self, task: Task) -> None:
+        """Index a READY task."""
+        spec = task.spec
+        selector = spec.node_kind, spec.labels
+        _add(self._ages, (spec.kind, selector), (task.changed, task.created))
+        if not task.until:
+            name, key = (spec.kind, selector, spec.demand), queue_key(task)
+            head = self._queues[name].first() if name in self._queues else None
+            _add(self._queues, name, key)
+            if head is None or key < head:
+                self._replace_head(spec, head, key)
+
+    def remove(self, task: Task) -> None:
+        """Remove a task that was added."""
+        spec = task.spec
+        selector = spec.node_kind, spec.labels
+        _remove(self._ages, (spec.kind, selector), (task.changed, task.created))
+        if not task.until:
+            name, key = (spec.kind, selector, spec.demand), queue_key(task)
+            queue = self._queues[name]
+            was_head = queue.first() == key
+            _remove(self._queues, name, key)
+            if was_head:
+                self._replace_head(spec, key, queue.first())
+
+    def _replace_head(self, spec: TaskSpec, old: _Key | None, new: _Key | None) -> None:
+        selector = spec.node_kind, spec.labels
+        shape = spec.node_kind, tuple(dict(spec.labels))
+        heads = self._heads.setdefault(selector, {})
+        if not heads:
+            self._shapes[shape] += 1
+        for kind in (spec.kind, _ALL_KINDS):
+            if new is not None:
+                _add(heads, kind, new)
+            if old is not None:
+                _remove(heads, kind, old)
+        if not heads:
+            del self._heads[selector]
+            self._shapes[shape] -= 1
+            if not self._shapes[shape]:
+                del self._shapes[shape]
+
+    def heads(self, node_kind: int, seat: Seat) -> Iterator[Iterator[_Key]]:
+        """Yield sorted runs of queue heads, which include all that a node may run.
+
+        The caller must still check each task's kind and demand.
+        """
+        labels, kinds = seat.place.labels, seat.kinds
+        for wanted, names in self._shapes:
+            heads = self._heads.get((wanted, tuple((name, labels.get(name, "")) for name in names)))
+            if heads is None or wanted not in (ANY, node_kind):
+                continue
+            if kinds is None or 2 * len(kinds) >= len(heads):
+                yield heads[_ALL_KINDS].scan()  # skipping the other kinds is cheaper than merging
+            else:
+                yield from (heads[kind].scan() for kind in kinds if kind in heads)
+
+    def backlog(self) -> Iterator[Backlog]:
+        """Yield the ready tasks by kind and selector, with ``since`` in elapsed time."""
+        for kind, selector in sorted(self._ages):
+            ages = self._ages[kind, selector]
+            yield Backlog(kind, *selector, len(ages), next(ages.scan())[0])
+
+
+def _add(indexes: dict[_Name, KeyIndex[_Key]], name: _Name, key: _Key) -> None:
+    if name not in indexes:
+        indexes[name] = KeyIndex()
+    indexes[name].add(key)
+
+
+def _remove(indexes: dict[_Name, KeyIndex[_Key]], name: _Name, key: _Key) -> None:
+    indexes[name].remove(key)
+    if not indexes[name]:
+        del indexes[name]

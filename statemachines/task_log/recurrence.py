@@ -1,0 +1,90 @@
+"""The occurrences of a schedule, in integer arithmetic.
+
+Replicas may have different time zone databases and cron libraries, so they use neither. The client
+compiles a cron expression and its zone into a ``Timetable``, which is part of the command.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from struct import Struct
+from typing import Final, NamedTuple
+
+MINUTE: Final = 60_000_000
+DAY_MINUTES: Final = 24 * 60
+
+CYCLE_DAYS: Final = 28 * 365 + 7
+"""The period after which dates fall on the same weekdays again, until the year 2100."""
+
+END: Final = 4_102_444_800_000_000
+"""The start of the year 2100. No occurrence is at or after it, so it also means "never"."""
+
+OFFSET: Final = Struct(">Ih")
+"""A minute since the Unix epoch, and the UTC offset in minutes from then on."""
+
+
+class Timetable(NamedTuple):
+    """A compiled cron expression. The bitmaps are little-endian.
+
+    Attributes:
+        text: The expression and its zone, for display.
+        minutes: One bit per minute of a local day.
+        days: One bit per day of the cycle that starts on 1970-01-01.
+        offsets: ``OFFSET`` entries in ascending order, starting at minute 0.
+        fixed: Whether the expression names fixed times of day. If the clocks skip such a time, it
+            occurs at the change. If they repeat it, it occurs only the first time.
+    """
+
+    text: str
+    minutes: bytes
+    days: bytes
+    offsets: bytes
+    fixed: bool
+
+
+Recurrence = int | Timetable
+"""A timetable, or an interval in microseconds whose multiples are the occurrences."""
+
+
+def next_occurrence(when: Recurrence, after: int) -> int:
+    """Return the first occurrence after a calendar time, or ``END``."""
+    if isinstance(when, int):
+        return min(END, (after // when + 1) * when)
+    first = max(0, after // MINUTE + 1)
+    spans: list[tuple[int, int]] = [*OFFSET.iter_unpack(when.offsets), (END // MINUTE, 0)]
+    for at in range(bisect_right(spans, first, key=lambda span: span[0]) - 1, len(spans) - 1):
+        start, offset = spans[at]
+        local = max(first, start) + offset
+        if when.fixed and at:
+            reached = start + spans[at - 1][1]  # the local time just before the clocks changed
+            local = reached if first <= start else max(local, reached)
+        found = max(start, _next_local(when, local) - offset)
+        if found < spans[at + 1][0]:
+            return found * MINUTE
+    return END
+
+
+def latest_occurrence(when: Recurrence, known: int, now: int) -> int:
+    """Return the last occurrence up to ``now``, given a ``known`` one. This is a binary search."""
+    high = min(now, END - 1)
+    while next_occurrence(when, known) <= high:
+        middle = (known + high) // 2
+        found = next_occurrence(when, middle)
+        if found <= high:
+            known = found
+        else:
+            high = middle
+    return known
+
+
+def _next_local(table: Timetable, first: int) -> int:
+    day = _next_bit(table.minutes, DAY_MINUTES, first) // DAY_MINUTES
+    day = _next_bit(table.days, CYCLE_DAYS, day)
+    return _next_bit(table.minutes, DAY_MINUTES, max(first, day * DAY_MINUTES))
+
+
+def _next_bit(bitmap: bytes, period: int, first: int) -> int:
+    """Return the first set position from ``first`` on, in a bitmap that repeats forever."""
+    bits = int.from_bytes(bitmap, "little")
+    rest = (bits | bits << period) >> first % period
+    return first + (rest & -rest).bit_length() - 1
