@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any
 from paxos import _compat  # noqa: F401 - makes the import paths of earlier releases work
 
 if TYPE_CHECKING:
-    from paxos import blocking, typed
+    from paxos import blocking, tasks, typed
     from paxos.client.admin.requests import AdminRefused
     from paxos.client.client import Answer, Client
     from paxos.cluster import ClusterFile, ClusterFileInvalid
@@ -120,7 +120,7 @@ _HOME = {
 }
 """The module from which each public name is imported."""
 
-_MODULES = {"blocking": "paxos.blocking", "typed": "paxos.typed"}
+_MODULES = {"blocking": "paxos.blocking", "tasks": "paxos.tasks", "typed": "paxos.typed"}
 """Public names that are modules."""
 
 __all__ = [
@@ -173,6 +173,7 @@ __all__ = [
     "open_local",
     "open_node",
     "serve",
+    "tasks",
     "typed",
 ]
 

@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from paxos.fleet.schemas import Schemas
     from paxos.fleet.sites import FleetClient
     from paxos.fleet.validating_config import ValidatingConfig
+    from paxos.tasks import Tasks
     from statemachines.edge_config.json_client import ConfigStore
     from statemachines.recipes.counter import Counter
     from statemachines.recipes.lease import Lease
@@ -41,6 +42,13 @@ class OffersRecipes:
         from statemachines.edge_config.json_client import ConfigStore
 
         return ConfigStore(self)
+
+    @cached_property
+    def tasks(self: RecipeClient) -> Tasks:
+        """The task queue, which the cluster hosts as the state machine ``"tasks"``."""
+        from paxos.tasks import Tasks
+
+        return Tasks(self)
 
     @property
     def checked_config(self: RecipeClient) -> ValidatingConfig:

@@ -37,12 +37,15 @@ from paxos.runtime.request_stats import INTERVAL_S, INTERVALS_KEPT
 from statemachines.edge_config.client import EdgeConfigClient
 from statemachines.edge_config.machine import EdgeConfig
 from statemachines.task_log.client import TaskLogClient
-from statemachines.task_log.format import NODE_STATES, STATES
+from statemachines.task_log.format import MICRO, NODE_KINDS, NODE_STATES, STATES, Backlog
 from statemachines.task_log.machine import TaskLog
 
 if TYPE_CHECKING:
     from paxos.client.client import Client
     from paxos.runtime.node import Node
+
+Backlogs = Mapping[str, list[dict[str, Any]]]
+"""The groups of ready tasks, by the name of their task log."""
 
 EVERY_S = 1.0
 """How long the document is cached."""
@@ -94,6 +97,11 @@ class ClusterPage:
     async def page(self) -> Page:
         """Return the HTML page, whose script polls the JSON document."""
         return Page(200, self._html, "text/html; charset=utf-8", self._policy)
+
+    def backlogs(self) -> Backlogs:
+        """Return the ready tasks of each task log, from this node's local state."""
+        logs = ((name, each) for name, each in self._machines.items() if isinstance(each, TaskLog))
+        return {name: [_backlog_fields(row) for row in log.backlog()] for name, log in logs}
 
     async def document(self) -> Page:
         """Return the cluster's state as JSON, a superset of ``paxos status --json``."""
@@ -225,11 +233,22 @@ def _redacted_site(site: Mapping[str, Any]) -> dict[str, Any]:
     }
 
 
+def _backlog_fields(row: Backlog) -> dict[str, Any]:
+    return {
+        "kind": row.kind,
+        "node_kind": NODE_KINDS[row.node_kind],
+        "labels": ",".join(map("=".join, row.labels)),
+        "ready": row.ready,
+        "since": row.since / MICRO,
+    }
+
+
 async def _tasks(log: TaskLogClient) -> dict[str, Any]:
     stats = await log.stats("local")
     nodes = (await log.nodes("local")).nodes
     return {
         "states": dict(zip(STATES.values(), stats.states, strict=True)),
+        "backlog": [_backlog_fields(row) for row in await log.backlog("local")],
         "nodes": [
             {
                 "name": node.spec.name,

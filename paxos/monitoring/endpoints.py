@@ -19,7 +19,7 @@ from paxos.monitoring.http import HttpServer, Page
 from transports.address import parse
 
 if TYPE_CHECKING:
-    from paxos.monitoring.dashboard import ClusterPage
+    from paxos.monitoring.dashboard import Backlogs, ClusterPage
     from paxos.monitoring.metrics import StatusMetrics
     from paxos.runtime.metrics import NodeMetrics
 
@@ -35,6 +35,7 @@ class NodePages:
         figures: Returns the node's current metrics without blocking.
         metrics: Renders the metrics, or None if ``prometheus_client`` is not installed.
         why_waiting: Returns why the node has not joined its cluster yet, or an empty string.
+        backlogs: Returns the ready tasks without blocking.
     """
 
     def __init__(
@@ -42,8 +43,10 @@ class NodePages:
         figures: Callable[[], NodeMetrics],
         metrics: StatusMetrics | None,
         why_waiting: Callable[[], str] = lambda: "",
+        backlogs: Callable[[], Backlogs] = dict,
     ) -> None:
         self._why_waiting = why_waiting
+        self._backlogs = backlogs
         self._figures = figures
         self._metrics = metrics
         self._one_at_a_time = trio.CapacityLimiter(1)
@@ -65,6 +68,7 @@ class NodePages:
         text = await trio.to_thread.run_sync(
             self._metrics.text,
             self._figures(),
+            self._backlogs(),
             abandon_on_cancel=True,  # a hung disk blocks at most one thread
             limiter=self._one_at_a_time,
         )
@@ -122,7 +126,7 @@ async def serving(
     metrics = _metrics_or_none(directory)
     if metrics is None:
         log.warning("no metrics", why=NO_CLIENT_LIBRARY)
-    pages = NodePages(figures, metrics, why_waiting)
+    pages = NodePages(figures, metrics, why_waiting, cluster.backlogs)
     server = HttpServer(
         {
             "/": cluster.page,

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import math
 import os
+import time
 from collections.abc import Iterable, Mapping
 from itertools import accumulate
 from pathlib import Path
@@ -32,6 +33,7 @@ from paxos.runtime.request_stats import LATENCY_BOUNDS_S, RequestTotals
 from paxos.security.credentials import listening
 
 if TYPE_CHECKING:
+    from paxos.monitoring.dashboard import Backlogs
     from paxos.runtime.metrics import NodeMetrics
 
 GAUGES = {
@@ -93,15 +95,16 @@ class StatusMetrics(Collector):
         self._directory = directory
         self._version = version()
         self._figures: NodeMetrics
+        self._backlogs: Backlogs = {}
         self._registry = CollectorRegistry()
         ProcessCollector(registry=self._registry)
 
-    def text(self, figures: NodeMetrics) -> bytes:
+    def text(self, figures: NodeMetrics, backlogs: Backlogs | None = None) -> bytes:
         """Render the metrics of a node.
 
         This reads files, so call it in a worker thread. It is not thread-safe.
         """
-        self._figures = figures
+        self._figures, self._backlogs = figures, backlogs or {}
         return text_of(self) + text_of(self._registry)
 
     def collect(self) -> Iterable[Metric]:
@@ -151,6 +154,23 @@ class StatusMetrics(Collector):
             if status.version is not None:
                 versions.add_metric([machine], status.version)
         yield versions
+        yield from _backlog_metrics(self._backlogs)
+
+
+def _backlog_metrics(backlogs: Backlogs) -> Iterable[Metric]:
+    names = ["machine", "kind", "node_kind", "labels"]
+    ready = GaugeMetricFamily("paxos_tasks_ready", "Tasks waiting for a worker.", labels=names)
+    age = GaugeMetricFamily(
+        "paxos_tasks_oldest_ready_seconds",
+        "Time that the oldest ready task has waited.",
+        labels=names,
+    )
+    for machine, rows in backlogs.items():
+        for row in rows:
+            labels = [machine, *(row[name] for name in names[1:])]
+            ready.add_metric(labels, row["ready"])
+            age.add_metric(labels, max(0, time.time() - row["since"]))
+    return ready, age
 
 
 def _request_metrics(totals: RequestTotals) -> Iterable[Metric]:

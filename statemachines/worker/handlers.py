@@ -186,17 +186,17 @@ def in_executor(executor: Executor, function: Callable[[Job], bytes]) -> Handler
             # An executor that is broken, shut down or disconnected raises its own error type. It
             # will reject every other task too, so this is not the task's failure.
             raise BrokenExecutor(f"{type(error).__name__}: {error}") from error
-        return await _ended(future)
+        return await wait_future(future)
 
     return partial(_in_worker_loop, handle)
 
 
-async def _ended(future: Future[bytes]) -> bytes:
+async def wait_future(future: Future[R]) -> R:
     """Await a ``concurrent.futures.Future`` without blocking a thread."""
     ended = trio.Event()
     loop = trio.lowlevel.current_trio_token()
 
-    def note(_: Future[bytes]) -> None:
+    def note(_: Future[R]) -> None:
         try:
             loop.run_sync_soon(ended.set)
         except trio.RunFinishedError:

@@ -17,7 +17,7 @@ from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.requests import RequestInvalid
 from statemachines.task_log.responses import TaskUnknown, TokenInvalid
 from statemachines.worker.events import Contact, Notifier, Observer, WorkerEvent
-from statemachines.worker.outbox import Done, Failed, Outbox, Report
+from statemachines.worker.outbox import Done, Failed, MemoryOutbox, Outbox, Report
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +40,10 @@ class Reports:
         outbox: Stores the reports. Those left by a previous process are sent first.
         contact: Tracks whether the cluster is reachable.
         observe: Called with the outcome of each report.
-        settled: Called when a report is no longer in flight.
+        settled: Called when a report is about to be sent, and when it is no longer in flight.
+
+    Attributes:
+        unsent: The number of pending reports that have not been sent yet.
     """
 
     def __init__(
@@ -59,6 +62,7 @@ class Reports:
         self._pending: dict[int, Report | GivenBack] = {
             report.token: report for report in outbox.pending
         }
+        self.unsent = len(self._pending)
         self._to_write: list[Report | GivenBack] = []  # pending, but not yet in the outbox
         self._settled: list[int] = []  # acknowledged, but still in the outbox
         self._notifier = Notifier()
@@ -71,6 +75,7 @@ class Reports:
     def add(self, report: Report | GivenBack) -> None:
         """Queue a task's outcome for delivery."""
         self._pending[report.token] = report
+        self.unsent += 1
         self._to_write.append(report)
         self._notifier.notify()
 
@@ -96,9 +101,14 @@ class Reports:
 
     async def _write(self, reports: Sequence[Report]) -> None:
         settled, self._settled = self._settled, []
-        await trio.to_thread.run_sync(self._outbox.write, reports, settled)
+        if type(self._outbox) is MemoryOutbox:  # it never blocks, so a thread would only add delay
+            self._outbox.write(reports, settled)
+        else:
+            await trio.to_thread.run_sync(self._outbox.write, reports, settled)
 
     async def _deliver(self, report: Report | GivenBack) -> None:
+        self.unsent -= 1
+        self._note_settled()
         try:
             event = await self._contact.reach(self._send, report)
         except (TokenInvalid, TaskUnknown) as error:

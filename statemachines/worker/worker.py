@@ -445,7 +445,10 @@ class TaskWorker:
 
     def _room(self) -> int:
         slots = 1 if self._tries else self._slots
-        free = min(slots - len(self._running), UNREPORTED_MAX - len(self._reports.pending))
+        # A slot is free once its report is sent. The next claim then follows the report into the
+        # same batch, and finds the capacity that the report releases.
+        used = len(self._running) + self._reports.unsent
+        free = min(slots - used, UNREPORTED_MAX - len(self._reports.pending))
         return min(free, self._limits.claim_tasks_max)
 
     async def _claim_until_stopped(self) -> None:

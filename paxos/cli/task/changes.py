@@ -170,6 +170,11 @@ TWO_TASKS = (
     show_default=True,
     help="Placement policy: what to optimize when choosing a node.",
 )
+@click.option(
+    "--wait-for-node",
+    is_flag=True,
+    help="Queue the task even if no known node has its labels, node kind or capacity.",
+)
 @click.option("--wait", is_flag=True, help="Wait for the task to finish, and print its result.")
 @log_options
 def submit(
@@ -182,6 +187,7 @@ def submit(
     file: BinaryIO | None,
     batch: BinaryIO | None,
     wait: bool,
+    wait_for_node: bool,
     **fields: Any,
 ) -> None:
     """Submit a task, with PAYLOAD as its input.
@@ -211,7 +217,7 @@ def submit(
     async def act() -> Submitted:
         async with open_log(target, machine) as log:
             for piece in pieces:
-                submitted = await log.submit(piece)
+                submitted = await log.submit(piece, wait_for_node=wait_for_node)
         return submitted
 
     with changes(target):

@@ -9,7 +9,7 @@ from __future__ import annotations
 import click
 
 from paxos.cli.help_examples import GroupWithExamples
-from paxos.cli.task import changes, explain, reads, watch
+from paxos.cli.task import changes, explain, reads, schedules, watch
 
 EXAMPLES = [
     ("submit a task, to run on the node with the lowest cost", "paxos task submit t-1 --kind echo"),
@@ -36,5 +36,7 @@ for _command in (
     changes.retry,
     explain.explain,
     watch.watch,
+    schedules.schedules,
+    schedules.unschedule,
 ):
     task.add_command(_command)

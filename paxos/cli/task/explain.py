@@ -20,7 +20,7 @@ from paxos.cli.task.fields import amount_number
 from paxos.cli.task.options import log_options
 from paxos.input.quantities import amount_text, duration_text, moment_text
 from statemachines.common.client import Level
-from statemachines.task_log.format import DONE, POLICIES, STATES, Task
+from statemachines.task_log.format import DONE, POLICIES, READY, STATES, Task
 from statemachines.task_log.responses import Candidate, TaskExplanation
 
 COST_COLUMNS = (
@@ -73,8 +73,18 @@ def _placement_text(told: TaskExplanation) -> str:
     text = f"{task.spec.id} is {STATES[task.state]} {where}, by policy {POLICIES[task.spec.policy]}"
     if task.state >= DONE:
         return text
+    if told.chosen is None and told.candidates and task.state == READY:
+        return f"{text}; it waits for a node with free capacity"
     if told.chosen is None:
         return f"{text}; no node can run it now"
+    waits = {each.node: each.wait for each in told.candidates}
+    if (
+        task.state == READY
+        and told.chosen == task.node
+        and waits.get(task.node)
+        and 0 in waits.values()
+    ):
+        return f"{text}; waiting for {task.node} is predicted to be better than using a free node"
     again = "again" if told.chosen == task.node else "now"
     return f"{text}; it would go to {told.chosen} {again}"
 

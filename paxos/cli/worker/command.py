@@ -1,4 +1,4 @@
-"""``paxos worker``: a process that runs a program for each task.
+"""``paxos worker``: a process that runs a Python function or a program for each task.
 
 This module sets up the program's environment, handles signals, and maps worker failures to exit
 statuses. ``program`` enforces the limits and interprets the program's exit status. ``TaskWorker``
@@ -21,6 +21,7 @@ from typing import Any
 
 import click
 import trio
+from click.core import ParameterSource
 
 from paxos.cli.connect import exit_statuses, open_client
 from paxos.cli.exits import INTERRUPTED, CommandError, Exit
@@ -29,6 +30,7 @@ from paxos.cli.options import Target
 from paxos.cli.output import print_json, print_line
 from paxos.cli.service_streams import FormatLost, serve_streams
 from paxos.cli.task.options import AMOUNT, DURATION, SIZE, labels, log_options
+from paxos.cli.worker.modules import module_handlers
 from paxos.cli.worker.program import (
     ProgramFailed,
     ProgramLimits,
@@ -41,13 +43,14 @@ from paxos.errors import RequestRefused
 from paxos.exception_groups import plain_errors
 from paxos.input.quantities import MICRO, QuantityInvalid, parse_amount
 from paxos.storage.base import StorageError
+from paxos.tasks.worker import unique_node_name
 from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.format import DEFAULT_LIMITS, NodeSpec
 from statemachines.task_log.requests import node_spec
 from statemachines.worker.events import RETRY_S, WorkerEvent
 from statemachines.worker.handlers import Handler, Job, NodeUnable, TaskFailed, Work
 from statemachines.worker.outbox import FileOutbox, OutboxDamaged, OutboxFailed
-from statemachines.worker.worker import ANY_KIND, TaskWorker, WorkerBroken, WorkerReplaced
+from statemachines.worker.worker import ANY_KIND, SLOTS, TaskWorker, WorkerBroken, WorkerReplaced
 
 UNATTENDED = 0.6
 """How long programs may keep running while the worker is suspended, as a fraction of the lease.
@@ -82,7 +85,9 @@ def _curve(_ctx: click.Context, _param: click.Parameter, text: str) -> tuple[int
     return square, slope, idle
 
 
-def _program(_ctx: click.Context, _param: click.Parameter, text: str) -> list[str]:
+def _program(_ctx: click.Context, _param: click.Parameter, text: str | None) -> list[str]:
+    if text is None:
+        return []
     try:
         command = shlex.split(text)
     except ValueError as error:
@@ -96,14 +101,20 @@ def _program(_ctx: click.Context, _param: click.Parameter, text: str) -> list[st
 
 
 @click.command(cls=CommandWithExamples, examples=EXAMPLES)
-@click.option("--node", required=True, metavar="NODE", help="Name of this worker node.")
+@click.argument("modules", metavar="[MODULE]...", nargs=-1)
+@click.option("--node", metavar="NODE", help="Unique name of this worker node. Default: generated.")
 @click.option(
     "--exec",
     "command",
-    required=True,
     callback=_program,
     metavar="COMMAND",
     help="The program and its arguments, with shell-style quoting. It is not run in a shell.",
+)
+@click.option(
+    "--handles",
+    multiple=True,
+    metavar="KIND",
+    help="A task kind that the program handles. Repeatable. Default: every kind.",
 )
 @click.option(
     "--time-limit",
@@ -203,14 +214,19 @@ def worker(
     target: Target,
     *,
     machine: str,
-    node: str,
+    modules: tuple[str, ...],
+    node: str | None,
     command: list[str],
+    handles: tuple[str, ...],
     time_limit: int,
     output_limit: int,
     outbox: Path | None,
     **fields: Any,
 ) -> None:
-    """Run a worker that executes a program for each task.
+    """Run a worker for Python functions or for a program.
+
+    `paxos worker myapp.tasks` imports that module, and runs its @task functions: blocking ones in
+    threads, and async ones in asyncio. With --exec, the worker runs a program for each task.
 
     The program receives the task's payload on standard input. If it exits with status 0, its
     standard output is the result. Status 65 marks the task dead, without a retry. Any other status,
@@ -231,6 +247,11 @@ def worker(
     signal makes it exit immediately, with status 130. While no replica is reachable, the worker
     keeps running and reports results later.
     """  # noqa: D301 - click needs a literal backspace to keep the list unwrapped
+    _check_mode(modules, command)
+    if outbox is not None and node is None:
+        raise click.UsageError(
+            "--outbox needs --node, so that a restarted worker has the same name"
+        )
     if time_limit == 0:
         raise click.UsageError("--time-limit must be greater than 0")
     limits = ProgramLimits(time_limit / MICRO, output_limit)
@@ -240,11 +261,31 @@ def worker(
         )
     fields["labels"] = dict(fields["labels"])
     with exit_statuses():
-        spec = node_spec(node, **fields)
-    handler = program_handler(command, limits, UNATTENDED * spec.lease / MICRO)
-    serve_streams(_lost_output(target.json), _lost_output(False))
-    with _worker_statuses():
-        trio.run(_work_until_stopped, target, machine, spec, handler, outbox)
+        spec = node_spec(unique_node_name() if node is None else node, **fields)
+    with ExitStack() as stack:
+        if modules:
+            slots = math.ceil(spec.capacity / MICRO)
+            handlers = stack.enter_context(module_handlers(modules, slots))
+        else:
+            handler = program_handler(command, limits, UNATTENDED * spec.lease / MICRO)
+            slots, handlers = SLOTS, dict.fromkeys(handles or (ANY_KIND,), handler)
+        serve_streams(_lost_output(target.json), _lost_output(False))
+        with _worker_statuses():
+            trio.run(_work_until_stopped, target, machine, spec, handlers, slots, outbox)
+
+
+def _check_mode(modules: Sequence[str], command: Sequence[str]) -> None:
+    if not modules and not command:
+        raise click.UsageError("give a MODULE with @task functions, or a program with --exec")
+    if modules and command:
+        raise click.UsageError(
+            f"got both --exec and the module {modules[0]!r}; if that is an argument of the program,"
+            " put the whole command in quotes"
+        )
+    source = click.get_current_context().get_parameter_source
+    for name in ("handles", "time_limit", "output_limit"):
+        if modules and source(name) is not ParameterSource.DEFAULT:
+            raise click.UsageError(f"--{name.replace('_', '-')} applies only to --exec")
 
 
 def _lost_output(as_json: bool) -> FormatLost:
@@ -319,7 +360,12 @@ def _write_inputs(directory: Path, inputs: Mapping[str, bytes]) -> None:
 
 
 async def _work_until_stopped(
-    target: Target, machine: str, spec: NodeSpec, handler: Handler, directory: Path | None
+    target: Target,
+    machine: str,
+    spec: NodeSpec,
+    handlers: Mapping[str, Handler],
+    slots: int,
+    directory: Path | None,
 ) -> None:
     def tell(event: WorkerEvent) -> None:
         _report(target, spec.name, event)
@@ -334,7 +380,7 @@ async def _work_until_stopped(
                 outbox = FileOutbox(directory, f"{cluster}/{spec.name}")
                 stack.callback(outbox.close)
             log = TaskLogClient(client, machine)
-            made = TaskWorker(log, spec, {ANY_KIND: handler}, outbox=outbox, observe=tell)
+            made = TaskWorker(log, spec, handlers, outbox=outbox, slots=slots, observe=tell)
             nursery.start_soon(_stop_on_signal, signals, made)
             await made.run()
             nursery.cancel_scope.cancel()

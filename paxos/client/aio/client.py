@@ -167,13 +167,11 @@ class AsyncioClient(ClientFacade, OffersRecipes):
         self, machine: str, command: bytes, undo: Undo, *, timeout: float | None = None
     ) -> tuple[Slot, bytes]:
         """Like ``execute``, but undo the command on cancellation; see ``UndoingClient``."""
-        return await execute_or_undo(
-            lambda ask: self._outcome(NOWHERE, b"", partial(Call, ask)),
-            machine,
-            command,
-            undo,
-            timeout,
-        )
+        return await execute_or_undo(self._in_client, machine, command, undo, timeout)
+
+    async def _in_client(self, ask: Callable[[Client], Awaitable[Any]]) -> Any:
+        """Run a function with the trio client, in the client thread."""
+        return await self._outcome(NOWHERE, b"", partial(Call, ask))
 
     async def query(
         self,

@@ -44,6 +44,7 @@ from statemachines.recipes import SECONDS
 
 if TYPE_CHECKING:
     from paxos.client.sync.fleet import Fleet, Rollouts, Schemas
+    from paxos.client.sync.tasks import Tasks
 
 
 P = ParamSpec("P")
@@ -119,6 +120,13 @@ class Client(ClientFacade):
     def config(self) -> Config:
         """The configuration store, which the cluster hosts as the state machine ``"config"``."""
         return Config(self)
+
+    @property
+    def tasks(self) -> Tasks:
+        """The task queue, which the cluster hosts as the state machine ``"tasks"``."""
+        from paxos.client.sync.tasks import Tasks
+
+        return Tasks(self)
 
     @property
     def checked_config(self) -> Config:

@@ -1,0 +1,102 @@
+"""The blocking version of ``client.tasks``; see ``paxos.tasks``."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine
+from contextlib import AbstractContextManager
+from datetime import datetime
+from functools import partial
+from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar, Unpack, overload
+
+from paxos import tasks
+from paxos.client.bridge.requests import NOWHERE, Call
+from paxos.client.sync.wrappers import AsyncAdapter, SyncWrapper, finished, synchronous
+from paxos.tasks import Schedule, TaskFunction, TaskStatus, WorkerOptions
+from paxos.tasks.handlers import Source
+from paxos.tasks.options import Duration
+from paxos.tasks.worker import EmbeddedWorker
+
+if TYPE_CHECKING:
+    from paxos.client.sync.client import Client
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+
+class TaskHandle(SyncWrapper[tasks.TaskHandle[R]], Generic[R]):
+    """A submitted task; see ``paxos.tasks.TaskHandle``."""
+
+    @property
+    def id(self) -> str:
+        """The task ID."""
+        return self._awaited.id
+
+    def result(
+        self, timeout: Duration | None = None, *, on_progress: Callable[[str], object] | None = None
+    ) -> R:
+        """Wait for the task's result; see ``paxos.tasks.TaskHandle.result``."""
+        return finished(self._awaited.result(timeout, on_progress=on_progress))
+
+    def status(self) -> TaskStatus:
+        """Return the task's current state, or raise ``TaskUnknown``."""
+        return finished(self._awaited.status())
+
+    def cancel(self) -> bool:
+        """Cancel the task. Return False if it was already done or dead."""
+        return finished(self._awaited.cancel())
+
+
+class Tasks(SyncWrapper[tasks.Tasks]):
+    """The task queue of a blocking client; see ``paxos.tasks.Tasks``."""
+
+    def __init__(self, client: Client, machine: str = "tasks") -> None:
+        super().__init__(tasks.Tasks(AsyncAdapter(client), machine))
+        self._client = client
+        self._machine = machine
+
+    @overload
+    def submit(
+        self,
+        function: TaskFunction[P, Coroutine[Any, Any, R]],
+        /,
+        *args: P.args,
+        **kwargs: P.kwargs,
+    ) -> TaskHandle[R]: ...
+    @overload
+    def submit(
+        self, function: TaskFunction[P, R], /, *args: P.args, **kwargs: P.kwargs
+    ) -> TaskHandle[R]: ...
+    def submit(
+        self, function: TaskFunction[..., Any], /, *args: Any, **kwargs: Any
+    ) -> TaskHandle[Any]:
+        """Submit a call of ``function``, and return its handle once the task is durable."""
+        return TaskHandle(finished(self._awaited.submit(function, *args, **kwargs)))
+
+    @overload
+    def handle(
+        self, function: TaskFunction[..., Coroutine[Any, Any, R]], task_id: str
+    ) -> TaskHandle[R]: ...
+    @overload
+    def handle(self, function: TaskFunction[..., R], task_id: str) -> TaskHandle[R]: ...
+    def handle(self, function: TaskFunction[..., Any], task_id: str) -> TaskHandle[Any]:
+        """Return the handle of an existing task of ``function``."""
+        return TaskHandle(self._awaited.handle(function, task_id))
+
+    def schedule(
+        self, when: Schedule, function: TaskFunction[P, Any], /, *args: P.args, **kwargs: P.kwargs
+    ) -> datetime:
+        """Create or update a schedule that calls ``function``. Return its next occurrence."""
+        return finished(self._awaited.schedule(when, function, *args, **kwargs))
+
+    unschedule = synchronous(tasks.Tasks.unschedule)
+
+    def worker(
+        self, *functions: Source, **options: Unpack[WorkerOptions]
+    ) -> AbstractContextManager[None]:
+        """Run task functions, or all those of a module, in threads during a ``with`` block.
+
+        Leaving the block waits for the running tasks. An exception abandons them, as a crash would.
+        """
+        return EmbeddedWorker(self._machine, functions, options).running_in_thread(
+            lambda run: self._client._client_thread().outcome(NOWHERE, b"", partial(Call, run))
+        )

@@ -1,0 +1,41 @@
+"""Python functions as replicated tasks.
+
+Example::
+
+    @task
+    def add(a: int, b: int) -> int:
+        return a + b
+
+    async with client.tasks.worker(add):
+        handle = await client.tasks.submit(add, 1, 2)
+        assert await handle.result() == 3
+"""
+
+from paxos.tasks.client import TaskHandle, Tasks, TaskStatus
+from paxos.tasks.functions import TaskFunction, task
+from paxos.tasks.handlers import RunningTask, current_task
+from paxos.tasks.options import TaskOptions
+from paxos.tasks.schedule import Schedule
+from paxos.tasks.worker import WorkerOptions
+from statemachines.task_log import TaskLog
+from statemachines.task_log.responses import TaskUnknown
+from statemachines.worker.handlers import NodeUnable, TaskFailed
+from statemachines.worker.pipelines import TaskNotDone
+
+__all__ = [
+    "NodeUnable",
+    "RunningTask",
+    "Schedule",
+    "TaskFailed",
+    "TaskFunction",
+    "TaskHandle",
+    "TaskLog",
+    "TaskNotDone",
+    "TaskOptions",
+    "TaskStatus",
+    "TaskUnknown",
+    "Tasks",
+    "WorkerOptions",
+    "current_task",
+    "task",
+]

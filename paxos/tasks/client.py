@@ -1,0 +1,232 @@
+"""``client.tasks``: submission of task functions, their handles, and schedules."""
+
+# ruff: noqa: ASYNC109 - the same methods serve blocking code, which has no cancel scopes
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Coroutine
+from contextlib import AbstractAsyncContextManager
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from typing import Any, Generic, ParamSpec, TypeVar, Unpack, overload
+from uuid import uuid4
+
+import trio
+
+from paxos.core.state_machine import CommandFailed
+from paxos.errors import RequestRefused
+from paxos.tasks.functions import TaskFunction, check_task
+from paxos.tasks.handlers import Source
+from paxos.tasks.options import Duration, millionths
+from paxos.tasks.schedule import Schedule, recurrence_of
+from paxos.tasks.worker import EmbeddedWorker, WorkerOptions
+from statemachines.common.client import MachineClient
+from statemachines.common.requests import check
+from statemachines.task_log.client import TaskLogClient
+from statemachines.task_log.format import DONE, MICRO, STATES, ScheduleSpec
+from statemachines.task_log.responses import TaskUnknown
+from statemachines.task_log.validation import check_schedule_name
+from statemachines.worker.handlers import in_trio
+from statemachines.worker.pipelines import wait_result
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+
+@dataclass(frozen=True, slots=True)
+class TaskStatus:
+    """The current state of a task.
+
+    Attributes:
+        state: "blocked", "waiting", "ready", "claimed", "done", "dead" or "cancelled".
+        attempt: The number of attempts so far.
+        progress: The latest progress message, or "".
+        reason: Why the task is dead or its last attempt failed, or "".
+    """
+
+    state: str
+    attempt: int
+    progress: str
+    reason: str
+
+
+class TaskHandle(Generic[R]):
+    """A submitted task. It keeps running if the handle is dropped.
+
+    Attributes:
+        id: The task ID, from which ``client.tasks.handle`` makes a handle in any process.
+    """
+
+    def __init__(self, tasks: Tasks, function: TaskFunction[..., Any], task_id: str) -> None:
+        self.id = task_id
+        self._tasks = tasks
+        self._function = function
+
+    def __repr__(self) -> str:
+        return f"<TaskHandle {self.id} of {self._function.kind}>"
+
+    async def result(
+        self, timeout: Duration | None = None, *, on_progress: Callable[[str], object] | None = None
+    ) -> R:
+        """Wait for the task's result.
+
+        Args:
+            timeout: How long to wait. None waits indefinitely.
+            on_progress: Called with the current progress message and each later one.
+
+        Raises:
+            TaskNotDone: The task is dead or was cancelled.
+            TaskUnknown: The task does not exist, or is no longer retained.
+            TimeoutError: The task is still unfinished. It is not cancelled.
+        """
+        tasks, log = self._tasks, self._tasks.log
+        if timeout is not None:
+            log = TaskLogClient(_TimeLimited(tasks._client, self.id, timeout), tasks._machine)
+        if on_progress is None:
+            data = await wait_result(log, self.id)
+        else:
+            task = (await log.get(self.id)).task
+            after = task.revision - 1 if task is not None and task.state < DONE else None
+
+            def report(_task_id: str, message: bytes) -> None:
+                on_progress(message.decode(errors="replace"))
+
+            data = await wait_result(log, self.id, report, after=after)
+        result: R = self._function._decode_result(data)
+        return result
+
+    async def status(self) -> TaskStatus:
+        """Return the task's current state, or raise ``TaskUnknown``."""
+        task = (await self._tasks.log.get(self.id)).task
+        if task is None:
+            raise TaskUnknown(self.id)
+        progress = task.progress.decode(errors="replace")
+        return TaskStatus(STATES[task.state], task.attempt, progress, task.reason)
+
+    async def cancel(self) -> bool:
+        """Cancel the task. Return False if it was already done or dead."""
+        try:
+            await self._tasks.log.cancel(self.id)
+        except CommandFailed as failure:
+            if str(failure) not in (f"task {self.id} is done", f"task {self.id} is dead"):
+                raise
+            return False
+        return True
+
+
+class _TimeLimited:
+    """A connection whose watches end at one deadline."""
+
+    def __init__(self, client: Any, task_id: str, timeout: Duration) -> None:
+        self.execute, self.query = client.execute, client.query
+        self._client = client
+        self._task_id = task_id
+        self._now = trio.current_time if in_trio() else time.monotonic
+        self._deadline = self._now() + millionths(timeout, "timeout") / MICRO
+
+    async def watch_once(self, machine: str, query: bytes) -> Any:
+        try:
+            if (left := self._deadline - self._now()) > 0:
+                return await self._client.watch_once(machine, query, timeout=left)
+        except RequestRefused:
+            if self._now() < self._deadline:
+                raise
+        raise TimeoutError(
+            f"task {self._task_id} has not finished; if it has not started, check that a worker"
+            f" handles it with `paxos task explain {self._task_id}`"
+        )
+
+
+class Tasks:
+    """The task queue of a trio or asyncio client.
+
+    Args:
+        client: The connection to the cluster.
+        machine: The name under which the cluster hosts the task log.
+
+    Attributes:
+        log: The low-level client, which also lists tasks, workers, schedules and the backlog.
+    """
+
+    def __init__(self, client: MachineClient, machine: str = "tasks") -> None:
+        self.log = TaskLogClient(client, machine)
+        self._client = client
+        self._machine = machine
+
+    @overload
+    async def submit(
+        self,
+        function: TaskFunction[P, Coroutine[Any, Any, R]],
+        /,
+        *args: P.args,
+        **kwargs: P.kwargs,
+    ) -> TaskHandle[R]: ...
+    @overload
+    async def submit(
+        self, function: TaskFunction[P, R], /, *args: P.args, **kwargs: P.kwargs
+    ) -> TaskHandle[R]: ...
+    async def submit(
+        self, function: TaskFunction[..., Any], /, *args: Any, **kwargs: Any
+    ) -> TaskHandle[Any]:
+        """Submit a call of ``function``, and return its handle once the task is durable.
+
+        Raises:
+            TypeError: The arguments do not match the function's signature or annotations.
+            CommandFailed: The task log rejected the task, for example because its ID is taken.
+            OutcomeUnknown: The task may exist. With the option ``id``, it is safe to submit again.
+        """
+        check_task(function)
+        settings = function.settings
+        spec = function._spec(settings.get("id", uuid4().hex), args, kwargs)
+        try:
+            await self.log.submit([spec], wait_for_node=settings.get("wait_for_node", False))
+        except CommandFailed as failure:
+            if str(failure).startswith(f"task {spec.id} cannot be met"):
+                failure.add_note("To wait for such a worker, set the option wait_for_node=True.")
+            raise
+        return TaskHandle(self, function, spec.id)
+
+    @overload
+    def handle(
+        self, function: TaskFunction[..., Coroutine[Any, Any, R]], task_id: str
+    ) -> TaskHandle[R]: ...
+    @overload
+    def handle(self, function: TaskFunction[..., R], task_id: str) -> TaskHandle[R]: ...
+    def handle(self, function: TaskFunction[..., Any], task_id: str) -> TaskHandle[Any]:
+        """Return the handle of an existing task of ``function``."""
+        check_task(function)
+        return TaskHandle(self, function, task_id)
+
+    async def schedule(
+        self, when: Schedule, function: TaskFunction[P, Any], /, *args: P.args, **kwargs: P.kwargs
+    ) -> datetime:
+        """Create or update a schedule that calls ``function``. Return its next occurrence.
+
+        This is idempotent, so every process of a service may call it at startup.
+        """
+        recurrence = recurrence_of(when)
+        check_task(function)
+        check(check_schedule_name, when.name)
+        if "id" in function.settings:
+            raise TypeError("a schedule names its own tasks: remove the option id")
+        template = function._spec(when.name, args, kwargs)
+        date = await self.log.schedule(
+            ScheduleSpec(template, recurrence, when.missed, when.overlap)
+        )
+        return datetime.fromtimestamp(date / MICRO, UTC)
+
+    async def unschedule(self, name: str) -> bool:
+        """Delete a schedule, but not its existing tasks. Return whether it existed."""
+        return await self.log.unschedule(name)
+
+    def worker(
+        self, *functions: Source, **options: Unpack[WorkerOptions]
+    ) -> AbstractAsyncContextManager[None]:
+        """Run task functions, or all those of a module, during an ``async with`` block.
+
+        Async functions run in the caller's event loop, and others in threads. Leaving the block
+        waits for the running tasks. An exception abandons them, as a crash would.
+        """
+        in_client = getattr(self._client, "_in_client", lambda run: run(self._client))
+        return EmbeddedWorker(self._machine, functions, options).running(in_client)

@@ -1,0 +1,96 @@
+"""The options of a task, and their conversion to the task log's integer units."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Collection, Mapping, Sequence
+from datetime import datetime, timedelta
+from typing import Any, TypedDict
+
+from statemachines.task_log.format import MICRO, TaskSpec
+from statemachines.task_log.requests import NodeKind, Policy, RequestInvalid, task_spec
+
+Duration = float | timedelta
+"""A number of seconds, or a ``timedelta``."""
+
+
+class TaskOptions(TypedDict, total=False):
+    """The options of ``@task`` and ``TaskFunction.options``.
+
+    Attributes:
+        id: The task ID, which is an idempotency key. The default is random.
+        priority: From -100 to 100. Higher priorities run first.
+        not_before: The earliest start, as a duration after submission or an aware ``datetime``.
+        deadline: When an unfinished task becomes dead, in the same form.
+        attempts: The maximum number of attempts; 3 by default.
+        backoff: The wait after the first failure, which then doubles; 1 s by default.
+        after: The IDs of the tasks that must be done first.
+        labels: The labels that the worker must have.
+        node_kind: Whether the task needs a "cloud" or an "edge" worker.
+        wait_for_node: Whether to accept the task although no known worker could run it.
+        demand: How much of a worker's ``concurrency`` the task uses; 1 by default.
+        estimate: The expected run time on a worker of speed 1; 1 s by default.
+        data_node: The worker that holds the input.
+        data_bytes: The size of that input.
+        policy: What to minimize when choosing a worker.
+    """
+
+    id: str
+    priority: int
+    not_before: Duration | datetime
+    deadline: Duration | datetime
+    attempts: int
+    backoff: Duration
+    after: Sequence[str]
+    labels: Mapping[str, str]
+    node_kind: NodeKind
+    wait_for_node: bool
+    demand: float
+    estimate: Duration
+    data_node: str
+    data_bytes: int
+    policy: Policy
+
+
+def millionths(value: object, name: str) -> int:
+    """Convert a duration to microseconds, or an amount to micro-units."""
+    number = value.total_seconds() if isinstance(value, timedelta) else value
+    if isinstance(number, bool) or not isinstance(number, int | float):
+        raise TypeError(f"{name} must be a number, or a timedelta for a duration, not {value!r}")
+    if not 0 <= number < math.inf:
+        raise RequestInvalid(f"{name} must be finite and not negative, not {value!r}")
+    return round(number * MICRO)
+
+
+def check_options(given: Mapping[str, object], known: Collection[str]) -> None:
+    """Raise ``TypeError`` for an unknown option, or for labels that are not a mapping."""
+    for name in given:
+        if name not in known:
+            raise TypeError(f"unknown option {name!r}; the options are {', '.join(known)}")
+    if not isinstance(labels := given.get("labels", {}), Mapping):
+        raise TypeError(f"labels must be a dict such as {{'gpu': 'yes'}}, not {labels!r}")
+
+
+def spec_of(task_id: str, kind: str, payload: bytes, options: TaskOptions) -> TaskSpec:
+    """Build and validate a task. The caller handles the options ``id`` and ``wait_for_node``."""
+    check_options(options, TaskOptions.__annotations__)
+    fields: dict[str, Any] = {}
+    for name, value in options.items():
+        match name:
+            case "not_before" | "deadline" if isinstance(value, datetime):
+                if value.utcoffset() is None:
+                    raise RequestInvalid(f"{name} has no time zone: {value}; use .astimezone()")
+                fields[name] = millionths(value.timestamp(), name)
+            case "not_before" | "deadline":
+                fields[f"{name}_in"] = millionths(value, name)
+            case "backoff" | "demand":
+                fields[name] = millionths(value, name)
+            case "estimate":
+                fields["size"] = millionths(value, name)
+            case "after":
+                if not isinstance(value, Sequence) or not all(type(v) is str for v in value):
+                    raise TypeError(f"after takes task IDs, such as [handle.id], not {value!r}")
+                fields["depends_on"] = value
+            case _ if name not in ("id", "wait_for_node"):
+                fields[name] = value
+    return task_spec(task_id, kind, payload, **fields)

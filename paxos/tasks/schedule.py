@@ -1,0 +1,116 @@
+"""Schedules, and the compiler from a cron expression and a time zone to a ``Timetable``."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from dataclasses import KW_ONLY, dataclass
+from datetime import UTC, datetime, timedelta
+from functools import lru_cache
+from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
+
+from cronsim import CronSim, CronSimError
+
+from paxos.tasks.options import Duration, millionths
+from statemachines.task_log.format import Missed, Overlap
+from statemachines.task_log.recurrence import (
+    CYCLE_DAYS,
+    DAY_MINUTES,
+    END,
+    MINUTE,
+    OFFSET,
+    Recurrence,
+    Timetable,
+)
+from statemachines.task_log.requests import RequestInvalid
+
+_EPOCH = datetime(1970, 1, 1)
+_FIRST_MINUTE = 50 * 365 * DAY_MINUTES  # a constant, so that compiling again gives the same table
+_PROBE_MINUTES = 3 * DAY_MINUTES  # no zone changes its offset twice within this time
+
+
+@dataclass(frozen=True)
+class Schedule:
+    """When a recurring task runs. Give either ``every`` or ``cron``.
+
+    Attributes:
+        name: Identifies the schedule, and starts the IDs of its tasks.
+        every: An interval. Occurrences are its multiples since the Unix epoch.
+        cron: A cron expression with five fields, such as ``"30 6 * * mon-fri"``.
+        zone: The IANA time zone of ``cron``.
+        missed: Which occurrences get a task after an outage of the cluster: the "latest", "all", or
+            none that is more than 10 s late ("skip").
+        overlap: What an occurrence does while the previous task is unfinished: create its task
+            ("allow"), create none ("skip"), or "wait" and then follow ``missed``.
+    """
+
+    name: str
+    _: KW_ONLY
+    every: Duration | None = None
+    cron: str | None = None
+    zone: str | ZoneInfo = "UTC"
+    missed: Missed = "latest"
+    overlap: Overlap = "allow"
+
+
+def recurrence_of(schedule: Schedule) -> Recurrence:
+    """Return a schedule's occurrences in the form that the task log stores."""
+    if not isinstance(schedule, Schedule):
+        raise TypeError(f"expected Schedule('name', every=60) or the like, not {schedule!r}")
+    if (schedule.every is None) == (schedule.cron is None):
+        raise RequestInvalid(f"schedule {schedule.name} needs exactly one of every= and cron=")
+    if schedule.cron is not None:
+        return _compile(str(schedule.cron), str(schedule.zone))
+    if str(schedule.zone) != "UTC":
+        raise RequestInvalid("an interval has no time zone; use cron= for local times")
+    return millionths(schedule.every, "every")
+
+
+@lru_cache(maxsize=64)
+def _compile(cron: str, zone: str) -> Timetable:
+    fields = cron.split()
+    try:
+        if len(fields) != 5:
+            raise CronSimError("it needs five fields")
+        minutes = _bitmap([*fields[:2], "*", "*", "*"], timedelta(minutes=1), DAY_MINUTES)
+        days = _bitmap(["0", "0", *fields[2:]], timedelta(days=1), CYCLE_DAYS)
+    except CronSimError as error:
+        raise RequestInvalid(
+            f"invalid cron expression {cron!r}: {str(error).lower()}; write minute, hour, day,"
+            " month and weekday, like '30 6 * * mon-fri'"
+        ) from None
+    is_fixed = not any(field.startswith("*") for field in fields[:2])
+    return Timetable(" ".join([*fields, zone]), minutes, days, _offsets(zone), is_fixed)
+
+
+def _bitmap(fields: list[str], unit: timedelta, count: int) -> bytes:
+    bits = 0
+    for moment in CronSim(" ".join(fields), _EPOCH - timedelta(seconds=1)):
+        if (position := (moment - _EPOCH) // unit) >= count:
+            break
+        bits |= 1 << position
+    if not bits:
+        raise CronSimError("no date matches it")
+    return bits.to_bytes((count + 7) // 8, "little")
+
+
+def _offsets(name: str) -> bytes:
+    try:
+        zone = UTC if name == "UTC" else ZoneInfo(name)
+    except (ZoneInfoNotFoundError, ValueError, OSError):
+        raise RequestInvalid(
+            f"unknown time zone {name!r}; use a name like 'Europe/Berlin', and install tzdata if"
+            " this system has no time zone database"
+        ) from None
+
+    def offset(minute: int) -> int:
+        found = datetime.fromtimestamp(60 * minute, zone).utcoffset()
+        assert found is not None
+        return found // timedelta(minutes=1)
+
+    spans = [(0, offset(_FIRST_MINUTE))]
+    for probe in range(_FIRST_MINUTE, END // MINUTE, _PROBE_MINUTES):
+        if offset(probe) != spans[-1][1]:
+            minutes = range(probe - _PROBE_MINUTES, probe + 1)
+            change = minutes[bisect_left(minutes, True, key=lambda m: offset(m) != spans[-1][1])]
+            spans.append((change, offset(change)))
+    return b"".join(OFFSET.pack(*span) for span in spans)

@@ -1,0 +1,160 @@
+"""A worker inside an application, as a context manager for trio, asyncio and blocking code.
+
+The ``TaskWorker`` runs in the client's own trio loop. In asyncio and blocking programs that is a
+background thread, so leases are renewed even while the application is busy.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import re
+import socket
+import threading
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
+from concurrent.futures import Future
+from contextlib import asynccontextmanager, contextmanager
+from typing import Any, Literal, TypedDict
+
+import trio
+
+from paxos.exception_groups import plain_errors
+from paxos.tasks.handlers import Source, background_loop, collect, handler_of, logger
+from paxos.tasks.options import Duration, check_options, millionths
+from statemachines.common.client import MachineClient
+from statemachines.task_log.client import TaskLogClient
+from statemachines.task_log.format import MICRO
+from statemachines.task_log.requests import node_spec
+from statemachines.worker.events import WorkerEvent
+from statemachines.worker.handlers import in_trio, wait_future
+from statemachines.worker.worker import TaskWorker
+
+InClient = Callable[[Callable[[Any], Awaitable[None]]], Any]
+"""Runs a function with the trio client, in that client's loop. It is async or blocking."""
+
+
+class WorkerOptions(TypedDict, total=False):
+    """The options of ``client.tasks.worker``.
+
+    Attributes:
+        concurrency: The number of tasks that run at once; 1 by default.
+        name: The worker's node name, which must be unique. The default is generated.
+        labels: Labels that tasks can require.
+        node_kind: "cloud" (the default) or "edge".
+        lease: How soon the tasks of a crashed worker are reassigned; 15 s by default.
+        speed: Its relative speed; 1 by default.
+        price: Its price per second of compute; 0 by default.
+    """
+
+    concurrency: int
+    name: str
+    labels: Mapping[str, str]
+    node_kind: Literal["cloud", "edge"]
+    lease: Duration
+    speed: float
+    price: float
+
+
+def unique_node_name() -> str:
+    """Return a node name that starts with the host name."""
+    host = re.sub(r"[^!-~]", "-", socket.gethostname())
+    return f"{host[:50]}-{os.urandom(4).hex()}"
+
+
+class EmbeddedWorker:
+    """One run of a worker. Entering waits for its first attempt to register."""
+
+    def __init__(self, machine: str, sources: Iterable[Source], options: WorkerOptions) -> None:
+        check_options(options, WorkerOptions.__annotations__)
+        self._machine = machine
+        self._functions = collect(sources)
+        self._slots = options.get("concurrency", 1)
+        if type(self._slots) is not int or self._slots < 1:
+            raise ValueError(f"concurrency must be an integer of at least 1, not {self._slots!r}")
+        self._node = node_spec(
+            options.get("name") or unique_node_name(),
+            options.get("node_kind", "cloud"),
+            lease=millionths(options.get("lease", 15), "lease"),
+            capacity=self._slots * MICRO,
+            labels=options.get("labels"),
+            speed=millionths(options.get("speed", 1), "speed"),
+            price=millionths(options.get("price", 0), "price"),
+        )
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._started: Future[None] = _signal()
+        self._drains: Future[bool] = _signal()  # set on exit: whether to finish the running tasks
+
+    async def _run(self, client: MachineClient) -> None:
+        handlers = {
+            each.kind: handler_of(each, self._loop, self._slots) for each in self._functions
+        }
+        log = TaskLogClient(client, self._machine)
+        worker = TaskWorker(log, self._node, handlers, slots=self._slots, observe=self._observe)
+
+        async def stop() -> None:
+            if not await wait_future(self._drains):
+                nursery.cancel_scope.cancel()
+            worker.stop()
+
+        with plain_errors():
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(stop)
+                await worker.run()
+
+    def _observe(self, event: WorkerEvent) -> None:
+        if not self._started.done():
+            self._started.set_result(None)
+        if event.what in ("cut off", "unable", "refused"):
+            logger.warning("worker %s: %s: %s", self._node.name, event.what, event.detail)
+
+    @asynccontextmanager
+    async def running(self, in_client: InClient) -> AsyncIterator[None]:
+        """Run beside the body. If the worker fails, cancel the body and raise the error."""
+        with plain_errors():
+            if in_trio():
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(in_client, self._run)
+                    await wait_future(self._started)
+                    yield
+                    self._drains.set_result(True)
+            else:
+                self._loop = asyncio.get_running_loop()
+                async with asyncio.TaskGroup() as group:
+                    group.create_task(in_client(self._run))
+                    await asyncio.wrap_future(self._started)
+                    yield
+                    self._drains.set_result(True)
+
+    @contextmanager
+    def running_in_thread(self, in_client: InClient) -> Iterator[None]:
+        """Run beside the body. If the worker fails, log the error, and raise it on exit."""
+        ended: Future[None] = Future()
+
+        def run() -> None:
+            try:
+                ended.set_result(in_client(self._run))
+            except Exception as error:  # noqa: BLE001 - re-raised in the caller's thread
+                if not self._started.done():
+                    self._started.set_exception(error)
+                elif not self._drains.done():
+                    logger.error("worker %s has stopped: %s", self._node.name, error)
+                ended.set_exception(error)
+
+        with background_loop() as self._loop:
+            threading.Thread(target=run, name="paxos worker", daemon=True).start()
+            try:
+                self._started.result()
+                yield
+            except BaseException:
+                self._drains.set_result(False)
+                ended.exception()
+                raise
+            self._drains.set_result(True)
+            ended.result()
+
+
+def _signal() -> Future[Any]:
+    """Return a future that a cancelled waiter cannot cancel."""
+    future: Future[Any] = Future()
+    future.set_running_or_notify_cancel()
+    return future
