@@ -33,8 +33,11 @@ _NODES = {"small": (1, 1), "large": (3, 1), "fast": (2, 8)}  # capacity and spee
 _FIRST_NUMBER = 2**32  # above the numbers of the other clients' commands
 
 
-def draw_command(rng: random.Random, state: SchedulerChecker, number: int) -> bytes:
-    """Generate a command that is likely to succeed in the current state."""
+def draw_command(rng: random.Random, state: SchedulerChecker, number: int, recurs: bool) -> bytes:
+    """Generate a command that is likely to succeed in the current state.
+
+    Only runs with ``recurs`` have a schedule, because its tasks rarely leave a worker idle.
+    """
     name, chance = rng.choice(list(_NODES)), rng.random()
     node = state.nodes.get(name)
     claimed = [task for task in state.tasks.values() if task.state == CLAIMED]
@@ -43,11 +46,11 @@ def draw_command(rng: random.Random, state: SchedulerChecker, number: int) -> by
         return _register(rng, name)
     if node.drained or chance < 0.03:
         return requests.drain_command(name, not node.drained)
-    if chance < 0.07:
+    if recurs and (chance < 0.06 or not state.schedules) and chance < 0.5:
         if state.schedules:
             return requests.unschedule_command(rng.choice(list(state.schedules)))
-        interval = rng.choice((1, 3)) * MICRO
-        missed, overlap = rng.choice(get_args(Missed)), rng.choice(get_args(Overlap))
+        interval = rng.choice((MICRO // 8, MICRO // 2, 2 * MICRO))
+        missed, overlap = rng.choice(("all", *get_args(Missed))), rng.choice(get_args(Overlap))
         task = _task(rng, f"s{number}")
         return requests.schedule_command(ScheduleSpec(task, interval, missed, overlap))
     if chance < 0.3:
@@ -101,7 +104,8 @@ class SchedulerClient(Pacer):
         self.stop()
 
     def _take_turn(self, number: int, rng: random.Random, patience: float) -> None:
-        command = numbered(_FIRST_NUMBER + number, draw_command(rng, self._checker, number))
+        drawn = draw_command(rng, self._checker, number, self._world.seed % 2 == 0)
+        command = numbered(_FIRST_NUMBER + number, drawn)
         self._begin(1)
         ended = partial(self._ended, command, self._histories.begins(), number)
         self._caller.submit(SCHEDULER, [command], patience, [ended])

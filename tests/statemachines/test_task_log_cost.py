@@ -12,9 +12,9 @@ from functools import partial
 import pytest
 
 from benchmarks.call_counter import CallCounter
-from statemachines.task_log import requests
+from statemachines.task_log import requests, responses
 from statemachines.task_log.format import MICRO, TaskLogLimits
-from tests.statemachines.task_log_driver import Driver
+from tests.statemachines.task_log_driver import Driver, node_spec
 
 pytestmark = pytest.mark.costly
 
@@ -72,6 +72,23 @@ def test_claims_and_completions_cost_the_same_at_any_number_of_queued_tasks(
     small, large = (calls(partial(run_some, filled)) for filled in (few, many))
     assert abs(large - small) < small * 0.02
     assert small < 100 * 900
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("handled", [1, 100])
+def test_claim_from_the_pool_costs_the_same_for_any_number_of_tasks_and_kinds(handled: int) -> None:
+    costs = []
+    for tasks, kinds in ((FEW, 1), (MANY, 100)):
+        driver = Driver(lead=0, feature=8)
+        for start in range(0, tasks, 50):
+            numbers = range(start, start + 50)
+            driver.submit(*(requests.task_spec(f"t{n}", f"k{n % kinds}") for n in numbers))
+        names = [f"k{number}" for number in range(handled)]
+        command = requests.declare_command(node_spec("n1", capacity=10**9), 0, names, 64)
+        registration = responses.decode_register(driver.apply(command)).registration
+        costs.append(calls(partial(driver.claim, "n1", registration, 64)))
+        assert len(driver.ids(state="claimed")) == 64
+    assert costs[1] < costs[0] * 1.05
 
 
 def test_submissions_cost_the_same_at_any_number_of_queued_tasks(few: Filled, many: Filled) -> None:

@@ -158,7 +158,7 @@ def test_random_fleet_keeps_the_invariants_through_snapshots(seed: int) -> None:
         if (due := log.log.due()) is not None and due <= at.time:
             pass_time(log.log, at)
             checker.ticked(at)
-        command = draw_command(rng, checker, number)
+        command = draw_command(rng, checker, number, seed % 2 == 0)
         with suppress(CommandFailed):
             checker.ran(Ran("", at, numbered(0, command), log.log.apply(command, at), False))
         if number % 100 == 99:

@@ -155,7 +155,8 @@ class SchedulerChecker:
                 continue
             require(name in self.schedules, 24, "{} has no schedule", task_id)
             interval, missed, _, last = schedule = self.schedules[name]
-            time = timegm(tuple(map(int, re.findall(r"\d+", date)))) * MICRO
+            parts = tuple(map(int, re.findall(r"\d+", date)))
+            time = timegm(parts[:6]) * MICRO + sum(parts[6:])
             is_new = last < time <= at.calendar and time % interval == 0
             require(is_new, 24, "{} is early, repeated or not an occurrence", task_id)
             if missed != "all":

@@ -1,0 +1,102 @@
+"""A rolling upgrade from 0.6.0 with queued tasks, a claimed task, and workers of that release."""
+
+from __future__ import annotations
+
+import sys
+from collections import Counter
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+
+import pytest
+import trio
+
+from paxos.tasks import Schedule, task
+from statemachines.task_log.format import CLAIMED, DONE, TaskChange
+from statemachines.task_log.requests import task_spec
+from statemachines.task_log.responses import SchedulerUnavailable
+from statemachines.worker.pipelines import wait_result
+from tests.golden import release
+from tests.upgrade.rolling import NODES, WAIT_S, found_by_release_before, raise_feature, running
+
+pytestmark = [pytest.mark.processes, pytest.mark.slow]
+
+OLD_WORKERS = """
+import sys, trio, paxos
+from statemachines.task_log.client import TaskLogClient
+from statemachines.task_log.requests import micro, node_spec
+from statemachines.worker.pipelines import wait_result
+from statemachines.worker.worker import TaskWorker
+
+async def main():
+    async with paxos.open_client(sys.argv[1], timeout=60) as client, trio.open_nursery() as nursery:
+        log = TaskLogClient(client)
+        async def echo(work):
+            if work.job.id == "held":
+                await wait_result(log, "gate")
+            return work.job.id.encode()
+        for name in "ab":
+            node = node_spec(name, "cloud", lease=micro(600), labels={"release": "old"})
+            nursery.start_soon(TaskWorker(log, node, {"echo": echo}).run)
+
+trio.run(main)
+"""
+
+
+@task(attempts=1)
+def double(number: int = 0) -> int:
+    return 2 * number
+
+
+def test_upgrade_with_queued_and_claimed_tasks_and_old_workers_gives_each_one_result(
+    tmp_path: Path, unpacked: Callable[[release.Release], Path]
+) -> None:
+    old = unpacked(release.V0_6)
+    rolling = found_by_release_before(tmp_path, old, "segments", feature=7)
+    start_workers = partial(
+        trio.run_process,
+        [sys.executable, "-c", OLD_WORKERS, str(rolling.config)],
+        env=release.environment(old),
+    )
+
+    async def roll(nursery: trio.Nursery) -> None:
+        tasks, log = rolling.client.tasks, rolling.client.tasks.log
+        await tasks.submit(double.options(id="gate", labels={"gate": "open"}))
+        await log.submit([task_spec("held", "echo")])
+        nursery.start_soon(start_workers)
+        async for change in log.watch("task", "held", after=0):
+            if change.state == CLAIMED:
+                break
+        names: list[str] = []
+        async with tasks.worker(double, name="new"):
+            for node in NODES:
+                names += (batch := [f"t{node}-{number}" for number in range(10)])
+                await log.submit(task_spec(n, "echo", labels={"release": "old"}) for n in batch)
+                await rolling.upgrade(node)
+                with pytest.raises(SchedulerUnavailable, match="paxos upgrade"):
+                    await tasks.schedule(Schedule("s", every=60), double)
+                await rolling.step(5)
+            assert (await log.page("ready", node=change.node)).tasks
+            await raise_feature(rolling)
+            await rolling.wait_raised()
+            # The tasks behind the held one move to the other old worker.
+            assert [(await wait_result(log, name)).decode() for name in names] == names
+            handles = [await tasks.submit(double, number) for number in range(5)]
+            assert [await each.result() for each in handles] == [0, 2, 4, 6, 8]
+        async with tasks.worker(double, labels={"gate": "open"}):
+            assert await wait_result(log, "held") == b"held"
+        changes = (await log.watch_once("everything", "", 0)).changes
+        done = [each for each in changes if isinstance(each, TaskChange) and each.state == DONE]
+        expected = ["gate", "held", *names, *(each.id for each in handles)]
+        assert Counter(each.id for each in done) == Counter(expected)
+        assert {each.attempt for each in done} == {1}
+
+    async def main() -> None:
+        async with running(rolling, NODES):
+            with trio.fail_after(3 * WAIT_S):
+                async with trio.open_nursery() as nursery:
+                    await roll(nursery)
+                    nursery.cancel_scope.cancel()
+            await rolling.end_load()
+
+    trio.run(main)
