@@ -1,11 +1,9 @@
-"""The task log in figures: tasks per second beside RQ, what a claim costs, and placement.
+"""The task log in figures: tasks per second, what a claim costs, and placement.
 
 ``python -m benchmarks.tasks [--tasks N] [--queued N ...] [--json FILE]``. Tasks do nothing, so
 that what is measured is the log and its workers: three replicas with real syncs over TCP, four
-worker processes, submissions of 64. RQ on one Redis, synced as often, runs in the same command if
-it is installed; ``--peers none`` leaves it out. PySyncObj is not here: its replicated queue has no
-leases, so that a task is gone with the worker that took it, which is other work. A claim is timed
-inside the state machine, without a cluster.
+worker processes, submissions of 64. A claim is timed inside the state machine, without a cluster.
+``benchmarks.task_queues`` compares the task log with RQ and Celery.
 """
 
 from __future__ import annotations
@@ -24,9 +22,9 @@ from statistics import median
 import trio
 
 from benchmarks.cluster import Cluster, founded, load_average
-from benchmarks.peers import rq_queue
 from benchmarks.peers.machine import description
 from paxos import service
+from paxos.core.config import FEATURE
 from paxos.core.state_machine import Stamp
 from statemachines.placement import POLICIES, UNIT, Curve, Job, Node, place_one
 from statemachines.placement.batch import place_many
@@ -35,8 +33,8 @@ from statemachines.task_log.format import DEFAULT_LIMITS, STATES
 from statemachines.task_log.machine import TaskLog
 from statemachines.task_log.requests import (
     claim_command,
+    declare_command,
     node_spec,
-    register_command,
     submit_command,
     task_spec,
 )
@@ -48,6 +46,7 @@ NODES = 3
 PLACED = (1000, 100)
 TARGET_PLACEMENT_MS = 50
 CLAIMS = 500
+KINDS = [f"kind-{number}" for number in range(100)]
 HOUR = 3600 * 1_000_000
 
 
@@ -72,7 +71,7 @@ class Rate:
 
 @dataclass(frozen=True, slots=True)
 class ClaimCost:
-    """What it costs to claim one task of a node's queue.
+    """What it costs to claim one of the ready tasks, which have 100 kinds.
 
     Attributes:
         queued: Tasks in the queue.
@@ -161,13 +160,6 @@ async def _finished(log: TaskLogClient) -> int:
     return by_name["done"]
 
 
-def rq(tasks: int, workers: int, parent: Path | None, *, synced: bool) -> Rate:
-    """Measure RQ."""
-    times = rq_queue.measure(tasks, workers, parent, synced=synced)
-    name = "RQ, 1 Redis, synced" if synced else "RQ, 1 Redis, synced once a second"
-    return _rate(name, tasks, workers, times)
-
-
 def claim_cost(queued: int) -> ClaimCost:
     """Measure claims of one task each, from a queue of so many."""
     log = TaskLog()
@@ -176,15 +168,18 @@ def claim_cost(queued: int) -> ClaimCost:
     def apply(command: bytes) -> bytes:
         nonlocal slot
         slot += 1
-        return log.apply(command, Stamp(slot, 0, 1_000_000 + slot))
+        at = Stamp(slot, 0, 1_000_000 + slot)
+        at.feature = FEATURE
+        return log.apply(command, at)
 
     spec = node_spec("n", "cloud", lease=HOUR, capacity=CLAIMS * UNIT)
-    token = decode_register(apply(register_command(spec))).registration
     rng = random.Random(queued)
     submissions = [
         submit_command(
             [
-                task_spec(f"t{number}", "kind", b"payload", priority=rng.randint(-100, 100))
+                task_spec(
+                    f"t{number}", rng.choice(KINDS), b"payload", priority=rng.randint(-100, 100)
+                )
                 for number in range(first, min(first + BATCH, queued))
             ]
         )
@@ -195,6 +190,7 @@ def claim_cost(queued: int) -> ClaimCost:
         apply(command)
     submitted = time.perf_counter() - began
     del submissions
+    token = decode_register(apply(declare_command(spec, 0, KINDS, CLAIMS))).registration
     gc.collect()
     claim = claim_command("n", token, 1, HOUR)
     times = []
@@ -298,8 +294,6 @@ def main(arguments: Sequence[str] | None = None) -> None:
         default=[1_000, 10_000, 100_000],
         help="lengths of the queue that claims are timed with; a million takes 2 GB",
     )
-    parser.add_argument("--peer-tasks", type=int, help="as many for RQ, if fewer: it is slower")
-    parser.add_argument("--peers", choices=["all", "none"], default="all", help="whether RQ runs")
     parser.add_argument("--directory", type=Path, help="where data is kept")
     parser.add_argument("--json", type=Path, help="write the figures to this file")
     options = parser.parse_args(arguments)
@@ -308,16 +302,6 @@ def main(arguments: Sequence[str] | None = None) -> None:
     rates = []
     if options.tasks:
         rates.append(ours(options.tasks, options.workers, options.directory))
-        if options.peers == "all":
-            absent = rq_queue.missing()
-            if absent:
-                print(f"RQ is left out; not installed: {', '.join(absent)}")
-            else:
-                tasks = options.peer_tasks or options.tasks
-                rates += [
-                    rq(tasks, options.workers, options.directory, synced=synced)
-                    for synced in (True, False)
-                ]
     load = load_average()
     print(report(rates, claims, placement, load))
     if options.json is not None:

@@ -1,0 +1,34 @@
+"""The task of ``benchmarks.task_queues``, which all three systems run."""
+
+import time
+from importlib import import_module
+from typing import Any
+
+from paxos.tasks import task
+
+
+def work(path: str, sent: float, seconds: float) -> int:
+    """Sleep, and append the times of submission, start and end to a file."""
+    started = time.monotonic()
+    if seconds:
+        time.sleep(seconds)
+    with open(path, "a", encoding="ascii") as file:
+        file.write(f"{sent} {started} {time.monotonic()}\n")
+    return 1
+
+
+replicated_work = task(work)
+
+
+def celery_app(url: str) -> Any:
+    """Return Celery as it is configured for tasks that must survive a crash and vary in length."""
+    app = import_module("celery").Celery(broker=url, backend=url)
+    app.conf.update(task_acks_late=True, worker_prefetch_multiplier=1)
+    app.task(name="work")(work)
+    return app
+
+
+if __name__ == "__main__":
+    import sys
+
+    celery_app(sys.argv[1]).worker_main(["worker", *sys.argv[2:]])

@@ -1,0 +1,139 @@
+"""The task queue beside RQ and Celery: ``python -m benchmarks.task_queues`` prints the table.
+
+Each system has four worker processes that run one task at a time, and stores every result. One
+blocking producer submits tasks one by one. Redis is a single server with an fsync per write.
+"""
+
+from __future__ import annotations
+
+import argparse
+import gc
+import shutil
+import sys
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from functools import partial
+from importlib import import_module, util
+from pathlib import Path
+from statistics import median
+from tempfile import NamedTemporaryFile
+from typing import Any
+
+from benchmarks.cluster import founded, load_average
+from benchmarks.peers import task_app
+from benchmarks.peers.children import HOST, children, free_ports
+from paxos import blocking
+
+WORKERS = 4
+LONG_S, SHORT_S = 1.0, 0.05
+WAIT_S = 60
+
+Submit = Callable[[str, float, float], object]
+
+
+@contextmanager
+def multipaxos(replicas: int, parent: Path | None) -> Iterator[Submit]:
+    with founded("tasks", replicas, parent) as cluster:
+        for node in range(1, replicas + 1):
+            cluster.serve(node)
+        cluster.wait_for_leader()
+        urls = [f"tcp://{HOST}:{port}" for port in cluster.ports[:replicas]]
+        worker = [sys.executable, "-m", "paxos.cli", "worker", task_app.__name__]
+        for number in range(WORKERS):
+            cluster.owned.serve(f"w{number}", [*worker, "--endpoints", ",".join(urls)])
+        with blocking.open_client(urls, timeout=WAIT_S) as client:
+            yield partial(client.tasks.submit, task_app.replicated_work)
+
+
+@contextmanager
+def redis_server(parent: Path | None) -> Iterator[tuple[Any, str, Any]]:
+    redis: Any = import_module("redis")
+    [port] = free_ports(1)
+    with children("redis", parent) as owned:
+        durable = ["--save", "", "--appendonly", "yes", "--appendfsync", "always"]
+        owned.serve("redis", ["redis-server", "--bind", HOST, "--port", str(port), *durable])
+        connection = redis.Redis(HOST, port)
+
+        def ping() -> bool | None:
+            try:
+                return bool(connection.ping())
+            except redis.ConnectionError:
+                return None
+
+        owned.wait_for(ping, "response from Redis")
+        yield owned, f"redis://{HOST}:{port}", connection
+
+
+@contextmanager
+def rq(parent: Path | None) -> Iterator[Submit]:
+    with redis_server(parent) as (owned, url, connection):
+        worker = [sys.executable, "-m", "rq.cli", "worker", "--quiet", "--url", url]
+        for number in range(WORKERS):  # RQ's default worker forks for each task, which is slower
+            owned.serve(f"w{number}", [*worker, "--worker-class", "rq.SimpleWorker"])
+        yield partial(import_module("rq").Queue(connection=connection).enqueue, task_app.work)
+
+
+@contextmanager
+def celery(parent: Path | None) -> Iterator[Submit]:
+    with redis_server(parent) as (owned, url, _), task_app.celery_app(url) as app:
+        worker = [sys.executable, "-m", task_app.__name__, url, "--pool", "solo"]
+        for number in range(WORKERS):
+            quiet = ["--without-mingle", "--without-gossip"]
+            owned.serve(f"w{number}", [*worker, *quiet, "--hostname", f"w{number}"])
+        yield app.tasks["work"].delay
+        gc.collect()  # result objects unsubscribe when they are freed, which needs the server
+
+
+def run(submit: Submit, durations: Sequence[float]) -> tuple[float, float]:
+    """Run tasks. Return the total time, and the longest time from submission to start."""
+    with NamedTemporaryFile() as file:
+        began, lines = time.monotonic(), b""
+        for seconds in durations:
+            submit(file.name, time.monotonic(), seconds)
+        while lines.count(b"\n") < len(durations):
+            if time.monotonic() > began + WAIT_S:
+                raise TimeoutError(f"the tasks did not finish within {WAIT_S} s")
+            time.sleep(0.03)
+            lines += file.read()
+    rows = [tuple(map(float, line.split())) for line in lines.splitlines()]
+    return max(row[2] for row in rows) - began, max(row[1] - row[0] for row in rows)
+
+
+def measure(submit: Submit, scale: float) -> str:
+    """Return one system's cells of the table."""
+    # All workers are up once that many tasks run side by side.
+    if not any(run(submit, [0.5] * WORKERS)[1] < 0.4 for _ in range(30)):
+        raise TimeoutError("not all workers started")
+    count = round(2000 * scale)
+    rate = count / run(submit, [0.0] * count)[0]
+    starts = sorted(1000 * run(submit, [0.0])[1] for _ in range(round(200 * scale)))
+    mix = [LONG_S, *[SHORT_S] * 19] * round(20 * scale)
+    total, ideal = run(submit, mix)[0], sum(mix) / WORKERS
+    p95 = starts[len(starts) * 95 // 100]
+    return f"{rate:,.0f} | {median(starts):.1f} | {p95:.1f} | {total:.2f} | {total / ideal:.2f}"
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--quick", action="store_true", help="run a fifth of the tasks")
+    parser.add_argument("--directory", type=Path, help="where data is kept")
+    options = parser.parse_args()
+    if not (shutil.which("redis-server") and util.find_spec("rq") and util.find_spec("celery")):
+        parser.error("install the other systems: apt install redis-server; pip install rq celery")
+    systems = {
+        "multipaxos, 3 replicas": partial(multipaxos, 3),
+        "multipaxos, 1 replica": partial(multipaxos, 1),
+        "RQ, 1 Redis": partial(rq),
+        "Celery, 1 Redis": partial(celery),
+    }
+    print("| system | tasks/s | start, median ms | start, p95 ms | mix, s | mix / ideal |")
+    print("|---|---|---|---|---|---|")
+    for name, start in systems.items():
+        with start(options.directory) as submit:
+            print(f"| {name} | {measure(submit, 0.2 if options.quick else 1)} |", flush=True)
+    print(f"\nload average at the end: {load_average()}")
+
+
+if __name__ == "__main__":
+    main()
