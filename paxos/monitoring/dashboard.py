@@ -59,6 +59,9 @@ PAUSE = 50
 SITES_MAX = 100
 """Maximum number of sites shown. Unhealthy sites come first."""
 
+LAPSED_SHOWN_S = 3600
+"""How long a lapsed worker is shown. A worker with a generated name never comes back."""
+
 TIMEOUT_S = 2.0
 """Timeout for each replica's status. The page does not wait longer for a replica to respond."""
 
@@ -258,6 +261,7 @@ async def _tasks(log: TaskLogClient) -> dict[str, Any]:
                 "queued": node.queued,
             }
             for node in nodes
+            if stats.time - node.until < LAPSED_SHOWN_S * MICRO
         ],
     }
 

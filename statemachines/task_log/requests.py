@@ -323,7 +323,8 @@ def retry_command(task_id: str) -> bytes:
 def replan_command(after: int, limit: int, limits: TaskLogLimits = DEFAULT_LIMITS) -> bytes:
     """Build the command that redoes placement for up to ``limit`` placed, unclaimed tasks.
 
-    Only tasks created after revision ``after`` are considered.
+    Only tasks created after revision ``after`` are considered. From feature level 8 on, tasks move
+    by themselves, and this command moves none.
     """
     check(validation.check_count, after, "the revision")
     check(validation.check_count, limit, "the limit", 1, limits.replan_tasks_max)
