@@ -10,7 +10,7 @@ import asyncio
 import logging
 import threading
 from collections.abc import Callable, Iterable, Iterator
-from concurrent.futures import Future
+from concurrent.futures import BrokenExecutor, Future
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from functools import partial
@@ -131,6 +131,8 @@ def handler_of(
             nursery.start_soon(running._publish)
             try:
                 result = await call(work)
+            except BrokenExecutor as error:  # the function's own, which must not stop the worker
+                raise TaskFailed(describe(error)) from error
             finally:
                 running.cancelled = True
                 nursery.cancel_scope.cancel()

@@ -11,8 +11,11 @@ from typing import Any
 
 import pytest
 
+from paxos import blocking
+from paxos.tasks import Schedule
 from tests.cli.replicas import Replicas, objects, paxos, processes_that_name, wait_until
 from tests.cli.workers import Worker, worker
+from tests.client.test_tasks import second_try
 
 pytestmark = pytest.mark.processes
 
@@ -357,3 +360,45 @@ def test_node_drain_of_one_that_is_not_there_exits_1_and_names_it(task_cluster: 
     (told,) = objects(refused)
     assert (told["outcome"], told["node"]) == ("refused", "no-such-node")
     assert "no-such-node" in told["reason"]
+
+
+# --- modules and schedules -----------------------------------------------------------------------
+
+
+@pytest.mark.slow
+def test_module_worker_runs_a_task_that_waited_for_it(
+    task_cluster: Replicas, tmp_path: Path, node: str
+) -> None:
+    name = f"{node}-task"
+    options = ("--label", f"only={node}")
+    task_cluster("task", "submit", name, "--kind", second_try.kind, "--wait-for-node", *options)
+    with worker(task_cluster, tmp_path, node, second_try.__module__, *options) as running:
+        assert finished(task_cluster, name)["state"] == "done"
+        running.tell()
+        assert running.wait_end() == 0
+
+
+@pytest.mark.parametrize(
+    ("arguments", "text"),
+    [
+        ((), "MODULE"),
+        (("absent.jobs",), "no module named"),
+        (("json",), "@task"),
+        (("json", "--time-limit", "1s"), "only to --exec"),
+        (("--exec", "sleep", "1"), "quotes"),
+        (("json", "--outbox", "out"), "needs --node"),
+    ],
+)
+def test_worker_with_unusable_arguments_names_the_fix(
+    task_cluster: Replicas, arguments: tuple[str, ...], text: str
+) -> None:
+    done = task_cluster("worker", *arguments)
+    assert (done.exit_code, text in done.output) == (2, True), done.output
+
+
+def test_schedule_is_listed_until_it_is_deleted(task_cluster: Replicas) -> None:
+    with blocking.open_client(task_cluster.config) as client:
+        client.tasks.schedule(Schedule("leap", cron="0 0 29 2 *"), second_try)
+    assert "0 0 29 2 * UTC" in task_cluster("task", "schedules").output
+    assert objects(task_cluster("task", "unschedule", "leap", "--json"))[0]["deleted"]
+    assert objects(task_cluster("task", "schedules", "--json")) == []

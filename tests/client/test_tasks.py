@@ -98,6 +98,21 @@ def test_error_in_a_worker_block_is_raised_without_a_group(loop: Any) -> None:
     loop.run(main if loop is trio else main())
 
 
+def test_task_that_cancels_itself_does_not_stop_the_worker(client: Client) -> None:
+    @task(attempts=1)
+    async def give_up() -> None:
+        asyncio.current_task().cancel()
+        await asyncio.Event().wait()
+
+    with client.tasks.worker(give_up), pytest.raises(TaskNotDone, match="dead"):
+        client.tasks.submit(give_up).result()
+
+
+def test_closing_the_client_ends_its_worker(client: Client) -> None:
+    with pytest.raises(paxos.PaxosError, match="closed"), client.tasks.worker(total):
+        client.close()
+
+
 def test_worker_without_a_task_log_fails_on_entry() -> None:
     with (
         paxos.blocking.open_local({"other": TaskLog}, 1) as client,

@@ -26,7 +26,7 @@ from paxos.cli.config.transaction_document import parse_transaction
 from paxos.cli.task.document import parse_tasks
 from paxos.cluster import ClusterFileInvalid, dump, parse
 from paxos.codec import snapshot as snapshot_format
-from paxos.core.config import Governing
+from paxos.core.config import FEATURE, Governing
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.snapshot import Snapshot, SnapshotHead, SnapshotPart
 from paxos.core.state_machine import CommandFailed, Stamp, StateMachine
@@ -44,9 +44,12 @@ from paxos.storage import segments
 from paxos.storage.base import Identity, StorageError
 from paxos.storage.batch_body import frame_record, read_records
 from paxos.storage.recovery import Segment, judge
+from paxos.tasks.schedule import Schedule, recurrence_of
 from paxos.testing.disk import ModelDisk
 from statemachines.edge_config.client import RequestInvalid, put_command
 from statemachines.edge_config.machine import EdgeConfig
+from statemachines.task_log import requests as task_requests
+from statemachines.task_log.format import ScheduleSpec
 from statemachines.task_log.machine import TaskLog
 from statemachines.typed import request_bytes
 from statemachines.worker import outbox as task_outbox
@@ -254,6 +257,24 @@ def _one_state(machine: StateMachine, *commands: bytes) -> list[bytes]:
     return [b"\xff" + b"".join(machine.snapshot())]
 
 
+def _scheduler_command(data: bytes) -> None:
+    log, now, later = TaskLog(), Stamp(1, 0, NOW_US), Stamp(2, 0, NOW_US + 10**13)
+    now.feature = later.feature = FEATURE
+    log.apply(data, now)
+    log.pass_time(later)
+    TaskLog().restore(log.snapshot())
+
+
+def _scheduler_commands() -> list[bytes]:
+    task, node = task_requests.task_spec("s", "k"), task_requests.node_spec("n", "edge", lease=9)
+    monthly = recurrence_of(Schedule("s", cron="0 2 1 * *"))
+    specs = [ScheduleSpec(task, when, "latest", "wait") for when in (10**6, monthly)]
+    return [
+        task_requests.declare_command(node, 0, ["k"], 1),
+        *map(task_requests.schedule_command, specs),
+    ]
+
+
 _LOG = _real_log()
 _messages = [
     codec.encode(each)
@@ -338,6 +359,7 @@ TARGETS: dict[str, Target] = {
         (CommandFailed, ValueError),
         _one_state(EdgeConfig(), put_command("a/b", b"1")),
     ),
+    "scheduler commands": Target(_scheduler_command, (CommandFailed,), _scheduler_commands()),
     "task logs": Target(_restored(TaskLog), (CommandFailed, ValueError), _one_state(TaskLog())),
     "typed state machines": Target(
         _restored(typed_stock.machine),

@@ -21,7 +21,7 @@ from statemachines.edge_config.client import EdgeConfigClient
 from statemachines.edge_config.machine import EdgeConfig
 from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.machine import TaskLog
-from statemachines.task_log.requests import node_spec
+from statemachines.task_log.requests import node_spec, task_spec
 from tests.browser import Browser, needs_browser
 from tests.runtime.conftest import Ledger
 
@@ -86,6 +86,19 @@ async def test_page_is_told_of_replicas_tasks_and_configurations(free_ports: lis
     (worker,) = told["tasks"]["tasks"]["nodes"]
     assert worker == {"name": "cam-3", "state": "live", "drained": False, "claimed": 0, "queued": 0}
     assert told["tasks"]["tasks"]["states"]["ready"] == 0
+
+
+async def test_backlog_is_on_the_page_and_in_the_metrics(free_ports: list[int]) -> None:
+    async with cluster(free_ports[0]) as nodes, httpx.AsyncClient() as http:
+        specs = [task_spec(name, "train", labels={"gpu": "yes"}) for name in "ab"]
+        await TaskLogClient(nodes[0].client).submit(specs)
+        told = await document(free_ports[0], lambda told: told["tasks"]["tasks"]["backlog"])
+        metrics = (await http.get(f"http://127.0.0.1:{free_ports[0]}/metrics")).text
+    (row,) = told["tasks"]["tasks"]["backlog"]
+    assert (row["kind"], row["labels"], row["ready"]) == ("train", "gpu=yes", 2)
+    labels = '{kind="train",labels="gpu=yes",machine="tasks",node_kind="any"}'
+    assert f"paxos_tasks_ready{labels} 2.0" in metrics
+    assert f"paxos_tasks_oldest_ready_seconds{labels}" in metrics
 
 
 async def test_page_is_told_of_sites_and_of_which_have_trouble(

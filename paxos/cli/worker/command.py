@@ -102,7 +102,9 @@ def _program(_ctx: click.Context, _param: click.Parameter, text: str | None) -> 
 
 @click.command(cls=CommandWithExamples, examples=EXAMPLES)
 @click.argument("modules", metavar="[MODULE]...", nargs=-1)
-@click.option("--node", metavar="NODE", help="Unique name of this worker node. Default: generated.")
+@click.option(
+    "--node", metavar="NODE", help="Unique name of this worker node. Optional with MODULE."
+)
 @click.option(
     "--exec",
     "command",
@@ -248,10 +250,8 @@ def worker(
     keeps running and reports results later.
     """  # noqa: D301 - click needs a literal backspace to keep the list unwrapped
     _check_mode(modules, command)
-    if outbox is not None and node is None:
-        raise click.UsageError(
-            "--outbox needs --node, so that a restarted worker has the same name"
-        )
+    if node is None and (command or outbox is not None):
+        raise click.UsageError("a worker with --exec or --outbox needs --node, a unique name")
     if time_limit == 0:
         raise click.UsageError("--time-limit must be greater than 0")
     limits = ProgramLimits(time_limit / MICRO, output_limit)
