@@ -50,7 +50,8 @@ def draw_command(rng: random.Random, state: SchedulerChecker, number: int, recur
         if state.schedules:
             return requests.unschedule_command(rng.choice(list(state.schedules)))
         interval = rng.choice((MICRO // 8, MICRO // 2, 2 * MICRO))
-        missed, overlap = rng.choice(("all", *get_args(Missed))), rng.choice(get_args(Overlap))
+        missed: Missed = rng.choice(("all", *get_args(Missed)))
+        overlap = rng.choice(get_args(Overlap))
         task = _task(rng, f"s{number}")
         return requests.schedule_command(ScheduleSpec(task, interval, missed, overlap))
     if chance < 0.3:
