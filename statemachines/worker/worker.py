@@ -371,7 +371,7 @@ class TaskWorker:
             for (_, token), held in zip(claims, extended.held, strict=True):
                 if not held:
                     self._lose(token)
-        if not self._declared:
+        if self._running and not self._declared:  # the cluster may have been upgraded
             await self._declare(registration)
 
     async def _report(self, registration: int) -> None:

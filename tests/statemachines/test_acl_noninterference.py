@@ -17,7 +17,7 @@ import msgpack
 import pytest
 
 from paxos.core.acl import Grant
-from paxos.core.config import FEATURE_KV
+from paxos.core.config import FEATURE_KV, FEATURE_SCHEDULER
 from paxos.core.messages import Status
 from statemachines.common.quota import QUOTA, quota_command
 from statemachines.common.requests import request
@@ -71,6 +71,11 @@ def covers(profile: str, rights: tuple[str, ...], path: str) -> bool:
         right in rights and below in ("", path.split("/", maxsplit=1)[0])
         for right, below in PROFILES[profile]
     )
+
+
+def schedule_command(name: str, kind: str) -> bytes:
+    spec = task_form.ScheduleSpec(tasks.task_spec(name, kind), 10**15, "all", "allow")
+    return tasks.schedule_command(spec)
 
 
 class World:
@@ -128,7 +133,7 @@ class World:
         claim = tasks.claim_command("n", self.registration(), 3, LONG)
         for command in rng.choice(
             [
-                [submit],
+                [submit, schedule_command(task_id, kind)],
                 [tasks.register_command(node), submit],
                 [claim],
                 [claim],
@@ -163,6 +168,9 @@ class World:
             for task in filter(None, map(self.log._store.find, TASKS)):
                 if not covers(self.profile, ("submit",), task.spec.kind):
                     found["task", task.spec.id] = task
+        for name, schedule in self.log._rules.schedules.by_name.items():
+            if not covers(self.profile, ("submit",), schedule.spec.task.kind):
+                found["schedule", name] = schedule
         return found
 
 
@@ -275,12 +283,18 @@ def task_requests(rng: Random, world: World) -> tuple[list[bytes], list[bytes]]:
         tasks.replan_command(0, 9),
         tasks.tick_command(),
         tasks.retain_command(1),
+        tasks.submit_command([tasks.task_spec(task_id, kind, b"secret")], wait_for_node=True),
+        tasks.declare_command(tasks.node_spec("n", "edge", lease=LONG), 0, [kind], 1),
+        schedule_command(task_id, kind),
+        tasks.unschedule_command(task_id),
         quota_command(2**20, None),
     ]
     queries = [
         tasks.get_query(task_id),
         tasks.list_query(kind=rng.choice(("", kind)), node=rng.choice(("", "n"))),
         tasks.nodes_query(),
+        tasks.backlog_query(),
+        tasks.schedules_query(),
         tasks.stats_query(),
         tasks.explain_query(task_id),
         tasks.watch_query("everything", "", past),
@@ -341,6 +355,7 @@ def run(profile: str, seed: int, feature: int) -> None:
     [
         (6, range(3)),
         (FEATURE_KV, range(1)),
+        (FEATURE_SCHEDULER, range(2)),
         pytest.param(6, range(3, 15), marks=pytest.mark.slow),
         pytest.param(FEATURE_KV, range(1, 5), marks=pytest.mark.slow),
     ],

@@ -158,7 +158,7 @@ DECODERS.remove(responses.decode_failure)  # type: ignore[arg-type]
 def test_decoders_of_the_task_log_given_any_bytes_raise_nothing_but_answer_invalid(
     data: bytes,
 ) -> None:
-    assert len(DECODERS) == 16
+    assert len(DECODERS) == 20
     for decode in DECODERS:
         with contextlib.suppress(responses.AnswerInvalid):
             decode(data)
