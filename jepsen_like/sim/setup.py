@@ -89,6 +89,7 @@ class Observed:
         self._name = name
         self._machine = machine
         self._watched = machine if isinstance(machine, Watchable) else None
+        self.has_calendar_timers = getattr(machine, "has_calendar_timers", False)
         self._timed = machine if isinstance(machine, Timed) else None
         self._guarded = machine if isinstance(machine, Guarded) else None
         self._facts = facts

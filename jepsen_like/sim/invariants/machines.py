@@ -19,6 +19,7 @@ from jepsen_like.workload.registers import REGISTERS, SEPARATOR, operation
 from paxos.core.config import FEATURE_VERSIONS
 from paxos.core.ids import Slot
 from paxos.core.state_machine import CRASHED, CommandFailed, Stamp, StateMachine, pass_time
+from statemachines.task_log import TaskLog
 
 
 class Ran(NamedTuple):
@@ -101,12 +102,16 @@ class StateMachines:
 
     def ticked(self, machine: str, at: Stamp) -> None:
         """Fire the reference's timers too, because their effect may depend on how late they are."""
-        observer = self.observers.get(machine)
-        if at.slot > self._ticked.get(machine, 0):
-            self._ticked[machine] = at.slot
+        if at.slot <= self._ticked.get(machine, 0):
+            return
+        self._ticked[machine] = at.slot
+        model, observer = self.models.get(machine), self.observers.get(machine)
+        if isinstance(model, TaskLog):
+            model.pass_time(at)  # a jump of the calendar fires its timers before they are due
+        elif observer is not None:
             pass_time(self.models[machine], at)
-            if observer is not None:
-                observer.ticked(at)
+        if observer is not None:
+            observer.ticked(at)
 
     def restored(self, facts: NodeFacts) -> None:
         """Skip the commands covered by the snapshot that a node restored."""
