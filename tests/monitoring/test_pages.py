@@ -126,7 +126,9 @@ async def names_of_metrics(directory: Path, monkeypatch: pytest.MonkeyPatch) -> 
     ) as running:
         shown = SimpleNamespace(own=Identity(Role.NODE, "1", ends=2e9))
         monkeypatch.setitem(listening, running.url, shown)
-        told = samples(StatusMetrics(directory).text(running.figures()).decode())
+        backlog = {"kind": "k", "node_kind": "any", "labels": "", "ready": 1, "since": 0}
+        text = StatusMetrics(directory).text(running.figures(), {"tasks": [backlog]})
+        told = samples(text.decode())
     assert told["paxos_certificate_end_timestamp_seconds"] == 2e9
     return set(told)
 
