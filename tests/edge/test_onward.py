@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import signal
 import subprocess
 import sys
 from collections.abc import AsyncIterator, Iterator
@@ -170,8 +171,8 @@ async def test_edge_survives_questions_that_no_client_of_ours_asks(site: WHERE) 
 
 
 @contextmanager
-def edge_process(main: Replicas, data: Path) -> Iterator[str]:
-    """Run ``paxos edge``; the value is its URL."""
+def edge_process(main: Replicas, data: Path) -> Iterator[tuple[str, subprocess.Popen[bytes]]]:
+    """Run ``paxos edge``; the value is its URL and its process."""
     program = [sys.executable, "-m", "paxos.cli", "edge", "--upstream", str(main.config)]
     options = ["--scope", "site-7/", "--data", str(data), "--listen", ANY_PORT]
     with subprocess.Popen(
@@ -179,7 +180,7 @@ def edge_process(main: Replicas, data: Path) -> Iterator[str]:
     ) as process:
         assert process.stdout is not None
         try:
-            yield json.loads(process.stdout.readline())["listen"]
+            yield json.loads(process.stdout.readline())["listen"], process
         finally:
             process.kill()
 
@@ -206,7 +207,7 @@ def test_task_that_ends_without_a_link_is_reported_once_when_it_is_back(tmp_path
     outbox = ["--outbox", str(tmp_path / "outbox"), "--lease", "60s", "--exec", "sh"]
     with replicas(tmp_path / "cluster", count=1) as main:
         main.start(1)
-        with edge_process(main, tmp_path / "edge") as url:
+        with edge_process(main, tmp_path / "edge") as (url, _):
             options = ["--endpoints", url, *outbox]
             with worker(main, tmp_path, "e1", *options) as first:
                 begin(url, tmp_path, "echo ran >> ran; echo kept")
@@ -233,7 +234,7 @@ def test_task_that_ends_without_a_link_is_reported_once_when_it_is_back(tmp_path
 def test_worker_is_told_of_a_task_that_it_lost_while_cut_off(tmp_path: Path) -> None:
     with replicas(tmp_path / "cluster", count=1) as main:
         main.start(1)
-        with edge_process(main, tmp_path / "edge") as url:
+        with edge_process(main, tmp_path / "edge") as (url, edge):
             options = ["--endpoints", url, "--lease", "1s", "--exec", "sh"]
             with worker(main, tmp_path, "e1", *options) as running:
                 begin(url, tmp_path, "echo ran >> ran")
@@ -241,7 +242,14 @@ def test_worker_is_told_of_a_task_that_it_lost_while_cut_off(tmp_path: Path) -> 
                 running.wait_event("cut off")
                 (tmp_path / "go").touch()
                 wait_until((tmp_path / "ran").exists, "the task has ended")
+                # A lease does not run while all members are down, so keep the link cut.
+                edge.send_signal(signal.SIGSTOP)
                 main.start(1)
+                wait_until(
+                    lambda: "t" in main("task", "list", "--state", "ready", "--ids").stdout.split(),
+                    "the lease has expired",
+                )
+                edge.send_signal(signal.SIGCONT)
                 lost = running.wait_event("lost")
                 assert lost["task"] == "t"
                 assert ended(main)["attempt"] == 2
