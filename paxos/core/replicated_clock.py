@@ -125,6 +125,10 @@ class ReplicatedClock:
         wall = self._wall(voters, len(voters) // 2 + 1)
         if wall is not None and abs(wall + now.elapsed - calendar) > CORRECTION_MIN:
             calendar = max(0, wall + now.elapsed)
+        elif wall is None and self._step_min and (few := self._wall(voters, 1)) is not None:
+            # A small phase-1 quorum can elect a leader before it has read a majority of the clocks.
+            # The calendar must include an outage even then.
+            calendar = max(calendar, few + now.elapsed)
         self.last, self._last_at, self._step_min = Moment(time, calendar), now.elapsed, 0
         return self.last
 

@@ -184,3 +184,11 @@ def test_leaders_that_recover_the_same_batch_choose_different_timestamps() -> No
 
 def test_first_batch_of_a_cluster_sets_the_time_even_if_its_predecessor_was_lost() -> None:
     assert Moment(0, 0).after(Value(NOON, b"", None, NOON, NOON - S)) == Moment(NOON, NOON)
+
+
+def test_calendar_includes_an_outage_before_a_majority_of_the_clocks_is_read() -> None:
+    clock = ReplicatedClock()
+    clock.applied(Moment(NOON, NOON), at(0.0))
+    clock.read(VOTERS[0], NOON + HOUR, at(0.0))
+    clock.lead(voters(2), Ballot(2, 1))
+    assert clock.moment(voters(2), NOON, at(1.0)) == (NOON + S, NOON + HOUR + S)
