@@ -52,6 +52,8 @@ class World:
         self.removed: tuple[str, Disk] | None = None
         self.after_write: Callable[[Host], None] = lambda _: None
         self._created: dict[str, int] = {}  # when each cluster's record was written
+        self._disks: dict[int, Disk] = {}  # by the incarnation that has proposed from it
+        self._has_rejoined = False  # whether another disk has joined at the removed URL
         self._opened: dict[tuple[str, Voter], Log] = {}
 
     def note(self, mark: str, who: object = "") -> None:
@@ -101,6 +103,7 @@ class World:
         step = formation.decide(own)
         if isinstance(step, Propose | Wait):
             if isinstance(step, Propose) and not host.is_cut_off:
+                self._disks[process.voter.incarnation] = host.disk
                 self.proposals.append((process.cluster, step))
                 formation.forget_leader()
             busy = [each.url for each in self.probes if each.formation is formation]
@@ -166,10 +169,13 @@ class World:
         used = cluster.latest.next_node - cluster.history[0].next_node
         if used > self.ids_allowed:
             raise Violation("one ID per lost disk", f"{used} IDs for {self.ids_allowed} disks")
-        if self.removed is not None:
+        if self.removed is not None and not self._has_rejoined:
             url, disk = self.removed
-            if self.hosts[url].disk is disk and any(m.url == url for m in cluster.latest.members):
-                raise Violation("a removal lasts", f"{url} came back with the same disk")
+            for member in (each for each in step.configuration.members if each.url == url):
+                if self._disks.get(member.incarnation) is disk:
+                    raise Violation("a removal lasts", f"{url} came back with the same disk")
+                # An empty disk joins as a new node, which the old disk may then replace.
+                self._has_rejoined = True
 
     def write(self, name: str) -> None:
         """Let a client write to a cluster."""
