@@ -96,14 +96,10 @@ class EmbeddedWorker:
                 nursery.cancel_scope.cancel()
             worker.stop()
 
-        try:
-            with plain_errors():
-                async with trio.open_nursery() as nursery:
-                    nursery.start_soon(stop)
-                    await worker.run()
-        finally:
-            # A client that is closing wakes the caller for a bare ``Cancelled``, not for a group.
-            await trio.lowlevel.checkpoint_if_cancelled()
+        with plain_errors():
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(stop)
+                await worker.run()
 
     def _observe(self, event: WorkerEvent) -> None:
         if not self._started.done():

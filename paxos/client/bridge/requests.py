@@ -139,13 +139,13 @@ class Call:
         with self._scope:
             try:
                 answer = await self._ask(client)
-            except trio.Cancelled:
+            except Exception as error:  # noqa: BLE001 - re-raised in the caller
+                self.tell(None, error)
+            except (trio.Cancelled, BaseExceptionGroup):  # a nursery wraps its cancellations
                 # Report an error so that the caller does not hang. If the caller itself cancelled
                 # the call, it ignores the error.
                 self.tell(None, client._closed_error(in_flight=True))
                 raise
-            except Exception as error:  # noqa: BLE001 - re-raised in the caller
-                self.tell(None, error)
             else:
                 self.tell(answer, None)
 
