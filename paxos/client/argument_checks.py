@@ -16,6 +16,8 @@ from typing import Any
 import trio
 from trio.lowlevel import current_trio_token
 
+from paxos.core.urgency import Urgent
+
 _BYTES_ONLY = frozenset({bytes})
 
 
@@ -101,7 +103,7 @@ def checked_one(machine: object, item: object, what: str) -> bytes:
         raise TypeError(f"a state machine's name must be a str, not {_kind(machine)}")
     if not isinstance(item, bytes | bytearray | memoryview):
         raise TypeError(_not_bytes(item, what))
-    return bytes(memoryview(item))
+    return item if isinstance(item, Urgent) else bytes(memoryview(item))
 
 
 def checked_many(machine: object, items: Sequence[Any], what: str) -> list[bytes]:

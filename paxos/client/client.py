@@ -324,7 +324,7 @@ class Client(OffersRecipes, Administers):
                 outcome. It must not block. If it raises, the client stops.
             timeout: The timeout in seconds. None uses the client's default.
         """
-        self._begin_commands(machine, commands, callback, timeout)
+        self._begin_commands(machine, commands, callback, timeout, awaited=False)
 
     # --- reads ---------------------------------------------------------------
 
@@ -621,13 +621,18 @@ class Client(OffersRecipes, Administers):
         return self._owning_run.now() + (self._timeout_s if timeout is None else timeout)
 
     def _begin_commands(
-        self, machine: str, commands: Sequence[bytes], callback: Callback, timeout: float | None
+        self,
+        machine: str,
+        commands: Sequence[bytes],
+        callback: Callback,
+        timeout: float | None,
+        awaited: bool = True,
     ) -> Sequence[int]:
         """Like ``submit_nowait``, but return one token per command for ``_give_up``."""
         commands = checked_many(machine, commands, "command")
         deadline = self._deadline(timeout)
         self._begin_calls()  # preserves the submission order
-        tokens = self._core.submit(machine, commands, deadline)
+        tokens = self._core.submit(machine, commands, deadline, awaited)
         for position, token in enumerate(tokens):
             self._waiting[token] = (callback, position)
         self._want_flush()

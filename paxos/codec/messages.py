@@ -43,10 +43,13 @@ from paxos.codec.submissions import (
     OPEN_SESSION,
     SUBMIT,
     SUBMIT_NAMED,
+    SUBMIT_URGENT,
     decode_open_session,
     decode_submit,
+    decode_urgent_submit,
     encode_open_session,
     encode_submit,
+    encode_urgent_submit,
 )
 from paxos.core.ids import Slot
 from paxos.core.messages import (
@@ -102,6 +105,7 @@ from paxos.core.messages import (
     TakeOver,
     TakeSnapshot,
     TransferLeader,
+    UrgentSubmit,
     Watch,
 )
 
@@ -496,6 +500,7 @@ _ENCODE: dict[type[Message], Callable[[Any], bytes]] = {
     SnapshotChunk: _encode_snapshot_chunk,
     OpenSession: encode_open_session,
     Submit: encode_submit,
+    UrgentSubmit: encode_urgent_submit,
     Read: _encode_read,
     FreshRead: _encode_fresh_read,
     Results: _encode_results,
@@ -512,6 +517,7 @@ _DECODE_CLIENT: dict[int, Callable[[bytes], ClientMessage]] = {
     **table_decoders(_CLIENT_ROWS),
     SUBMIT: decode_submit,
     SUBMIT_NAMED: decode_submit,
+    SUBMIT_URGENT: decode_urgent_submit,
     OPEN_SESSION: decode_open_session,
     0x03: _decode_read,
     0x0A: _decode_fresh_read,

@@ -33,6 +33,7 @@ from paxos.core.messages import (
     OpenSession,
     Proved,
     Submit,
+    UrgentSubmit,
     VersionEntry,
 )
 
@@ -46,6 +47,10 @@ OPEN_SESSION = 0x02
 
 SUBMIT_NAMED = 0x0B
 """The tag byte of a Submit to the ACL. The leader always prepends the sender's name."""
+
+
+SUBMIT_URGENT = 0x0D
+"""The tag byte of an UrgentSubmit. It is never in the log."""
 
 
 # --- from a client to a replica -----------------------------------------------------------------
@@ -84,6 +89,17 @@ def decode_submit(payload: bytes) -> Submit:
     return _submit(payload, new_unpacker(len(payload)))
 
 
+def encode_urgent_submit(m: UrgentSubmit) -> bytes:
+    """Encode a submission of control commands."""
+    return bytes([SUBMIT_URGENT]) + encode_submit(m)[1:]
+
+
+def decode_urgent_submit(payload: bytes) -> UrgentSubmit:
+    """Decode a submission of control commands."""
+    m = decode_submit(payload)
+    return UrgentSubmit(m.session, m.first, m.acked_through, m.machine, m.commands)
+
+
 def _submit(payload: bytes, unpacker: Unpacker) -> Submit:
     session, first = submission_header(payload)
     objects = read_objects(unpacker, memoryview(payload)[_HEADER.size :])
@@ -107,7 +123,7 @@ def _submit(payload: bytes, unpacker: Unpacker) -> Submit:
 
 
 def encode_submission(submission: Submit | OpenSession) -> bytes:
-    """Encode a client's submission as a frame payload. Equivalent to ``encode``."""
+    """Encode a client's submission as it appears in a batch."""
     if isinstance(submission, Submit):
         return encode_submit(submission)
     return encode_open_session(submission)
@@ -141,6 +157,9 @@ def read_submission(client: ClientId, frame: bytes) -> Submission:
     """
     session, first = submission_header(frame)
     tag = frame[0]
+    if tag == SUBMIT_URGENT:
+        payload = packer.pack(bytes([SUBMIT]) + frame[1:])
+        return Submission(client, session, first, payload, is_urgent=True)
     if tag not in (SUBMIT, OPEN_SESSION, SUBMIT_NAMED):
         raise ProtocolError(f"a frame with tag {tag} is neither a Submit nor an OpenSession")
     return Submission(client, session, first, packer.pack(frame), tag == SUBMIT_NAMED)

@@ -72,6 +72,11 @@ class Backpressure:
             return []
         self.congested.discard(client)
         waiting = self.deferred.pop(client, deque())
+        if len(waiting) > RESUMED_MAX:
+            # Watches do not wait for a backlog of reads, but they leave half of the places to it.
+            watches = [each for each in waiting if type(each) is Watch][: RESUMED_MAX // 2]
+            moved = {each.number for each in watches}
+            waiting = deque([*watches, *(each for each in waiting if each.number not in moved)])
         resumed = [waiting.popleft() for _ in range(min(len(waiting), RESUMED_MAX))]
         if waiting:
             self.deferred[client] = waiting

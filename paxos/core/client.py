@@ -9,6 +9,9 @@ and executes the returned effects. These rules are the client's half of exactly-
   never will be), or Unknown (possibly applied).
 - The outcome is Refused only if no attempt is in doubt. An attempt is in doubt from when it is sent
   until a response rejects it. If the connection closes first, it stays in doubt permanently.
+
+Only ``WINDOW_BYTES`` of commands are in flight. The rest wait here, where reads, watches and urgent
+commands (see ``urgency``) can overtake them, and not in a socket buffer or at the leader.
 """
 
 from __future__ import annotations
@@ -39,7 +42,7 @@ from paxos.core.client_events import (
     Transmit,
     Unknown,
 )
-from paxos.core.config import FEATURE, FEATURE_AGES
+from paxos.core.config import FEATURE, FEATURE_AGES, FEATURE_URGENT
 from paxos.core.ids import RequestName, RequestNumber, SessionId, Slot
 from paxos.core.messages import (
     AdminAnswer,
@@ -60,8 +63,10 @@ from paxos.core.messages import (
     Status,
     StatusAnswer,
     Submit,
+    UrgentSubmit,
     Watch,
 )
+from paxos.core.urgency import Handover, Urgent
 
 if TYPE_CHECKING:
     from random import Random
@@ -69,6 +74,14 @@ if TYPE_CHECKING:
 
 MACHINE_NAME_LENGTH_MAX = 255
 """The maximum length of a state machine name, in characters."""
+
+
+WINDOW_BYTES = 2 * 1024 * 1024
+"""No further command is sent while this many bytes are in flight. That fills two batches."""
+
+
+_RESERVE = 8
+"""Urgent commands may exceed ``requests_max`` and ``window_max`` by one part in this many."""
 
 
 _KEEPALIVE = 0
@@ -146,12 +159,14 @@ class ClientOptions:
 class _Session:
     """A session and its outstanding requests."""
 
-    __slots__ = ("following", "id", "sent")
+    __slots__ = ("following", "id", "offset", "sent")
 
     def __init__(self, session: SessionId) -> None:
         self.id = session
         self.following: RequestNumber = 1
         """The next request number to assign."""
+        self.offset = 0
+        """The bytes of all commands that were assigned a number."""
         self.sent: dict[RequestNumber, _Request] = {}
         """The unfinished requests, by ascending number. Each was sent at least once."""
 
@@ -164,12 +179,27 @@ class _Session:
 class _Request:
     """One command. ``frame`` and ``doubtful`` track its attempts."""
 
-    __slots__ = ("command", "doubtful", "frame", "machine", "number", "session", "token")
+    __slots__ = (
+        "command",
+        "doubtful",
+        "frame",
+        "kind",
+        "machine",
+        "number",
+        "offset",
+        "session",
+        "size",
+        "token",
+    )
 
-    def __init__(self, token: int, machine: str, command: bytes) -> None:
+    def __init__(self, token: int, machine: str, command: bytes, size: int) -> None:
         self.token = token
         self.machine = machine
         self.command = command
+        self.size = size
+        self.kind = Submit
+        self.offset = 0
+        """The session's ``offset`` before this command."""
         self.session: _Session | None = None
         self.number: RequestNumber = 0
         self.frame: RequestNumber = 0
@@ -241,6 +271,8 @@ class Client:
         self._late: list[ClientEffect] = []  # effects for the next flush() or handle()
         # Each request is either in _unsent, by token, or in its session's `sent`.
         self._unsent: dict[int, _Request] = {}
+        self._urgent: dict[int, bool] = {}  # unsent urgent tokens, and whether holds apply to them
+        self._unawaited = 0  # the last command whose caller did not wait for it
         self._session: _Session | None = None  # the session for new requests
         self._sessions: dict[SessionId, _Session] = {}  # also expired ones with open requests
         self._nonce = 0  # of the session being opened, or 0
@@ -330,7 +362,9 @@ class Client:
         gone = [each for each in self._given if each not in members]
         self._endpoints = (*present, *others, *gone)
 
-    def submit(self, machine: str, commands: Sequence[bytes], deadline: float) -> range:
+    def submit(
+        self, machine: str, commands: Sequence[bytes], deadline: float, awaited: bool = True
+    ) -> range:
         """Queue commands to be applied exactly once each. The next ``flush`` sends them.
 
         They are normally applied in this order, but a failure may reorder them.
@@ -339,6 +373,7 @@ class Client:
             machine: The name of the state machine.
             commands: The arguments for its ``apply``.
             deadline: When unanswered commands end as Refused or Unknown. May be infinite.
+            awaited: Whether the caller waits for the outcomes before it continues.
 
         Returns:
             One token per command. Each ends exactly once, unless it is canceled.
@@ -352,20 +387,33 @@ class Client:
         self._next_token = tokens.stop
         options = self._options
         entered, unsent = self._open, self._unsent
-        if len(commands) > self.room:
+        if len(commands) > self.room and not self._fit_reserve(commands):
             self._late.extend([Ended(token, self._too_many()) for token in tokens])
             return tokens
         longest, token = options.command_bytes_max, start
         for given in commands:
             command = given if type(given) is bytes else bytes(given)  # the caller may reuse it
-            if len(command) > longest:
-                text = f"a command may have {longest} bytes, not {len(command)}"
+            if (size := len(command)) > longest:
+                text = f"a command may have {longest} bytes, not {size}"
                 self._late.append(Ended(token, Refused(text)))
             else:
-                entered[token] = unsent[token] = _Request(token, machine, command)
+                entered[token] = unsent[token] = _Request(token, machine, command, size)
+                if not awaited:
+                    self._unawaited = token
+                elif command is not given and isinstance(given, Urgent):
+                    self._expedite(unsent[token], isinstance(given, Handover))
             token += 1
         self._expect_by(deadline, start, token)
         return tokens
+
+    def _fit_reserve(self, commands: Sequence[bytes]) -> bool:
+        room = self.room + self._options.requests_max // _RESERVE
+        return len(commands) <= room and all(isinstance(each, Urgent) for each in commands)
+
+    def _expedite(self, request: _Request, is_handover: bool) -> None:
+        if not (is_handover and self._unawaited in self._open):
+            request.kind = UrgentSubmit
+            self._urgent[request.token] = is_handover
 
     def read(
         self,
@@ -854,6 +902,7 @@ class Client:
             return
         if entry.session is None:
             del self._unsent[token]
+            self._urgent.pop(token, None)
         else:
             del entry.session.sent[entry.number]
             self._retire(entry.session)
@@ -877,7 +926,7 @@ class Client:
         """Queue reads or watches, numbered with the next tokens. Refuse those over the limits."""
         tokens = range(self._next_token, self._next_token + len(messages))
         self._next_token = tokens.stop
-        room, entered, unasked = self.room, self._open, self._unasked
+        room, entered, unasked = max(self.room, 0), self._open, self._unasked
         longest = self._options.query_bytes_max
         for message in messages[:room]:
             if len(message.query) > longest:
@@ -908,6 +957,8 @@ class Client:
         if now >= self._submit_after:
             self._submit_after = -math.inf
             self._send_requests(out)
+        if self._urgent and self._session is not None:
+            self._send_urgent(self._session, out)
 
     def _send_queries(self, now: float, out: list[ClientEffect]) -> None:
         left: dict[int, _Query] = {}
@@ -939,21 +990,42 @@ class Client:
             self._nonce = self._nonce or 1 + self._rng.getrandbits(62)
             out.append(Transmit(OpenSession(self._nonce)))
 
+    def _send_urgent(self, session: _Session, out: list[ClientEffect]) -> None:
+        """Send the urgent commands that the window, a hold or backpressure has left unsent."""
+        window = self._options.window_max
+        last = session.acked_through + window + window // _RESERVE
+        below = min([self._flushed, *self._holds[:1]])
+        taken: list[_Request] = []
+        for token, is_held in list(self._urgent.items()):
+            if token not in self._unsent:
+                del self._urgent[token]
+            elif token < (below if is_held else self._flushed) and session.following <= last:
+                del self._urgent[token]
+                request = session.sent[session.following] = self._unsent.pop(token)
+                request.session, request.number = session, session.following
+                request.offset = session.offset
+                session.following += 1
+                taken.append(request)
+        self._transmit(session, taken, out)
+
     def _number(self, session: _Session, below: int) -> list[_Request]:
         """Assign request numbers to the commands below a token, as far as the window allows."""
         unsent, sent = self._unsent, session.sent
-        number = session.following
-        room = self._options.window_max - (number - 1 - session.acked_through)
+        number, offset, acked_through = session.following, session.offset, session.acked_through
+        room = self._options.window_max - (number - 1 - acked_through)
+        window_end = (sent[acked_through + 1].offset if sent else offset) + WINDOW_BYTES
         taken: list[_Request] = []
         for token, request in islice(unsent.items(), max(room, 0)):
-            if token >= below:
+            if token >= below or offset >= window_end:
                 break
             request.session = session
             request.number = number
+            request.offset = offset
             sent[number] = request
             number += 1
+            offset += request.size
             taken.append(request)
-        session.following = number
+        session.following, session.offset = number, offset
         if len(taken) == len(unsent):
             unsent.clear()
         else:
@@ -970,25 +1042,29 @@ class Client:
         options, acked_through = self._options, session.acked_through
         commands: list[bytes] = []
         first = following = room = 0
-        machine = ""
+        machine, kind = "", Submit
+        if self._feature < FEATURE_URGENT:
+            for request in requests:
+                request.kind = Submit
         for request in requests:
-            number, size = request.number, len(request.command)
+            number, size = request.number, request.size
             if (
                 number != following
                 or size > room
                 or request.machine != machine
+                or request.kind is not kind
                 or len(commands) == options.submission_commands_max
             ):
                 if commands:
-                    submit = Submit(session.id, first, acked_through, machine, tuple(commands))
+                    submit = kind(session.id, first, acked_through, machine, tuple(commands))
                     out.append(Transmit(submit))
-                commands, first, machine = [], number, request.machine
+                commands, first, machine, kind = [], number, request.machine, request.kind
                 room = options.submission_bytes_max
             commands.append(request.command)
             request.frame = first
             room -= size
             following = number + 1
-        out.append(Transmit(Submit(session.id, first, acked_through, machine, tuple(commands))))
+        out.append(Transmit(kind(session.id, first, acked_through, machine, tuple(commands))))
 
 
 def check_name(machine: str) -> None:

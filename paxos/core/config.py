@@ -85,6 +85,10 @@ FEATURE_CHAINED_TIME = 8
 """The feature level at which a pipelined batch names the timestamp that it was measured from."""
 FEATURE_SCHEDULER = 8
 """The feature level at which the task log binds tasks to nodes late, and has schedules."""
+FEATURE_URGENT = 8
+"""The feature level of the first release whose nodes accept ``UrgentSubmit``."""
+FEATURE_DELETIONS = 8
+"""The feature level at which the configuration store records the keys of compacted deletions."""
 FEATURE = 8
 """The highest feature level that this release supports."""
 

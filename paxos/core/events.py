@@ -51,6 +51,8 @@ class Submission:
     payload: bytes
     needs_name: bool
     """Whether the submission changes the ACL, and so needs the sender's name in the log."""
+    is_urgent: bool
+    """Whether the frame was an ``UrgentSubmit``."""
 
     def __init__(
         self,
@@ -59,6 +61,7 @@ class Submission:
         first: RequestNumber,
         payload: bytes,
         needs_name: bool = False,
+        is_urgent: bool = False,
     ) -> None:
         if payload[:1] not in _WRAPPED:
             raise ValueError(
@@ -70,6 +73,7 @@ class Submission:
         self.first = first
         self.payload = payload
         self.needs_name = needs_name
+        self.is_urgent = is_urgent
 
 
 @dataclass(slots=True)

@@ -15,7 +15,7 @@ Between replicas:
 Between a client and a replica:
 
 - OpenSession -> SessionOpened
-- Submit -> Results
+- Submit, UrgentSubmit -> Results
 - Read or Watch -> ReadAnswer
 - FreshRead -> FreshAnswer
 - StatusRequest or FindRequest -> StatusAnswer
@@ -527,6 +527,11 @@ class Submit:
 
 
 @dataclass(slots=True)
+class UrgentSubmit(Submit):
+    """A Submit that may overtake the earlier ones of its connection. The log has a plain Submit."""
+
+
+@dataclass(slots=True)
 class Proved:
     """The authenticated sender of the next submission in a batch. It is never sent by itself."""
 
@@ -708,6 +713,7 @@ AdminMessage = Reconfigure | TransferLeader | TakeSnapshot
 ClientMessage = (
     OpenSession
     | Submit
+    | UrgentSubmit
     | Read
     | FreshRead
     | Watch

@@ -9,6 +9,9 @@ slot in flight. The size of this *shared slot* adapts, so that deciding it does 
 than deciding a small slot. Without light writers, heavy writers fill slots as fast as the slots can
 be written, which is most efficient.
 
+The urgent submissions of a heavy writer, such as lease renewals, are the exception to the order.
+They are queued as if they came from another connection, which is then a light writer.
+
 A small batch may also wait briefly for more submissions; see ``paxos.core.gather``.
 """
 
@@ -28,6 +31,9 @@ SHARE_BYTES = 8 * 1024
 
 This is also the minimum size of the heavy writers' shared slot.
 """
+
+URGENT_BYTES_MAX = 64 * 1024
+"""The limit on a connection's outstanding urgent submissions. Further ones get no precedence."""
 
 MEMORY_S = 1.0
 """How long a heavy or light writer is remembered as such, in seconds."""
@@ -93,17 +99,27 @@ class ProposalQueue:
         self.waiting_bytes += size
         self._outstanding[client] = self._outstanding.get(client, 0) + size
 
+    def add_urgent(self, client: ClientId, submission: bytes) -> bool:
+        """Queue a submission ahead of its connection's bulk writes, unless it exceeds the limit."""
+        is_heavy = client in self._heavy or self._outstanding.get(client, 0) > SHARE_BYTES
+        lane = ~client if is_heavy else client
+        if self._outstanding.get(lane, 0) + len(submission) > URGENT_BYTES_MAX:
+            return False
+        self.add(lane, submission)
+        return True
+
     def __iter__(self) -> Iterator[bytes]:
         """Iterate over all queued submissions."""
         return chain.from_iterable(self._waiting.values())
 
     def forget(self, client: ClientId) -> None:
         """Drop the queued submissions of a closed connection."""
-        size = sum(map(len, self._waiting.pop(client, ())))
-        self.waiting_bytes -= size
-        self._leave(client, size)
-        self._heavy.pop(client, None)
-        self._gather.forget(client)
+        for lane in (client, ~client):
+            size = sum(map(len, self._waiting.pop(lane, ())))
+            self.waiting_bytes -= size
+            self._leave(lane, size)
+            self._heavy.pop(lane, None)
+            self._gather.forget(lane)
 
     @property
     def deadline(self) -> float:

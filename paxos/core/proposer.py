@@ -370,13 +370,15 @@ class Proposer:
 
     # --- phase 2 ---
 
-    def submit(self, client: ClientId, submission: bytes) -> bool:
+    def submit(self, client: ClientId, submission: bytes, is_urgent: bool = False) -> bool:
         """Queue a client's submission for the next batch.
 
         Returns:
             False if the queue is full. The client must retry later.
         """
         attempt = self._attempt
+        if is_urgent and attempt.pending.add_urgent(client, submission):
+            return True
         total = attempt.pending.waiting_bytes + len(submission)
         if attempt.pending.waiting_bytes and total > self._limits.pending_bytes_max:
             return False  # an empty queue admits any size, so large submissions cannot starve

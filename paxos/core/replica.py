@@ -873,7 +873,7 @@ class Replica:
                 proved = self._clients.proved.get(client)
                 if proved is not None:
                     payload, key = proved.mark + payload, (session, proved.name)
-            if self.proposer.submit(client, payload):
+            if self.proposer.submit(client, payload, submission.is_urgent):
                 if first:
                     self._clients.sessions.add(client, key)
                 else:

@@ -43,8 +43,10 @@ from paxos.core.messages import (
     SessionOpened,
     Status,
     Submit,
+    UrgentSubmit,
     Watch,
 )
+from paxos.core.urgency import Urgent
 from paxos.edge.upstream import Opening
 from paxos.errors import RequestFailed, RequestRefused, encode_failed
 from paxos.runtime.node import Node
@@ -242,7 +244,8 @@ class UpstreamForwarder:
                 results.pop(number, None)
             self._reject_for_retry(session.client, submit, str(error))
             return
-        outcomes = await self._cluster.submit_many(submit.machine, list(commands.values()))
+        kind = Urgent if isinstance(submit, UrgentSubmit) else bytes
+        outcomes = await self._cluster.submit_many(submit.machine, [*map(kind, commands.values())])
         told: list[Result] = []
         for number, outcome in zip(commands, outcomes, strict=True):
             if number not in results:

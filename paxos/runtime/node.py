@@ -1013,4 +1013,7 @@ def _is_for_any_replica(message: Read | Watch) -> bool:
     return isinstance(message, Watch) or message.level is not Level.LINEARIZABLE
 
 
-_SUBMISSIONS = tuple(bytes([tag]) for tag in (codec.SUBMIT, codec.OPEN_SESSION, codec.SUBMIT_NAMED))
+_SUBMISSIONS = tuple(
+    bytes([tag])
+    for tag in (codec.SUBMIT, codec.OPEN_SESSION, codec.SUBMIT_NAMED, codec.SUBMIT_URGENT)
+)

@@ -15,6 +15,7 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import TypeVar
 
 from paxos.core.state_machine import CommandFailed
+from paxos.core.urgency import Handover, Urgent
 from statemachines.common.client import Level, MachineClient
 
 # Re-exported, so that callers can import these errors from this module.
@@ -113,6 +114,7 @@ from statemachines.edge_config.types import (
     TransactionResult,
     WatchBatch,
 )
+from statemachines.edge_config.wait_queues import QUEUED
 
 __all__ = [
     "IMPORT_BYTES_MAX",
@@ -244,6 +246,8 @@ class EdgeConfigClient:
     ) -> TransactionResult:
         """Atomically run one of two branches; see ``transaction_command``."""
         command = transaction_command(conditions, then, otherwise, self._limits)
+        if any(isinstance(each, Put) and each.lease and QUEUED in each.key for each in then):
+            command = Handover(command)  # a recipe joins a wait queue, or takes its turn
         slot, data = await self._calls.execute(command)
         return decode_transaction(data, slot)
 
@@ -258,7 +262,7 @@ class EdgeConfigClient:
         """
         try:
             slot, data = await self._calls.execute_or_undo(
-                grant_command(seconds, self._limits),
+                Urgent(grant_command(seconds, self._limits)),
                 lambda answer: [end_command(decode_granted(answer, 0).lease)],
             )
         except CommandFailed as failure:
@@ -269,7 +273,7 @@ class EdgeConfigClient:
 
     async def renew(self, lease: int) -> LeaseRenewed:
         """Restart a lease's TTL. Raise ``LeaseEnded`` if the lease has already ended."""
-        slot, data = await self._calls.execute(renew_command(lease))
+        slot, data = await self._calls.execute(Urgent(renew_command(lease)))
         return decode_renewed(data, slot)
 
     async def end(self, lease: int) -> LeaseGivenUp:
@@ -277,7 +281,7 @@ class EdgeConfigClient:
 
         It is not an error if the lease has already ended.
         """
-        slot, data = await self._calls.execute(end_command(lease))
+        slot, data = await self._calls.execute(Handover(end_command(lease)))
         return decode_given_up(data, slot)
 
     async def lease(self, lease: int, level: Level = "linearizable") -> LeaseState:
@@ -506,7 +510,7 @@ async def _whole_revisions(
 class KeyValues:
     """An iterator over all keys with a prefix, in order. All pages are read at the same revision.
 
-    Iteration raises ``RevisionCompacted`` if that revision is compacted between two pages, which
+    Iteration raises ``RevisionCompacted`` if the node no longer retains that revision, which
     ``client.config.list`` avoids. To follow later changes without a gap, start a watch with
     ``after=revision``.
 

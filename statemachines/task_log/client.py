@@ -14,6 +14,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 
 from paxos.core.state_machine import CommandFailed
+from paxos.core.urgency import Urgent
 from statemachines.common.client import Level, MachineClient
 from statemachines.common.requests import Calls
 from statemachines.task_log import requests, responses
@@ -187,7 +188,8 @@ class TaskLogClient:
 
     async def report(self, node: str, registration: int, load: int) -> Reported:
         """Send a node's heartbeat, with its load in micro-units of capacity."""
-        slot, data = await self._calls.execute(requests.report_command(node, registration, load))
+        command = requests.report_command(node, registration, load)
+        slot, data = await self._calls.execute(Urgent(command))
         return responses.decode_report(data, slot)
 
     async def leave(self, node: str, registration: int) -> Changed:
@@ -224,7 +226,7 @@ class TaskLogClient:
     ) -> Extended:
         """Extend claims, given as (ID, token) pairs, to expire ``lease`` microseconds from now."""
         command = requests.extend_command(node, registration, claims, lease, self.limits)
-        slot, data = await self._calls.execute(command)
+        slot, data = await self._calls.execute(Urgent(command))
         extended = responses.decode_extend(data, slot)
         if len(extended.held) != len(claims):
             raise AnswerInvalid(f"got {len(extended.held)} results for {len(claims)} claims")

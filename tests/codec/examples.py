@@ -62,6 +62,7 @@ from paxos.core.messages import (
     TakeOver,
     TakeSnapshot,
     TransferLeader,
+    UrgentSubmit,
     Watch,
 )
 from paxos.core.quorum import Quorums, QuorumSets
@@ -190,7 +191,10 @@ MESSAGES_6: tuple[Message, ...] = (
 )
 """The messages of feature level 6."""
 
-MESSAGES_8: tuple[Message, ...] = (Rehearsed("inv", 2, 41, 42, b"digest"),)
+MESSAGES_8: tuple[Message, ...] = (
+    Rehearsed("inv", 2, 41, 42, b"digest"),
+    UrgentSubmit(7, 3, 1, "config", (b"renew",)),
+)
 """The messages of feature level 8."""
 
 RECORDS_3: tuple[Record, ...] = (PeerLogRecord(Voter(3, 103), _LOG_END),)

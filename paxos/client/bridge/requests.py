@@ -30,11 +30,11 @@ class Commands(NamedTuple):
     machine: str
     timeout: float | None
     plain: bool = False
-    """Report every outcome as a value, instead of converting failures to exceptions."""
+    """For ``submit_nowait``: report every outcome as a value, and never as an exception."""
 
     def begin(self, client: Client, items: Sequence[bytes], callback: Callback) -> Sequence[int]:
         """Submit ``items``."""
-        return client._begin_commands(self.machine, items, callback, self.timeout)
+        return client._begin_commands(self.machine, items, callback, self.timeout, not self.plain)
 
 
 class Queries(NamedTuple):
