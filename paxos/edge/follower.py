@@ -343,6 +343,7 @@ class Follower:
 
         while True:
             asked_at, is_due = elapsed(), trio.current_time() >= due
+            is_live = due > -math.inf  # the rate limit applies only until the copy has caught up
             query = since_query(present.scope, self._through, self._format)
             try:
                 if is_due:
@@ -353,6 +354,10 @@ class Follower:
                 elif not (data := await _news(source, query, due)):
                     continue  # the watch timed out, so poll now
                 later, items, size = await whole_revisions(data, present.scope, read)
+                if not is_live and size > self._rate_limiter.rate:
+                    # This fails if the source retains these changes only for its readers. At the
+                    # rate limit, so long a backlog takes more time than a resynchronization.
+                    await read(names_query(present.scope[0], "", 1, later, self._format))
             except CommandFailed as failure:
                 why = decode_failure(failure)
                 # An old release cannot split a large revision. Resynchronization reads single keys.
@@ -379,7 +384,7 @@ class Follower:
                 await trio.sleep(RETRY_MIN_S)  # an empty watch response means a faulty relay
             if later > self._through:
                 self._move(later)
-            await self._rate_limiter.spend(size)
+            await self._rate_limiter.spend(0 if is_live else size)
             if not is_due:
                 continue
             if is_relayed:
@@ -396,7 +401,7 @@ class Follower:
         self, source: Client, present: About, how: int, max_age: float | None
     ) -> About:
         present = await self._resynchronizer.load(
-            source, present, how, self._format, max_age=max_age
+            source, present._replace(revision=self._through), how, self._format, max_age=max_age
         )
         self._move(present.revision)
         self._note_change()

@@ -17,22 +17,25 @@ import trio
 
 from paxos.client.client import Client
 from paxos.core.client_events import Done
+from paxos.core.state_machine import CommandFailed
 from paxos.edge.failures import store
 from paxos.edge.formats import whole_revisions
 from paxos.logging.setup import NodeLog
-from statemachines.config_copy.machine import UPDATE
+from statemachines.config_copy.machine import ALL_DELETIONS, UPDATE
 from statemachines.config_copy.requests import (
     About,
     Item,
     Name,
+    decode_deleted,
     decode_item,
     decode_names,
+    deleted_query,
     item_query,
     names_query,
     since_query,
     switch_commands,
 )
-from statemachines.edge_config.format import DEFAULT_LIMITS
+from statemachines.edge_config.format import DEFAULT_LIMITS, UNKNOWN_QUERY, parse_compacted
 from statemachines.edge_config.mvcc import KEY, REVISION
 
 GETS = 256
@@ -109,6 +112,19 @@ class _Source:
                 items.append(item)
         return items, size
 
+    async def deletions(self, after: int) -> list[Item]:
+        """Return all deletions after a revision and ``ALL_DELETIONS``, or nothing if unknown.
+
+        A comparison of keys misses those that were created and deleted in between.
+        """
+        try:
+            keys = decode_deleted(await self._read(deleted_query(self._scope, after, self._number)))
+        except CommandFailed as failure:
+            if str(failure) == UNKNOWN_QUERY or parse_compacted(str(failure)):
+                return []  # the source runs an earlier release, or is a relay that followed one
+            raise
+        return [] if keys is None else [ALL_DELETIONS, *map(_deletion, keys)]
+
     async def watch(self) -> None:
         """Collect changes until cancelled. A pending watch survives compaction."""
         while True:
@@ -159,7 +175,7 @@ class Resynchronizer:
 
         Args:
             client: A client of the source: the cluster or a relay.
-            to: The cluster ID and scope. Its revision is ignored.
+            to: The cluster ID and scope, and for ``UPDATE`` the revision that the copy reflects.
             how: The resynchronization mode; see ``switch_commands``.
             number: The format in which to replicate.
             max_age: The maximum staleness of the source, in seconds. None if the source is a relay.
@@ -175,8 +191,13 @@ class Resynchronizer:
             nursery.cancel_scope.cancel()
         await source.catch_up()
         items |= source.changes
+        deletions = await source.deletions(to.revision) if how == UPDATE else []
+        # A key that exists in the new state was deleted later, or its revision shows the change.
+        transient = [
+            each for each in deletions if each[KEY] not in known and each[KEY] not in items
+        ]
         to = to._replace(revision=source.through)
-        for command in switch_commands(to, items.values(), how, number):
+        for command in switch_commands(to, [*items.values(), *transient], how, number):
             await store(self._local, self._machine, command)
         self._fetched = {}
         self._log.info("copy brought up to date", revision=to.revision, changed=len(items))
@@ -207,7 +228,11 @@ class Resynchronizer:
             await self._rate_limiter.spend(size)
         # A key that was deleted after it was listed is among the source's changes.
         items = {name.key: fetched[name.key] for name in lacking if name.key in fetched}
-        return items | {key: (key, None, "", 0, 0, 0, 0) for key in known if key not in there}
+        return items | {key: _deletion(key) for key in known if key not in there}
+
+
+def _deletion(key: str) -> Item:
+    return key, None, "", 0, 0, 0, 0
 
 
 async def _all_names(

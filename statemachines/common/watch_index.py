@@ -81,6 +81,11 @@ class WatchIndex:
         self._stirred_queries: dict[bytes, None] | None = None  # None stands for all
         self._all_polled_at = 0
 
+    @property
+    def patterns_count(self) -> int:
+        """The number of watched keys and prefixes that have not changed."""
+        return len(self._keys) + len(self._prefixes)
+
     def stir(self, query: bytes) -> None:
         """Note that a watch must be polled again."""
         self.stirred = True

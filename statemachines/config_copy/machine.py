@@ -51,6 +51,7 @@ from statemachines.config_copy.outbox import Change, Outbox
 from statemachines.config_copy.scope import check_in_scope, check_spans_in_scope
 from statemachines.config_copy.views import Views
 from statemachines.edge_config import format as form
+from statemachines.edge_config.deletions import Deletions
 from statemachines.edge_config.format import (
     DEFAULT_LIMITS,
     FORMAT,
@@ -80,6 +81,12 @@ REPAIR: Final = 2
 """The modes of ``SWITCH``: update the current state, replace it, or replace forged data.
 
 Only ``REPAIR``, which replaces forged data, may lower the revision.
+"""
+
+ALL_DELETIONS: Final = ("", None, "", 0, 0, 0, 0)
+"""Among staged items, this one states that they have a deletion for each key deleted in the gap.
+
+It deletes a key that cannot exist, so earlier releases ignore it.
 """
 
 PART_ITEMS_MAX: Final = 1000
@@ -116,6 +123,7 @@ class ConfigCopy(EdgeConfig):
         super().__init__(limits)
         # An edge has no peers to agree with, so it limits its history at any feature level.
         self._enforces_quota = True
+        self._store.compacted_deletions = Deletions(0)
         self._life = ""  # the cluster ID; empty until the first synchronization
         self._scope: tuple[str, ...] = ()
         self._parts: list[Fields] = []  # items staged by PART
@@ -147,6 +155,8 @@ class ConfigCopy(EdgeConfig):
         newest = FORMAT if self._complete_from is None else FORMAT_ANY_KEY
         fields = unpack_fields(command, FORMAT, newest)
         kind = fields[1]
+        if at.time >= self._store.readers.period_ends:
+            self._store.readers.end_period(at.time)
         if kind in self._copying:
             return self._pack(self._copying[kind](form.unpack_request(command)))
         if fields[0] != FORMAT and kind in kv.COMMANDS:
@@ -210,8 +220,8 @@ class ConfigCopy(EdgeConfig):
         self._check_complete_at(after)
         return after
 
-    def _reader(self) -> Reader:
-        return _CopyReader(self._store, self._leases, self._check_complete_at)
+    def _reader(self, store: MvccStore) -> Reader:
+        return _CopyReader(store, self._leases, self._check_complete_at)
 
     def _check_complete_at(self, revision: int) -> None:
         """Reject a retained revision at which the copy may have lacked keys."""
@@ -227,7 +237,7 @@ class ConfigCopy(EdgeConfig):
             self._check_scope(())
             check_spans_in_scope(kv.spans(fields, self._limits), self._scope)
         elif len(fields) > 2:
-            self._check_scope(fields[2] if kind == form.SINCE else fields[2:3])
+            self._check_scope(fields[2] if kind in (form.SINCE, form.DELETED) else fields[2:3])
         # The follower compares a digest to find out whether the copy is complete.
         if number == FORMAT or self._complete_from is not None or kind == form.DIGEST:
             return query
@@ -415,6 +425,7 @@ class ConfigCopy(EdgeConfig):
         if fields[2:] != (self._life, self._scope, self._store.revision):
             raise CommandFailed("this edge is not where these changes begin")
         self._complete_from = self._store.revision
+        self._store.expire_readers(self._complete_from)
         return FORMAT, self._store.revision
 
     def _skip_to(self, revision: int) -> None:
@@ -455,7 +466,11 @@ class ConfigCopy(EdgeConfig):
         kept = self._store.latest.values() if how == UPDATE else ()
         items = {item[0]: item for item in chain(kept, self._parts)}
         base = [_version(item) for _, item in sorted(items.items()) if item[1] is not None]
-        self._store = MvccStore(self._store.keep, through, base)
+        previous, self._store = self._store, MvccStore(self._store.keep, through, base)
+        if how == UPDATE and ALL_DELETIONS in self._parts:
+            self._carry_deletions(previous)
+        else:
+            self._store.compacted_deletions = Deletions(through)
         self._watches, self._views = WatchIndex(), Views()
         self._life, self._scope = life, scope
         is_complete = number != FORMAT and (how != UPDATE or self._complete_from is not None)
@@ -463,6 +478,15 @@ class ConfigCopy(EdgeConfig):
         self._parts, self._parts_count = [], 0
         self._outbox.followed(through)
         return FORMAT, through
+
+    def _carry_deletions(self, previous: MvccStore) -> None:
+        """Record the deletions before a resynchronization, so that other keys' watches continue."""
+        previous.compact_to(previous.revision)
+        deletions = self._store.compacted_deletions = previous.compacted_deletions
+        assert deletions is not None
+        for key, value, *_ in self._parts:
+            if key and value is None:
+                deletions.add(self._store.revision, key)
 
     # --- snapshots --------------------------------------------------------------------------------
 
@@ -475,6 +499,10 @@ class ConfigCopy(EdgeConfig):
         about = (self._life, self._scope, self._untrue_through, self._parts_count, len(parts))
         head = (_SNAPSHOT_NAME, _SNAPSHOT_FORMAT, *about)
         return chain((head, *parts, *self._outbox.records()), super()._records())
+
+    def _deletion_records(self) -> tuple[()]:
+        """Return none, because they would prevent a downgrade, and an edge has no peers."""
+        return ()
 
     def _take_records(self, records: Iterator[Fields], *, gaps: bool = True) -> None:
         name, number, *about = next(records, (None, None))
@@ -489,6 +517,8 @@ class ConfigCopy(EdgeConfig):
         if parts and len(parts[-1]) == 3 and parts[-1][0] == _COMPLETE_RECORD:
             _, first, revision = parts.pop()
             self._complete_from = first if revision == self._store.revision else None
+        known_from = max(self._store.oldest, self._complete_from or 0)
+        self._store.compacted_deletions = Deletions(known_from)
         self._parts, self._parts_count = parts, parts_count
         self._outbox, self._views = outbox, Views()
 

@@ -49,6 +49,17 @@ def since_query(scope: Sequence[str], after: int, number: int = FORMAT, skip: in
     return request(number, form.SINCE, tuple(scope), after, *((skip,) if skip else ()))
 
 
+def deleted_query(scope: Sequence[str], after: int, number: int) -> bytes:
+    """Build a query for the keys in ``scope`` that were deleted after revision ``after``."""
+    return request(number, form.DELETED, tuple(scope), after)
+
+
+def decode_deleted(data: bytes) -> tuple[str, ...] | None:
+    """Return the deleted keys, or None if the source does not know them all."""
+    (keys,) = answer_fields(data, 1, FORMAT, _MACHINE)
+    return None if keys is None else answer_list(keys)
+
+
 def decode_since(data: bytes) -> tuple[int, list[Item]]:
     """Return the last revision that the response covers, and the changes."""
     through, items = answer_fields(data, 2, FORMAT, _MACHINE)

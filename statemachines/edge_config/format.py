@@ -23,6 +23,7 @@ follows::
     WATCH, pattern, exact, after                                  -> next after, items
     LEASE, lease                                                  -> revision, length, keys
     SINCE, prefixes, after                                        -> through, items
+    DELETED, prefixes, after                                      -> keys, or nil if unknown
     NAMES, prefix, start, limit, revision                         -> revision, names, next key
     DIGEST, prefix, start, stop, revision                         -> revision, digest, next key
     POSITION, key, prefix or nil               -> revision, keys ahead, predecessor, length
@@ -110,6 +111,7 @@ ADD: Final = 19
 ABOUT: Final = 43
 """A query that only an edge supports; see ``statemachines.config_copy.machine``."""
 POSITION: Final = 20
+DELETED: Final = 48
 
 DIGITS_MAX: Final = 600
 """The maximum number of digits that ADD accepts.

@@ -24,7 +24,7 @@ from typing import Any
 
 from msgpack import Packer
 
-from paxos.core.config import FEATURE_KV, FEATURE_QUOTAS
+from paxos.core.config import FEATURE_DELETIONS, FEATURE_KV, FEATURE_QUOTAS
 from paxos.core.state_machine import CommandFailed, Need, Ownership, Stamp
 from statemachines.common.fields import Fields, expect_fields, fail_malformed, unpack_fields
 from statemachines.common.quota import QUOTA, Quota, Usage
@@ -32,6 +32,8 @@ from statemachines.common.snapshot_records import cut_records, read_records
 from statemachines.common.watch_index import WatchIndex
 from statemachines.edge_config import format as form
 from statemachines.edge_config import permissions
+from statemachines.edge_config.compacted_reads import changes_from, state_at
+from statemachines.edge_config.deletions import Deletions
 from statemachines.edge_config.format import (
     DEFAULT_LIMITS,
     FORMAT,
@@ -41,7 +43,7 @@ from statemachines.edge_config.format import (
 )
 from statemachines.edge_config.kv import leasing, ranges
 from statemachines.edge_config.kv import requests as kv
-from statemachines.edge_config.kv.changes import changes, watched_pattern
+from statemachines.edge_config.kv.changes import ChangesPage, changes, watched_pattern
 from statemachines.edge_config.kv.transactions import Plan
 from statemachines.edge_config.leases import Leases
 from statemachines.edge_config.mvcc import (
@@ -55,6 +57,7 @@ from statemachines.edge_config.mvcc import (
     version_bytes,
 )
 from statemachines.edge_config.paging import ResponseBudget, version_size
+from statemachines.edge_config.reader_history import RETENTION_FACTOR
 from statemachines.edge_config.scans import ITEM_FIELDS, is_hidden, item_of, scan_changes, scan_keys
 from statemachines.edge_config.scans import summary_fields as summary_fields
 from statemachines.edge_config.snapshots import snapshot_records, state_from
@@ -91,6 +94,7 @@ class EdgeConfig:
         self._leases = Leases()
         self._quota = self._default_quota = Quota(limits.state_bytes_max, limits.history_bytes_max)
         self._enforces_quota = False  # follows the feature level of the slot that is being applied
+        self._records_deletions = False  # likewise
         self._watches = WatchIndex()
         self._pack: Callable[[object], bytes] = Packer().pack
         self._commands: dict[int, Callable[[Fields, Stamp], Fields]] = {
@@ -117,6 +121,7 @@ class EdgeConfig:
             form.STATS: self._stats,
             form.LEASE: self._lease,
             form.SINCE: self._since,
+            form.DELETED: self._deleted,
             form.NAMES: self._names,
             form.DIGEST: self._digest,
             form.POSITION: self._position,
@@ -129,6 +134,9 @@ class EdgeConfig:
         """Apply a command; see ``StateMachine.apply`` and ``statemachines.edge_config.format``."""
         fields = unpack_fields(command, FORMAT, FORMAT_ANY_KEY if at.feature >= FEATURE_KV else 0)
         self._enforces_quota = at.feature >= FEATURE_QUOTAS
+        self._records_deletions = at.feature >= FEATURE_DELETIONS
+        if at.time >= self._store.readers.period_ends:
+            self._store.readers.end_period(at.time)
         if fields[0] != FORMAT and fields[1] in kv.COMMANDS:
             return self._pack(self._kv_command(fields, at))
         handler = self._commands.get(fields[1])
@@ -143,6 +151,9 @@ class EdgeConfig:
         given: list[bytes | Exception] = []
         pack, store, calendar = self._pack, self._store, at.calendar
         self._enforces_quota = at.feature >= FEATURE_QUOTAS
+        self._records_deletions = at.feature >= FEATURE_DELETIONS
+        if at.time >= store.readers.period_ends:
+            store.readers.end_period(at.time)
         trimmed_at = store.revision  # as in ``apply``, only a write that succeeds trims history
         for position, command in enumerate(commands, at.position):
             try:
@@ -174,6 +185,7 @@ class EdgeConfig:
     def pass_time(self, at: Stamp) -> None:
         """End all expired leases. Each lease's keys are deleted at a separate revision."""
         self._enforces_quota = at.feature >= FEATURE_QUOTAS
+        self._records_deletions = at.feature >= FEATURE_DELETIONS
         self._leases.tick(at.time)
         while (lease := self._leases.over(at.time)) is not None:
             self._end_lease(lease, at)
@@ -205,7 +217,7 @@ class EdgeConfig:
         if waiting is not None and not touched_at and not self._lags(waiting.after):
             return None
         fields = form.unpack_request(query)
-        is_kv = fields[0] != FORMAT and fields[1] == kv.CHANGES
+        is_kv = fields[0] != FORMAT and fields[1] in kv.WATCHES
         if waiting is not None and not touched_at:
             return self._pack(_progress(store.revision, is_kv=is_kv))
         if is_kv:
@@ -261,7 +273,11 @@ class EdgeConfig:
 
     def _records(self) -> Iterator[Fields]:
         tables = chain(self._quota.records(self._default_quota), self._leases.records())
-        return snapshot_records(self._store, tables)
+        return snapshot_records(self._store, chain(tables, self._deletion_records()))
+
+    def _deletion_records(self) -> Sequence[Fields]:
+        deletions = self._store.compacted_deletions
+        return () if deletions is None else deletions.records()
 
     def _take_records(self, records: Iterator[Fields], *, gaps: bool = False) -> None:
         self._store, self._leases, quota = state_from(records, gaps)
@@ -352,6 +368,7 @@ class EdgeConfig:
         if revision > self._store.revision:
             raise form.future_revision(revision, self._store.revision)
         self._forget_before(revision)
+        self._store.expire_readers(revision)
         return FORMAT, self._store.oldest
 
     def _retain(self, fields: Fields, _at: Stamp) -> Fields:
@@ -359,6 +376,7 @@ class EdgeConfig:
         form.check_count(fields[2], "the number of revisions", least=1)
         self._store.keep = fields[2]
         self._commit()
+        self._store.expire_readers(self._store.revision - self._store.keep)
         return FORMAT, self._store.oldest
 
     def _set_quota(self, fields: Fields, _at: Stamp) -> Fields:
@@ -489,10 +507,14 @@ class EdgeConfig:
         if store.history_bytes > self._quota.history_bytes and self._enforces_quota:
             oldest = max(oldest, store.oldest_within(self._quota.history_bytes))
         if oldest > store.oldest:
+            if store.compacted_deletions is None and self._records_deletions:
+                store.compacted_deletions = Deletions(store.oldest)
             if oldest > self._watches.through:
                 self._forget_before(oldest)
             else:
                 store.compact_to(oldest)
+        if store.readers.size:
+            store.readers.shrink(RETENTION_FACTOR * self._quota.history_bytes)
         return revision
 
     def _forget_before(self, oldest: int) -> None:
@@ -510,7 +532,7 @@ class EdgeConfig:
         kind, store, limits = fields[1], self._store, self._limits_of[FORMAT_ANY_KEY]
         if kind == kv.WRITE:
             operation = kv.parse_operation(kv.arguments(fields, tuple)[0], limits)
-            plan = Plan(operation, self._reader(), limits)
+            plan = Plan(operation, self._reader(store), limits)
             if store.state_bytes >= self._quota.state_bytes and plan.growth() > 0:
                 raise self._quota.exceeded()
             self._begin_kv()
@@ -522,6 +544,7 @@ class EdgeConfig:
             ranges.check_compaction(store, revision)
             store.floor = revision
             self._forget_before(revision - 1)
+            store.expire_readers(revision - 1)
         elif kind == kv.REVOKE:
             (lease,) = kv.arguments(fields, int)
             if lease not in self._leases:
@@ -543,19 +566,38 @@ class EdgeConfig:
     def _kv_query(self, fields: Fields) -> Fields:
         kind, store, limits = fields[1], self._store, self._limits_of[FORMAT_ANY_KEY]
         if kind == kv.READ:
-            plan = Plan(kv.parse_read(fields, limits), self._reader(), limits)
+            plan = Plan(kv.parse_read(fields, limits), self._reader(store), limits)
             return FORMAT, store.revision, plan.result
         if kind == kv.PAGE:
-            return FORMAT, *ranges.page(self._reader(), *kv.parse_page(fields, limits), limits)
-        if kind == kv.CHANGES:
+            return FORMAT, *self._page(*kv.parse_page(fields, limits))
+        if kind in kv.WATCHES:
             span, after, skip = kv.parse_changes(fields, limits)
-            first = self._resume_after(after) + 1
-            return FORMAT, *changes(self._reader(), span, first, skip, limits)
+            return FORMAT, *self._span_changes(kind, span, self._resume_after(after) + 1, skip)
         expect_fields(fields, 2)
         return FORMAT, store.revision, store.oldest, store.state_bytes
 
-    def _reader(self) -> ranges.Reader:
-        return ranges.Reader(self._store, self._leases)
+    def _page(self, read: kv.RangeOp, with_rows: bool) -> Fields:
+        store, span = self._store, kv.span_of(read.key, read.end)
+        revision = read.revision if read.revision > 0 else store.revision
+        source = store
+        if revision < store.oldest:
+            source = state_at(store, watched_pattern(span), revision)
+        page = ranges.page(self._reader(source), read, with_rows, self._limits_of[FORMAT_ANY_KEY])
+        _, rows, _, matches, following = page
+        # etcd's clients also page by themselves, with a limit.
+        if source is store and (following is not None or 0 < len(rows) < matches):
+            store.readers.pin(watched_pattern(span), revision)
+        return page
+
+    def _span_changes(self, kind: int, span: kv.Span, first: int, skip: int) -> ChangesPage:
+        limits = self._limits
+        source, first = changes_from(
+            self._store, [watched_pattern(span)], first, limits.scan_max, span
+        )
+        return changes(self._reader(source), span, first, skip, limits, kind == kv.BRIEF_CHANGES)
+
+    def _reader(self, store: MvccStore) -> ranges.Reader:
+        return ranges.Reader(store, self._leases)
 
     # --- queries ----------------------------------------------------------------------------------
 
@@ -581,8 +623,15 @@ class EdgeConfig:
             form.check_pattern(stop, limits)
         form.check_count(limit, "the limit", least=1)
         form.check_flag(keys_only, "keys_only")
-        revision = self._check_revision(revision)
-        return FORMAT, revision, *scan_keys(self._store, self._limits, fields, revision, for_edge)
+        source = store = self._store
+        if type(revision) is int and not for_edge:
+            source = state_at(store, (prefix, False), revision)
+        if source is store:
+            revision = self._check_revision(revision)
+        items, following = scan_keys(source, self._limits, fields, revision, for_edge)
+        if source is store and following is not None and not for_edge:
+            store.readers.pin((prefix, False), revision)
+        return FORMAT, revision, items, following
 
     def _history(self, fields: Fields) -> Fields:
         expect_fields(fields, 5)
@@ -639,16 +688,25 @@ class EdgeConfig:
         # first matching revision.
         self._watches.advance(store.keys_at, store.revision)
         waiting = self._watches.find(self._pack(fields))
-        if waiting is None:
-            return FORMAT, *scan_changes(
-                self._store, self._watches, self._limits, fields, prefixes, False, after + 1
-            )
-        touched_at = waiting.touched_at
-        if not touched_at:
+        first = after + 1 if waiting is None else waiting.touched_at
+        if not first:
             return FORMAT, store.revision, ()
-        return FORMAT, *scan_changes(
-            self._store, self._watches, self._limits, fields, prefixes, False, touched_at
-        )
+        return FORMAT, *self._changes(fields, prefixes, False, first)
+
+    def _changes(
+        self, fields: Fields, pattern: str | tuple[str, ...], exact: bool, first: int
+    ) -> Fields:
+        patterns = [(each, exact) for each in ((pattern,) if isinstance(pattern, str) else pattern)]
+        source, first = changes_from(self._store, patterns, first, self._limits.scan_max)
+        return scan_changes(source, self._watches, self._limits, fields, pattern, exact, first)
+
+    def _deleted(self, fields: Fields) -> Fields:
+        prefixes, _, after = self._decode_since(fields)
+        deleted = self._store.deleted_after(after)
+        if deleted is None:
+            return FORMAT, None
+        keys = [key for key in dict.fromkeys(deleted) if form.in_scope(key, prefixes)]
+        return FORMAT, keys if sum(map(len, keys)) <= self._limits.answer_bytes_max else None
 
     def _names(self, fields: Fields) -> Fields:
         expect_fields(fields, 6)
@@ -711,9 +769,7 @@ class EdgeConfig:
         self, query: bytes, fields: Fields, pattern: str | tuple[str, ...], exact: bool, first: int
     ) -> bytes | None:
         """Return a watch's response from revision ``first`` on, or None if it must keep waiting."""
-        through, events, *skip = scan_changes(
-            self._store, self._watches, self._limits, fields, pattern, exact, first
-        )
+        through, events, *skip = self._changes(fields, pattern, exact, first)
         if events or through < self._store.revision:
             return self._pack((FORMAT, through, events, *skip))
         # A SINCE watcher polls periodically anyway, so it needs no progress notifications.
@@ -732,7 +788,7 @@ class EdgeConfig:
         if after > self._store.revision:
             self._watches.stir(query)
             return None
-        page = changes(self._reader(), span, touched_at or after + 1, skip, self._limits)
+        page = self._span_changes(fields[1], span, touched_at or after + 1, skip)
         if page.events or page.through < self._store.revision or self._lags(after):
             return self._pack((FORMAT, *page))
         self._watches.wait(query, *watched_pattern(span), after)
@@ -741,7 +797,16 @@ class EdgeConfig:
     def _lags(self, after: int) -> bool:
         """Return whether an idle watch needs progress: it lags by half the retained history."""
         store = self._store
-        return after < store.oldest or store.revision - after >= max(1, self._window() // 2)
+        if after >= store.oldest and store.revision - after < max(1, self._window() // 2):
+            return False
+        # A few large writes fill the history. If the watch can resume without progress, all idle
+        # watches together get at most one notification per write.
+        deletions = store.compacted_deletions
+        if deletions is None:
+            can_resume = self._records_deletions and after >= store.oldest
+        else:
+            can_resume = after >= deletions.since
+        return not can_resume or store.revision - after >= self._watches.patterns_count
 
     def _window(self) -> int:
         """Estimate how many revisions fit within both the retention count and the history quota."""

@@ -28,7 +28,9 @@ from typing import Final, cast
 from statemachines.common.fields import Fields
 from statemachines.common.key_index import KeyIndex
 from statemachines.common.quota import ENTRY_BYTES
+from statemachines.edge_config.deletions import Deletions
 from statemachines.edge_config.format import is_path
+from statemachines.edge_config.reader_history import ReaderHistory
 from statemachines.edge_config.wait_queues import QUEUED, WaitQueues
 
 Version = tuple[str, bytes | None, str, int, int, int, int]
@@ -98,8 +100,8 @@ def recorded_lease(version: Fields) -> int:
 class MvccStore:
     """A key-value map with a history of revisions.
 
-    The attributes are plain because every command reads them. Callers may assign only ``keep``
-    and ``floor``.
+    The attributes are plain because every command reads them. Callers may assign only ``keep``,
+    ``floor`` and ``compacted_deletions``.
 
     Args:
         keep: The number of revisions to retain before the current one, at least 1.
@@ -122,6 +124,8 @@ class MvccStore:
         non_paths: The retained keys that are not paths under the default limits.
         floor: None until the first command of ``KvClient``. Then the revision of its last
             compaction, or -1. That compaction retains the revision before it, for its events.
+        compacted_deletions: The deletions up to ``oldest``, or None if they are not recorded.
+        readers: The compacted changes that this node retains. They are not replicated.
     """
 
     def __init__(
@@ -137,6 +141,8 @@ class MvccStore:
         self._index = KeyIndex(list(self.latest))
         self.non_paths = {key for key in self.latest if not is_path(key)}
         self.floor: int | None = None
+        self.compacted_deletions: Deletions | None = None
+        self.readers = ReaderHistory()
         self.queues = WaitQueues()
         for key, version in self.latest.items():
             if QUEUED in key:
@@ -284,6 +290,8 @@ class MvccStore:
         if self._captures:
             for revision in forgotten:
                 self._save_for_captures(revision, self.log[revision])
+        if self.readers.pins:
+            self._save_for_readers(forgotten)
         if self._by_key:
             for revision in forgotten:
                 self._by_key.pop(revision, None)
@@ -299,6 +307,8 @@ class MvccStore:
         latest, deletions, keys = self.latest, self._deletions, []
         while deletions and deletions[0][REVISION] <= self.oldest:
             deletion = deletions.popleft()
+            if self.compacted_deletions is not None:
+                self.compacted_deletions.add(deletion[REVISION], deletion[KEY])
             if latest[key := deletion[KEY]] is deletion:
                 del latest[key]
                 keys.append(key)
@@ -332,6 +342,20 @@ class MvccStore:
         """Discard all history, and continue at a new revision that is at least ``least``."""
         self.compact_to(self.revision)
         self.revision = self.oldest = self.begins = max(least, self.revision + 1)
+        self.compacted_deletions, self.readers = None, ReaderHistory()
+
+    def expire_readers(self, revision: int) -> None:
+        """Let no reader continue from before ``revision``, once that revision is compacted."""
+        self.readers.drop_through(revision)
+        if self.compacted_deletions is not None:
+            self.compacted_deletions.drop_through(revision)
+
+    def _save_for_readers(self, revisions: range) -> None:
+        for revision in revisions:
+            changes = self.log[revision]
+            if pins := self.readers.pins_of(revision, changes):
+                size = sum([max(version_bytes(new), version_bytes(old)) for new, old in changes])
+                self.readers.retain(revision, changes, size, pins, self.keep)
 
     def _save_for_captures(self, revision: int, changes: Sequence[Change]) -> None:
         for reference in tuple(self._captures):
@@ -344,6 +368,14 @@ class MvccStore:
     def keys_at(self, revision: int) -> list[str]:
         """Return the keys that were changed at a retained revision."""
         return [version[KEY] for version, _ in self.log[revision]]
+
+    def deleted_after(self, after: int) -> list[str] | None:
+        """Return the keys that were deleted after a revision, or None if they are not all known."""
+        keys = [each[KEY] for each in self._deletions if each[REVISION] > after]
+        if after >= self.oldest:
+            return keys
+        earlier = self.compacted_deletions
+        return None if earlier is None or after < earlier.since else [*earlier.after(after), *keys]
 
     def live(self, key: str) -> Version | None:
         """Return the current version of a key, or None if the key does not exist."""

@@ -89,7 +89,7 @@ def query_needs(query: bytes, leases: Leases, limits: EdgeConfigLimits) -> Itera
     elif kind == form.LEASE:
         yield Need("lease", None)
         yield from (StoredNeed("read", key) for key in leases.keys(leases.native(_lease(fields))))
-    elif kind == form.SINCE:
+    elif kind in (form.SINCE, form.DELETED):
         form.skip_of(fields, 4)
         form.check_prefixes(fields[2], limits)
         yield from (Need("read", _replicated(prefix)) for prefix in fields[2])

@@ -1,8 +1,8 @@
 """The snapshot records of the configuration store.
 
-A header is followed by the tables (quota, leases), all keys at the oldest revision, and the later
-changes. A record's length identifies its kind. Until the first command of ``KvClient``, a snapshot
-has only records that release 0.5.0 can read.
+A header is followed by the tables (quota, leases, deletions), all keys at the oldest revision, and
+the later changes. A record's length identifies its kind. Below feature level 8, and until the first
+command of ``KvClient``, a snapshot has only records that release 0.5.0 can read.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from typing import cast
 from statemachines.common.fields import Fields
 from statemachines.common.quota import Quota
 from statemachines.common.snapshot_records import SnapshotDamaged
+from statemachines.edge_config import deletions
 from statemachines.edge_config.leases import Leases
 from statemachines.edge_config.mvcc import Capture, MvccStore, Version
 
@@ -44,6 +45,7 @@ def _records(capture: Capture, tables: Iterator[Fields]) -> Iterator[Fields]:
 def state_from(records: Iterator[Fields], gaps: bool) -> tuple[MvccStore, Leases, Quota | None]:
     """Rebuild the state from snapshot records. ``gaps`` allows revisions without changes."""
     leases, quota, floor = Leases(), None, None
+    deleted: list[Fields] = []
     try:
         name, number, revision, oldest, keep, *begins = next(records, ())
         if (name, number) != (_SNAPSHOT_NAME, _SNAPSHOT_FORMAT):
@@ -60,12 +62,15 @@ def state_from(records: Iterator[Fields], gaps: bool) -> tuple[MvccStore, Leases
                 raise SnapshotDamaged("the snapshot has records in an unknown format")
             elif len(record) == 4 and record[0] == _FLOOR_RECORD:
                 floor = record[1]
+            elif len(record) == 4 and record[0] == deletions.RECORD:
+                deleted.append(record)
             elif (found := Quota.from_record(record)) is not None:
                 quota = found
             else:
                 leases.restore(record)
         store = MvccStore(keep, oldest, base, *begins)
         store.floor = floor
+        store.compacted_deletions = deletions.Deletions.restored(deleted) if deleted else None
         if floor is not None and (change is None or change[0] > 1):
             store.skip_to(1)  # the first command of ``KvClient`` leaves revision 1 empty
         while change is not None:

@@ -78,9 +78,11 @@ def read_query(operation: Operation) -> bytes:
     return encode(requests.READ, to_op(operation))
 
 
-def changes_query(key: bytes, end: bytes, after: int, skip: int = 0) -> bytes:
+def changes_query(
+    key: bytes, end: bytes, after: int, skip: int = 0, kind: int = requests.CHANGES
+) -> bytes:
     """Build the query or watch for events. ``decode_changes`` decodes its response."""
-    return encode(requests.CHANGES, key_to_text(key), key_to_text(end), max(after, 0), skip)
+    return encode(kind, key_to_text(key), key_to_text(end), max(after, 0), skip)
 
 
 def to_op(operation: Operation) -> Op:
@@ -166,6 +168,8 @@ def decode_changes(data: bytes) -> tuple[types.Changes, int]:
     revision, through, rows, skip = decode(data, 4)
     events = tuple(
         Event(kv := key_value(row), None if before is None else key_value(before), not kv.version)
+        if row[1] is not None
+        else types.LargeEvent(KeyValue(text_to_key(row[0]), b"", *row[2:]), None, not row[4])
         for row, before in rows
     )
     return types.Changes(through, events, max(revision, 1)), skip

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import NamedTuple, cast
 
 from statemachines.edge_config import format as form
 from statemachines.edge_config.format import EdgeConfigLimits
-from statemachines.edge_config.kv.ranges import Reader, Row, row_bytes
+from statemachines.edge_config.kv.ranges import Reader, Row, row_bytes, text_bytes
 from statemachines.edge_config.kv.requests import Span
 from statemachines.edge_config.mvcc import KEY, REVISION, VALUE, Change
+from statemachines.edge_config.paging import ITEM_BYTES
+
+BRIEF_BYTES_MAX = 16 * 1024
+"""BRIEF_CHANGES omits the values of an event if either of them is larger than this."""
 
 EventRows = tuple[Row, Row | None]
 
@@ -23,7 +27,7 @@ class ChangesPage(NamedTuple):
 
 
 def changes(
-    reader: Reader, span: Span, first: int, skip: int, limits: EdgeConfigLimits
+    reader: Reader, span: Span, first: int, skip: int, limits: EdgeConfigLimits, is_brief: bool
 ) -> ChangesPage:
     """Return events from revision ``first`` on, without the first ``skip`` of that revision.
 
@@ -45,7 +49,13 @@ def changes(
                 if earlier:
                     return ChangesPage(store.revision, revision - 1, events[:earlier], 0)
                 return ChangesPage(store.revision, revision - 1, events, sent)
-            events.append(event := _event(reader, change))
+            event = _event(reader, change)
+            if is_brief and any(row and len(row[1]) > BRIEF_BYTES_MAX for row in event):
+                key, _, *numbers = event[0]
+                events.append((cast(Row, (key, None, *numbers)), None))
+                size += ITEM_BYTES + text_bytes(key)
+                continue
+            events.append(event)
             size += row_bytes(event[0]) + (row_bytes(event[1]) if event[1] else 0)
         skip = 0
     return ChangesPage(store.revision, max(store.revision, first - 1), events, 0)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Final, cast
 
+from paxos.core.state_machine import CommandFailed
+from paxos.core.urgency import Urgent
 from paxos.errors import RequestForbidden
 from statemachines.common.client import Level, MachineClient
 from statemachines.common.fields import Fields
@@ -86,14 +88,26 @@ class KvClient:
         """Discard the history before ``revision``, and return the current revision."""
         return cast(int, (await self._execute(1, requests.COMPACT, revision))[0])
 
-    async def changes(self, key: bytes, end: bytes, after: int, *, wait: bool) -> Changes:
+    async def changes(
+        self, key: bytes, end: bytes, after: int, *, wait: bool, brief: bool = False
+    ) -> Changes:
         """Return the next events after a revision, in whole revisions.
 
         With ``wait``, this returns once there is an event, or once ``after`` is about to be
-        compacted. Without it, this is a linearizable read.
+        compacted. Without it, this is a linearizable read. With ``brief``, an event with a large
+        value may be returned as a ``LargeEvent``.
         """
+        if brief:
+            try:
+                return await self._changes(requests.BRIEF_CHANGES, key, end, after, wait)
+            except CommandFailed as failure:
+                if not str(failure).startswith("malformed: "):
+                    raise  # otherwise the node runs release 0.6.0, or the error is repeated below
+        return await self._changes(requests.CHANGES, key, end, after, wait)
+
+    async def _changes(self, kind: int, key: bytes, end: bytes, after: int, wait: bool) -> Changes:
         events: list[Event] = []
-        query = calls.changes_query(key, end, after)
+        query = calls.changes_query(key, end, after, 0, kind)
         try:
             _, data = await (self._calls.watch(query) if wait else self._query(query))
             while True:
@@ -102,7 +116,9 @@ class KvClient:
                 if not skip:
                     return Changes(page.through, tuple(events), page.revision)
                 # A watch also waits for a lagging node, and the rest of the revision ends the wait.
-                _, data = await self._calls.watch(calls.changes_query(key, end, page.through, skip))
+                _, data = await self._calls.watch(
+                    calls.changes_query(key, end, page.through, skip, kind)
+                )
         except KeyCompacted as error:
             raise KeyCompacted(str(error), error.oldest + 1) from None
 
@@ -142,7 +158,9 @@ class KvClient:
     # --- requests ---------------------------------------------------------------------------------
 
     async def _execute(self, count: int, kind: int, *fields: object) -> Fields:
-        _, data = await self._calls.execute(calls.encode(kind, *fields))
+        command = calls.encode(kind, *fields)
+        is_urgent = kind in (requests.GRANT, requests.KEEP_ALIVE)
+        _, data = await self._calls.execute(Urgent(command) if is_urgent else command)
         return calls.decode(data, count)
 
     async def _query(self, query: bytes, serializable: bool = False) -> tuple[int, bytes]:

@@ -13,6 +13,7 @@ Every request starts with ``FORMAT_ANY_KEY``, and every response with ``FORMAT``
     READ, transaction without changes      -> revision, result
     PAGE, range, with rows                 -> revision, rows, count, matches, next key or nil
     CHANGES, key, end, after, skip         -> revision, through, events, skip
+    BRIEF_CHANGES, key, end, after, skip   -> the same, with nil for each large value
     STATUS                                 -> revision, oldest, state bytes
 
 The first group are commands: time to live needs the clock, and a listing needs the caller's name.
@@ -51,7 +52,9 @@ READ: Final = 30
 PAGE: Final = 31
 CHANGES: Final = 32
 STATUS: Final = 33
-QUERIES: Final = range(READ, STATUS + 1)
+BRIEF_CHANGES: Final = 34
+QUERIES: Final = range(READ, BRIEF_CHANGES + 1)
+WATCHES: Final = (CHANGES, BRIEF_CHANGES)
 
 RANGE: Final = 0
 PUT: Final = 1
@@ -195,7 +198,7 @@ def parse_changes(fields: Fields, limits: EdgeConfigLimits) -> tuple[Span, int, 
 def spans(fields: Fields, limits: EdgeConfigLimits) -> Iterator[Span]:
     """Validate one of the ``QUERIES``, and yield every span that it could read."""
     limits = form.any_key_limits(limits)
-    if fields[1] == CHANGES:
+    if fields[1] in WATCHES:
         yield parse_changes(fields, limits)[0]
     elif fields[1] != STATUS:
         asked = parse_read(fields, limits) if fields[1] == READ else parse_page(fields, limits)[0]

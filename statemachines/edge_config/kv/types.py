@@ -190,6 +190,11 @@ class Event:
 
 
 @dataclass(frozen=True, slots=True)
+class LargeEvent(Event):
+    """An event without its value and ``prev_kv``, which a brief response has omitted."""
+
+
+@dataclass(frozen=True, slots=True)
 class Changes:
     """All events in a range of keys after the requested revision, up to ``through``.
 

@@ -1,0 +1,152 @@
+"""Watches and paged reads that continue at a compacted revision.
+
+They can continue if this node has retained their changes (``reader_history``), or if their keys
+have not changed (``deletions``). Each function returns a store for the ordinary scans. If neither
+applies, that is the store itself, and the scan reports the compaction.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections import ChainMap
+from collections.abc import Iterator, Sequence
+from heapq import merge
+from itertools import islice, takewhile
+from typing import Any, cast
+
+from statemachines.edge_config.format import is_path
+from statemachines.edge_config.mvcc import KEY, REVISION, Change, MvccStore, Version
+from statemachines.edge_config.reader_history import Pattern, Pin
+
+Bounds = tuple[str, str | None]
+"""The first key and the end of a range."""
+
+
+def changes_from(
+    store: MvccStore,
+    patterns: Sequence[Pattern],
+    first: int,
+    keys_max: int,
+    bounds: Bounds = ("", None),
+) -> tuple[MvccStore, int]:
+    """Pin a watch's changes from revision ``first`` on. Return where and from where to scan.
+
+    Args:
+        store: The store.
+        patterns: Cover the watched keys.
+        first: The first revision that the watch has not seen.
+        keys_max: The number of keys that may be checked for changes.
+        bounds: Narrows the patterns.
+    """
+    after, start = first - 1, max(first, store.oldest + 1)
+    for pattern in patterns:
+        if after >= store.oldest:
+            store.readers.pin(pattern, min(after, store.revision))
+            continue
+        if (pin := store.readers.renew(pattern, after)) is not None:
+            start = min(start, next(_retained(pin, after), start))
+        elif not _is_unchanged(store, pattern, bounds, after, keys_max):
+            return store, first
+        store.readers.pin(pattern, store.oldest)
+    return (store if start > store.oldest else _LogView(store, after)), start
+
+
+def state_at(store: MvccStore, pattern: Pattern, revision: int) -> MvccStore:
+    """Return a store in which to read the keys of ``pattern`` at ``revision``."""
+    if revision >= store.oldest or (pin := store.readers.renew(pattern, revision)) is None:
+        return store
+    return _StateView(store, revision, _retained(pin, revision))
+
+
+def _retained(pin: Pin, after: int) -> Iterator[int]:
+    return islice(pin.revisions, bisect_right(pin.revisions, after), None)
+
+
+def _is_unchanged(
+    store: MvccStore, pattern: Pattern, bounds: Bounds, after: int, keys_max: int
+) -> bool:
+    """Return whether it is certain that no key of a range changed in ``(after, store.oldest]``."""
+    (text, exact), (start, stop) = pattern, bounds
+
+    def matches(key: str) -> bool:
+        is_covered = key == text if exact else key.startswith(text)
+        return is_covered and start <= key and (stop is None or key < stop)
+
+    deletions = store.compacted_deletions
+    if deletions is None or after < deletions.since or any(map(matches, deletions.after(after))):
+        return False
+    for count, key in enumerate(takewhile(matches, store.scan(max(text, start)))):
+        version = store.at(key, store.oldest)
+        if count >= keys_max or (version is not None and version[REVISION] > after):
+            return False
+    return True
+
+
+class _View(MvccStore):
+    """A read-only view for one query, which shares the data of a store."""
+
+    def __init__(self, store: MvccStore, oldest: int) -> None:
+        self._store = store
+        self.oldest = oldest
+        self.non_paths = cast(set[str], _NonPaths())
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._store, name)
+
+
+class _JoinedLog:
+    """The store's log and the retained revisions. Any other revision appears to be empty."""
+
+    def __init__(self, store: MvccStore) -> None:
+        self._current, self._retained = store.log, store.readers.log
+
+    def get(self, revision: int, default: tuple[Change, ...] = ()) -> tuple[Change, ...]:
+        return self._current.get(revision) or self._retained.get(revision, default)
+
+    __getitem__ = get
+
+
+class _NonPaths:
+    """All keys that are not paths. The store's own set lacks those that it has dropped."""
+
+    def __contains__(self, key: str) -> bool:
+        return not is_path(key)
+
+
+class _LogView(_View):
+    """The changes of pinned keys after the revision ``oldest``."""
+
+    def __init__(self, store: MvccStore, oldest: int) -> None:
+        super().__init__(store, oldest)
+        self.log = cast(dict[int, tuple[Change, ...]], _JoinedLog(store))
+        self._by_key = {}
+
+    def last_change(self, pattern: str, exact: bool, keys_max: int) -> int:
+        return max(self._store.oldest, self._store.last_change(pattern, exact, keys_max))
+
+
+class _StateView(_View):
+    """The pinned keys at the revision ``oldest``, given the retained revisions after it."""
+
+    def __init__(self, store: MvccStore, oldest: int, retained: Iterator[int]) -> None:
+        super().__init__(store, oldest)
+        self._base: dict[str, Version | None] = {}
+        for revision in retained:
+            for version, before in store.readers.log[revision]:
+                self._base.setdefault(version[KEY], before)
+        self._dropped = sorted(key for key in self._base if key not in store.latest)
+        tombstones: dict[str, Version] = {
+            key: (key, None, "", 0, store.oldest, 0, 0) for key in self._dropped
+        }
+        self.latest = cast(dict[str, Version], ChainMap(store.latest, tombstones))
+
+    def before(self, version: Version) -> Version | None:
+        key = version[KEY]
+        return self._base[key] if key in self._base else self._store.before(version)
+
+    def scan(self, start: str) -> Iterator[str]:
+        return merge(self._store.scan(start), (key for key in self._dropped if key >= start))
+
+    def keys_between(self, start: str, stop: str | None, count: int) -> list[str]:
+        keys = takewhile(lambda key: stop is None or key < stop, self.scan(start))
+        return list(islice(keys, count))

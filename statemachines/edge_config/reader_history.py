@@ -1,0 +1,171 @@
+"""Compacted changes that one node retains for its active watches and paged reads.
+
+Compaction is replicated, so it cannot depend on who reads. Instead, each request of a reader *pins*
+its key or prefix at its revision, and the node retains the compacted revisions that match a pin.
+Commands and snapshots never see them.
+
+Requests do not identify their reader, so a pin keeps the lowest revision that was requested in the
+current and the previous period. At a limit, the largest pins lose their oldest revisions. Writes to
+other keys therefore do not cancel a reader.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, OrderedDict, deque
+from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING, Final
+
+from statemachines.edge_config.format import COUNT_MAX
+
+if TYPE_CHECKING:
+    from statemachines.edge_config.mvcc import Change
+
+PERIOD: Final = 60_000_000
+"""A reader may pause for this many microseconds. Its history is freed within twice that time."""
+
+RETENTION_FACTOR: Final = 10
+"""The limits for readers, as a multiple of the store's history quota and retained revisions."""
+
+PINS_MAX: Final = 65_536
+"""The limit on pinned keys and prefixes. The least recently used pin is dropped first."""
+
+Pattern = tuple[str, bool]
+"""A key and True, or a prefix and False."""
+
+
+class Pin:
+    """The readers of one pattern.
+
+    Attributes:
+        since: All matching revisions after this one are retained, or still in the store's log.
+        revisions: The retained ones, in ascending order.
+        size: Their bytes.
+        lowest: The lowest revision that was requested in this period.
+    """
+
+    __slots__ = ("lowest", "revisions", "since", "size")
+
+    def __init__(self, since: int) -> None:
+        self.since = self.lowest = since
+        self.revisions: deque[int] = deque()
+        self.size = 0
+
+
+class ReaderHistory:
+    """The pins of one store on one node, and the revisions that they retain.
+
+    Attributes:
+        pins: The pins, least recently used first.
+        log: The retained changes, by revision.
+        size: Their bytes. A revision that matches several pins counts once.
+        period_ends: The replicated time at which ``end_period`` is due.
+    """
+
+    def __init__(self) -> None:
+        self.pins: OrderedDict[Pattern, Pin] = OrderedDict()
+        self.log: dict[int, tuple[Change, ...]] = {}
+        self.size = 0
+        self.period_ends = 0
+        self._lengths: Counter[int] = Counter()  # the number of pinned prefixes, by length
+        self._uses: dict[int, tuple[int, int]] = {}  # each revision's bytes and number of pins
+
+    def pin(self, pattern: Pattern, after: int) -> None:
+        """Retain the changes after a revision that has not been compacted yet."""
+        pin = self.pins.get(pattern)
+        if pin is not None:
+            pin.since, pin.lowest = min(pin.since, after), min(pin.lowest, after)
+            self.pins.move_to_end(pattern)
+            return
+        self.pins[pattern] = Pin(after)
+        if not pattern[1]:
+            self._lengths[len(pattern[0])] += 1
+        if len(self.pins) > PINS_MAX:
+            self._remove(next(iter(self.pins)))
+
+    def renew(self, pattern: Pattern, after: int) -> Pin | None:
+        """Renew and return the narrowest pin that has a pattern's changes after a revision."""
+        for covering in self._covering(*pattern):
+            pin = self.pins.get(covering)
+            if pin is not None and pin.since <= after:
+                self.pin(covering, after)
+                return pin
+        return None
+
+    def _covering(self, text: str, exact: bool) -> Iterator[Pattern]:
+        if exact:
+            yield text, True
+        yield from ((text[:length], False) for length in sorted(self._lengths, reverse=True))
+
+    def pins_of(self, revision: int, changes: Sequence[Change]) -> dict[Pin, None]:
+        """Return the pins that need a revision. While there are pins, this runs for every write."""
+        pins = self.pins
+        found: dict[Pin, None] = {}
+        for version, _ in changes:
+            key = version[0]
+            if (pattern := (key, True)) in pins and pins[pattern].since < revision:
+                found[pins[pattern]] = None
+            for length in self._lengths:
+                if (pattern := (key[:length], False)) in pins and pins[pattern].since < revision:
+                    found[pins[pattern]] = None
+        return found
+
+    def retain(
+        self,
+        revision: int,
+        changes: tuple[Change, ...],
+        size: int,
+        pins: dict[Pin, None],
+        keep: int,
+    ) -> None:
+        """Take over a revision of ``size`` bytes from a store that keeps ``keep`` revisions."""
+        self.log[revision], self._uses[revision] = changes, (size, len(pins))
+        self.size += size
+        for pin in pins:
+            pin.revisions.append(revision)
+            pin.size += size
+            while len(pin.revisions) > RETENTION_FACTOR * keep:
+                self._release_oldest(pin)
+
+    def shrink(self, bytes_max: int) -> None:
+        """Shorten the largest pins until the retained changes fit into ``bytes_max``."""
+        while self.size > bytes_max:
+            # A step of this size keeps the search for the largest pins rare.
+            allowed = max(pin.size for pin in self.pins.values()) * 15 // 16
+            for pin in self.pins.values():
+                while pin.size > allowed:
+                    self._release_oldest(pin)
+
+    def end_period(self, now: int) -> None:
+        """Free what no reader has requested in the period that ends at replicated time ``now``."""
+        self.period_ends = now + PERIOD
+        for pattern, pin in list(self.pins.items()):
+            if pin.lowest == COUNT_MAX:
+                self._remove(pattern)
+            else:
+                self._release_through(pin, pin.lowest)
+                pin.lowest = COUNT_MAX
+
+    def drop_through(self, revision: int) -> None:
+        """Drop all changes up to ``revision``."""
+        for pin in self.pins.values():
+            self._release_through(pin, revision)
+
+    def _remove(self, pattern: Pattern) -> None:
+        self._release_through(self.pins.pop(pattern), COUNT_MAX)
+        if not pattern[1]:
+            self._lengths -= Counter([len(pattern[0])])
+
+    def _release_through(self, pin: Pin, revision: int) -> None:
+        while pin.revisions and pin.revisions[0] <= revision:
+            self._release_oldest(pin)
+        pin.since = max(pin.since, revision)
+
+    def _release_oldest(self, pin: Pin) -> None:
+        pin.since = revision = pin.revisions.popleft()
+        size, count = self._uses.pop(revision)
+        pin.size -= size
+        if count > 1:
+            self._uses[revision] = size, count - 1
+        else:
+            del self.log[revision]
+            self.size -= size
