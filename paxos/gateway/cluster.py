@@ -1,4 +1,4 @@
-"""The member list, status, alarm list, ``/version`` and ``/health``.
+"""The member list, status, alarm list and ``/version``.
 
 The members are gateways, not replicas, because clients connect to the addresses that they find in
 the list. Every gateway accepts writes, so each one reports itself as the leader.
@@ -44,7 +44,6 @@ class Cluster:
         self._callers = callers
         self._client = callers.own.client
         self._leader = leader
-        self._url = url
         self._advertise = tuple(dict.fromkeys(advertise))
         self._member_id = _id_of(advertise[0] if advertise else f"{socket.gethostname()} {url}")
 
@@ -67,22 +66,19 @@ class Cluster:
 
     def pages(self) -> Pages:
         """Return the pages, which need no authentication."""
-        return {"/version": self._version, "/health": self._health}
+        return {"/version": self._version}
 
     async def _member_list(self, call: Call, _request: Message) -> Message:
         # No authentication, as in etcd: some clients read the list before they log in.
-        members = {_id_of(url): url for url in self._advertise}
-        if not members:
-            scheme = "https" if call.connection.tls else "http"
-            authority = _usable_authority(call.authority)
-            members[self._member_id] = f"{scheme}://{authority}" if authority else self._url
+        members = {_id_of(url): [url] for url in self._advertise}
+        members = members or {self._member_id: _own_urls(call)}
         return messages.MemberListResponse(
             header=self.header(0),
             members=[
                 messages.Member(
-                    ID=member, name=url.partition("://")[2], peerURLs=[url], clientURLs=[url]
+                    ID=member, name=urls[0].partition("://")[2], peerURLs=urls[:1], clientURLs=urls
                 )
-                for member, url in members.items()
+                for member, urls in members.items()
             ],
         )
 
@@ -114,10 +110,15 @@ class Cluster:
     async def _version(self, _call: Call) -> tuple[int, Mapping[str, Any]]:
         return 200, {"etcdserver": ETCD_VERSION, "etcdcluster": "3.5.0"}
 
-    async def _health(self, _call: Call) -> tuple[int, Mapping[str, Any]]:
-        if await self._leader.probe():
-            return 200, {"health": "true", "reason": ""}
-        return 503, {"health": "false", "reason": "RAFT NO LEADER"}
+
+def _own_urls(call: Call) -> list[str]:
+    """Return the URLs at which the caller may have reached this gateway."""
+    addresses = [_usable_authority(call.authority) or call.connection.local]
+    if call.metadata.get("content-type", "").startswith("application/grpc"):
+        # A gRPC client with several endpoints names the first one on all its connections.
+        addresses.append(call.connection.local)
+    scheme = "https" if call.connection.tls else "http"
+    return [f"{scheme}://{each}" for each in dict.fromkeys(addresses)]
 
 
 def _usable_authority(authority: str) -> str:

@@ -7,6 +7,7 @@ from typing import TypeAlias
 
 from paxos.gateway.callers import Callers
 from paxos.gateway.errors import PERMISSION_DENIED
+from paxos.gateway.fair_queue import FairQueue
 from paxos.gateway.wire import messages
 from paxos.gateway.wire.rpc import Call, Code, Handlers, Message, RpcError
 from statemachines.edge_config.kv.types import (
@@ -34,7 +35,7 @@ Header: TypeAlias = Callable[[int], Message]
 _OPERANDS = ("version", "create_revision", "mod_revision", "value", "lease")
 
 
-def handlers(callers: Callers, header: Header) -> Handlers:
+def handlers(callers: Callers, header: Header, writes: FairQueue) -> Handlers:
     """Return the handlers of the KV service."""
 
     async def range_(call: Call, request: Message) -> Message:
@@ -50,15 +51,23 @@ def handlers(callers: Callers, header: Header) -> Handlers:
 
     async def put(call: Call, request: Message) -> Message:
         async with callers.of(call) as caller:
-            return _put_response(await caller.kv.put(_put(request)), header)
+            result = await writes.run(call, request, lambda: caller.kv.put(_put(request)))
+        return _put_response(result, header)
 
     async def delete_range(call: Call, request: Message) -> Message:
         async with callers.of(call) as caller:
-            return _delete_response(await caller.kv.delete(_delete(request)), header)
+            result = await writes.run(call, request, lambda: caller.kv.delete(_delete(request)))
+        return _delete_response(result, header)
 
     async def txn(call: Call, request: Message) -> Message:
         async with callers.of(call) as caller:
-            return _txn_response(await caller.kv.txn(_txn(request)), header)
+            operations = [*request.success, *request.failure]
+            if all(each.HasField("request_range") for each in operations):
+                flags = {each.request_range.serializable for each in operations}
+                result = await caller.kv.txn(_txn(request), serializable=flags == {True})
+            else:
+                result = await writes.run(call, request, lambda: caller.kv.txn(_txn(request)))
+        return _txn_response(result, header)
 
     async def compact(call: Call, request: Message) -> Message:
         async with callers.of(call) as caller:

@@ -9,7 +9,7 @@ from typing import NoReturn
 import trio
 
 from paxos.client.client import Client
-from paxos.errors import ConnectionDenied, RequestRefused
+from paxos.errors import ConnectionDenied, RequestFailed, RequestRefused
 from paxos.gateway.errors import NO_LEADER
 from paxos.gateway.wire.rpc import Code, RpcError
 from paxos.logging.setup import logger
@@ -70,6 +70,16 @@ class LeaderProbe:
             self._is_available, self._is_denied = True, False
             self._successes += 1
         return self._is_available
+
+    async def reaches_replica(self) -> bool:
+        """Return whether a replica serves local reads, which need no leader."""
+        try:
+            await self._client.read("", b"", level="local", timeout=TIMEOUT_S)
+        except RequestRefused:
+            return False
+        except RequestFailed:
+            pass  # "no such machine" is a response, and needs no permission
+        return True
 
     async def has_leader(self) -> bool:
         """Return whether there is a leader. A failure is rechecked, since it may be outdated."""

@@ -1,25 +1,34 @@
 """The queue of a lock or an election: the keys under ``NAME/``, ordered by creation revision.
 
 This is the layout of etcd's client-side recipes, so both kinds of client exclude each other. All
-waiters of one identity share one copy of a queue, which follows the changes under the prefix. A
-handover therefore takes constant work, however many callers wait.
+waiters and observers of one identity share one copy of a queue, which follows the changes under the
+prefix. A handover therefore takes constant work, however many callers wait.
 """
 
 from __future__ import annotations
 
-from collections import OrderedDict
+from collections import Counter, OrderedDict, deque
 from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from itertools import groupby
 
 import trio
 
 from paxos.errors import ConnectionDenied, RequestRefused
+from paxos.gateway.wire.rpc import Code, RpcError
+from statemachines.common.quota import ENTRY_BYTES
 from statemachines.edge_config.kv.client import KvClient
 from statemachines.edge_config.kv.types import Event, KeyCompacted, KeyValue, Range
 
 RETRY_S = 0.5
 """The pause before a request is repeated while the cluster is unavailable."""
+
+QUEUES_MAX = 16_000
+"""The limit on the followed queues of one identity. Each uses one of its ``watches_max``."""
+
+OBSERVER_BYTES_MAX = 4 * 1024 * 1024
+"""The backlog at which an observer skips the oldest changes of the leader."""
 
 
 def key_range(name: bytes) -> tuple[bytes, bytes]:
@@ -52,18 +61,20 @@ class Queue:
         Each step applies one revision and yields the keys that it changed, or None if the whole
         copy was reloaded.
         """
+        wait = True
         while True:
             try:
                 if not self.revision:
                     await self._load()
                     return iter([None])
-                changes = await self._kv.changes(*self._range, self.revision, wait=True)
+                changes = await self._kv.changes(*self._range, self.revision, wait=wait)
                 return self._apply(changes.events, changes.through)
             except KeyCompacted:
                 self.revision = 0
             except ConnectionDenied:
                 raise
             except RequestRefused:
+                wait = False  # a replica at its limit of watches still serves queries
                 await trio.sleep(RETRY_S)
 
     async def _load(self) -> None:
@@ -93,12 +104,50 @@ class _Waiter:
     first_at: int | None = None
 
 
+class Observer:
+    """The changes of an election's leader that one call has yet to send."""
+
+    def __init__(self, shared: _SharedQueue) -> None:
+        self._shared = shared
+        self._leaders: deque[tuple[int, KeyValue]] = deque()
+        self._bytes = 0
+
+    async def loaded(self) -> None:
+        """Wait until every later change is certain to be reported."""
+        while not self._shared.queue.revision:
+            await self._shared.next_change()
+
+    async def next_leader(self) -> tuple[int, KeyValue]:
+        """Wait for a new leader or a proclamation, and return its revision and the leader."""
+        while not self._leaders:
+            await self._shared.next_change()
+        return self._pop()
+
+    def add(self, revision: int, leader: KeyValue) -> None:
+        """Queue a change."""
+        while self._bytes > OBSERVER_BYTES_MAX:
+            self._pop()
+        self._leaders.append((revision, leader))
+        self._bytes += _size(leader)
+
+    def _pop(self) -> tuple[int, KeyValue]:
+        self._bytes -= _size(self._leaders[0][1])
+        return self._leaders.popleft()
+
+
+def _size(entry: KeyValue) -> int:
+    return ENTRY_BYTES + len(entry.key) + len(entry.value)
+
+
 class _SharedQueue:
-    """A queue and the calls that wait in it."""
+    """A queue and the calls that wait in it or observe it."""
 
     def __init__(self, queue: Queue) -> None:
         self.queue = queue
         self.waiters: dict[bytes, list[_Waiter]] = {}
+        self.observers: set[Observer] = set()
+        self._leader: KeyValue | None = None
+        self._changed = trio.lowlevel.ParkingLot()
         self.following = trio.CancelScope()
         self.error: Exception | None = None
 
@@ -111,11 +160,27 @@ class _SharedQueue:
                             self.wake(key)
                         if first := self.queue.first:
                             self.wake(first.key)
+                        if changed is None or first is not self._leader:
+                            self._announce(first)
             except Exception as error:  # noqa: BLE001 - every waiter raises it
                 self.error = error
+                self._changed.unpark_all()
                 for waiters in self.waiters.values():
                     for waiter in waiters:
                         waiter.done.set()
+
+    def _announce(self, leader: KeyValue | None) -> None:
+        self._leader = leader
+        if leader is not None:
+            for observer in self.observers:
+                observer.add(self.queue.revision, leader)
+        self._changed.unpark_all()
+
+    async def next_change(self) -> None:
+        """Wait until the queue is loaded, has another leader, or fails. Raise a past failure."""
+        if self.error is not None:
+            raise self.error
+        await self._changed.park()
 
     def wake(self, key: bytes) -> None:
         """Wake the waiters for ``key`` if it is first or was deleted."""
@@ -142,6 +207,7 @@ class Queues:
     def __init__(self, nursery: trio.Nursery) -> None:
         self._nursery = nursery
         self._shared: dict[tuple[KvClient, bytes], _SharedQueue] = {}
+        self._counts: Counter[KvClient] = Counter()
 
     async def wait(self, kv: KvClient, name: bytes, key: bytes, created: int) -> int | None:
         """Wait until ``key``, which was created at revision ``created``, is first in its queue.
@@ -149,10 +215,7 @@ class Queues:
         Returns:
             A revision at which the key was first, or None if it was deleted.
         """
-        shared = self._shared.get((kv, name))
-        if shared is None or shared.error is not None:
-            shared = self._shared[kv, name] = _SharedQueue(Queue(kv, name))
-            self._nursery.start_soon(shared.follow)
+        shared = self._open(kv, name)
         waiter = _Waiter(key, created)
         shared.waiters.setdefault(key, []).append(waiter)
         try:
@@ -162,10 +225,39 @@ class Queues:
             shared.waiters[key].remove(waiter)
             if not shared.waiters[key]:
                 del shared.waiters[key]
-            if not shared.waiters:
-                shared.following.cancel()
-                if self._shared.get((kv, name)) is shared:
-                    del self._shared[kv, name]
+            self._close_if_unused(kv, name, shared)
         if waiter.first_at is None and shared.error is not None:
             raise shared.error
         return waiter.first_at
+
+    @contextmanager
+    def observing(self, kv: KvClient, name: bytes) -> Iterator[Observer]:
+        """Collect the changes of an election's leader for the duration of the context."""
+        shared = self._open(kv, name)
+        shared.observers.add(observer := Observer(shared))
+        try:
+            yield observer
+        finally:
+            shared.observers.remove(observer)
+            self._close_if_unused(kv, name, shared)
+
+    def _open(self, kv: KvClient, name: bytes) -> _SharedQueue:
+        shared = self._shared.get((kv, name))
+        if shared is None or shared.error is not None:
+            if self._counts[kv] >= QUEUES_MAX:
+                raise RpcError(
+                    Code.RESOURCE_EXHAUSTED,
+                    f"paxos: this gateway follows {QUEUES_MAX} locks and elections for the caller,"
+                    " its limit: use another gateway",
+                )
+            self._counts[kv] += 1
+            shared = self._shared[kv, name] = _SharedQueue(Queue(kv, name))
+            self._nursery.start_soon(shared.follow)
+        return shared
+
+    def _close_if_unused(self, kv: KvClient, name: bytes, shared: _SharedQueue) -> None:
+        if not (shared.waiters or shared.observers):
+            shared.following.cancel()
+            self._counts -= Counter([kv])
+            if self._shared.get((kv, name)) is shared:
+                del self._shared[kv, name]

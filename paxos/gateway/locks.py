@@ -14,7 +14,8 @@ from paxos.errors import ConnectionDenied, OutcomeUnknown, RequestRefused
 from paxos.gateway.callers import Callers
 from paxos.gateway.errors import LEASE_NOT_FOUND
 from paxos.gateway.kv import Header, key_value
-from paxos.gateway.lock_queue import RETRY_S, Queue, Queues, key_range
+from paxos.gateway.lock_queue import RETRY_S, Queues, key_range
+from paxos.gateway.watch_feeds import patiently
 from paxos.gateway.wire import messages
 from paxos.gateway.wire.rpc import Call, Code, Handlers, Message, RpcError, Send
 from paxos.logging.setup import logger
@@ -121,14 +122,8 @@ class _Service:
         return messages.ResignResponse(header=self._header(result.revision))
 
     async def leader(self, call: Call, request: Message) -> Message:
-        oldest = Range(
-            *key_range(request.name),
-            limit=1,
-            sort_order=SortOrder.ASCEND,
-            sort_target=SortTarget.CREATE,
-        )
         async with self._callers.of(call) as caller:
-            result = await caller.kv.range(oldest)
+            result = await caller.kv.range(_oldest(request.name))
         if not result.kvs:
             raise RpcError(Code.UNKNOWN, "election: no leader")
         return messages.LeaderResponse(
@@ -140,13 +135,16 @@ class _Service:
         if request is None:
             raise RpcError(Code.INVALID_ARGUMENT, "paxos: Observe needs a request with a name")
         async with self._callers.of(call) as caller:
-            queue, reported = Queue(caller.kv, request.name), None
-            while True:
-                for _ in await queue.advance():
-                    first = queue.first
-                    if first is not None and first != reported:
-                        reported, header = first, self._header(queue.revision)
+            with self._queues.observing(caller.kv, request.name) as observer:
+                await observer.loaded()
+                # The shared copy may lag, and the first response must be current.
+                start = await patiently(lambda: caller.kv.range(_oldest(request.name)))
+                revision, first, reported = start.revision, next(iter(start.kvs), None), None
+                while True:
+                    if first is not None and first != reported and revision >= start.revision:
+                        reported, header = first, self._header(revision)
                         await send(messages.LeaderResponse(header=header, kv=key_value(first)))
+                    revision, first = await observer.next_leader()
 
     async def _acquire(
         self, call: Call, request: Message, value: bytes, kind: str
@@ -208,6 +206,12 @@ async def _enqueue(kv: KvClient, name: bytes, lease: int, value: bytes) -> _Entr
         raise RpcError(Code.UNKNOWN, LEASE_NOT_FOUND) from None
     created = result.revision if result.prev_kv is None else result.prev_kv.create_revision
     return _Entry(name, key, lease, created, result.revision)
+
+
+def _oldest(name: bytes) -> Range:
+    return Range(
+        *key_range(name), limit=1, sort_order=SortOrder.ASCEND, sort_target=SortTarget.CREATE
+    )
 
 
 def _leader_of(request: Message) -> Message:

@@ -16,10 +16,11 @@ from paxos.core.config import FEATURE_KV
 from paxos.core.errors import PaxosError
 from paxos.errors import OutcomeUnknown, RequestForbidden, RequestRefused
 from paxos.exception_groups import plain_errors
-from paxos.gateway import kv, leases, locks, watch
+from paxos.gateway import health, kv, leases, locks, watch
 from paxos.gateway.callers import Callers, open_callers
 from paxos.gateway.cluster import Cluster
 from paxos.gateway.errors import NO_LEADER, to_rpc_error
+from paxos.gateway.fair_queue import FairQueue
 from paxos.gateway.leader_probe import LeaderProbe
 from paxos.gateway.wire.rpc import Call, Code, Message, RpcError, Stream, Unary
 from paxos.gateway.wire.server import Limits, serve
@@ -70,7 +71,7 @@ async def open_gateway(
         with running:
             async with open_callers(target, timeout_s=timeout_s) as callers:
                 await _check_feature_level(callers.own.client)
-                await _serve(callers, where, advertise, stop, task_status.started)
+                await _serve(callers, where, advertise, timeout_s, stop, task_status.started)
 
     with plain_errors():
         async with trio.open_nursery() as nursery:
@@ -87,6 +88,7 @@ async def _serve(
     callers: Callers,
     where: address.Address,
     advertise: Sequence[str],
+    timeout_s: float,
     stop: trio.Event,
     ready: Callable[[str], None],
 ) -> None:
@@ -98,7 +100,7 @@ async def _serve(
             nursery.start_soon(leader.run)
             cluster = Cluster(callers, leader, url, advertise)
             services = {
-                **kv.handlers(callers, cluster.header),
+                **kv.handlers(callers, cluster.header, FairQueue(timeout_s)),
                 **leases.handlers(callers, cluster.header),
                 **locks.handlers(callers, cluster.header, nursery),
                 **watch.handlers(callers, cluster.header, nursery),
@@ -110,7 +112,7 @@ async def _serve(
             await serve(
                 [listener],
                 {path: partial(rules.run, handler) for path, handler in services.items()},
-                cluster.pages(),
+                {**cluster.pages(), **health.pages(leader)},
                 Limits(shutdown_timeout_s=DRAIN_S),
                 secure=None if callers.tls is None else callers.tls.accept,
                 stop=stop,

@@ -4,6 +4,9 @@ A feed follows one key range with the caller's own permissions, so the replicas 
 end the feed when a grant is revoked. Watches of the same range share a feed. A caller with many
 different ranges gets feeds for the widest paths that it may read instead, because a replica limits
 the pending watches per connection. A caller with few ranges never receives unrelated changes.
+
+Such a wide feed is *brief*: it omits large values, so that they do not delay the watches of other
+keys. A watch that needs one of them leaves the feed, and catches up by its own queries.
 """
 
 from __future__ import annotations
@@ -22,6 +25,7 @@ from statemachines.edge_config.kv.types import (
     Changes,
     Event,
     FutureRevision,
+    LargeEvent,
     OutOfScope,
     Range,
     Txn,
@@ -58,13 +62,15 @@ class Feed:
 
     Attributes:
         keys: The range that the feed follows.
+        is_brief: Whether the feed omits large values.
         through: The revision up to which every subscriber has received its events.
         error: Why the feed has failed, or None.
         users: The number of watches that are subscribed, or are catching up to subscribe.
     """
 
-    def __init__(self, kv: KvClient, keys: KeyRange, through: int) -> None:
+    def __init__(self, kv: KvClient, keys: KeyRange, through: int, is_brief: bool) -> None:
         self.keys = keys
+        self.is_brief = is_brief
         self.through = through
         self.error: Exception | None = None
         self.users = 0
@@ -114,26 +120,31 @@ class Feed:
         if self.through >= self._wanted:
             with trio.CancelScope() as self._waiting:
                 try:
-                    return await self._kv.changes(*self.keys, self.through, wait=True)
+                    return await self._kv.changes(
+                        *self.keys, self.through, wait=True, brief=self.is_brief
+                    )
                 except ConnectionDenied:
                     raise
                 except RequestRefused:
                     await trio.sleep(RETRY_S)  # too many pending watches, so use a query instead
-        return await changes_after(self._kv, self.keys, self.through)
+        return await changes_after(self._kv, self.keys, self.through, brief=self.is_brief)
 
     def _publish(self, changes: Changes) -> None:
         matches: dict[KeyRange, list[Event]] = {}
+        incomplete: set[KeyRange] = set()
         for event in changes.events:
             for keys in self._subscribers.ranges_with(event.kv.key):
                 matches.setdefault(keys, []).append(event)
+                if type(event) is LargeEvent:
+                    incomplete.add(keys)
         # Check all backlogs first: watches share the events, so one batch is in memory only once.
         offers = [
-            (keys, subscriber, subscriber.has_room)
+            (keys, subscriber, subscriber.has_room and keys not in incomplete)
             for keys in matches
             for subscriber in self._subscribers.items_of(keys)
         ]
-        for keys, subscriber, has_room in offers:
-            if not (has_room and subscriber.deliver(matches[keys], changes.through)):
+        for keys, subscriber, can_take in offers:
+            if not (can_take and subscriber.deliver(matches[keys], changes.through)):
                 self._drop(keys, subscriber)
         self.through = max(self.through, changes.through)
         self._moved.set()
@@ -155,7 +166,7 @@ class Feeds:
     def __init__(self, kv: KvClient, nursery: trio.Nursery) -> None:
         self._kv = kv
         self._nursery = nursery
-        self._feeds: dict[KeyRange, Feed] = {}
+        self._feeds: dict[tuple[KeyRange, bool], Feed] = {}  # by range and ``is_brief``
 
     @asynccontextmanager
     async def covering(self, keys: KeyRange, revision: int) -> AsyncIterator[Feed]:
@@ -163,7 +174,7 @@ class Feeds:
         feed = self._find(keys)
         if feed is None:
             wide = keys if len(self._feeds) < NARROW_FEEDS_MAX else await self._widest(keys)
-            feed = self._find(keys) or self._open(wide, revision)
+            feed = self._find(keys) or self._open(wide, revision, is_brief=wide != keys)
         feed.users += 1
         try:
             yield feed
@@ -171,15 +182,15 @@ class Feeds:
             feed.users -= 1
             if not feed.users:
                 feed.close()
-                if self._feeds.get(feed.keys) is feed:
-                    del self._feeds[feed.keys]
+                if self._feeds.get((feed.keys, feed.is_brief)) is feed:
+                    del self._feeds[feed.keys, feed.is_brief]
 
     def _find(self, keys: KeyRange) -> Feed | None:
-        found = map(self._feeds.get, (keys, *keys.parents()))
+        found = map(self._feeds.get, [(keys, False), *((each, True) for each in keys.parents())])
         return next((feed for feed in found if feed and feed.error is None), None)
 
-    def _open(self, keys: KeyRange, revision: int) -> Feed:
-        feed = self._feeds[keys] = Feed(self._kv, keys, revision)
+    def _open(self, keys: KeyRange, revision: int, *, is_brief: bool) -> Feed:
+        feed = self._feeds[keys, is_brief] = Feed(self._kv, keys, revision, is_brief)
         self._nursery.start_soon(feed.run)
         return feed
 
@@ -202,9 +213,11 @@ async def current_revision(kv: KvClient, readable: KeyRange | None = None) -> in
     return (await kv.txn(Txn(failure=reads))).revision
 
 
-async def changes_after(kv: KvClient, keys: KeyRange, after: int) -> Changes:
+async def changes_after(
+    kv: KvClient, keys: KeyRange, after: int, *, brief: bool = False
+) -> Changes:
     """Query the next changes of a range, and wait out an outage."""
-    return await patiently(lambda: kv.changes(*keys, after, wait=False))
+    return await patiently(lambda: kv.changes(*keys, after, wait=False, brief=brief))
 
 
 async def patiently(read: Callable[[], Awaitable[T]]) -> T:

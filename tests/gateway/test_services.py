@@ -164,7 +164,7 @@ async def test_member_list_names_the_gateway_at_the_address_that_the_caller_used
     async with running() as gateway:
         listed = await gateway.call("MemberList", {":authority": "proxy.example:443"})
         (member,) = listed.members
-        assert member.clientURLs == ["http://proxy.example:443"]
+        assert member.clientURLs == ["http://proxy.example:443", gateway.url]
         label = await gateway.call("MemberList", {":authority": "#initially=[a:1;b:2]"})
         assert label.members[0].clientURLs == [gateway.url]
 

@@ -8,11 +8,13 @@ from abc import ABC, abstractmethod
 from collections.abc import Mapping
 from http import HTTPStatus
 from typing import cast
+from urllib.parse import parse_qs
 
 import trio
 
 from paxos.gateway.wire import grpc_format, json_format
 from paxos.gateway.wire.exchange import Exchange, Headers
+from paxos.gateway.wire.limits import BULK_BYTES
 from paxos.gateway.wire.methods import BY_PATH, BY_ROUTE, PARTIAL_SERVICES, Method
 from paxos.gateway.wire.rpc import (
     Call,
@@ -79,14 +81,19 @@ def _respond(exchange: Exchange, status: int, headers: Headers, body: bytes) -> 
 
 
 async def _show(exchange: Exchange, page: Page) -> None:
+    call, headers = _call_of(exchange, exchange.headers), _JSON
+    call.query = parse_qs(exchange.query, keep_blank_values=True)
     with exchange.scope:
         try:
-            status, content = await page(_call_of(exchange, exchange.headers))
-            body = json_format.dump(content)
+            status, content = await page(call)
+            if isinstance(content, str):
+                headers, body = _TEXT, content.encode()
+            else:
+                body = json_format.dump(content)
         except Exception as raised:  # noqa: BLE001 - logged; only this request fails
             error = _status_of(exchange, raised)
             status, body = json_format.http_status(error), json_format.unary_error(error)
-        _respond(exchange, status, _JSON, body)
+        _respond(exchange, status, headers, body)
 
 
 def _call_of(exchange: Exchange, metadata: Mapping[str, str]) -> Call:
@@ -285,6 +292,8 @@ class _JsonCall(_Call):
 
     async def _send(self, response: Message) -> None:
         self._start(200)
+        if response.ByteSize() >= BULK_BYTES:
+            await self._exchange.link.pace()  # many watchers may have to encode the same event
         # Some clients parse each HTTP chunk on its own, so a message is never split or joined.
         line = json_format.dump({"result": json_format.to_object(response)}) + b"\n"
         await self._exchange.send(line)

@@ -10,7 +10,7 @@ from typing import TypeAlias
 import trio
 from trio.lowlevel import ParkingLot
 
-from paxos.gateway.wire.limits import CALL_BYTES, Account, Limits
+from paxos.gateway.wire.limits import BULK_BYTES, CALL_BYTES, Account, Limits
 from paxos.gateway.wire.rpc import Code, Connection, RpcError
 
 Headers: TypeAlias = tuple[tuple[bytes, bytes], ...]
@@ -30,6 +30,7 @@ class Link:
         limits: The server's limits.
         stop: Set when a graceful shutdown begins.
         answer: Reads a request and sends its response.
+        bulk_turn: The lock behind ``pace``, which all connections share.
     """
 
     stream: trio.abc.Stream
@@ -38,10 +39,23 @@ class Link:
     limits: Limits
     stop: trio.Event
     answer: Callable[[Exchange], Awaitable[None]]
+    bulk_turn: trio.Lock
 
     async def receive(self) -> bytes:
         """Return the next bytes from the client, or b"" if it has closed the connection."""
-        return bytes(await self.stream.receive_some(READ_BYTES))
+        data = bytes(await self.stream.receive_some(READ_BYTES))
+        if len(data) >= BULK_BYTES:
+            await self.pace()
+        return data
+
+    async def pace(self) -> None:
+        """Wait for a turn of the event loop in which no other connection processes bulk data.
+
+        A small call takes several turns, so their length must not grow with the busy connections.
+        """
+        with trio.CancelScope(shield=True):  # the caller holds data that must not be lost
+            async with self.bulk_turn:
+                pass
 
 
 class Exchange(ABC):
@@ -59,7 +73,7 @@ class Exchange(ABC):
     ) -> None:
         self.link = link
         self.verb = verb
-        self.path = target.partition("?")[0]
+        self.path, _, self.query = target.partition("?")
         self.authority = authority
         self.headers = headers
         self.scope = trio.CancelScope()
@@ -121,7 +135,7 @@ class Exchange(ABC):
                 text = f"the request did not arrive completely within {seconds:g} s"
                 raise RpcError(Code.DEADLINE_EXCEEDED, text)
         if self._is_refused:
-            raise _overloaded()
+            raise overloaded()
         data = bytes(self._unread)
         self._unread.clear()
         self._kept += len(data)
@@ -133,7 +147,7 @@ class Exchange(ABC):
         """Declare how many bytes of the request the reader still holds, or raise `RpcError`."""
         self._kept = size
         if not self._settle():
-            raise _overloaded()
+            raise overloaded()
 
     async def send(self, data: bytes) -> None:
         """Send a part of the response body, and wait while the client is behind.
@@ -200,5 +214,6 @@ class Exchange(ABC):
             self._changed.unpark_all()
 
 
-def _overloaded() -> RpcError:
+def overloaded() -> RpcError:
+    """Return the error for a request that was refused without any effect."""
     return RpcError(Code.RESOURCE_EXHAUSTED, "etcdserver: too many requests")

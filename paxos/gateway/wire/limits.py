@@ -11,6 +11,9 @@ MIB = 1024 * KIB
 CALL_BYTES = 8 * KIB
 """What an open call counts against the budget besides its data. This bounds the number of calls."""
 
+BULK_BYTES = 16 * KIB
+"""Socket reads and writes to the store count as bulk traffic from this size on."""
+
 WINDOW_BYTES = 256 * KIB
 """How far a client may send ahead of a handler, and a connection's handlers ahead of the socket."""
 

@@ -51,12 +51,14 @@ class Connection:
         peer: What the TLS handshake proved about the client, or None.
         state: Data that the handlers keep for the lifetime of the connection.
         remote: The client's IP address.
+        local: The `host:port` at which the gateway accepted the connection.
     """
 
     tls: bool = False
     peer: Any = None
     state: dict[Any, Any] = field(default_factory=dict)
     remote: str = ""
+    local: str = ""
 
 
 @dataclass(slots=True, eq=False)
@@ -67,11 +69,13 @@ class Call:
         connection: The connection that carries the call.
         authority: The `host:port` that the client addressed, or "" if it named none.
         metadata: The request headers, by lower-case name.
+        query: The parameters in the URL of a page.
     """
 
     connection: Connection
     authority: str = ""
     metadata: Mapping[str, str] = field(default_factory=dict)
+    query: Mapping[str, list[str]] = field(default_factory=dict)
 
 
 # An instance of a class in `messages`. These classes are built at import, so they have no stubs.
@@ -84,7 +88,7 @@ Unary: TypeAlias = Callable[[Call, Message], Awaitable[Message]]
 Stream: TypeAlias = Callable[[Call, AsyncIterator[Message], Send], Awaitable[None]]
 # By gRPC path, such as "/etcdserverpb.KV/Put".
 Handlers: TypeAlias = Mapping[str, Unary | Stream]
-# Answers a GET request with an HTTP status and a JSON object.
-Page: TypeAlias = Callable[[Call], Awaitable[tuple[int, Mapping[str, Any]]]]
+# Answers a GET request with an HTTP status and a JSON object or plain text.
+Page: TypeAlias = Callable[[Call], Awaitable[tuple[int, Mapping[str, Any] | str]]]
 # By URL path, such as "/version".
 Pages: TypeAlias = Mapping[str, Page]

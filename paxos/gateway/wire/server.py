@@ -80,6 +80,7 @@ class _Server:
         self._stop = stop
         self._quota = ConnectionQuota[trio.CancelScope](_connections_allowed(limits))
         self._budget = Budget(limits.buffered_bytes_max)
+        self._bulk_turn = trio.Lock()
         self._handshaking: set[trio.CancelScope] = set()
 
     def cancel_handshakes(self) -> None:
@@ -126,6 +127,7 @@ class _Server:
     async def _converse(
         self, raw: trio.SocketStream, remote: str, account: Account, scope: trio.CancelScope
     ) -> None:
+        local = str(address.Address(*raw.socket.getsockname()[:2]))
         timeout_s = self._limits.handshake_timeout_s
         with trio.move_on_after(timeout_s) as handshake:
             stream, peer = await self._secure(raw) if self._secure else (raw, None)
@@ -139,8 +141,10 @@ class _Server:
         self._handshaking.remove(scope)
         self._quota.leave(scope)
         self._quota.take(scope, host)
-        connection = Connection(tls=self._secure is not None, peer=peer, remote=host)
-        link = Link(stream, connection, account, self._limits, self._stop, self._answer)
+        connection = Connection(tls=self._secure is not None, peer=peer, remote=host, local=local)
+        link = Link(
+            stream, connection, account, self._limits, self._stop, self._answer, self._bulk_turn
+        )
         await (Http2Connection if first.startswith(PREFACE) else Http1Connection)(link).run(first)
 
 

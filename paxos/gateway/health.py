@@ -1,0 +1,70 @@
+"""etcd's health probes and metrics page, which need no authentication."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
+from typing import Any
+
+from paxos.gateway.cluster import ETCD_VERSION
+from paxos.gateway.leader_probe import LeaderProbe
+from paxos.gateway.wire.rpc import Call, Page, Pages
+
+Checks = Mapping[str, Callable[[], Awaitable[bool]]]
+
+
+def pages(leader: LeaderProbe) -> Pages:
+    """Return ``/health``, ``/livez``, ``/readyz``, their single checks, and ``/metrics``."""
+    found: dict[str, Page] = {
+        "/health": partial(_health, leader),
+        "/metrics": partial(_metrics, leader),
+    }
+    probes: dict[str, Checks] = {
+        # A failed liveness probe restarts the gateway, which would not bring a replica back.
+        "/livez": {"serializable_read": _passes},
+        "/readyz": {
+            "data_corruption": _passes,  # a gateway stores nothing
+            "serializable_read": leader.reaches_replica,
+            "linearizable_read": leader.probe,
+        },
+    }
+    for path, checks in probes.items():
+        found[path] = partial(_probe, checks)
+        for name, check in checks.items():
+            found[f"{path}/{name}"] = partial(_probe, {name: check})
+    return found
+
+
+async def _passes() -> bool:
+    return True
+
+
+async def _health(leader: LeaderProbe, call: Call) -> tuple[int, Mapping[str, Any]]:
+    if "true" in call.query.get("serializable", ()):
+        reason = "" if await leader.reaches_replica() else "RANGE ERROR:no replica responds"
+    else:
+        reason = "" if await leader.probe() else "RAFT NO LEADER"
+    return 503 if reason else 200, {"health": "false" if reason else "true", "reason": reason}
+
+
+async def _probe(checks: Checks, call: Call) -> tuple[int, str]:
+    excluded = call.query.get("exclude", ())
+    results = {name: await check() for name, check in checks.items() if name not in excluded}
+    report = "".join(
+        f"[+]{name} ok\n" if passed else f"[-]{name} failed: the cluster did not serve it\n"
+        for name, passed in results.items()
+    )
+    if not all(results.values()):
+        return 503, report
+    return 200, f"{report}ok\n" if "verbose" in call.query else "ok\n"
+
+
+async def _metrics(leader: LeaderProbe, _call: Call) -> tuple[int, str]:
+    return 200, (
+        "# HELP etcd_server_has_leader 1 if this gateway reaches a leader with a quorum.\n"
+        "# TYPE etcd_server_has_leader gauge\n"
+        f"etcd_server_has_leader {await leader.has_leader():d}\n"
+        "# HELP etcd_server_version The etcd version that this gateway reports.\n"
+        "# TYPE etcd_server_version gauge\n"
+        f'etcd_server_version{{server_version="{ETCD_VERSION}"}} 1\n'
+    )
