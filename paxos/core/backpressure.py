@@ -11,9 +11,10 @@ from __future__ import annotations
 
 import sys
 from collections import deque
+from itertools import islice
 
 from paxos.core.ids import ClientId
-from paxos.core.messages import FreshRead, Read, Watch
+from paxos.core.messages import FreshRead, Level, Read, Watch
 from paxos.core.reads.staleness import TakenRead
 
 SMALL_ANSWER_BYTES_MAX = 1024
@@ -73,10 +74,12 @@ class Backpressure:
         self.congested.discard(client)
         waiting = self.deferred.pop(client, deque())
         if len(waiting) > RESUMED_MAX:
-            # Watches do not wait for a backlog of reads, but they leave half of the places to it.
-            watches = [each for each in waiting if type(each) is Watch][: RESUMED_MAX // 2]
-            moved = {each.number for each in watches}
-            waiting = deque([*watches, *(each for each in waiting if each.number not in moved)])
+            # A lock handover takes a watch and a session read, so those do not wait for a backlog
+            # of other reads. They leave half of the places to it.
+            control = (e for e in waiting if isinstance(e, Watch) or e.level is Level.SESSION)
+            first = list(islice(control, RESUMED_MAX // 2))
+            moved = {each.number for each in first}
+            waiting = deque([*first, *(each for each in waiting if each.number not in moved)])
         resumed = [waiting.popleft() for _ in range(min(len(waiting), RESUMED_MAX))]
         if waiting:
             self.deferred[client] = waiting

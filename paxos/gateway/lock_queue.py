@@ -78,7 +78,8 @@ class Queue:
                 await trio.sleep(RETRY_S)
 
     async def _load(self) -> None:
-        result = await self._kv.range(Range(*self._range))
+        # Any revision will do, because the copy follows all changes from there.
+        result = await self._kv.range(Range(*self._range), serializable=True)
         ordered = sorted(result.kvs, key=lambda each: each.create_revision)
         self.entries = OrderedDict((each.key, each) for each in ordered)
         self.revision = result.revision

@@ -200,8 +200,8 @@ class ConfigCopy(EdgeConfig):
         A copy needs no state quota, because the cluster's quota already limits it.
         """
 
-    def _decode_watch(self, query: bytes) -> tuple[str | tuple[str, ...], bool, int]:
-        pattern, exact, after = super()._decode_watch(query)
+    def _decode_watch(self, fields: Fields) -> tuple[str | tuple[str, ...], bool, int]:
+        pattern, exact, after = super()._decode_watch(fields)
         if self._store.revision < after <= self._untrue_through:
             raise form.compacted(after, self._store.oldest)
         # If ``after`` is the provisional revision of a pending write, start the watch at the

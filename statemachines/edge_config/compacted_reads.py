@@ -38,10 +38,10 @@ def changes_from(
         keys_max: The number of keys that may be checked for changes.
         bounds: Narrows the patterns.
     """
-    after, start = first - 1, max(first, store.oldest + 1)
+    after, start = first - 1, first if first > store.oldest else store.oldest + 1
     for pattern in patterns:
         if after >= store.oldest:
-            store.readers.pin(pattern, min(after, store.revision))
+            store.readers.pin(pattern, after)
             continue
         if (pin := store.readers.renew(pattern, after)) is not None:
             start = min(start, next(_retained(pin, after), start))

@@ -222,7 +222,7 @@ class EdgeConfig:
             return self._pack(_progress(store.revision, is_kv=is_kv))
         if is_kv:
             return self._watch_span(query, fields, touched_at)
-        pattern, exact, after = self._decode_watch(query)
+        pattern, exact, after = self._decode_watch(fields)
         if after > store.revision:
             self._watches.stir(query)
             return None  # this replica lags behind the one that sent the previous response
@@ -696,7 +696,7 @@ class EdgeConfig:
     def _changes(
         self, fields: Fields, pattern: str | tuple[str, ...], exact: bool, first: int
     ) -> Fields:
-        patterns = [(each, exact) for each in ((pattern,) if isinstance(pattern, str) else pattern)]
+        patterns = [(pattern, exact)] if type(pattern) is str else [(p, exact) for p in pattern]
         source, first = changes_from(self._store, patterns, first, self._limits.scan_max)
         return scan_changes(source, self._watches, self._limits, fields, pattern, exact, first)
 
@@ -738,8 +738,7 @@ class EdgeConfig:
 
     # --- watches ----------------------------------------------------------------------------------
 
-    def _decode_watch(self, query: bytes) -> tuple[str | tuple[str, ...], bool, int]:
-        fields = form.unpack_request(query)
+    def _decode_watch(self, fields: Fields) -> tuple[str | tuple[str, ...], bool, int]:
         if fields[1] == form.SINCE:
             return self._decode_since(fields)
         if fields[1] != form.WATCH:

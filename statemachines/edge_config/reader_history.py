@@ -71,9 +71,10 @@ class ReaderHistory:
 
     def pin(self, pattern: Pattern, after: int) -> None:
         """Retain the changes after a revision that has not been compacted yet."""
-        pin = self.pins.get(pattern)
-        if pin is not None:
-            pin.since, pin.lowest = min(pin.since, after), min(pin.lowest, after)
+        if pattern in self.pins:
+            pin = self.pins[pattern]
+            if after < pin.lowest or after < pin.since:
+                pin.since, pin.lowest = min(pin.since, after), min(pin.lowest, after)
             self.pins.move_to_end(pattern)
             return
         self.pins[pattern] = Pin(after)

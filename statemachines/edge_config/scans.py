@@ -88,8 +88,8 @@ def scan_changes(
         # changes of all other edges.
         return end, []
     # For the same reason, stop at the last matching change if that is cheap to find.
-    patterns = (pattern,) if isinstance(pattern, str) else pattern
-    last = max((store.last_change(each, exact, end - first) for each in patterns), default=0)
+    patterns = (pattern,) if type(pattern) is str else pattern
+    last = max([0, *[store.last_change(each, exact, end - first) for each in patterns]])
     budget = ResponseBudget(limits, limits.answer_items_max)
     is_since = fields[1] == form.SINCE
     (skip,) = fields[4 if is_since else 5 :] or (0,)

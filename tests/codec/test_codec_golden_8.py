@@ -9,7 +9,7 @@ from paxos.codec import configuration
 from paxos.core.config import Configuration
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.ids import Voter
-from paxos.core.messages import Activate, Malformed, Rehearse, Rehearsed
+from paxos.core.messages import Activate, Malformed, Rehearse, Rehearsed, UrgentSubmit
 from paxos.core.quorum import Quorums
 from paxos.core.versions import CHECKED_BYTES, ResultHash, for_batch
 
@@ -62,3 +62,10 @@ def test_held_configuration_bytes_are_unchanged():
         configuration.unpack(packed.replace(b"\xc3", b"\xc2"))
     with pytest.raises(ConfigurationInvalid, match="needs feature level 8"):
         configuration.unpack(packed.replace(b"\x08", b"\x07"))
+
+
+def test_urgent_submit_bytes_are_unchanged():
+    message = UrgentSubmit(7, 3, 1, "m", (b"r",))
+    frame = "0d 0000000000000007 0000000000000003 01 a16d c40172"
+    assert codec.encode(message) == bytes.fromhex(frame)
+    assert codec.decode(bytes.fromhex(frame)) == message

@@ -44,6 +44,13 @@ def test_reads_over_the_window_are_deferred_until_their_client_has_read() -> Non
     assert answered(cluster, CLIENT) == [1, 2, 3, 4]
 
 
+def test_health_probe_is_not_deferred() -> None:
+    cluster, leader, _ = with_large_value()
+    reads = [read(1), read(2), read(3), Read(4, Level.LOCAL, "", b"", 0)]
+    cluster.handle(leader, ReadsRequested([(CLIENT, each) for each in reads]))
+    assert answered(cluster, CLIENT) == [1, 2, 4]
+
+
 def test_watches_over_the_window_are_deferred_and_can_be_cancelled() -> None:
     cluster, leader, backpressure = with_large_value()
     watches = [Watch(number, "r", b"1", 0) for number in (1, 2, 3, 4)]

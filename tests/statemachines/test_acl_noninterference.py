@@ -204,6 +204,7 @@ def config_requests(rng: Random, revision: int) -> tuple[list[bytes], list[bytes
         leases.lease_query(lease),
         leases.position_query(key, rng.choice((None, prefix))),
         request(1, config_form.SINCE, ("open/", prefix), past),
+        request(1, config_form.DELETED, ("open/", prefix), past),
         request(1, config_form.NAMES, prefix, "", 1, None),
         request(1, config_form.DIGEST, prefix, "", None, None),
         request(1, QUOTA),
@@ -250,6 +251,7 @@ def kv_requests(rng: Random, revision: int) -> tuple[list[bytes], list[bytes]]:
         calls.read_query(kv.Txn(success=[operations[0]])),
         calls.encode(kv_form.PAGE, calls.to_range_op(read), flag),
         calls.changes_query(*span, past),
+        calls.changes_query(*span, past, 0, kv_form.BRIEF_CHANGES),
         calls.encode(kv_form.STATUS),
         request(2, config_form.GET, key_to_text(key), None),
     ]

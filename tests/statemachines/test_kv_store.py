@@ -79,7 +79,8 @@ def test_range_is_the_same_in_pages_and_in_a_transaction(limits, options, keys, 
     assert node.call("txn", Txn(success=[Range(**ALL, **options)])).results == (found,)
 
 
-def test_range_whose_revision_is_compacted_between_pages_starts_again():
+@pytest.mark.parametrize("fails_over", [False, True])
+def test_range_that_is_compacted_between_pages_starts_again_only_at_another_node(fails_over):
     node = filled(scan_max=2, keep_revisions=1)
     query = node.query
 
@@ -88,10 +89,12 @@ def test_range_whose_revision_is_compacted_between_pages_starts_again():
         answer = await query(*arguments)
         for key in (b"0", b"z"):
             node.apply(calls.write_command(Put(key)))
+        if fails_over:
+            node.machine.restore(list(node.machine.snapshot()))
         return answer
 
     node.query = query_then_write_twice
-    assert node.keys() == [b"0", b"a", b"b", b"c", b"d", b"z"]
+    assert b"".join(node.keys()) == (b"0abcdz" if fails_over else b"abcd")
 
 
 def test_transaction_reads_its_own_changes_but_conditions_and_old_revisions_do_not():

@@ -306,7 +306,8 @@ class ReadHandler:
             self._serve(client, read, out)
 
     def _serve(self, client: ClientId, read: Read, out: list[Effect]) -> None:
-        if client in self.backpressure.congested:
+        # A read of no state machine is a health probe or a barrier, and has a small response.
+        if client in self.backpressure.congested and read.machine:
             self.backpressure.defer(client, read)
             return
         name = ""

@@ -14,7 +14,6 @@ import trio
 
 from paxos.gateway.wire import grpc_format, json_format
 from paxos.gateway.wire.exchange import Exchange, Headers
-from paxos.gateway.wire.limits import BULK_BYTES
 from paxos.gateway.wire.methods import BY_PATH, BY_ROUTE, PARTIAL_SERVICES, Method
 from paxos.gateway.wire.rpc import (
     Call,
@@ -154,7 +153,9 @@ class _Call(ABC):
         call = _call_of(exchange, self._metadata)
         if not method.streams_responses:
             request = await self._read_only_request(method)
-            self._reply(await cast(Unary, handlers[method.path])(call, request))
+            response = await cast(Unary, handlers[method.path])(call, request)
+            await exchange.link.messages.wait(response.ByteSize())
+            self._reply(response)
             return
         exchange.is_endless = True
         if exchange.link.stop.is_set():
@@ -185,6 +186,7 @@ class _Call(ABC):
         data = await self._read(deadline)
         if data is not None:
             self._exchange.keep(len(self._splitter.buffer) + len(data))
+            await self._exchange.link.messages.wait(len(data))
         if await self._read(deadline) is not None:
             raise RpcError(Code.INVALID_ARGUMENT, "this method takes one request, but got several")
         if self._exchange.scope.cancel_called:
@@ -292,8 +294,7 @@ class _JsonCall(_Call):
 
     async def _send(self, response: Message) -> None:
         self._start(200)
-        if response.ByteSize() >= BULK_BYTES:
-            await self._exchange.link.pace()  # many watchers may have to encode the same event
+        await self._exchange.link.messages.wait(response.ByteSize())
         # Some clients parse each HTTP chunk on its own, so a message is never split or joined.
         line = json_format.dump({"result": json_format.to_object(response)}) + b"\n"
         await self._exchange.send(line)

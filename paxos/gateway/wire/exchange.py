@@ -19,6 +19,25 @@ READ_BYTES = 64 * 1024
 """The size of one socket read. It bounds the work for one connection in a turn of the loop."""
 
 
+class Pacer:
+    """Spreads bulk work over turns of the event loop.
+
+    A small call takes many turns. If each turn had bulk work of every busy connection, a lease
+    could expire before its renewal is read.
+    """
+
+    def __init__(self) -> None:
+        self._lock = trio.Lock()
+
+    async def wait(self, size: int) -> None:
+        """Wait until `size` bytes may be processed."""
+        if size >= BULK_BYTES:
+            with trio.CancelScope(shield=True):  # the caller holds data that must not be lost
+                async with self._lock:
+                    for _ in range(size // READ_BYTES):
+                        await trio.lowlevel.checkpoint()
+
+
 @dataclass(frozen=True, slots=True)
 class Link:
     """An accepted connection, and what its HTTP implementation needs from the server.
@@ -30,7 +49,9 @@ class Link:
         limits: The server's limits.
         stop: Set when a graceful shutdown begins.
         answer: Reads a request and sends its response.
-        bulk_turn: The lock behind ``pace``, which all connections share.
+        reads: Paces the socket reads of all connections.
+        messages: Paces decoding and encoding. A read must not queue behind that work, because the
+            connection may also carry lease renewals.
     """
 
     stream: trio.abc.Stream
@@ -39,23 +60,14 @@ class Link:
     limits: Limits
     stop: trio.Event
     answer: Callable[[Exchange], Awaitable[None]]
-    bulk_turn: trio.Lock
+    reads: Pacer
+    messages: Pacer
 
     async def receive(self) -> bytes:
         """Return the next bytes from the client, or b"" if it has closed the connection."""
         data = bytes(await self.stream.receive_some(READ_BYTES))
-        if len(data) >= BULK_BYTES:
-            await self.pace()
+        await self.reads.wait(len(data))
         return data
-
-    async def pace(self) -> None:
-        """Wait for a turn of the event loop in which no other connection processes bulk data.
-
-        A small call takes several turns, so their length must not grow with the busy connections.
-        """
-        with trio.CancelScope(shield=True):  # the caller holds data that must not be lost
-            async with self.bulk_turn:
-                pass
 
 
 class Exchange(ABC):

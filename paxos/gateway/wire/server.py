@@ -11,7 +11,7 @@ from typing import TypeAlias
 import trio
 
 from paxos.gateway.wire import dispatch
-from paxos.gateway.wire.exchange import READ_BYTES, Link
+from paxos.gateway.wire.exchange import READ_BYTES, Link, Pacer
 from paxos.gateway.wire.http1 import Http1Connection
 from paxos.gateway.wire.http2 import Http2Connection
 from paxos.gateway.wire.http2_session import PREFACE
@@ -80,7 +80,7 @@ class _Server:
         self._stop = stop
         self._quota = ConnectionQuota[trio.CancelScope](_connections_allowed(limits))
         self._budget = Budget(limits.buffered_bytes_max)
-        self._bulk_turn = trio.Lock()
+        self._pacers = Pacer(), Pacer()
         self._handshaking: set[trio.CancelScope] = set()
 
     def cancel_handshakes(self) -> None:
@@ -143,7 +143,7 @@ class _Server:
         self._quota.take(scope, host)
         connection = Connection(tls=self._secure is not None, peer=peer, remote=host, local=local)
         link = Link(
-            stream, connection, account, self._limits, self._stop, self._answer, self._bulk_turn
+            stream, connection, account, self._limits, self._stop, self._answer, *self._pacers
         )
         await (Http2Connection if first.startswith(PREFACE) else Http1Connection)(link).run(first)
 

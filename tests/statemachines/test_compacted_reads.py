@@ -1,0 +1,154 @@
+"""Watches and paged reads whose revision is compacted while they run."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from paxos.core.config import FEATURE_DELETIONS
+from paxos.core.state_machine import CommandFailed
+from statemachines.edge_config import client, deletions, reader_history
+from statemachines.edge_config.kv import calls, requests
+from statemachines.edge_config.kv.types import DeleteRange, LargeEvent, Put, Range, Txn
+from statemachines.edge_config.reader_history import PERIOD, RETENTION_FACTOR
+from tests.statemachines.kv_node import KvNode
+
+QUOTA = 5000
+
+
+def write(node, *operations):
+    for operation in operations:
+        node.machine.apply(calls.write_command(operation), node.stamp())
+
+
+def burst(node, count=20):
+    write(node, *[Put(b"big", bytes(1000))] * count)
+
+
+def started(**options):
+    """Return a store at revision 2."""
+    node = KvNode(history_bytes_max=QUOTA, **options)
+    write(node, Put(b"idle/a"))
+    return node
+
+
+def events(node, prefix, after=2):
+    answer = node.machine.watch(client.watch_query(prefix, after))
+    return [] if answer is None else [each.key for each in client.decode_watch(answer, 0).events]
+
+
+def assert_compacted(node, prefix):
+    with pytest.raises(CommandFailed, match=r"compacted.*oldest kept revision"):
+        events(node, prefix)
+
+
+def test_watcher_behind_the_quota_loses_nothing_and_replicas_stay_equal():
+    watched, other = started(), started()
+    assert events(watched, "big") == []
+    burst(watched)
+    burst(other)
+    assert events(watched, "big") == ["big"] * 20
+    assert_compacted(other, "big")
+    assert list(watched.machine.snapshot()) == list(other.machine.snapshot())
+
+
+def test_reader_beyond_the_limit_is_canceled_alone():
+    node = started()
+    assert events(node, "big") == events(node, "small") == []
+    write(node, Put(b"small"), Put(b"small"))
+    burst(node, 200)
+    assert node.machine._store.readers.size <= RETENTION_FACTOR * QUOTA
+    assert_compacted(node, "big")
+    assert events(node, "small") == ["small"] * 2
+
+
+def test_history_is_kept_while_it_is_read_and_freed_afterward():
+    node = started()
+    events(node, "big")
+    burst(node)
+    for is_read in (True, True, True, False, False):
+        node.time += PERIOD
+        write(node, Put(b"other"))
+        assert not is_read or len(events(node, "big")) == 20
+    assert not node.machine._store.readers.log
+    assert_compacted(node, "big")
+
+
+def test_number_of_pins_is_limited(monkeypatch):
+    monkeypatch.setattr(reader_history, "PINS_MAX", 2)
+    node = started()
+    for prefix in ("big", "x", "y"):
+        events(node, prefix)
+    burst(node)
+    assert_compacted(node, "big")
+
+
+def test_watch_of_an_untouched_range_resumes_at_a_restarted_replica():
+    node = started()
+    write(node, Put(b"gone/a"), DeleteRange(b"gone/a"))
+    burst(node)
+    node.machine.restore(list(node.machine.snapshot()))
+    write(node, Put(b"idle/a"))
+    assert events(node, "idle/") == ["idle/a"]
+    assert_compacted(node, "gone/")
+
+
+def test_explicit_compaction_also_applies_to_readers():
+    node = started()
+    events(node, "big")
+    burst(node)
+    node.apply(client.compact_command(10))
+    assert_compacted(node, "big")
+    assert_compacted(node, "idle/")
+
+
+def test_snapshot_below_the_feature_level_has_no_deletions():
+    node = started(feature=FEATURE_DELETIONS - 1)
+    burst(node)
+    assert deletions.RECORD.encode() not in b"".join(node.machine.snapshot())
+
+
+def test_brief_changes_omit_only_large_values():
+    node = started()
+    write(node, Put(b"a", bytes(20_000)), Put(b"b", b"small"))
+    large, small = node.call("changes", b"a", b"c", 2, wait=True, brief=True).events
+    assert (type(large), large.kv.key, small.kv.value) == (LargeEvent, b"a", b"small")
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_reads_match_a_store_that_never_compacts_or_report_the_compaction(seed, monkeypatch):
+    monkeypatch.setattr(deletions, "DELETIONS_MAX", 5)
+    rng, served = random.Random(seed), 0
+    node, whole = KvNode(keep_revisions=2, history_bytes_max=900), KvNode()
+    keys = [f"{path}/{name}".encode() for path in "abcd" for name in ("1", "2", "/3")]
+    for step in range(300):
+        operations = [
+            rng.choice([Put(key, b"%d" % step), Put(key), DeleteRange(key)])
+            for key in rng.sample(keys, rng.choice([1, 1, 3]))
+        ]
+        node.time = whole.time = step * PERIOD // 20
+        for each in (node, whole):
+            write(each, Txn(success=operations))
+        if rng.random() < 0.02:
+            node.machine.restore(list(node.machine.snapshot()))
+        store, path = node.machine._store, rng.choice("abcd")
+        at = max(1, store.revision - rng.choice([1, 4, 8, 30]))
+        span = rng.choice([(f"{path}/".encode(), f"{path}0".encode()), (rng.choice(keys), b"")])
+        for query in (
+            calls.changes_query(*span, at),
+            calls.encode(requests.PAGE, calls.to_range_op(Range(*span, revision=at)), True),
+            client.range_query(f"{path}/", revision=at),
+            client.since_query([f"{path}/", "d/1"], at),
+        ):
+            try:
+                answer = node.machine.query(query)
+            except CommandFailed as failure:
+                answer = str(failure)
+            if isinstance(answer, str):
+                assert answer.startswith("compacted")
+                assert at < store.oldest
+            else:
+                assert answer == whole.machine.query(query)
+                served += at < store.oldest
+    assert served > 100
