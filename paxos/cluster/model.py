@@ -80,7 +80,7 @@ KEYS: Mapping[str, Mapping[str, str]] = {
         "sessions_max": ("session limit (LRU), default 10,000; must match on all nodes"),
         "session_requests_max": ("open requests limit, default 10,000; must match on all nodes"),
         "reads_max": ("maximum pending reads per client connection, default 10,000"),
-        "watches_max": ("maximum pending watches per client connection, default 1,000"),
+        "watches_max": ("maximum pending watches per client connection, default 20,000"),
         "routes_max": ("maximum sessions awaiting results per client connection, default 8"),
         "snapshot_log_bytes": (
             "log size between snapshots, default 8 MiB; keep equal on all nodes"

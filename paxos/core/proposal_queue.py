@@ -32,9 +32,6 @@ SHARE_BYTES = 8 * 1024
 This is also the minimum size of the heavy writers' shared slot.
 """
 
-URGENT_BYTES_MAX = 64 * 1024
-"""The limit on a connection's outstanding urgent submissions. Further ones get no precedence."""
-
 MEMORY_S = 1.0
 """How long a heavy or light writer is remembered as such, in seconds."""
 
@@ -99,14 +96,10 @@ class ProposalQueue:
         self.waiting_bytes += size
         self._outstanding[client] = self._outstanding.get(client, 0) + size
 
-    def add_urgent(self, client: ClientId, submission: bytes) -> bool:
-        """Queue a submission ahead of its connection's bulk writes, unless it exceeds the limit."""
+    def urgent_lane(self, client: ClientId) -> ClientId:
+        """Return the ID under which to queue a connection's urgent submission."""
         is_heavy = client in self._heavy or self._outstanding.get(client, 0) > SHARE_BYTES
-        lane = ~client if is_heavy else client
-        if self._outstanding.get(lane, 0) + len(submission) > URGENT_BYTES_MAX:
-            return False
-        self.add(lane, submission)
-        return True
+        return ~client if is_heavy else client
 
     def __iter__(self) -> Iterator[bytes]:
         """Iterate over all queued submissions."""

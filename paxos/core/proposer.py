@@ -377,12 +377,12 @@ class Proposer:
             False if the queue is full. The client must retry later.
         """
         attempt = self._attempt
-        if is_urgent and attempt.pending.add_urgent(client, submission):
-            return True
         total = attempt.pending.waiting_bytes + len(submission)
         if attempt.pending.waiting_bytes and total > self._limits.pending_bytes_max:
             return False  # an empty queue admits any size, so large submissions cannot starve
-        attempt.pending.add(client, submission)
+        attempt.pending.add(
+            attempt.pending.urgent_lane(client) if is_urgent else client, submission
+        )
         return True
 
     def forget(self, client: ClientId) -> None:

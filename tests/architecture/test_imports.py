@@ -78,6 +78,7 @@ LINES = (
             "paxos._compat",
             # One msgpack packer per thread. Its output does not depend on the thread.
             "paxos.codec.packer",
+            "paxos.core.config.FEATURE_DELETIONS",
             "paxos.core.config.FEATURE_EXACT_REQUESTS",
             "paxos.core.config.FEATURE_HIDDEN_PATHS",
             "paxos.core.config.FEATURE_KV",
@@ -85,6 +86,7 @@ LINES = (
             "paxos.core.config.FEATURE_SCHEDULER",
             "paxos.core.errors",
             "paxos.core.state_machine",
+            "paxos.core.urgency",
             "paxos.errors",  # recipes tell a request that timed out from one that was rejected
             "paxos.input",
             "statemachines",

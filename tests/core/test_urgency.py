@@ -9,9 +9,8 @@ from paxos.core.backpressure import RESUMED_MAX, Backpressure
 from paxos.core.client import WINDOW_BYTES
 from paxos.core.client_events import Connected, Disconnected, Ended, Transmit
 from paxos.core.config import FEATURE_URGENT
-from paxos.core.limits import Limits
 from paxos.core.messages import Level, Overloaded, Read, Results, Submit, UrgentSubmit, Watch
-from paxos.core.proposal_queue import URGENT_BYTES_MAX, ProposalQueue
+from paxos.core.proposal_queue import ProposalQueue
 from paxos.core.urgency import Handover, Urgent
 from tests.core.slot_queue import Pipe
 from tests.core.test_client import FAR, A, B, done, opened
@@ -100,20 +99,20 @@ def test_leader_proposes_a_renewal_ahead_of_all_heavy_writers():
     queue = ProposalQueue(len(BULK))
     for client in [*range(1, 9)] * 2:
         queue.add(client, BULK)
-    assert queue.add_urgent(8, b"renew")
+    queue.add(queue.urgent_lane(8), b"renew")
     assert b"renew" in queue.take(0).submissions + queue.take(0).submissions
-    assert queue.add_urgent(8, b"again")
+    queue.add(queue.urgent_lane(8), b"again")
     queue.forget(8)
     assert b"again" not in list(queue)
 
 
-def test_full_leader_admits_urgent_submissions_up_to_their_own_limit():
+def test_urgent_submission_leaves_only_the_queue_of_a_heavy_writer():
     proposer = Pipe({}, 0.001).proposer
-    for _ in range(Limits().pending_bytes_max // len(BULK)):
-        assert proposer.submit(1, BULK)
-    assert not proposer.submit(1, b"small")
-    assert proposer.submit(1, bytes(URGENT_BYTES_MAX), True)
-    assert not proposer.submit(1, b"excess", True)
+    for client, submission in ((1, BULK), (2, b"light"), (3, b"other")):
+        proposer.submit(client, submission)
+    proposer.submit(1, b"renew 1", True)
+    proposer.submit(2, b"renew 2", True)
+    assert list(proposer.pending) == [BULK, b"light", b"renew 2", b"other", b"renew 1"]
 
 
 def test_deferred_watch_is_resumed_ahead_of_a_backlog_of_reads():

@@ -7,7 +7,8 @@ from contextlib import AsyncExitStack, asynccontextmanager
 import pytest
 import trio
 
-from paxos.gateway import locks
+from paxos.errors import RequestRefused
+from paxos.gateway import lock_queue, locks
 from paxos.gateway.wire.rpc import Code, RpcError
 from statemachines.edge_config.kv.client import KvClient
 from statemachines.edge_config.kv.types import KeyCompacted
@@ -238,3 +239,41 @@ async def test_observer_sees_each_leader_and_proclamation_but_no_candidate():
         assert [(await observer.receive()).kv.value for _ in range(2)] == [b"b", b"c"]
         assert await gateway.error("Proclaim", leader=first) == (2, "election: not leader")
         assert await gateway.error("Resign") == (2, '"leader" field must be provided')
+
+
+async def test_observers_share_one_queue_and_further_names_are_refused_at_the_limit(monkeypatch):
+    monkeypatch.setattr(lock_queue, "QUEUES_MAX", 1)
+    async with running() as gateway, AsyncExitStack() as stack:
+        await grant(gateway, 1)
+        leader = (await gateway.call("Campaign", name=b"e", lease=1, value=b"0")).leader
+        observers = [await stack.enter_async_context(gateway.stream("Observe")) for _ in range(3)]
+        for each in observers:
+            await each.send(name=b"e")
+            await each.finish()
+            assert (await each.receive()).kv.value == b"0"
+        for value in (b"1", b"2"):
+            await gateway.call("Proclaim", leader=leader, value=value)
+        for each in observers:
+            assert [(await each.receive()).kv.value for _ in range(2)] == [b"1", b"2"]
+        code, text = await gateway.error("Lock", name=b"l", lease=1)
+        assert (code, "use another gateway" in text) == (Code.RESOURCE_EXHAUSTED, True)
+        assert not await version(gateway, 1)
+
+
+async def test_lock_is_handed_over_while_the_replica_refuses_watches(monkeypatch):
+    changes, refused = KvClient.changes, trio.Event()
+
+    async def without_watches(*arguments, wait):
+        if wait:
+            refused.set()
+            raise RequestRefused("too many watches of this client wait")
+        return await changes(*arguments, wait=False)
+
+    async with running() as gateway:
+        await grant(gateway, 2)
+        held = await gateway.call("Lock", name=b"l", lease=1)
+        monkeypatch.setattr(KvClient, "changes", without_watches)
+        async with waiting(gateway, 2) as second:
+            await refused.wait()
+            await gateway.call("Unlock", key=held.key)
+            assert (await second.receive()).key == b"l/2"

@@ -11,6 +11,7 @@ from structlog.testing import capture_logs
 from trio.testing import wait_all_tasks_blocked
 
 from paxos import errors
+from paxos.client.client import Client
 from paxos.gateway import leader_probe, leases
 from paxos.gateway.errors import NO_LEADER, TIMED_OUT, to_rpc_error
 from paxos.gateway.wire.rpc import Code, RpcError
@@ -28,7 +29,7 @@ async def page(gateway, path):
             f"GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n".encode()
         )
         head, _, body = b"".join([chunk async for chunk in stream]).partition(b"\r\n\r\n")
-    return int(head.split()[1]), json.loads(body)
+    return int(head.split()[1]), json.loads(body) if b"/json" in head else body.decode()
 
 
 async def test_key_written_through_either_api_is_read_by_the_other_at_the_same_revision():
@@ -259,3 +260,25 @@ async def test_leader_is_reported_as_soon_as_it_is_back_and_a_late_failure_is_ig
         assert await probe.has_leader()
         slow_probe_may_fail.set()
     assert await probe.has_leader()
+
+
+async def test_without_a_quorum_liveness_probes_and_serializable_transactions_work(monkeypatch):
+    read = Client.read
+
+    async def without_quorum(*arguments, level="linearizable", **options):
+        if level == "linearizable":
+            raise errors.RequestRefused("no quorum")
+        return await read(*arguments, level=level, **options)
+
+    stale, fresh = ({"request_range": {"key": b"a", "serializable": s}} for s in (True, False))
+    async with running() as gateway:
+        assert await page(gateway, "/readyz") == (200, "ok\n")
+        assert "[+]linearizable_read ok" in (await page(gateway, "/readyz?verbose"))[1]
+        monkeypatch.setattr(Client, "read", without_quorum)
+        for path in ("/livez", "/health?serializable=true", "/readyz?exclude=linearizable_read"):
+            assert (await page(gateway, path))[0] == 200
+        for path in ("/health", "/readyz", "/readyz/linearizable_read"):
+            assert (await page(gateway, path))[0] == 503
+        assert "\netcd_server_has_leader 0\n" in (await page(gateway, "/metrics"))[1]
+        assert (await gateway.call("Txn", success=[stale])).succeeded
+        assert (await gateway.error("Txn", success=[stale], failure=[fresh]))[1] == NO_LEADER

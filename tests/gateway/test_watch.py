@@ -418,3 +418,18 @@ def test_index_and_parents_agree_with_the_definition_of_a_range(ranges, key):
     matching = [keys for keys in ranges if keys.has(key)]
     assert sorted(index.ranges_with(key)) == sorted(set(matching) - set(ranges[::3]))
     assert all(parent.has(key) for keys in matching for parent in keys.parents())
+
+
+@virtual
+async def test_watch_on_a_wide_feed_fetches_its_large_values(monkeypatch):
+    monkeypatch.setattr(watch_feeds, "NARROW_FEEDS_MAX", 0)
+    store, values = Store(), [b"small", bytes(20_000), b"again", b"last"]
+    async with service_of(store) as open_stream:
+        stream = open_stream()
+        await stream.create(b"a", prev_kv=True)
+        for value in values:
+            await wait_all_tasks_blocked()
+            await store.kv.put(Put(b"a", value))
+        events = [event for each in await stream.drain() for event in each.events]
+    assert [each.kv.value for each in events] == values
+    assert [each.prev_kv.value for each in events[1:]] == values[:-1]
