@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import pytest
 import trio
+from trio.testing import trio_test
 
 from statemachines.edge_config.client import EdgeConfigClient, RevisionCompacted
 from tests.edge.sites import Cluster, edge_of, settled
 
 
+@trio_test
 async def test_resynchronization_ends_only_the_watches_of_changed_keys(tmp_path):
     cluster = Cluster(tmp_path / "cluster")
     async with cluster.up() as client:
@@ -32,6 +34,7 @@ async def test_resynchronization_ends_only_the_watches_of_changed_keys(tmp_path)
                         await anext(edge.config.watch(f"site-7/{key}", after=after))
 
 
+@trio_test
 async def test_connected_edge_follows_a_burst_above_its_rate_limit(tmp_path):
     cluster = Cluster(tmp_path / "cluster")
     async with cluster.up() as client, edge_of(cluster.url, tmp_path / "edge", rate=1000) as edge:

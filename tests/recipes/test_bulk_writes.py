@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import trio
+from trio.testing import trio_test
 
 from paxos import service
 from statemachines.edge_config import EdgeConfig
@@ -11,6 +12,7 @@ from statemachines.edge_config.client import EdgeConfigClient, put_command
 BACKLOG = [put_command("big", bytes(10**6))] * 40
 
 
+@trio_test
 async def test_lock_is_taken_renewed_and_released_ahead_of_queued_writes():
     file = service.memory_cluster(1)
     async with (
