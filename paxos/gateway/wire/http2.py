@@ -11,8 +11,8 @@ from h2.errors import ErrorCodes
 from h2.exceptions import ProtocolError, StreamClosedError
 
 from paxos.gateway.wire.exchange import Exchange, Headers, Link
-from paxos.gateway.wire.http2_session import Session
-from paxos.gateway.wire.limits import MIB, WINDOW_BYTES
+from paxos.gateway.wire.http2_session import INITIAL_WINDOW_BYTES, Session
+from paxos.gateway.wire.limits import BULK_BYTES, MIB, WINDOW_BYTES
 from paxos.gateway.wire.outbox import Outbox
 from transports.rejection_log import note_refusal
 
@@ -22,6 +22,10 @@ or headers. Response bodies pause much earlier, so a client that reads does not 
 
 DISCARDED_BYTES_MAX = 1024 * MIB
 """The window for the rest of a JSON request that has already been answered."""
+
+UPLOAD_BYTES = MIB
+"""The window that the large requests of a connection share. A lease renewal on that connection
+waits behind all the data that the client is allowed to send."""
 
 SETTINGS_COST = 100
 """How many resets a SETTINGS frame counts as, since it can cost time for every open stream."""
@@ -33,6 +37,7 @@ class Http2Connection:
     def __init__(self, link: Link) -> None:
         self.link = link
         self.session = Session(link.limits)
+        self.uploading: set[_Stream] = set()  # unfinished requests that needed a larger window
         self._outbox = Outbox(link.stream)
         self._streams: dict[int, _Stream] = {}
         self._sendable: dict[_Stream, None] = {}  # streams with unsent data, in round-robin order
@@ -101,6 +106,7 @@ class Http2Connection:
         elif isinstance(event, events.DataReceived):
             stream.receive(event.data, event.flow_controlled_length)
         elif isinstance(event, events.StreamEnded):
+            self.uploading.discard(stream)
             stream.end()
         elif isinstance(event, events.WindowUpdated) and stream.unsent:
             self._sendable[stream] = None
@@ -126,6 +132,7 @@ class Http2Connection:
                     await stream.stop_request()
         finally:
             stream.close()
+            self.uploading.discard(stream)
             del self._streams[stream.id]
             if self._is_draining and not self._streams:
                 self._reading.cancel()
@@ -172,12 +179,12 @@ class _Stream(Exchange):
         self._owner = owner
         self._session = owner.session
         self._trailers: Headers | None = None
-        self._window_used = 0
+        self._window = INITIAL_WINDOW_BYTES
         self._is_abandoned = False
 
     def receive(self, data: bytes, window_used: int) -> None:
         """Add a DATA frame to the request body."""
-        self._window_used += window_used
+        self._window -= window_used
         self.feed(data)
 
     def abandon(self) -> None:
@@ -189,9 +196,14 @@ class _Stream(Exchange):
         self._notify()
 
     def _on_read(self) -> None:
-        if self.is_open and self._window_used >= WINDOW_BYTES // 2:
-            self._session.increment_flow_control_window(self._window_used, self.id)
-            self._window_used = 0
+        uploading = self._owner.uploading
+        if not self.is_open or (self._window > INITIAL_WINDOW_BYTES // 2 and self not in uploading):
+            return
+        uploading.add(self)
+        share = max(BULK_BYTES, min(WINDOW_BYTES, UPLOAD_BYTES // len(uploading)))
+        if self._window <= share // 2:
+            self._session.increment_flow_control_window(share - self._window, self.id)
+            self._window = share
             self._owner.collect()
 
     def start(self, status: int, headers: Headers) -> None:

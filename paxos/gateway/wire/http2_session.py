@@ -12,12 +12,15 @@ from h2.exceptions import DenialOfServiceError, FrameTooLargeError, ProtocolErro
 from h2.settings import SettingCodes, Settings
 
 from paxos.gateway.wire.header_compression import CachingDecoder, StatelessEncoder
-from paxos.gateway.wire.limits import MIB, WINDOW_BYTES, Limits
+from paxos.gateway.wire.limits import MIB, Limits
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 
 CONNECTION_WINDOW_BYTES = 16 * MIB
 """This window is refilled on receipt, so that a stalled call does not block the other calls."""
+
+INITIAL_WINDOW_BYTES = 65_535
+"""The window of a new stream. It cannot be lower, because clients assume it until our SETTINGS."""
 
 SETTINGS_PER_READ_MAX = 32
 """A SETTINGS frame can cost time for every open stream. Clients send a few per connection."""
@@ -58,7 +61,7 @@ class Session(H2Connection):
             initial_values={
                 SettingCodes.MAX_CONCURRENT_STREAMS: limits.streams_max,
                 SettingCodes.MAX_HEADER_LIST_SIZE: limits.header_bytes_max,
-                SettingCodes.INITIAL_WINDOW_SIZE: WINDOW_BYTES,
+                SettingCodes.INITIAL_WINDOW_SIZE: INITIAL_WINDOW_BYTES,
             },
         )
         self.encoder = StatelessEncoder()

@@ -209,7 +209,9 @@ async def test_handler_that_does_not_read_stops_the_client_after_one_window():
         stream = client.open(WATCH, watch(b"wait"), end=False)
         await client.ping()
         await until(lambda: served.toys.waiting)
-        await client.upload(stream, bytes(WINDOW_BYTES - len(watch(b"wait"))), end=False)
+        await client.upload(
+            stream, bytes(http2_session.INITIAL_WINDOW_BYTES - len(watch(b"wait"))), end=False
+        )
         assert (await client.call(PUT, put())).status == OK
         assert client.http.local_flow_control_window(stream) == 0
 
@@ -231,3 +233,14 @@ async def test_repeated_header_block_is_decoded_with_the_current_table():
         for token in tokens:
             await client.call(PUT, put(), {"token": token})
         assert [call.metadata["token"] for call in served.toys.calls] == tokens
+
+
+async def test_large_requests_of_a_connection_share_one_upload_window():
+    async with port() as served:
+        client = await served.http2()
+        start = (b"\0" + (10**6).to_bytes(4)).ljust(http2_session.INITIAL_WINDOW_BYTES)
+        for _ in range(16):
+            stream = client.open(PUT, end=False)
+            await client.upload(stream, start, end=False)
+        await client.until(lambda: client.http.local_flow_control_window(stream))
+        assert client.http.local_flow_control_window(stream) < WINDOW_BYTES // 2
