@@ -29,6 +29,7 @@ from statemachines.config_copy.requests import Item, decode_since_part, since_qu
 from statemachines.edge_config.format import FORMAT_WITH_LEASES, EdgeConfigLimits
 from statemachines.edge_config.machine import EdgeConfig
 from statemachines.edge_config.mvcc import KEY
+from statemachines.edge_config.reader_history import ReaderHistory
 
 TIMEOUT_S: Final = 10.0
 COMMAND_BYTES_MAX: Final = 4096
@@ -110,12 +111,16 @@ class Cluster(Host):
         if self.replica is not None:
             self.replica.append(command, at)
         changes: list[Item] = []
+        # This query of all keys must not make the store retain history for the edges.
+        store = self.machine._store
+        readers, store.readers = store.readers, ReaderHistory()
         while True:
             query = since_query([""], len(self.revisions) - 1, FORMAT_WITH_LEASES, len(changes))
             _, part, has_more = decode_since_part(self.machine.query(query))
             changes += part
             if not has_more:
                 break
+        store.readers = readers
         if changes:
             self.revisions.append(changes)
             self.acknowledged_at.append(elapsed())

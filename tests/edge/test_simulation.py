@@ -13,6 +13,7 @@ from jepsen_like.edge_sim import program
 from jepsen_like.edge_sim.simulation import simulate
 from paxos.edge import failures, follower, resync, uploader
 from statemachines.config_copy.views import Views
+from statemachines.edge_config import machine
 
 
 def command(*arguments):
@@ -67,6 +68,8 @@ BUGS = {
         [
             (resync._Source, "watch", never_watch),
             (resync.Resynchronizer, "_fetched", property(lambda _: {}, lambda *_: None)),
+            # As at release 0.6.0, or beyond the limits of the history for readers.
+            (machine, "changes_from", lambda store, _, first, *__: (store, first)),
         ],
     ),
     "a download ignores concurrent changes": (
