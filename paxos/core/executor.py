@@ -267,8 +267,9 @@ class Executor:
                 if not self._results_digest:
                     self.versions.start(self._unpack(value.commands), self._stamp(0))
                 if self._timers.machines and self._has_calendar:
-                    jumped = self._moment.offset != before.offset
-                    self._timers.fire(self._moment.time, self._stamp, jumped)
+                    time, calendar = self._moment
+                    jumped = calendar - before.calendar != time - before.time
+                    self._timers.fire(time, self._stamp, jumped)
                 applied = self._apply_batch(slot, value)
             finally:
                 counter.value += taken
