@@ -137,7 +137,7 @@ COMMAND_GROUPS = {
         ),
         "worker": (
             "paxos.cli.worker.command:worker",
-            "Run a worker that executes a program for each task.",
+            "Run a worker for Python functions or for a program.",
         ),
         "node": ("paxos.cli.task.node:node", "List and drain worker nodes."),
     },
