@@ -48,6 +48,13 @@ def test_command_has_a_fixed_budget_and_the_host_keeps_its_own(limit: int) -> No
         host.submit(node).result()
 
 
+def test_search_finds_the_same_counter_at_any_depth() -> None:
+    def offset(depth: int) -> int:
+        return offset(depth - 1) if depth else recursion.locate_counter.__wrapped__()[1]
+
+    assert offset(0) == offset(50) == recursion.locate_counter()[1]
+
+
 def test_interpreter_without_the_counter_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(recursion, "_FIELDS_SEARCHED", 2)
     with pytest.raises(ConfigurationInvalid, match="recursion counter"):

@@ -10,7 +10,7 @@ from structlog.testing import capture_logs
 from trio.testing import MockClock
 
 from paxos.gateway.wire import dispatch, grpc_format, json_format, messages
-from paxos.gateway.wire.exchange import Link
+from paxos.gateway.wire.exchange import Link, Pacer
 from paxos.gateway.wire.http1 import Http1Connection
 from paxos.gateway.wire.http2 import Http2Connection
 from paxos.gateway.wire.http2_session import PREFACE
@@ -72,7 +72,16 @@ def connection(data: bytes) -> None:
     async def serve() -> None:
         toys, stream = _Toys(), _Replay(data)
         answer = partial(dispatch.answer, toys.handlers, toys.pages)
-        link = Link(stream, Connection(), Account(budget, list), LIMITS, trio.Event(), answer)
+        link = Link(
+            stream,
+            Connection(),
+            Account(budget, list),
+            LIMITS,
+            trio.Event(),
+            answer,
+            Pacer(),
+            Pacer(),
+        )
         kind = Http2Connection if data.startswith(PREFACE) else Http1Connection
         with trio.fail_after(1e9):
             await kind(link).run(await link.receive())

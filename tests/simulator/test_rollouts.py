@@ -8,7 +8,7 @@ from jepsen_like.sim.coverage import MARKS
 from jepsen_like.sim.plan import draw_plan_of
 from jepsen_like.sim.simulation import simulate
 
-SEEDS = (1, 3, 5, 7, 9, 15, 17, 20, 31, 38, 42, 49, 143, 524, 713, 990, 2095, 3696, 3708)
+SEEDS = (237, 3761, 3763, 3768, 3772, 3782, 3897, 3972)
 
 
 def rollouts(seeds):
@@ -22,7 +22,7 @@ def rollouts(seeds):
 def test_rollouts_reach_every_situation_around_a_version_change(request):
     wanted = {mark.name for mark in MARKS if mark.example == request.node.name}
     reached = {name for each in rollouts(SEEDS) for name, count in each.marks.items() if count}
-    assert len(wanted) == 7
+    assert len(wanted) == 11
     assert wanted <= reached
 
 

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from paxos.core.state_machine import CommandFailed, Guarded, Need, Ownership, Stamp
+from paxos.core.state_machine import CommandFailed, Guarded, Need, Ownership, Stamp, WorkerNeed
 from statemachines.common.requests import request
 from statemachines.edge_config import client as config
 from statemachines.edge_config import format as config_form
@@ -139,10 +139,10 @@ def test_command_to_the_task_log_touches_kinds_of_tasks(command: bytes, needs: l
     ("query", "needs"),
     [
         (request(1, task_form.GET, "t1"), [RESIZE]),
-        (request(1, task_form.EXPLAIN, "none"), [ANYWHERE]),
+        (request(1, task_form.EXPLAIN, "none"), [WorkerNeed("read")]),
         (request(1, task_form.LIST, 0, "resize", "", 0, 1), [RESIZE]),
         (request(1, task_form.LIST, 0, "", "", 0, 1), [Need("read")]),
-        (request(1, task_form.NODES), [ANYWHERE]),
+        (request(1, task_form.NODES), [WorkerNeed("read")]),
         (request(1, task_form.STATS), [ANYWHERE]),
         (request(1, task_form.WATCH, task_form.ONE_TASK, "t1", 0), [RESIZE]),
         (request(1, task_form.WATCH, task_form.WORK, "n", 1), [CLAIM]),
