@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from paxos.fleet.schemas import Schemas
     from paxos.fleet.sites import FleetClient
     from paxos.fleet.validating_config import ValidatingConfig
-    from paxos.tasks import Tasks
+    from paxos.tasks import TaskQueue
     from statemachines.edge_config.json_client import ConfigStore
     from statemachines.recipes.counter import Counter
     from statemachines.recipes.lease import Lease
@@ -44,11 +44,11 @@ class OffersRecipes:
         return ConfigStore(self)
 
     @cached_property
-    def tasks(self: RecipeClient) -> Tasks:
+    def tasks(self: RecipeClient) -> TaskQueue:
         """The task queue, which the cluster hosts as the state machine ``"tasks"``."""
-        from paxos.tasks import Tasks
+        from paxos.tasks import TaskQueue
 
-        return Tasks(self)
+        return TaskQueue(self)
 
     @property
     def checked_config(self: RecipeClient) -> ValidatingConfig:

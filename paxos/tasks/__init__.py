@@ -11,7 +11,7 @@ Example::
         assert await handle.result() == 3
 """
 
-from paxos.tasks.client import TaskHandle, Tasks, TaskStatus
+from paxos.tasks.client import TaskHandle, TaskQueue, TaskStatus
 from paxos.tasks.functions import TaskFunction, task
 from paxos.tasks.handlers import RunningTask, current_task
 from paxos.tasks.options import TaskOptions
@@ -32,9 +32,9 @@ __all__ = [
     "TaskLog",
     "TaskNotDone",
     "TaskOptions",
+    "TaskQueue",
     "TaskStatus",
     "TaskUnknown",
-    "Tasks",
     "WorkerOptions",
     "current_task",
     "task",

@@ -58,7 +58,7 @@ class TaskHandle(Generic[R]):
         id: The task ID, from which ``client.tasks.handle`` makes a handle in any process.
     """
 
-    def __init__(self, tasks: Tasks, function: TaskFunction[..., Any], task_id: str) -> None:
+    def __init__(self, tasks: TaskQueue, function: TaskFunction[..., Any], task_id: str) -> None:
         self.id = task_id
         self._tasks = tasks
         self._function = function
@@ -138,7 +138,7 @@ class _TimeLimited:
         )
 
 
-class Tasks:
+class TaskQueue:
     """The task queue of a trio or asyncio client.
 
     Args:

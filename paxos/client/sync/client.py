@@ -44,7 +44,7 @@ from statemachines.recipes import SECONDS
 
 if TYPE_CHECKING:
     from paxos.client.sync.fleet import Fleet, Rollouts, Schemas
-    from paxos.client.sync.tasks import Tasks
+    from paxos.client.sync.tasks import TaskQueue
 
 
 P = ParamSpec("P")
@@ -122,11 +122,11 @@ class Client(ClientFacade):
         return Config(self)
 
     @property
-    def tasks(self) -> Tasks:
+    def tasks(self) -> TaskQueue:
         """The task queue, which the cluster hosts as the state machine ``"tasks"``."""
-        from paxos.client.sync.tasks import Tasks
+        from paxos.client.sync.tasks import TaskQueue
 
-        return Tasks(self)
+        return TaskQueue(self)
 
     @property
     def checked_config(self) -> Config:

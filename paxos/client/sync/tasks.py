@@ -46,11 +46,11 @@ class TaskHandle(SyncWrapper[tasks.TaskHandle[R]], Generic[R]):
         return finished(self._awaited.cancel())
 
 
-class Tasks(SyncWrapper[tasks.Tasks]):
-    """The task queue of a blocking client; see ``paxos.tasks.Tasks``."""
+class TaskQueue(SyncWrapper[tasks.TaskQueue]):
+    """The task queue of a blocking client; see ``paxos.tasks.TaskQueue``."""
 
     def __init__(self, client: Client, machine: str = "tasks") -> None:
-        super().__init__(tasks.Tasks(AsyncAdapter(client), machine))
+        super().__init__(tasks.TaskQueue(AsyncAdapter(client), machine))
         self._client = client
         self._machine = machine
 
@@ -88,7 +88,7 @@ class Tasks(SyncWrapper[tasks.Tasks]):
         """Create or update a schedule that calls ``function``. Return its next occurrence."""
         return finished(self._awaited.schedule(when, function, *args, **kwargs))
 
-    unschedule = synchronous(tasks.Tasks.unschedule)
+    unschedule = synchronous(tasks.TaskQueue.unschedule)
 
     def worker(
         self, *functions: Source, **options: Unpack[WorkerOptions]
