@@ -16,10 +16,6 @@ from statemachines.task_log_client import TaskLogClient
 import paxos
 from paxos import typed
 from paxos.client.access import Access
-from paxos.core.config import FEATURE_KV
-from statemachines.edge_config.kv.client import KvClient
-from statemachines.edge_config.kv.types import Range
-from tests.golden import bank
 
 LEASES = range(1, 5)
 ETCD_LEASES = {"snapshot": 2**62, "tail": -7}
@@ -64,6 +60,11 @@ def _line(value: object, names: str) -> str:
 
 async def _take_level_7(client: paxos.Client) -> dict[str, Any]:
     """Read etcd's keys and leases, and the typed machines that have several versions."""
+    # Not at the top: releases without these modules load ``stock_machine`` from this file.
+    from statemachines.edge_config.kv.client import KvClient
+    from statemachines.edge_config.kv.types import Range
+    from tests.golden import bank
+
     kv = KvClient(client)
     keys = (await kv.range(Range(b"\0", b"\0"))).kvs
     leases = [await kv.time_to_live(lease, keys=True) for lease in ETCD_LEASES.values()]
@@ -84,7 +85,7 @@ async def take(client: paxos.Client) -> dict[str, Any]:
     acl = (await Access(client).everything()).rights
     feature = (await client.governing()).configuration.feature
     return {
-        **(await _take_level_7(client) if feature >= FEATURE_KV else {}),
+        **(await _take_level_7(client) if feature >= 7 else {}),
         "keys": [
             _line(item, "key value content_type create_revision mod_revision version time")
             for item in keys
