@@ -154,8 +154,7 @@ class LogDisk:
         require(
             damage is None or self._corrupted, 10, "n{}: crash seen as corruption: {}", node, damage
         )
-        survived = self._survived(loaded.records)
-        kept = loaded.records[: len(loaded.records) - len(survived)]
+        kept, survived = self._split(loaded)
         text = "n{} recovered {} records that differ from the {} that were durable"
         if damage is None and not loaded.compacted_through:
             found = list(kept)
@@ -192,15 +191,22 @@ class LogDisk:
             same = found is not None and found.value == held.value
             require(same, 10, text, self._identity.node, held.value, slot)
 
-    def _survived(self, records: Sequence[Record]) -> Sequence[Record]:
-        """Return the records that were unsynced at the last crash but survived it.
+    def _split(self, loaded: Loaded) -> tuple[Sequence[Record], Sequence[Record]]:
+        """Return the earlier records, and those that survived the last crash although unsynced.
 
-        They are the longest suffix of ``records`` that is a prefix of ``_in_doubt``.
+        The latter are the longest prefix of ``_in_doubt`` with which the log ends. Loading omits
+        the values of compacted slots, which a very slow fsync can have among them.
         """
-        for count in range(min(len(self._in_doubt), len(records)), 0, -1):
-            if list(records[-count:]) == self._in_doubt[:count]:
-                return records[-count:]
-        return ()
+        records, doubt = loaded.records, self._in_doubt
+        shown = [
+            index
+            for index, each in enumerate(doubt)
+            if not _says(each, 0) or _says(each, loaded.compacted_through)
+        ]
+        for count in range(min(len(shown), len(records)), 0, -1):
+            if list(records[-count:]) == [doubt[index] for index in shown[:count]]:
+                return records[:-count], doubt[: shown[count - 1] + 1]
+        return records, ()
 
     def stage(self, persist: Persist) -> None:
         """Queue a write in the writer."""
