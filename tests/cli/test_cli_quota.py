@@ -37,10 +37,13 @@ def test_status_warns_until_the_upgrade_and_then_reports_a_full_quota(tmp_path):
         assert "paxos quota --machine config" in " ".join(checked.stderr.split())
 
         # A replay must switch rules at the same slot as the first run did.
-        digest = cluster.wait_equal()
+        # The other nodes hold that run's state. An earlier digest would not do: it covers the slot,
+        # which advances if node 1 was the leader.
+        cluster.wait_equal()
         cluster.kill(1)
         cluster.start(1)
-        assert cluster.wait_equal() == digest
+        cluster.wait_equal()
+        assert "quota exceeded" in cluster("config", "put", "b", "1").stderr
         assert cluster("config", "delete", "a").exit_code == 0
         assert cluster("config", "put", "b", "1").exit_code == 0
         assert cluster("status", "--check").exit_code == 0

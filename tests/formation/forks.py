@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import atexit
 import multiprocessing
 import os
 import sys
@@ -54,4 +55,8 @@ def _run(words: Sequence[str], environment: Mapping[str, str], log: Path, writes
     for name in ("write", "rename", "remove", "create_log"):
         setattr(files._RealFiles, name, crashing(getattr(files._RealFiles, name)))
     sys.argv = ["paxos", *words]
-    main()
+    try:
+        main()
+    finally:
+        # A forked process skips the exit handlers, one of which flushes a node's last lines.
+        atexit._run_exitfuncs()
