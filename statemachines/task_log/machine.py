@@ -481,8 +481,12 @@ class TaskLog:
             self._rules.settle_node(lapsed)
             self._nodes.forget(lapsed.spec.name)
         drained = before is not None and before.drained
+        # A worker that keeps restarting must not get the same tasks reserved again each time.
+        old = self._nodes.seat(before.registration) if before and before.state == LIVE else None
+        stalled = old is not None and (old.stalled or bool(old.reserved))
         registration = self._store.next_revision()
         self._rules.put_node(NodeRecord(spec, registration, LIVE, drained, until, 0), notify=True)
+        self._nodes.seat(registration).stalled = stalled
         self._rules.sweep_all()
         return FORMAT, registration, until, drained
 
@@ -492,7 +496,7 @@ class TaskLog:
         validation.check_worker(kinds, slots)
         answer = self._register(fields[:4])
         seat = self._nodes.seat(answer[1])
-        seat.reset_worker()
+        seat.lacks = ()
         seat.kinds, seat.slots = None if kinds is None else dict.fromkeys(kinds), slots
         return answer
 

@@ -64,7 +64,7 @@ class Seat:
         kinds: The task kinds that the worker declared, as an ordered set, or None for any.
         lacks: The kinds for which a worker that declared none has reported a missing handler.
         slots: The number of tasks that the worker runs concurrently.
-        stalled: Whether the worker let a reservation expire, and has not sent a claim since.
+        stalled: Whether the worker left a reservation unused, and has not sent a claim since.
     """
 
     def __init__(self, registration: int, place: placement.Node, void: bool) -> None:

@@ -77,6 +77,16 @@ def test_silent_workers_hold_a_task_once_and_get_tasks_again_after_a_claim(log: 
     assert log.get("next").node == "a"
 
 
+def test_worker_that_keeps_restarting_does_not_hold_a_task(log: Driver) -> None:
+    worker(log, "crashing", speed=8 * MICRO)
+    live = worker(log, "live")
+    log.task("t")
+    assert log.get("t").node == "crashing"
+    for _ in range(2):
+        worker(log, "crashing", speed=8 * MICRO)
+    assert log.restored().claimed(*live) == ["t"]
+
+
 def test_worker_with_all_slots_in_use_gets_no_reservation(log: Driver) -> None:
     worker(log, "a", slots=1, room=8)
     other = worker(log, "b")
