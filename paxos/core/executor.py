@@ -155,7 +155,7 @@ class Executor:
         # slot.
         self._window_after: Slot = 0
         self._window = bytearray()
-        self._digest = (-1, b"")  # the cached state digest, as (slot, digest)
+        self._digest = (-1, 0, b"")  # the last attempt at a state digest: slot, size limit, result
         self._follow_roster()
 
     def _follow_roster(self) -> None:
@@ -537,11 +537,10 @@ class Executor:
         Args:
             bytes_max: Stop reading after about this many bytes, and return an empty digest.
         """
-        slot, digest = self._digest
-        if slot != self._applied_through:
+        slot, tried_bytes, digest = self._digest
+        if slot != self._applied_through or (not digest and bytes_max > tried_bytes):
             digest = self._take_digest(bytes_max)
-            if digest:
-                self._digest = (self._applied_through, digest)
+            self._digest = (self._applied_through, bytes_max, digest)
         return digest
 
     def _take_digest(self, bytes_max: int) -> bytes:

@@ -170,9 +170,14 @@ def take_snapshot(machine: StateMachine) -> Iterator[bytes]:
 
 
 def read_snapshot(machine: StateMachine) -> Iterator[bytes]:
-    """Yield the chunks of a state that does not change until the caller has read them."""
+    """Yield the chunks of a state that does not change until the caller has read them.
+
+    Such a state need not be copied, so a caller that stops early pays only for what it has read.
+    """
+    # It is not inherited, because a subclass may have overridden ``snapshot``.
+    in_place = vars(type(machine)).get("_snapshot_in_place")
     try:
-        chunks = iter(machine.snapshot())
+        chunks = iter(machine.snapshot() if in_place is None else in_place(machine))
     except BaseException as error:  # noqa: BLE001 - raised when it is read
         return _failing(ordinary(error))
     return _checked_chunks(chunks)

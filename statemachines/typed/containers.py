@@ -199,9 +199,9 @@ class StateDict(Container, MutableMapping[Any, Any]):
         """Return the items in a plain dictionary."""
         return self.stored() if self._load is None else dict(self.items())
 
-    def stored(self) -> dict[Any, Any]:
-        """Return a copy of the items in their stored form."""
-        return self._merged(self._items.copy())
+    def stored(self, in_place: bool = False) -> dict[Any, Any]:
+        """Return the items in their stored form. Between transactions, they need not be copied."""
+        return self._merged(self._items if in_place else self._items.copy())
 
     def commit(self) -> None:
         """Make the changes that have waited."""
@@ -370,9 +370,10 @@ class StateList(Container, MutableSequence[Any]):
         """Return the items in a plain list."""
         return list(self)
 
-    def stored(self) -> list[Any]:
-        """Return a copy of the items in their stored form."""
-        return list(self._items)
+    def stored(self, in_place: bool = False) -> list[Any]:
+        """Return the items in their stored form: a copy, unless ``in_place``."""
+        items: list[Any] = self._items
+        return items if in_place else items.copy()
 
     def _slice_at(self, index: int) -> slice:
         start = range(len(self._items))[index]  # raises IndexError

@@ -113,7 +113,7 @@ class Generation:
             return store if isinstance(store, kind) else kind(layout, store.state)
         if was_transactional and not is_transactional:
             store = PlainStore(store.layout, copy.copy(store.state))
-        return kind.restore(layout, store.snapshot())
+        return kind.restore(layout, store.snapshot(in_place=True))
 
     def _migrate(self, migration: Migration, state: Any, at: Stamp) -> Any:
         new = migration(state, at)

@@ -151,6 +151,10 @@ class Machine(Generic[S]):
         """Capture the current state, and return chunks that are encoded lazily."""
         return self._store.snapshot()
 
+    def _snapshot_in_place(self) -> Iterable[bytes]:
+        """Return the same chunks without capturing the state; see ``hooks.read_snapshot``."""
+        return self._store.snapshot(in_place=True)
+
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Replace the state with a snapshot of the version in force.
 
@@ -289,7 +293,7 @@ class Machine(Generic[S]):
         trial._store = self._store.copy()
         for each in range(self._version + 1, version + 1):
             trial.migrate(at.at_version(each))
-        return trial.snapshot()
+        return trial._snapshot_in_place() if type(self) is Machine else trial.snapshot()
 
     # --- the check of slots that precede the first activation ---
 

@@ -56,17 +56,18 @@ class PlainStore:
             object.__setattr__(state, name, value)  # the class may be frozen
         return PlainStore(self.layout, state)
 
-    def _values(self) -> dict[str, Any]:
-        return {name: _copied(getattr(self.state, name)) for name in self.layout.attributes}
+    def _values(self, in_place: bool = False) -> dict[str, Any]:
+        values = {name: getattr(self.state, name) for name in self.layout.attributes}
+        return values if in_place else {name: _copied(each) for name, each in values.items()}
 
-    def snapshot(self) -> Iterable[bytes]:
-        """Capture the state, and return chunks that are encoded lazily.
+    def snapshot(self, in_place: bool = False) -> Iterable[bytes]:
+        """Return chunks that are encoded lazily. Unless ``in_place``, capture the state first.
 
         Raises:
             Mismatch: The state has data that a restore would lose.
         """
         self._check_undeclared()
-        return cut_records(self._records(self._values()), CHUNK_BYTES_MAX)
+        return cut_records(self._records(self._values(in_place)), CHUNK_BYTES_MAX)
 
     def _check_undeclared(self) -> None:
         state, made = self.state, self.layout.made

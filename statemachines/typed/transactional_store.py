@@ -171,10 +171,10 @@ class TransactionalStore:
 
     # --- snapshots ---
 
-    def snapshot(self) -> Iterable[bytes]:
-        """Capture the state, and return chunks that are encoded lazily."""
+    def snapshot(self, in_place: bool = False) -> Iterable[bytes]:
+        """Return chunks that are encoded lazily. Unless ``in_place``, capture the state first."""
         values = [
-            each.stored() if isinstance(each, StateDict | StateList) else each
+            each.stored(in_place) if isinstance(each, StateDict | StateList) else each
             for each in self._committed
         ]
         return cut_records(self._records(values), CHUNK_BYTES_MAX)

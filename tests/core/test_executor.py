@@ -202,6 +202,22 @@ def test_snapshot_before_the_latest_is_not_read_in_silence() -> None:
     assert list(late.parts())
 
 
+def test_digest_of_a_state_that_is_too_large_is_tried_once_per_slot_and_limit() -> None:
+    attempts = []
+
+    class Large(Tally):
+        def snapshot(self) -> Iterable[bytes]:
+            attempts.append(self)
+            return [bytes(10_000)]
+
+    log = Log(machine=Large)
+    assert [log.executor.digest(limit) for limit in (2000, 2000, 1000)] == [b""] * 3
+    assert len(attempts) == 1
+    log.apply(OpenSession(1))
+    assert (log.executor.digest(2000), len(attempts)) == (b"", 2)
+    assert log.executor.digest(30_000)
+
+
 def test_head_without_state_is_not_restored() -> None:
     log = Log()
     log.apply(OpenSession(1))

@@ -1,0 +1,50 @@
+"""Routine work on a typed state machine does not copy its state."""
+
+import tracemalloc
+from dataclasses import dataclass, field
+
+import pytest
+
+from paxos import typed
+from paxos.core.hooks import read_snapshot
+
+ENTRIES = 50_000
+
+
+@dataclass
+class Plain:
+    rows: dict[int, int] = field(default_factory=dict)
+    order: list[int] = field(default_factory=list)
+
+
+@dataclass
+class Transactional(typed.State):
+    rows: dict[int, int] = field(default_factory=dict)
+    order: list[int] = field(default_factory=list)
+
+
+def bytes_for_first_chunk(machine):
+    tracemalloc.start()
+    try:
+        next(read_snapshot(machine))
+        return tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+
+
+@pytest.mark.parametrize("state", [Plain, Transactional])
+def test_start_of_a_digest_needs_no_more_memory_for_a_larger_state(state):
+    machine, costs = typed.Machine(state), []
+    for count in (ENTRIES // 5, ENTRIES):
+        machine.state = state(dict.fromkeys(range(count), 1), [1] * count)
+        costs.append(bytes_for_first_chunk(machine))
+    assert costs[1] < costs[0] + 4 * ENTRIES  # a copy of the list alone takes 8 bytes per entry
+    assert list(read_snapshot(machine)) == list(machine.snapshot())
+
+
+def test_digest_uses_the_snapshot_of_a_subclass():
+    class Custom(typed.Machine):
+        def snapshot(self):
+            return [b"custom"]
+
+    assert list(read_snapshot(Custom(Plain))) == [b"custom"]
