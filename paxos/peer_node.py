@@ -6,7 +6,6 @@ a cluster file, plus a task that watches over that place. The rules are in ``pax
 
 from __future__ import annotations
 
-import gc
 import secrets
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager
@@ -257,7 +256,7 @@ async def serve(settings: NodeSettings, ready: Callable[[Node], None]) -> tuple[
         The node's ID and its removal, once a leader has confirmed that it is safe to stop.
     """
     while True:
-        gc.collect()
+        service.prepare_process()
         try:
             async with open_node(settings) as opened:
                 with service.as_main_task(opened.node, ready):

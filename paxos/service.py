@@ -233,10 +233,16 @@ async def serve(
         ConfigurationInvalid, StorageError, TransportError: As for ``open_node``.
         InvariantBroken: The node detected a violation of its own invariants and stopped.
     """
-    gc.collect()
+    prepare_process()
     async with open_node(cluster, node, url=url) as running:
         with as_main_task(running, ready):
             return await running.released()
+
+
+def prepare_process() -> None:
+    """Tune the garbage collector before the node loads its state, which creates many objects."""
+    gc.collect()
+    gc.set_threshold(*GC_THRESHOLDS)
 
 
 @contextmanager
@@ -247,7 +253,6 @@ def as_main_task(
     # Objects created during startup are long-lived, so exclude them from garbage collection.
     # Running a collection now would pause this node while the other nodes wait for it.
     gc.freeze()
-    gc.set_threshold(*GC_THRESHOLDS)
     running.has_process()
     ready(running)
     tell_service_manager("READY=1", f"STATUS=listens on {running.url}")

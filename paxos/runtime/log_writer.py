@@ -179,7 +179,9 @@ class Writer:
             return False
         if self._held_back:
             return self._fits(1)
-        return self._may_compact() or bool(self._staged and self._fits(self._staged[0][1]))
+        if self._compacting and self._fits(1):
+            return True
+        return bool(self._staged and self._fits(self._staged[0][1]))
 
     def stage(self, persist: Persist) -> None:
         """Queue records, and the messages that depend on them, behind all earlier ones."""
@@ -201,7 +203,7 @@ class Writer:
             self._check_sync(released)
         if self._held_back and self._fits(1):
             self._sync(released)
-        compacts = self._may_compact()
+        compacts = self._compacting and self._fits(1)
         if self._syncing or self._held_back or not (self._staged or compacts):
             return released
         records = self._next_group()
@@ -245,9 +247,6 @@ class Writer:
         if self._compacted:
             self._compacted = False
             self.compactions += 1
-
-    def _may_compact(self) -> bool:
-        return self._compacting and self._fits(1)
 
     def _fits(self, size: int) -> bool:
         return size == 0 or size + WRITE_OVERHEAD <= self._storage.room_bytes

@@ -95,6 +95,7 @@ from paxos.runtime.command_errors import CommandErrors, difference_fields, diffe
 from paxos.runtime.connections import (
     ClientDown,
     ClientUp,
+    ConnectionEvent,
     Connections,
     Member,
     PeerDown,
@@ -656,6 +657,7 @@ class Node(StepOrder):
 
     def _iterate(self, channels: Sequence[Channel]) -> None:
         self._is_intact = False
+        decided_through = self._replica.learner.decided_through
         self._taken = self._connections.take(channels)
         self._run_iteration()
         self._room.look()
@@ -663,7 +665,8 @@ class Node(StepOrder):
             self._results.tick(self._replica, self._now.monotonic)
         if self._findings:
             self._check_repaired()
-        self._follow_members()
+        if self._replica.learner.decided_through != decided_through:
+            self._follow_members()
         if self._replica.proposer.leading is not self.lifecycle.is_leader:
             self.lifecycle.lead(self._replica.proposer.leading)
         if self._waiters:
@@ -684,8 +687,10 @@ class Node(StepOrder):
         self._began = now
         if late_s > self._late_s or stood_s > self._late_s:
             self._log.warning("stood still", for_s=round(max(late_s, stood_s), 3))
-        self._handle_connections()
-        self._handle_told()
+        if events := self._connections.take_events():
+            self._handle_connections(events)
+        if self._told or self._snapshots.held_back or self._room.full is not self._disk_full_told:
+            self._handle_told()
         for channel, origin, frames in self._taken:
             if type(origin) is Voter:
                 self._handle_peer(channel, origin, frames)
@@ -772,8 +777,8 @@ class Node(StepOrder):
 
     # --- incoming events and frames ---------------------------------------------------------------
 
-    def _handle_connections(self) -> None:
-        for event in self._connections.take_events():
+    def _handle_connections(self, events: Iterable[ConnectionEvent]) -> None:
+        for event in events:
             match event:
                 case PeerUp(peer, feature, python):
                     self._peers.add(peer.node)

@@ -60,7 +60,7 @@ class SnapshotTasks:
         ring: Callable[[], None],
     ) -> None:
         self._connections = links
-        self._held_back: deque[tuple[Voter, SnapshotChunk]] = deque()
+        self.held_back: deque[tuple[Voter, SnapshotChunk]] = deque()
         self._saver = SnapshotSaver(storage, options, node, tell)
         self._fetcher = SnapshotFetcher(storage, options, node, tell, ring)
         self._server = SnapshotServer(
@@ -112,14 +112,14 @@ class SnapshotTasks:
         if not self._fetcher.congested:
             return False
         # Chunks are requested one at a time, so only a misbehaving peer reaches the limit.
-        if len(self._held_back) < HELD_BACK_MAX:
-            self._held_back.append((peer, chunk))
+        if len(self.held_back) < HELD_BACK_MAX:
+            self.held_back.append((peer, chunk))
         return True
 
     def take_held_back(self) -> Iterator[tuple[Voter, SnapshotChunk]]:
         """Yield the held-back chunks for as long as the disk keeps up."""
-        while self._held_back and not self._fetcher.congested:
-            yield self._held_back.popleft()
+        while self.held_back and not self._fetcher.congested:
+            yield self.held_back.popleft()
 
     # --- status -----------------------------------------------------------------------------------
 
