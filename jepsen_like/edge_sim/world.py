@@ -24,12 +24,12 @@ from paxos.edge.staleness import CopyStaleness, elapsed
 from paxos.edge.uplink import Uplink
 from paxos.errors import OutcomeUnknown, RequestRefused
 from paxos.security.settings import CredentialsInvalid
+from statemachines.common.reader_history import ReaderHistory
 from statemachines.config_copy.machine import ConfigCopy
 from statemachines.config_copy.requests import Item, decode_since_part, since_query
 from statemachines.edge_config.format import FORMAT_WITH_LEASES, EdgeConfigLimits
 from statemachines.edge_config.machine import EdgeConfig
 from statemachines.edge_config.mvcc import KEY
-from statemachines.edge_config.reader_history import ReaderHistory
 
 TIMEOUT_S: Final = 10.0
 COMMAND_BYTES_MAX: Final = 4096

@@ -7,16 +7,15 @@ applies, that is the store itself, and the scan reports the compaction.
 
 from __future__ import annotations
 
-from bisect import bisect_right
 from collections import ChainMap
 from collections.abc import Iterator, Sequence
 from heapq import merge
 from itertools import islice, takewhile
 from typing import Any, cast
 
+from statemachines.common.reader_history import Pattern
 from statemachines.edge_config.format import is_path
 from statemachines.edge_config.mvcc import KEY, REVISION, Change, MvccStore, Version
-from statemachines.edge_config.reader_history import Pattern, Pin
 
 Bounds = tuple[str, str | None]
 """The first key and the end of a range."""
@@ -44,7 +43,7 @@ def changes_from(
             store.readers.pin(pattern, after)
             continue
         if (pin := store.readers.renew(pattern, after)) is not None:
-            start = min(start, next(_retained(pin, after), start))
+            start = min(start, next(pin.after(after), start))
         elif not _is_unchanged(store, pattern, bounds, after, keys_max):
             return store, first
         store.readers.pin(pattern, store.oldest)
@@ -55,11 +54,7 @@ def state_at(store: MvccStore, pattern: Pattern, revision: int) -> MvccStore:
     """Return a store in which to read the keys of ``pattern`` at ``revision``."""
     if revision >= store.oldest or (pin := store.readers.renew(pattern, revision)) is None:
         return store
-    return _StateView(store, revision, _retained(pin, revision))
-
-
-def _retained(pin: Pin, after: int) -> Iterator[int]:
-    return islice(pin.revisions, bisect_right(pin.revisions, after), None)
+    return _StateView(store, revision, pin.after(revision))
 
 
 def _is_unchanged(

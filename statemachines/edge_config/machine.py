@@ -28,6 +28,7 @@ from paxos.core.config import FEATURE_DELETIONS, FEATURE_KV, FEATURE_QUOTAS
 from paxos.core.state_machine import CommandFailed, Need, Ownership, Stamp
 from statemachines.common.fields import Fields, expect_fields, fail_malformed, unpack_fields
 from statemachines.common.quota import QUOTA, Quota, Usage
+from statemachines.common.reader_history import RETENTION_FACTOR
 from statemachines.common.snapshot_records import cut_records, read_records
 from statemachines.common.watch_index import WatchIndex
 from statemachines.edge_config import format as form
@@ -57,7 +58,6 @@ from statemachines.edge_config.mvcc import (
     version_bytes,
 )
 from statemachines.edge_config.paging import ResponseBudget, version_size
-from statemachines.edge_config.reader_history import RETENTION_FACTOR
 from statemachines.edge_config.scans import ITEM_FIELDS, is_hidden, item_of, scan_changes, scan_keys
 from statemachines.edge_config.scans import summary_fields as summary_fields
 from statemachines.edge_config.snapshots import snapshot_records, state_from

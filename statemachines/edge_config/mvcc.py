@@ -28,9 +28,9 @@ from typing import Final, cast
 from statemachines.common.fields import Fields
 from statemachines.common.key_index import KeyIndex
 from statemachines.common.quota import ENTRY_BYTES
+from statemachines.common.reader_history import ReaderHistory
 from statemachines.edge_config.deletions import Deletions
 from statemachines.edge_config.format import is_path
-from statemachines.edge_config.reader_history import ReaderHistory
 from statemachines.edge_config.wait_queues import QUEUED, WaitQueues
 
 Version = tuple[str, bytes | None, str, int, int, int, int]
@@ -142,7 +142,7 @@ class MvccStore:
         self.non_paths = {key for key in self.latest if not is_path(key)}
         self.floor: int | None = None
         self.compacted_deletions: Deletions | None = None
-        self.readers = ReaderHistory()
+        self.readers: ReaderHistory[tuple[Change, ...]] = ReaderHistory()
         self.queues = WaitQueues()
         for key, version in self.latest.items():
             if QUEUED in key:
@@ -353,7 +353,7 @@ class MvccStore:
     def _save_for_readers(self, revisions: range) -> None:
         for revision in revisions:
             changes = self.log[revision]
-            if pins := self.readers.pins_of(revision, changes):
+            if pins := self.readers.pins_of(revision, [new[KEY] for new, _ in changes]):
                 size = sum([max(version_bytes(new), version_bytes(old)) for new, old in changes])
                 self.readers.retain(revision, changes, size, pins, self.keep)
 

@@ -160,8 +160,7 @@ class TaskLog:
         self._clock.keep()
         self._rules.follow_up()
         if self._store.overfull:
-            # Match changes against pending watches before compacting them.
-            self._queries.look_at_changes()
+            self._queries.before_compaction()
             self._store.forget_changes()
 
     def query(self, query: bytes) -> bytes:

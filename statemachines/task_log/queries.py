@@ -1,17 +1,21 @@
 """The task log's read-only queries and watches.
 
 Every response has a size limit. A watch returns every change after its revision once and in order,
-or fails with an error. The index of pending watches is a node-local cache, not replicated state.
+or fails with an error. The index of pending watches and the history for readers are node-local, not
+replicated state.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable
 from dataclasses import replace
+from itertools import chain
 from typing import Any
 
 from statemachines import placement
 from statemachines.common.fields import Fields, expect_fields, fail_malformed, unpack_fields
+from statemachines.common.quota import ENTRY_BYTES
+from statemachines.common.reader_history import RETENTION_FACTOR, ReaderHistory
 from statemachines.common.watch_index import WatchIndex
 from statemachines.task_log import format as form
 from statemachines.task_log import validation
@@ -63,6 +67,7 @@ class TaskQueries:
         self._clock = clock
         self._limits = limits
         self._watches = WatchIndex()
+        self._readers: ReaderHistory[TaskChange | NodeChange] = ReaderHistory()
         self._queries: dict[int, Callable[[Fields], Fields]] = {
             form.GET: self._get,
             form.LIST: self._list,
@@ -207,8 +212,22 @@ class TaskQueries:
     # --- watches ----------------------------------------------------------------------------------
 
     def look_at_changes(self) -> None:
-        """Match new changes against pending watches. Call this before compacting changes."""
+        """Match new changes against pending watches."""
         self._watches.advance(self._touched, self._store.revision)
+
+    def before_compaction(self) -> None:
+        """Retain the changes that are about to be compacted and that a watch here has not read."""
+        self.look_at_changes()
+        store, readers, keep = self._store, self._readers, self._limits.keep_changes
+        if self._clock.now >= readers.period_ends:
+            readers.end_period(self._clock.now)
+        if not readers.pins:
+            return
+        for revision in range(store.oldest + 1, store.revision - keep + 1):
+            if pins := readers.pins_of(revision, self._touched(revision)):
+                change = store.changes[revision]
+                readers.retain(revision, change, ENTRY_BYTES + _change_bytes(change), pins, keep)
+        readers.shrink(RETENTION_FACTOR * store.quota.history_bytes)
 
     def stirred_queries(self) -> Collection[bytes] | None:
         """Return the watches that may have a new event; see ``StirringByQuery``."""
@@ -256,26 +275,40 @@ class TaskQueries:
 
     def _changes(self, query: bytes, scope: int, name: str, first: int) -> Fields | None:
         """Return a watch's response from revision ``first`` on, or None if it must keep waiting."""
-        store = self._store
-        if first <= store.oldest:
-            raise form.compacted(first - 1, store.oldest, store.begins)
-        found: list[TaskChange | NodeChange] = []
-        through = first - 1
-        end = min(store.revision, through + self._limits.scan_max)
-        room = self._limits.answer_bytes_max
-        for revision in range(first, end + 1):
-            change = store.changes[revision]
-            if scope == EVERYTHING or name in _names(change, scope):
-                room -= _change_bytes(change)
-                if found and (room < 0 or len(found) == self._limits.answer_items_max):
-                    break
-                found.append(change)
-            through = revision
+        store, readers = self._store, self._readers
+        pattern = ("", False) if scope == EVERYTHING else (_key(scope, name), True)
+        # A task records its latest change, so a watch of it need not scan any later ones.
+        task = store.find(name) if scope == ONE_TASK else None
+        last = store.revision if task is None else task.revision
+        revisions: Iterable[int] = range(max(first, store.oldest + 1), last + 1)
+        if first <= store.oldest and (first <= last or first <= store.begins):
+            if (pin := readers.renew(pattern, first - 1)) is None:
+                raise form.compacted(first - 1, store.oldest, store.begins)
+            revisions = chain(pin.after(first - 1), revisions)
+        readers.pin(pattern, max(first - 1, store.oldest))
+        found, through = self._scan(scope, name, revisions)
         if found or through < store.revision:
             return FORMAT, through, found
-        key = "" if scope == EVERYTHING else _key(scope, name)
-        self._watches.wait(query, key, scope != EVERYTHING, first - 1)
+        self._watches.wait(query, *pattern, first - 1)
         return self._move_on(first - 1)
+
+    def _scan(
+        self, scope: int, name: str, revisions: Iterable[int]
+    ) -> tuple[list[TaskChange | NodeChange], int]:
+        """Return the matching changes that fit into a response, and the revision that it covers."""
+        store, limits = self._store, self._limits
+        found: list[TaskChange | NodeChange] = []
+        room = limits.answer_bytes_max
+        for count, revision in enumerate(revisions):
+            if count == limits.scan_max:
+                return found, revision - 1
+            change = (store.changes if revision > store.oldest else self._readers.log)[revision]
+            if scope == EVERYTHING or name in _names(change, scope):
+                room -= _change_bytes(change)
+                if found and (room < 0 or len(found) == limits.answer_items_max):
+                    return found, revision - 1
+                found.append(change)
+        return found, store.revision
 
     def _move_on(self, after: int) -> Fields | None:
         """Return a progress notification once an idle watch lags by half the retained history."""

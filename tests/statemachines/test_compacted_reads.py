@@ -8,10 +8,11 @@ import pytest
 
 from paxos.core.config import FEATURE_DELETIONS
 from paxos.core.state_machine import CommandFailed
-from statemachines.edge_config import client, deletions, reader_history
+from statemachines.common import reader_history
+from statemachines.common.reader_history import PERIOD, RETENTION_FACTOR
+from statemachines.edge_config import client, deletions
 from statemachines.edge_config.kv import calls, requests
 from statemachines.edge_config.kv.types import DeleteRange, LargeEvent, Put, Range, Txn
-from statemachines.edge_config.reader_history import PERIOD, RETENTION_FACTOR
 from tests.statemachines.kv_node import KvNode
 
 QUOTA = 5000

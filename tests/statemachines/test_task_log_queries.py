@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from statemachines.common.reader_history import PERIOD
 from statemachines.task_log.format import (
     MICRO,
     NodeChange,
@@ -137,8 +138,9 @@ def test_watch_that_was_not_asked_while_changes_were_forgotten_tells_nothing_fro
     batch = log.watch(2, "task", "quiet")
     assert batch is not None
     assert (batch.revision, batch.changes) == (33, ())
+    assert [change.revision for change in log.watch(2, "task", "busy").changes] == [3]
     with pytest.raises(ChangesCompacted):
-        log.watch(2, "task", "busy")
+        log.restored().watch(2, "task", "busy")
 
 
 def test_watch_for_work_is_answered_when_the_registration_is_over() -> None:
@@ -150,3 +152,53 @@ def test_watch_for_work_is_answered_when_the_registration_is_over() -> None:
     assert log.has_work("n1", registration)
     log.leave("n1", newer)
     assert log.has_work("n1", newer)
+
+
+def submit_tasks(log: Driver, prefix: str, count: int) -> list[str]:
+    ids = [f"{prefix}{number}" for number in range(count)]
+    for task_id in ids:
+        log.task(task_id)
+    return ids
+
+
+def test_watch_that_keeps_reading_loses_nothing_in_a_burst() -> None:
+    limits = TaskLogLimits(keep_changes=8, answer_items_max=3)
+    log, unwatched = Driver(limits), Driver(limits)
+    assert log.watch(0) is None
+    ids = submit_tasks(log, "t", 60)
+    seen, after = [], 0
+    while (batch := log.watch(after)) is not None:
+        seen += [change.id for change in batch.changes]
+        after = batch.revision
+    assert seen == ids
+    submit_tasks(unwatched, "t", 60)
+    assert list(log.log.snapshot()) == list(unwatched.log.snapshot())
+
+
+def test_watch_that_lags_too_far_fails_and_does_not_affect_another() -> None:
+    log = Driver(TaskLogLimits(keep_changes=8))
+    assert log.watch(0) is log.watch(0, "task", "t1") is None
+    submit_tasks(log, "t", 100)
+    with pytest.raises(ChangesCompacted):
+        log.watch(0)
+    assert [change.id for change in log.watch(0, "task", "t1").changes] == ["t1"]
+
+
+def test_history_of_a_watch_that_stopped_reading_is_freed() -> None:
+    log = Driver(TaskLogLimits(keep_changes=8))
+    assert log.watch(0) is None
+    for prefix in "ab":
+        submit_tasks(log, prefix, 10)
+        log.wait(PERIOD)
+    with pytest.raises(ChangesCompacted):
+        log.watch(0)
+
+
+def test_watch_of_an_unchanged_task_resumes_at_another_replica_without_a_scan() -> None:
+    log = Driver(TaskLogLimits(keep_changes=8, scan_max=2))
+    submit_tasks(log, "t", 30)
+    other = log.restored()
+    batch = other.watch(1, "task", "t0")
+    assert (batch.revision, batch.changes) == (30, ())
+    with pytest.raises(ChangesCompacted):
+        other.watch(0, "task", "t0")

@@ -11,14 +11,16 @@ other keys therefore do not cancel a reader.
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections import Counter, OrderedDict, deque
-from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, Final
+from collections.abc import Iterable, Iterator
+from itertools import islice
+from typing import Final, Generic, TypeVar
 
-from statemachines.edge_config.format import COUNT_MAX
+Changes = TypeVar("Changes")
+"""What a store records for one revision."""
 
-if TYPE_CHECKING:
-    from statemachines.edge_config.mvcc import Change
+_REVISION_MAX: Final = 2**63 - 1
 
 PERIOD: Final = 60_000_000
 """A reader may pause for this many microseconds. Its history is freed within twice that time."""
@@ -50,8 +52,12 @@ class Pin:
         self.revisions: deque[int] = deque()
         self.size = 0
 
+    def after(self, revision: int) -> Iterator[int]:
+        """Iterate over the retained revisions after ``revision``."""
+        return islice(self.revisions, bisect_right(self.revisions, revision), None)
 
-class ReaderHistory:
+
+class ReaderHistory(Generic[Changes]):
     """The pins of one store on one node, and the revisions that they retain.
 
     Attributes:
@@ -63,7 +69,7 @@ class ReaderHistory:
 
     def __init__(self) -> None:
         self.pins: OrderedDict[Pattern, Pin] = OrderedDict()
-        self.log: dict[int, tuple[Change, ...]] = {}
+        self.log: dict[int, Changes] = {}
         self.size = 0
         self.period_ends = 0
         self._lengths: Counter[int] = Counter()  # the number of pinned prefixes, by length
@@ -97,12 +103,11 @@ class ReaderHistory:
             yield text, True
         yield from ((text[:length], False) for length in sorted(self._lengths, reverse=True))
 
-    def pins_of(self, revision: int, changes: Sequence[Change]) -> dict[Pin, None]:
+    def pins_of(self, revision: int, keys: Iterable[str]) -> dict[Pin, None]:
         """Return the pins that need a revision. While there are pins, this runs for every write."""
         pins = self.pins
         found: dict[Pin, None] = {}
-        for version, _ in changes:
-            key = version[0]
+        for key in keys:
             if (pattern := (key, True)) in pins and pins[pattern].since < revision:
                 found[pins[pattern]] = None
             for length in self._lengths:
@@ -111,12 +116,7 @@ class ReaderHistory:
         return found
 
     def retain(
-        self,
-        revision: int,
-        changes: tuple[Change, ...],
-        size: int,
-        pins: dict[Pin, None],
-        keep: int,
+        self, revision: int, changes: Changes, size: int, pins: dict[Pin, None], keep: int
     ) -> None:
         """Take over a revision of ``size`` bytes from a store that keeps ``keep`` revisions."""
         self.log[revision], self._uses[revision] = changes, (size, len(pins))
@@ -140,11 +140,11 @@ class ReaderHistory:
         """Free what no reader has requested in the period that ends at replicated time ``now``."""
         self.period_ends = now + PERIOD
         for pattern, pin in list(self.pins.items()):
-            if pin.lowest == COUNT_MAX:
+            if pin.lowest == _REVISION_MAX:
                 self._remove(pattern)
             else:
                 self._release_through(pin, pin.lowest)
-                pin.lowest = COUNT_MAX
+                pin.lowest = _REVISION_MAX
 
     def drop_through(self, revision: int) -> None:
         """Drop all changes up to ``revision``."""
@@ -152,7 +152,7 @@ class ReaderHistory:
             self._release_through(pin, revision)
 
     def _remove(self, pattern: Pattern) -> None:
-        self._release_through(self.pins.pop(pattern), COUNT_MAX)
+        self._release_through(self.pins.pop(pattern), _REVISION_MAX)
         if not pattern[1]:
             self._lengths -= Counter([len(pattern[0])])
 
