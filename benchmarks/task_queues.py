@@ -23,6 +23,7 @@ from typing import Any
 from benchmarks.cluster import founded, load_average
 from benchmarks.peers import task_app
 from benchmarks.peers.children import HOST, children, free_ports
+from benchmarks.peers.machine import cpu_s
 from paxos import blocking
 
 WORKERS = 4
@@ -30,10 +31,12 @@ LONG_S, SHORT_S = 1.0, 0.05
 WAIT_S = 60
 
 Submit = Callable[[str, float, float], object]
+System = tuple[Submit, list[int]]
+"""How to submit a task, and the process IDs of the servers and then of the workers."""
 
 
 @contextmanager
-def multipaxos(replicas: int, parent: Path | None) -> Iterator[Submit]:
+def multipaxos(replicas: int, parent: Path | None) -> Iterator[System]:
     with founded("tasks", replicas, parent) as cluster:
         for node in range(1, replicas + 1):
             cluster.serve(node)
@@ -43,7 +46,7 @@ def multipaxos(replicas: int, parent: Path | None) -> Iterator[Submit]:
         for number in range(WORKERS):
             cluster.owned.serve(f"w{number}", [*worker, "--endpoints", ",".join(urls)])
         with blocking.open_client(urls, timeout=WAIT_S) as client:
-            yield partial(client.tasks.submit, task_app.replicated_work)
+            yield partial(client.tasks.submit, task_app.replicated_work), cluster.owned.pids
 
 
 @contextmanager
@@ -66,22 +69,23 @@ def redis_server(parent: Path | None) -> Iterator[tuple[Any, str, Any]]:
 
 
 @contextmanager
-def rq(parent: Path | None) -> Iterator[Submit]:
+def rq(parent: Path | None) -> Iterator[System]:
     with redis_server(parent) as (owned, url, connection):
         worker = [sys.executable, "-m", "rq.cli", "worker", "--quiet", "--url", url]
         for number in range(WORKERS):  # RQ's default worker forks for each task, which is slower
             owned.serve(f"w{number}", [*worker, "--worker-class", "rq.SimpleWorker"])
-        yield partial(import_module("rq").Queue(connection=connection).enqueue, task_app.work)
+        queue = import_module("rq").Queue(connection=connection)
+        yield partial(queue.enqueue, task_app.work), owned.pids
 
 
 @contextmanager
-def celery(parent: Path | None) -> Iterator[Submit]:
+def celery(parent: Path | None) -> Iterator[System]:
     with redis_server(parent) as (owned, url, _), task_app.celery_app(url) as app:
         worker = [sys.executable, "-m", task_app.__name__, url, "--pool", "solo"]
         for number in range(WORKERS):
             quiet = ["--without-mingle", "--without-gossip"]
             owned.serve(f"w{number}", [*worker, *quiet, "--hostname", f"w{number}"])
-        yield app.tasks["work"].delay
+        yield app.tasks["work"].delay, owned.pids
         gc.collect()  # result objects unsubscribe when they are freed, which needs the server
 
 
@@ -100,18 +104,27 @@ def run(submit: Submit, durations: Sequence[float]) -> tuple[float, float]:
     return max(row[2] for row in rows) - began, max(row[1] - row[0] for row in rows)
 
 
-def measure(submit: Submit, scale: float) -> str:
+def cpu_times(pids: list[int]) -> tuple[float, ...]:
+    """Return the CPU seconds of the servers, the workers and the producer."""
+    used = list(map(cpu_s, pids))
+    return sum(used[:-WORKERS]), sum(used[-WORKERS:]), time.process_time()
+
+
+def measure(submit: Submit, pids: list[int], scale: float) -> str:
     """Return one system's cells of the table."""
     # All workers are up once that many tasks run side by side.
     if not any(run(submit, [0.5] * WORKERS)[1] < 0.4 for _ in range(30)):
         raise TimeoutError("not all workers started")
     count = round(2000 * scale)
+    before = cpu_times(pids)
     rate = count / run(submit, [0.0] * count)[0]
+    used = zip(before, cpu_times(pids), strict=True)
+    cpu = " + ".join(f"{1000 * (end - start) / count:.1f}" for start, end in used)
     starts = sorted(1000 * run(submit, [0.0])[1] for _ in range(round(200 * scale)))
     mix = [LONG_S, *[SHORT_S] * 19] * round(20 * scale)
     total, ideal = run(submit, mix)[0], sum(mix) / WORKERS
     p95 = starts[len(starts) * 95 // 100]
-    return f"{rate:,.0f} | {median(starts):.1f} | {p95:.1f} | {total:.2f} | {total / ideal:.2f}"
+    return f"{rate:,.0f} | {cpu} | {median(starts):.1f} | {p95:.1f} | {total / ideal:.2f}"
 
 
 def main() -> None:
@@ -127,11 +140,11 @@ def main() -> None:
         "RQ, 1 Redis": partial(rq),
         "Celery, 1 Redis": partial(celery),
     }
-    print("| system | tasks/s | start, median ms | start, p95 ms | mix, s | mix / ideal |")
+    print("| system | tasks/s | CPU per task, ms | start, median ms | p95 ms | mix / ideal |")
     print("|---|---|---|---|---|---|")
     for name, start in systems.items():
-        with start(options.directory) as submit:
-            print(f"| {name} | {measure(submit, 0.2 if options.quick else 1)} |", flush=True)
+        with start(options.directory) as system:
+            print(f"| {name} | {measure(*system, 0.2 if options.quick else 1)} |", flush=True)
     print(f"\nload average at the end: {load_average()}")
 
 

@@ -31,6 +31,11 @@ class Children:
         self.directory = directory
         self._running: list[subprocess.Popen[str]] = []
 
+    @property
+    def pids(self) -> list[int]:
+        """The IDs of the running processes, in the order in which they were started."""
+        return [process.pid for process in self._running]
+
     def serve(self, name: str, command: Sequence[str]) -> subprocess.Popen[str]:
         """Start a server; what it prints goes to ``NAME.log`` in the directory."""
         with (self.directory / f"{name}.log").open("ab") as log:
