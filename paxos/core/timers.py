@@ -60,7 +60,8 @@ class Timers:
         for name, machine in self.machines.items():
             hook = "due"
             try:
-                due = checked_due(machine.due())
+                if (due := machine.due()) is not None:
+                    due = checked_due(due)
                 is_outdated = calendar_jumped and getattr(machine, "has_calendar_timers", False)
                 if due is None or (due > time and not is_outdated):
                     if self._failures:
