@@ -38,7 +38,7 @@ def test_status_warns_until_the_upgrade_and_then_reports_a_full_quota(tmp_path):
 
         # A replay must switch rules at the same slot as the first run did.
         # The other nodes hold that run's state. An earlier digest would not do: it covers the slot,
-        # which advances if node 1 was the leader.
+        # and the leader writes the roster of state machines a heartbeat after the upgrade.
         cluster.wait_equal()
         cluster.kill(1)
         cluster.start(1)
