@@ -63,7 +63,7 @@ class CatchingUp:
         elif self._asked not in self._elector.reached(now):
             self._signs = CATCH_UP_SWITCH_AFTER
         if self._signs >= threshold:
-            self._ask(sender, out)
+            self.ask(sender, out)
 
     def heard_in_passing(self, sender: Voter, through: Slot, out: list[Effect]) -> None:
         """Request missing slots after an Accept shows that its sender is ahead.
@@ -71,9 +71,9 @@ class CatchingUp:
         Unlike ``heard``, this never retries a request, because Accept messages are too frequent.
         """
         if self._asked is None and through > self._learner.decided_through:
-            self._ask(sender, out)
+            self.ask(sender, out)
 
-    def _ask(self, peer: Voter, out: list[Effect]) -> None:
+    def ask(self, peer: Voter, out: list[Effect]) -> None:
         """Request the decided values above this node's decided prefix."""
         self._asked, self._signs = peer, 0
         out.append(Send(peer.node, CatchUp(self._learner.decided_through)))

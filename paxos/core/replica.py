@@ -622,7 +622,11 @@ class Replica:
 
     def _on_snapshot_fetched(self, event: SnapshotFetched, now: Instant, out: list[Effect]) -> None:
         """Install a fetched snapshot, unless this node has already caught up with it."""
-        self._take(self.snapshots.on_fetched(event, now, out), now, out)
+        helper = self.snapshots.fetcher.helper
+        learned = self.snapshots.on_fetched(event, now, out)
+        self._take(learned, now, out)
+        if learned is not None and helper is not None:
+            self._catching_up.ask(helper, out)  # the others may have compacted the next slots
 
     # --- deciding ---
 

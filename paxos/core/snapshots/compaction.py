@@ -15,7 +15,7 @@ from paxos.core.limits import Limits
 from paxos.core.messages import SnapshotName
 
 PIN_TIMEOUT_S = 60.0
-"""A peer that requests no chunk for this many seconds no longer blocks compaction."""
+"""A peer that makes no progress for this many seconds no longer blocks compaction."""
 
 SNAPSHOTS_KEPT = 2
 """The number of durable snapshots kept: the latest, and one that a peer may still be fetching."""
@@ -127,8 +127,22 @@ class Compaction:
         """Keep the log above ``through`` for ``peer``, which is fetching that snapshot."""
         self._pins[peer] = (through, now.monotonic)
 
+    def follow(self, peer: Voter, decided_through: Slot, now: Instant) -> bool:
+        """Move a peer's pin as it reads the log after its snapshot. Return whether it is released.
+
+        If the pin ended with the download, a peer whose download outlasts the snapshot interval
+        would find the next slots compacted, and would download snapshots forever.
+        """
+        if peer not in self._pins:
+            return False
+        if decided_through >= self._covered:
+            self.unpin(peer)
+        elif decided_through > self._pins[peer][0]:
+            self.pin(peer, decided_through, now)
+        return peer not in self._pins
+
     def unpin(self, peer: Voter) -> None:
-        """Release the pin of a peer that has finished or disconnected."""
+        """Release the pin of a peer that has caught up or disconnected."""
         self._pins.pop(peer, None)
 
     def pinned(self, now: Instant) -> Slot | None:

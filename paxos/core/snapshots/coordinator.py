@@ -293,16 +293,13 @@ class Snapshots:
             out.append(Send(peer.node, offer))
 
     def on_request(self, peer: Voter, m: SnapshotRequest, now: Instant, out: list[Effect]) -> None:
-        """Serve a chunk, or release the peer's pin if its download is complete."""
+        """Serve a chunk, and keep the log after that snapshot for the peer."""
         if not self._compaction.has(m.name):
             self._compaction.unpin(peer)
             out.append(Send(peer.node, SnapshotChunk(m.name, m.offset, b"")))
         elif m.offset < m.name.size:
             self._compaction.pin(peer, m.name.through, now)
             out.append(ServeSnapshot(peer.node, m.name, m.offset))
-        else:
-            self._compaction.unpin(peer)
-            self._compact(now, out)
 
     # --- fetching ---
 
@@ -397,6 +394,8 @@ class Snapshots:
                 self._follow_voters(now, out)
         if not self._executes:
             return False
+        if self._compaction.follow(peer, m.decided_through, now):
+            self._compact(now, out)
         at = self._executor.results_digest_at
         differs = self._divergence.heard(peer, m.snapshot, m.results, at)
         if differs:

@@ -134,7 +134,7 @@ class Fetcher:
         self._offset += len(chunk.data)
         self._fetched += len(chunk.data)
         self._note_flow(now)
-        # After the last chunk, this request tells the helper to release its pin.
+        # After the last chunk, this request releases the pin of a helper that runs 0.6.0 or older.
         return [StoreChunk(name, chunk.offset, chunk.data), *self._ask(sender, now)]
 
     def handle_disconnected(
