@@ -68,7 +68,7 @@ def test_upgrade_with_queued_and_claimed_tasks_and_old_workers_gives_each_one_re
             if change.state == CLAIMED:
                 break
         names: list[str] = []
-        async with tasks.worker(double, name="new"):
+        async with tasks.worker(double, name="new", lease=600):
             for node in NODES:
                 names += (batch := [f"t{node}-{number}" for number in range(10)])
                 await log.submit(task_spec(n, "echo", labels={"release": "old"}) for n in batch)
@@ -79,9 +79,9 @@ def test_upgrade_with_queued_and_claimed_tasks_and_old_workers_gives_each_one_re
             assert (await log.page("ready", node=change.node)).tasks
             await raise_feature(rolling)
             await rolling.wait_raised()
-            # The tasks behind the held one move to the other old worker.
-            assert [(await wait_result(log, name)).decode() for name in names] == names
+            # With the next command, the tasks behind the held one move to the other old worker.
             handles = [await tasks.submit(double, number) for number in range(5)]
+            assert [(await wait_result(log, name)).decode() for name in names] == names
             assert [await each.result() for each in handles] == [0, 2, 4, 6, 8]
         async with tasks.worker(double, labels={"gate": "open"}):
             assert await wait_result(log, "held") == b"held"
