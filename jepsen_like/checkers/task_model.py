@@ -51,12 +51,15 @@ class Phase(NamedTuple):
         token: The token of the last claim, or 0 before the first. Tokens strictly increase.
         attempt: The number of known claims since the task was submitted or retried.
         result: The result, if the task is done.
+        retried: Whether the task was retried after its token was last observed. A claim with an
+            unknown outcome may have raised the token before the retry reset the attempts.
     """
 
     name: str = ABSENT
     token: int = 0
     attempt: int = 0
     result: Hashable = None
+    retried: bool = False
 
 
 class SingleTask:
@@ -149,7 +152,7 @@ def _retry() -> Action:
     """Return the action for a retry. The task may have died without any client observing it."""
 
     def step(task: Phase) -> Any:
-        return IMPOSSIBLE if task.name in (ABSENT, DONE) else Phase(OPEN, task.token)
+        return IMPOSSIBLE if task.name in (ABSENT, DONE) else Phase(OPEN, task.token, retried=True)
 
     return Action(step)
 
@@ -163,6 +166,8 @@ def _show(state: str | None, token: int, attempt: int, *result: Any) -> Action:
             # Assume that a claim with an unknown outcome took the task before it finished.
             held = HELD if task.name in ALIVE else task.name
             task = Phase(held, token, attempt)
+        elif task.retried:
+            task = Phase(task.name, max(token, task.token))
         if (token, attempt) != (task.token, task.attempt):
             return IMPOSSIBLE
         if name == task.name or (name == HELD and task.name == OVER):

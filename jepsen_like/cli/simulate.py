@@ -31,6 +31,7 @@ from jepsen_like.sim.setup import ReplicaFactory
 from jepsen_like.sim.shrink import RUNS_DEFAULT, Shrunk, run_case, shrink, whole_case
 from jepsen_like.sim.simulation import Outcome
 from jepsen_like.sim.sweep import PRODUCTION, Summary, load_factory, sweep
+from jepsen_like.time_limit import time_limit
 from jepsen_like.verdict import Verdict
 
 STORY_LINES = 40
@@ -172,7 +173,7 @@ def simulate_command(
     gives the same run, byte for byte.
 
     Exit status: 0 no violation; 1 an invariant was violated; 2 no violation, but insufficient
-    coverage; 3 the harness itself failed.
+    coverage; 3 the harness itself failed, or a seed took more than two minutes of CPU time.
 
     Sufficient coverage means, on average per seed, at least 3,000 message deliveries, 200 completed
     commands, one leader change and three fault types that had an effect. With 2,000 seeds or more,
@@ -192,7 +193,7 @@ def simulate_command(
     if profile in MODELS:
         return _simulate_model(profile, seeds, jobs or os.cpu_count() or 1, as_json, trace)
     if trace is not None:
-        with _sink(trace) as sink:
+        with _sink(trace) as sink, time_limit(profile, seeds[0]):
             run_case(whole_case(seeds[0], profile), settings.factory, sink)
     began = time.perf_counter()
     with _progress(len(seeds), as_json) as advance:
@@ -207,7 +208,7 @@ def _simulate_model(
     from jepsen_like.cli.simulate_models import SIMULATORS, simulate_model
 
     if trace is not None:
-        with _sink(trace) as sink:
+        with _sink(trace) as sink, time_limit(profile, seeds[0]):
             SIMULATORS[profile].simulate(seeds[0], sink)
     with _progress(len(seeds), as_json) as advance:
         return simulate_model(profile, seeds, jobs, as_json, advance)

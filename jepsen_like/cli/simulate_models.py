@@ -7,6 +7,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import ProcessPoolExecutor
+from functools import partial
 
 import click
 
@@ -14,6 +15,7 @@ from jepsen_like.cli.exits import Exit
 from jepsen_like.edge_sim import simulation as edges
 from jepsen_like.formation_sim import simulation as formation
 from jepsen_like.outcome import Outcome
+from jepsen_like.time_limit import time_limit
 
 SIMULATORS = {"edges": edges, "formation": formation}
 """Each has ``simulate``, ``summary`` and ``EXPECTED``."""
@@ -30,7 +32,7 @@ def simulate_model(
     began = time.perf_counter()
     marks: Counter[str] = Counter()
     violations = 0
-    for outcome in _outcomes(simulator.simulate, seeds, jobs):
+    for outcome in _outcomes(partial(_run_seed, profile), seeds, jobs):
         advance(outcome)
         marks.update(outcome.marks)
         if outcome.name:
@@ -49,6 +51,12 @@ def simulate_model(
         verdict = f"{violations} seeds violate a property" if violations else "no violation"
         click.echo(f"{verdict}: {len(seeds)} seeds in {seconds} s, {simulator.summary(marks)}")
     return status
+
+
+def _run_seed(profile: str, seed: int) -> Outcome:
+    with time_limit(profile, seed):
+        outcome: Outcome = SIMULATORS[profile].simulate(seed)
+    return outcome
 
 
 def _outcomes(simulate: Callable[[int], Outcome], seeds: range, jobs: int) -> Iterator[Outcome]:

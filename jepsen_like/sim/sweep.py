@@ -17,6 +17,7 @@ from jepsen_like.sim.coverage import never_hit, total
 from jepsen_like.sim.plan import EFFECTS, PROFILES, draw_plan_of
 from jepsen_like.sim.setup import ReplicaFactory
 from jepsen_like.sim.simulation import Outcome, simulate
+from jepsen_like.time_limit import time_limit
 from paxos.core.errors import ConfigurationInvalid
 
 PRODUCTION = "paxos.core.replica:Replica"
@@ -133,7 +134,8 @@ def run_seeds(seeds: range, factory_name: str, profile: str) -> list[Outcome]:
     outcomes = []
     for seed in seeds:
         try:
-            outcomes.append(simulate(seed, factory, plan=draw_plan_of(profile, seed)))
+            with time_limit(profile, seed):
+                outcomes.append(simulate(seed, factory, plan=draw_plan_of(profile, seed)))
         except Exception as error:
             error.add_note(f"the simulator itself failed on seed {seed} of profile {profile!r}")
             raise

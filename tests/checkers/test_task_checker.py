@@ -93,6 +93,13 @@ def test_history_with_retried_and_cancelled_tasks_is_explained() -> None:
     assert check_tasks(log.history).verdict == "yes"
 
 
+def test_retried_task_may_show_the_token_of_an_unanswered_claim_but_only_one() -> None:
+    log = Log().registered().submitted("a", attempts=1).invoke(5, "claim", asked_claim())
+    log.done(0, "retry", {"id": "a"}, {})
+    assert check_tasks(log.shown("a", "ready", 3, 0, None).history).verdict == "yes"
+    assert "cannot be linearized" in refuted(log.shown("a", "ready", 4, 0, None).history)
+
+
 def test_history_in_which_nothing_was_answered_is_unknown() -> None:
     log = Log().invoke(0, "submit", {"tasks": [{"id": "a"}]})
     assert check_tasks(log.history).verdict == "unknown"

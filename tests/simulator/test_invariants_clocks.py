@@ -55,6 +55,13 @@ def test_time_that_goes_on_from_an_earlier_leaders_proposal_is_fine() -> None:
     stage.stamp(3, 9 * S)
 
 
+def test_leader_measures_again_from_a_batch_that_a_late_promise_reports() -> None:
+    stage = Stage()
+    stage.stamp(1, S)
+    stage.checker.recovered(Ballot(1, 1))
+    stage.stamp(2, S + 2)
+
+
 def test_time_after_catching_up_advances_at_most_by_the_leaders_clock() -> None:
     stage = Stage()
     stage.stamp(1, 9 * S, node=2)

@@ -102,10 +102,13 @@ class Clocks:
             self._rises_by_one_clock(ballot, value.stamp, clock.shown.elapsed)
             self._shows_the_truth(ballot, value.stamp, value.calendar, clock.shown_at, voting)
         else:
-            # A late promise can report a batch, from which the leader then measures again.
-            self._last.pop(ballot, None)
-            self._led.discard(ballot)
+            self.recovered(ballot)
         self._highest = max(self._highest, value.stamp)
+
+    def recovered(self, ballot: Ballot) -> None:
+        """Record that a promise reported a batch, from which the leader then measures again."""
+        self._last.pop(ballot, None)
+        self._led.discard(ballot)
 
     def _rises_by_one_clock(self, ballot: Ballot, stamp: int, elapsed: int) -> None:
         """Check that timestamps within a ballot follow elapsed time despite wall clock changes."""

@@ -52,6 +52,8 @@ class Ledger:
             text = "two values at ballot {} in slot {}: {} and {}"
             require(known == value, 3, text, ballot, slot, known, value)
             return
+        if ballot not in self._proposals.get(slot - 1, (ballot,)):
+            self.clocks.recovered(ballot)  # the leader skipped a slot that was already decided
         self.clocks.proposed(
             ballot, value, self._timeline.at(slot), value not in proposals.values()
         )

@@ -1,0 +1,39 @@
+"""The limit on one simulated run, so that a livelock or an endless loop cannot hang a sweep."""
+
+from __future__ import annotations
+
+import signal
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+SEED_CPU_S = 120.0
+"""A hundred times what a seed usually takes. CPU time does not depend on the machine's load."""
+
+
+class _Expired(BaseException):
+    """Not an ``Exception``, which the simulator would report as the crash of a node."""
+
+
+def _expire(*_: object) -> None:
+    raise _Expired
+
+
+@contextmanager
+def time_limit(profile: str, seed: int) -> Iterator[None]:
+    """Raise ``TimeoutError`` if the block exceeds ``SEED_CPU_S``. It needs the main thread."""
+    if threading.current_thread() is not threading.main_thread():
+        yield
+        return
+    previous = signal.signal(signal.SIGVTALRM, _expire)
+    signal.setitimer(signal.ITIMER_VIRTUAL, SEED_CPU_S)
+    try:
+        yield
+    except _Expired as error:
+        raise TimeoutError(
+            f"seed {seed} did not end within {SEED_CPU_S:g} s of CPU time; see why with"
+            f" --profile {profile} --seeds {seed}:{seed + 1} --trace FILE"
+        ) from error
+    finally:
+        signal.setitimer(signal.ITIMER_VIRTUAL, 0)
+        signal.signal(signal.SIGVTALRM, previous)
