@@ -1,7 +1,7 @@
 """Real replicas for one run: founded, run as processes, asked, and gone when it ends.
 
 What is measured is what anyone would run: ``paxos init``, ``paxos serve`` with real syncs, over TCP
-on loopback. A tapped node is the same node with an ear on its channels; see ``tapped_node``.
+on loopback.
 """
 
 from __future__ import annotations
@@ -10,7 +10,6 @@ import json
 import os
 import re
 import subprocess
-import sys
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -60,20 +59,17 @@ class Cluster:
                 raise ClusterFailed(f"cluster.toml has no {key}")
         self.config.write_text(text)
 
-    def serve(self, node: int, config: Path | None = None, *, tapped: bool = False) -> int:
+    def serve(self, node: int, config: Path | None = None) -> int:
         """Start a node; return its process id. Does not wait for it."""
-        program = [sys.executable, "-m", "benchmarks.tapped_node"] if tapped else [*PAXOS, "serve"]
         words = ["--config", str(config or self.config), "--node", str(node)]
-        if tapped:
-            words += ["--gaps", str(self.gaps_file(node))]
-        process = self.owned.serve(f"n{node}", [*program, *words])
+        process = self.owned.serve(f"n{node}", [*PAXOS, "serve", *words])
         self._processes[node] = process
         return process.pid
 
-    def serve_all(self, *, tapped: bool = False) -> dict[str, Any]:
+    def serve_all(self) -> dict[str, Any]:
         """Start the founding nodes; return the status of their leader."""
         for node in range(1, len(self.ports)):
-            self.serve(node, tapped=tapped)
+            self.serve(node)
         return self.wait_for_leader()
 
     def stop(self, node: int) -> None:
@@ -84,10 +80,6 @@ class Cluster:
     def pids(self) -> list[int]:
         """The process ids of the nodes that run."""
         return [process.pid for process in self._processes.values()]
-
-    def gaps_file(self, node: int) -> Path:
-        """Where a tapped node notes when heartbeats came."""
-        return self.owned.directory / f"gaps-{node}.jsonl"
 
     def statuses(self) -> list[dict[str, Any]]:
         """Ask every member; those that did not answer are left out."""

@@ -129,6 +129,7 @@ async def open_node(
         TransportError: The node cannot listen on its URL.
     """
     # Imported lazily, because most CLI commands need only a client.
+    from paxos.cluster.replay_check import record_schemas
     from paxos.cluster.startup import open_checked
     from paxos.formation import probes
     from paxos.formation.records import record_of
@@ -153,6 +154,12 @@ async def open_node(
     members = {entry.id: Member(entry.url, entry.incarnation) for entry in cluster.entries}
     answer_probe = partial(probes.answer_of, record_of(cluster), *members[node])
     members[node] = members[node]._replace(url=url)
+
+    def after_replay(running: node_runtime.Node) -> None:
+        if recording is not None and recording.observed:
+            record_schemas(directory, machines)
+        prepare(running)
+
     setup = node_runtime.NodeSetup(
         identity=cluster.identity(node),
         members=members,
@@ -168,7 +175,7 @@ async def open_node(
         wall_clock_us=wall_clock_us or node_runtime.read_wall_clock_us,
         recorder=FlightRecorder(directory) if directory.is_dir() else None,
         recording=recording,
-        prepare=prepare,
+        prepare=after_replay,
         on_loaded=on_loaded,
         answer_probe=answer_probe,
         node_status=discovery.node_status,

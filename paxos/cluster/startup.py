@@ -16,7 +16,7 @@ from paxos.logging import setup as log_setup
 from paxos.replay.history import read_history
 from paxos.replay.record import Run, is_built_in, read_record
 from paxos.replay.recorder import Recording
-from paxos.replay.startup import check_at_startup, is_enforced
+from paxos.replay.startup import can_observe, check_at_startup, is_enforced
 from paxos.storage.base import Storage, StorageError
 
 
@@ -24,6 +24,8 @@ async def open_checked(
     cluster: ClusterFile, node: NodeId, machines: Mapping[str, StateMachine]
 ) -> tuple[Storage, Recording | None]:
     """Open the log of ``node``. Return it, and where the node records its results, if at all.
+
+    If the node has a part of the check left to do, call ``record_schemas`` once that has passed.
 
     Raises:
         ConfigurationInvalid: ``machines`` cannot replay the log. Nothing was changed.
@@ -36,7 +38,8 @@ async def open_checked(
     try:
         await trio.to_thread.run_sync(check_directory, directory, machines)
         recording = await _check_results(cluster, node, machines)
-        await trio.to_thread.run_sync(record_schemas, directory, machines)
+        if recording is None or not recording.observed:
+            await trio.to_thread.run_sync(record_schemas, directory, machines)
     except BaseException:
         storage.close()
         raise
@@ -61,7 +64,9 @@ async def _check_results(
         built_in,
     )
     directory = cluster.data_directory(node)
-    if any(map(is_enforced, machines.values())):
+    enforced = tuple(name for name, machine in machines.items() if is_enforced(machine))
+    observes = cluster.storage == "segments" and all(can_observe(machines[n]) for n in enforced)
+    if enforced and not observes:
         try:
             history = await trio.to_thread.run_sync(read_history, directory)
         except (StorageError, OSError) as error:
@@ -72,4 +77,4 @@ async def _check_results(
             check_at_startup(history, run, machines)
             return Recording(directory, run, history.record)
     record = await trio.to_thread.run_sync(read_record, directory, cluster.cluster)
-    return Recording(directory, run, record)
+    return Recording(directory, run, record, enforced if observes and record.run else ())

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
 from paxos.core.config import FEATURE
 from paxos.core.ids import ClientId, RequestNumber, SessionId, Slot, Voter
@@ -16,6 +17,9 @@ from paxos.core.messages import (
     Watch,
 )
 from paxos.core.snapshot import Snapshot
+
+if TYPE_CHECKING:
+    from paxos.core.executor import Executor
 
 
 @dataclass(slots=True)
@@ -237,6 +241,8 @@ class SnapshotFetched:
 
     name: SnapshotName
     snapshot: Snapshot
+    restored: Executor | None = None
+    """An executor from ``Executor.blank`` that has already restored it."""
 
     def __str__(self) -> str:
         return f"fetched {self.name}"

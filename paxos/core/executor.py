@@ -140,6 +140,7 @@ class Executor:
         self._stirring = {n: m for n, m in self._machines.items() if isinstance(m, Stirring)}
         self._by_query = {n: m for n, m in self._machines.items() if isinstance(m, StirringByQuery)}
         self._unpack = unpack
+        self._sessions_max = sessions_max
         self._session_requests_max = session_requests_max
         self._sessions = SessionTable(sessions_max)
         self._authorizer = Authorizer(self._machines, self._sessions)
@@ -401,15 +402,7 @@ class Executor:
         Args:
             governing: The configurations of the following slots. See ``Configurations.governing``.
         """
-        time, calendar = self._moment
-        head = SnapshotHead(
-            self._applied_through,
-            time,
-            self._log_bytes,
-            self._results_digest,
-            governing,
-            calendar if self._has_calendar else None,
-        )
+        head = self._head(governing)
         digest = SnapshotDigest(head) if omits_texts(governing) else None
         hash_ = None if digest is None else digest.sessions.update
         sections = [(SESSIONS, iter(self._sessions.capture(hash_)))]
@@ -426,9 +419,20 @@ class Executor:
         def hashed_parts() -> Iterator[SnapshotPart]:
             assert digest is not None
             yield from digest.passing(parts())
-            self.snapshot_digests.add(head.through, digest)
+            self.snapshot_digests.add(head.through, digest.digest())
 
         return Snapshot(head, parts if digest is None else hashed_parts)
+
+    def _head(self, governing: tuple[Governing, ...]) -> SnapshotHead:
+        time, calendar = self._moment
+        return SnapshotHead(
+            self._applied_through,
+            time,
+            self._log_bytes,
+            self._results_digest,
+            governing,
+            calendar if self._has_calendar else None,
+        )
 
     def release_snapshot(self) -> None:
         """Free the resources of the latest snapshot, which will not be read to the end."""
@@ -487,7 +491,36 @@ class Executor:
                 self._restore_nothing(name, head.through)
         if omits_texts(head.governing):
             deque(self._sessions.chunks(digest.sessions.update), maxlen=0)
-            self.snapshot_digests.add(head.through, digest)
+            self.snapshot_digests.add(head.through, digest.digest())
+        self._move_to(head, feature)
+        return True
+
+    def blank(self) -> Executor | None:
+        """Return an executor in which another thread may restore a snapshot, if that is safe."""
+        machines = hooks.blank_copies(self.versions.machines)
+        if not machines:
+            return None
+        return Executor(machines, self._unpack, self._sessions_max, self._session_requests_max)
+
+    def install(self, restored: Executor) -> None:
+        """Like ``restore``, but take over the snapshot that a ``blank`` executor has restored."""
+        self.continue_from(restored)
+        for name, machine in self._machines.items():
+            self._adopt(name, self._head(()))
+            hooks.take_state(machine, restored._machines[name])
+        if (digest := restored.snapshot_digests.get(self._applied_through)) is not None:
+            self.snapshot_digests.add(self._applied_through, digest)
+
+    def continue_from(self, other: Executor) -> None:
+        """Copy all replicated state of another executor, except that of its state machines."""
+        acl = other.rights.capture(other._sessions.owners()) if other.rights.grants else ()
+        self._restore_section(SESSIONS, other._sessions.chunks())
+        self._restore_section(ACCESS, acl)
+        self.versions.restore(other.versions.capture())
+        self.versions.follow_roster(other.applied_through, has_started=self.has_started)
+        self._move_to(other._head(()), other.rights.feature)
+
+    def _move_to(self, head: SnapshotHead, feature: int) -> None:
         self._applied_through = head.through
         self.rights.feature = feature
         self._has_calendar = head.calendar is not None
@@ -496,7 +529,6 @@ class Executor:
         self._window_after, self._window = head.through - 1, bytearray()
         self._recent = RecentResults()
         self._note_results()
-        return True
 
     def _adopt(self, section: str, head: SnapshotHead) -> None:
         """Switch a state machine to a snapshot's version. Before the first batch, it has none."""

@@ -245,6 +245,21 @@ def restore(name: str, machine: StateMachine, chunks: Iterable[bytes]) -> None:
         raise unreadable[0]
 
 
+def blank_copies(machines: Mapping[str, Any]) -> dict[str, StateMachine] | None:
+    """Return instances that another thread may restore, or None unless all machines have one.
+
+    Only this library's own classes do. ``take_state`` then installs the result in constant time.
+    """
+    blanks = {n: m._blank() if "_blank" in vars(type(m)) else None for n, m in machines.items()}
+    made = {name: each for name, each in blanks.items() if each is not None}
+    return made if len(made) == len(machines) else None
+
+
+def take_state(machine: Any, restored: StateMachine) -> None:
+    """Give a state machine the state of its copy from ``blank_copies``."""
+    machine._take_state(restored)
+
+
 def skip_numbers(name: str, machine: Numbered, least: int) -> None:
     """Call a state machine's ``skip_numbers``.
 

@@ -93,6 +93,7 @@ from paxos.core.proposer import Phase
 from paxos.core.reads.handler import ReadHandler
 from paxos.core.reads.staleness import Staleness
 from paxos.core.records import Recovered
+from paxos.core.results import Applied
 from paxos.core.snapshots.coordinator import Snapshots
 from paxos.core.state_machine import StateMachine
 from paxos.core.value import Value
@@ -192,6 +193,7 @@ class Replica:
         timing: Timeouts and intervals.
         roles: The roles of this node.
         on_results: Receives the results of each batch, also during the replay at startup.
+        on_replayed: Called after each slot of that replay.
 
     Raises:
         MachineIncompatible: The code cannot run a state machine as the log requires.
@@ -211,6 +213,7 @@ class Replica:
         timing: Timing = DEFAULT_TIMING,
         roles: frozenset[Role] = ALL_ROLES,
         on_results: OnResults | None = None,
+        on_replayed: Callable[[Executor, Value, Applied], None] = lambda *_: None,
     ) -> None:
         self._me = me
         self._configurations = configurations
@@ -263,7 +266,11 @@ class Replica:
         self._opened: list[tuple[ClientId, SessionOpened]] = []
         self._on_event = self._event_handlers()
         self._on_message = self._message_handlers()
-        self._take(self.agreement.recall(recovered.held), now, [])
+        decided = self.agreement.recall(recovered.held).ready
+        for slot, value in decided if self._executes else ():
+            applied = self.executor.apply(slot, value, configurations.at(slot).feature)
+            on_replayed(self.executor, value, applied)
+            self.snapshots.applied(slot)
         self.executor.versions.on_rehearse = self.activation.rehearsals.begin
         self.proposer.note_time(self.executor.moment, now)
 

@@ -111,13 +111,10 @@ class Comparison:
         self, history: History, run: Run, machines: Mapping[str, StateMachine], expected: Entries
     ) -> None:
         self._history = history
-        self._machines = machines
+        self._run = run
         self._expected = expected
-        everything = {name: _Skipped() for name in run.own + run.built_in} | dict(machines)
-        self.executor = Executor(
-            everything, codec.unpack_batch, run.sessions_max, run.session_requests_max
-        )
-        self.executor.versions.verifies = False  # the comparison names what differs
+        self._snapshots = {name.through: name for name in history.snapshots}
+        self._use(machines)
         # Only the feature level of each slot matters here, so any member will do.
         founding = Configuration(1, Quorums.majority([Voter(1, 1)]), feature=run.feature)
         self._configurations = Configurations(founding, run.alpha)
@@ -130,6 +127,14 @@ class Comparison:
         self.state_covers: Counter[str] = Counter()
         self.replayed: Counter[str] = Counter()
         self.start: Slot = 0
+
+    def _use(self, machines: Mapping[str, StateMachine]) -> None:
+        run, self._machines = self._run, machines
+        everything = {name: _Skipped() for name in run.own + run.built_in} | dict(machines)
+        self.executor = Executor(
+            everything, codec.unpack_batch, run.sessions_max, run.session_requests_max
+        )
+        self.executor.versions.verifies = False  # the comparison names what differs
 
     @property
     def differences(self) -> list[ResultDifference | StateDifference]:
@@ -149,21 +154,35 @@ class Comparison:
             if not self.executor.restore(snapshot):
                 return
             self._configurations.install(snapshot.head.governing)
-        snapshots = {name.through: name for name in history.snapshots}
-        for slot, value in history.decided_after(self.start):
-            feature = self._configurations.at(slot).feature
-            applied = self.executor.apply(slot, value, feature)
+        self._replay_rest()
+
+    def continue_on(self, copies: Mapping[str, StateMachine], known: Configurations) -> None:
+        """Replay the rest of the log on copies of the state machines, in a copy of ``executor``."""
+        original = self.executor
+        self._use(copies)
+        self.executor.continue_from(original)
+        self._configurations.install(known.governing(original.applied_through))
+        self._replay_rest()
+
+    def _replay_rest(self) -> None:
+        for slot, value in self._history.decided_after(self.executor.applied_through):
+            applied = self.executor.apply(slot, value, self._configurations.at(slot).feature)
             if value.change is not None:
                 self._configurations.decide(slot, value.change)
-            self._compare_results(slot, value, applied, feature)
+            self.compare(value, applied)
             if self.result is not None:
                 return
-            if self.state is None and slot in self._expected.states:
-                checksum = self._expected.state_checksums.get(slot)
-                if checksum is None or checksum == value_checksum(value):
-                    self._compare_states(slot, self._expected.states[slot])
-            if self.state is None and slot in snapshots:
-                self._compare_states(slot, self._digests_in(snapshots[slot]))
+
+    def compare(self, value: Value, applied: Applied) -> None:
+        """Compare the results and states of the slot that ``executor`` has just applied."""
+        slot = self.executor.applied_through
+        self._compare_results(slot, value, applied, self.executor.rights.feature)
+        if not self.differences and slot in self._expected.states:
+            checksum = self._expected.state_checksums.get(slot)
+            if checksum is None or checksum == value_checksum(value):
+                self._compare_states(slot, self._expected.states[slot])
+        if not self.differences and slot in self._snapshots:
+            self._compare_states(slot, self._digests_in(self._snapshots[slot]))
 
     def _compare_results(self, slot: Slot, value: Value, applied: Applied, feature: int) -> None:
         if not applied.results and not applied.of_names:

@@ -64,6 +64,8 @@ class Recording(NamedTuple):
     directory: Path
     run: Run
     record: Record
+    observed: tuple[str, ...] = ()
+    """The state machines to check during the node's replay; see ``ReplayObserver``."""
 
 
 class ResultsRecorder:
@@ -87,7 +89,7 @@ class ResultsRecorder:
         recovered: Recovered,
         log: NodeLog,
     ) -> None:
-        directory, run, record = recording
+        directory, run, record, _ = recording
         self._writer = RecordWriter(directory, run, record)
         self._machines = {name: machines[name] for name in run.own}
         self._alone = {me}
@@ -106,6 +108,7 @@ class ResultsRecorder:
         self._state_slot = base
         self._started_at: float | None = None
         self._flush_at = self._state_at = 0.0
+        self._differs_at: Slot = 0
         self._is_failing = self._has_warned = False
 
     def on_results(self, slot: Slot, pieces: list[bytes]) -> None:
@@ -122,7 +125,7 @@ class ResultsRecorder:
             self._writer.add_results(slot, value_checksum(held.value), pieces)
 
     def _compare(self, slot: Slot, held: Held | None, pieces: list[bytes]) -> bool:
-        """Warn if a slot replays differently. Return whether an earlier run has recorded it.
+        """Note if a slot replays differently. Return whether an earlier run has recorded it.
 
         Typed and versioned state machines were checked before the node started, so this concerns
         the others.
@@ -135,14 +138,8 @@ class ResultsRecorder:
             recorded = self._known_states.get(slot, {})
             digests = self._digests(STATE_BYTES_MAX_AT_EXIT) if recorded else {}
             differs |= any(recorded.get(name, each) != each for name, each in digests.items())
-        if differs and not self._has_warned:
-            self._has_warned = True
-            self._log.warning(
-                "the log replays to different results or a different state than were recorded",
-                slot=slot,
-                hint=f"`paxos inspect {self._writer.path.parent} --replay CLUSTER_FILE` names the"
-                " command; see docs/replay-check.md",
-            )
+        if differs and not self._differs_at:
+            self._differs_at = slot  # ``ReplayObserver`` may yet refuse the start
         return True
 
     def tick(self, replica: Replica, now: float) -> None:
@@ -182,6 +179,14 @@ class ResultsRecorder:
         return digests
 
     def _flush(self, replica: Replica, now: float) -> None:
+        if self._differs_at and not self._has_warned:
+            self._has_warned = True
+            self._log.warning(
+                "the log replays to different results or a different state than were recorded",
+                slot=self._differs_at,
+                hint=f"`paxos inspect {self._writer.path.parent} --replay CLUSTER_FILE` names the"
+                " command; see docs/replay-check.md",
+            )
         trusted = self._trust(replica, now)
         if self._has_written and not self._writer.buffer and trusted == self._trusted:
             return

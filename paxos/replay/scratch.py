@@ -10,6 +10,7 @@ from typing import Any, cast
 from paxos.core.hooks import read_snapshot, restore
 from paxos.core.state_machine import StateMachine
 from statemachines import typed
+from statemachines.typed.plain_store import PlainStore
 
 
 @contextmanager
@@ -30,6 +31,7 @@ def scratch_machines(machines: Mapping[str, StateMachine]) -> Iterator[dict[str,
 
 def _copy(machine: Any) -> StateMachine:
     # Only the state changes in place. A deep copy would include whatever a migration refers to.
-    trial = copy.copy(machine)
-    trial.state = copy.deepcopy(machine.state)
+    trial = machine._fork()
+    if isinstance(trial._store, PlainStore):  # its values may be mutable
+        trial.state = copy.deepcopy(machine.state)
     return cast("StateMachine", trial)

@@ -1,21 +1,33 @@
 """The replay check at startup, which stops code that would change what a node has acknowledged.
 
-It replays the log before the node loads it, so a refusal leaves the data directory unchanged. It
-also covers the last slots of the previous run, which the node applies only after an election.
+A refusal leaves the data directory unchanged. The check also covers the last slots of the previous
+run, which the node applies only after an election.
+
+``ReplayObserver`` checks the node's own replay, and tries those last slots on a copy. That needs a
+state that can be copied and a log that can be loaded without a write. Otherwise
+``check_at_startup`` makes a separate replay before the node starts.
 """
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Mapping
+from copy import copy
+from typing import Any, cast
 
 from paxos.codec.snapshot import SnapshotInvalid
+from paxos.core.config import Configurations
 from paxos.core.errors import MachineIncompatible
-from paxos.core.hooks import read_snapshot, summary
+from paxos.core.executor import Executor
+from paxos.core.hooks import read_snapshot, summary, take_state
+from paxos.core.records import Recovered
+from paxos.core.results import Applied
 from paxos.core.state_machine import StateMachine, Versioned
+from paxos.core.value import Value
 from paxos.replay.comparison import Comparison
 from paxos.replay.history import History, slot_of
 from paxos.replay.record import BOTH_NAMES, PYTHON, Run
+from paxos.replay.recorder import Recording
 from paxos.replay.scratch import scratch_machines
 from paxos.storage.base import StorageError
 from statemachines.typed import NOT_KNOWN, Machine
@@ -41,6 +53,51 @@ def check_at_startup(history: History, run: Run, machines: Mapping[str, StateMac
             comparison.replay(history.latest)
         except (StorageError, SnapshotInvalid):
             return  # recovery reports a corrupt snapshot, and knows how to continue without it
+    _refuse_differences(history, comparison)
+
+
+def can_observe(machine: StateMachine) -> bool:
+    """Whether ``ReplayObserver`` can check a state machine."""
+    return type(machine) is Machine and machine._is_transactional
+
+
+class ReplayObserver:
+    """Checks the state machines that ``recording`` names while a replica starts.
+
+    Its methods raise ``MachineIncompatible`` if they contradict the trusted part of the record.
+    """
+
+    def __init__(
+        self, recording: Recording, machines: Mapping[str, StateMachine], recovered: Recovered
+    ) -> None:
+        record, latest = recording.record, recovered.snapshot and recovered.snapshot[0]
+        self._machines = {name: machines[name] for name in recording.observed}
+        # The node's recorder empties the original record.
+        self._history = History(
+            recording.directory, recovered.held, (), latest, copy(record), False
+        )
+        self._comparison = Comparison(self._history, recording.run, self._machines, record.trusted)
+        self._comparison.start = slot_of(latest)
+
+    def replayed(self, executor: Executor, value: Value, applied: Applied) -> None:
+        """Check the slot that the replica has just applied."""
+        self._comparison.executor = executor
+        self._comparison.compare(value, applied)
+        if self._comparison.result is not None:
+            _refuse_differences(self._history, self._comparison)
+
+    def finish(self, executor: Executor, configurations: Configurations) -> None:
+        """Check the slots that the replica will apply after an election."""
+        if any(self._history.decided_after(executor.applied_through)):
+            self._comparison.executor = executor
+            with scratch_machines(self._machines) as copies:
+                self._comparison.continue_on(copies, configurations)
+                for each in copies.values():  # free the states now: an executor is a cycle
+                    take_state(each, cast("Any", each)._blank())
+        _refuse_differences(self._history, self._comparison)
+
+
+def _refuse_differences(history: History, comparison: Comparison) -> None:
     if comparison.differences:
         fix = "Restore the previous code, or make the change in a new version of the state machine"
         if comparison.result is not None and NOT_KNOWN in comparison.result.recorded:

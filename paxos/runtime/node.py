@@ -18,6 +18,7 @@ from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import asdict, dataclass, field
+from functools import partial
 from typing import TYPE_CHECKING, Any, NoReturn, assert_never
 
 import trio
@@ -90,6 +91,7 @@ from paxos.net.poller import Poller
 from paxos.net.shared_settings import settings_text
 from paxos.net.status import NEWS, members_document, status_document
 from paxos.replay.recorder import Recording, ResultsRecorder
+from paxos.replay.startup import ReplayObserver
 from paxos.runtime import admission
 from paxos.runtime.command_errors import CommandErrors, difference_fields, difference_text
 from paxos.runtime.connections import (
@@ -117,6 +119,7 @@ from paxos.runtime.removal import Removal, RemovalWatcher
 from paxos.runtime.request_lookup import find_request
 from paxos.runtime.request_stats import RequestStats
 from paxos.runtime.snapshots.tasks import SnapshotTasks
+from paxos.runtime.startup_progress import StartupProgress
 from paxos.runtime.status import RuntimeStatus, status_fields
 from paxos.security.credentials import Credentials, listening
 from paxos.storage.base import Identity, Storage, StorageError
@@ -129,6 +132,9 @@ if TYPE_CHECKING:
     import random
 
     from paxos.client.client import Client
+    from paxos.core.executor import Executor
+    from paxos.core.results import Applied
+    from paxos.core.value import Value
 
 
 def read_wall_clock_us() -> int:
@@ -218,7 +224,10 @@ async def running(setup: NodeSetup) -> AsyncIterator[Node]:
     with plain_errors():
         try:
             _check_interpreter()
-            recovery = await trio.to_thread.run_sync(recover, setup.storage, setup.identity)
+            may_refuse = setup.recording is not None and bool(setup.recording.observed)
+            recovery = await trio.to_thread.run_sync(
+                partial(recover, setup.storage, setup.identity, defer_writes=may_refuse)
+            )
             setup.on_loaded()
             with Poller() as poller:
                 # Loggers that are created during construction pick up the recorder.
@@ -277,28 +286,16 @@ class Node(StepOrder):
         self._with_quota = {n: m for n, m in machines.items() if isinstance(m, HasQuota)}
         self._connections = self._make_connections(machines)
         self._local = LocalClients(poller, self._connections.accept)
-        self._writer = Writer(self._storage, _disk_for(setup, poller))
-        self._stage, self._write = self._writer.stage, self._writer.write
         self._due = self._now.monotonic  # the deadline that the current iteration waited for
         self._began = self._due  # when the last iteration started
         self._late_s = setup.timing.election_timeout_s / 2  # a longer stall risks an election
         self._membership = Membership(self._me, setup.configurations, setup.members)
         self._findings = recovery.findings
-        self._results = self._make_results_recorder(recovery)
         self._is_intact = True  # false once an iteration has failed, perhaps inside a command
-        self._replica = Replica(
-            self._me,
-            setup.configurations,
-            recovery.recovered,
-            machines,
-            setup.rng,
-            codec.unpack_batch,
-            self._now,
-            limits=setup.limits,
-            timing=setup.timing,
-            roles=frozenset({Role.ACCEPTOR}) if self.part is Part.WITNESS else ALL_ROLES,
-            on_results=None if self._results is None else self._results.on_results,
-        )
+        self._start_replica(recovery, machines)
+        recovery.finish()
+        self._writer = Writer(self._storage, _disk_for(setup, poller))
+        self._stage, self._write = self._writer.stage, self._writer.write
         self._replica.activation.maintain_roster()
         self._react, self._execute = self._replica.take, self._replica.execute
         self._thrifty: Thrifty = Thrifty(self._replica.agreement, setup.timing)
@@ -366,18 +363,40 @@ class Node(StepOrder):
             answer_probe=lambda: setup.answer_probe(self),
         )
 
-    def _make_results_recorder(self, recovery: Recovery) -> ResultsRecorder | None:
-        setup = self._setup
-        if setup.recording is None or self.part is Part.WITNESS:
-            return None
-        return ResultsRecorder(
-            setup.recording,
-            setup.machines,
+    def _start_replica(self, recovery: Recovery, machines: Mapping[str, StateMachine]) -> None:
+        """Restore the snapshot and replay the log, and check and record the results."""
+        setup, recovered = self._setup, recovery.recovered
+        observer = None
+        self._results: ResultsRecorder | None = None
+        if setup.recording is not None and self.part is not Part.WITNESS:
+            if setup.recording.observed:
+                observer = ReplayObserver(setup.recording, machines, recovered)
+            self._results = ResultsRecorder(
+                setup.recording, machines, self._me, setup.configurations, recovered, self._log
+            )
+        progress = StartupProgress(recovered, self._log)
+
+        def on_replayed(executor: Executor, value: Value, applied: Applied) -> None:
+            progress.replayed(executor.applied_through)
+            if observer is not None:
+                observer.replayed(executor, value, applied)
+
+        self._replica = Replica(
             self._me,
             setup.configurations,
-            recovery.recovered,
-            self._log,
+            recovered,
+            machines,
+            setup.rng,
+            codec.unpack_batch,
+            self._now,
+            limits=setup.limits,
+            timing=setup.timing,
+            roles=frozenset({Role.ACCEPTOR}) if self.part is Part.WITNESS else ALL_ROLES,
+            on_results=None if self._results is None else self._results.on_results,
+            on_replayed=on_replayed,
         )
+        if observer is not None:
+            observer.finish(self._replica.executor, setup.configurations)
 
     def _log_of(self, peer: Voter) -> LogEnd:
         return self._replica.peer_logs.of(peer)
@@ -397,6 +416,7 @@ class Node(StepOrder):
             self._connections,
             self._tell,
             self._poller.ring,
+            blank=self._replica.executor.blank,
         )
 
     def _make_removal_watcher(self) -> RemovalWatcher:

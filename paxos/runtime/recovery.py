@@ -8,6 +8,8 @@ from peers again, so the node starts and reports it.
 from __future__ import annotations
 
 import secrets
+from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 from paxos.codec.snapshot import SnapshotInvalid
@@ -27,6 +29,7 @@ from paxos.storage.base import (
     WrongIdentity,
 )
 from paxos.storage.rollback_detection import DetectsRollback, WentBack
+from paxos.storage.segments import SegmentStorage
 
 if TYPE_CHECKING:
     from paxos.core.ids import NodeId
@@ -38,14 +41,18 @@ class Recovery(NamedTuple):
     Attributes:
         recovered: The state to start the replica from.
         findings: One readable line for each corrupt region that will be repaired from peers.
+        finish: Makes the writes that were deferred. Blocking.
     """
 
     recovered: Recovered
     findings: tuple[str, ...]
+    finish: Callable[[], None]
 
 
-def recover(storage: Storage, identity: Identity) -> Recovery:
+def recover(storage: Storage, identity: Identity, *, defer_writes: bool = False) -> Recovery:
     """Load the log, and refuse to start if the node may have lost votes. Blocking.
+
+    With ``defer_writes``, a segment log stays unchanged until ``Recovery.finish``.
 
     Raises:
         WrongIdentity: The log belongs to another node.
@@ -57,8 +64,18 @@ def recover(storage: Storage, identity: Identity) -> Recovery:
             f"the data directory belongs to {_describe(storage.identity)}, but this is"
             f" {_describe(identity)}: check the configuration file and the node's number"
         )
+    writes: list[Callable[[], None]] = []
+
+    def finish() -> None:
+        while writes:
+            writes.pop(0)()
+
     try:
-        loaded = storage.load()
+        if defer_writes and isinstance(storage, SegmentStorage):
+            loaded, finish_load = storage.start_load()
+            writes.append(finish_load)
+        else:
+            loaded = storage.load()
     except DataDamaged as error:
         raise DataDamaged(f"{error}; {_replacement(identity.node)}") from error
     damage = loaded.damage
@@ -77,11 +94,15 @@ def recover(storage: Storage, identity: Identity) -> Recovery:
             ) from error
     recovered = replay(loaded.records, snapshot, loaded.compacted_through, unknown)
     told = recovered.peer_logs.get(Voter(identity.node, identity.incarnation))
-    if told is not None and isinstance(storage, DetectsRollback) and storage.lacks(told):
-        raise older_copy(identity.node, told, "a peer reported during its last run")
+    if told is not None and isinstance(storage, DetectsRollback):
+        finish()  # only the new segment shows where the previous run ended
+        if storage.lacks(told):
+            raise older_copy(identity.node, told, "a peer reported during its last run")
     if isinstance(storage, DetectsRollback):
-        _mark_start(storage, identity.node)
-    return Recovery(recovered, findings)
+        writes.append(partial(_mark_start, storage, identity.node))
+    if not defer_writes:
+        finish()
+    return Recovery(recovered, findings, finish)
 
 
 def _mark_start(storage: Storage, node: NodeId) -> None:

@@ -31,7 +31,8 @@ import errno
 import os
 import threading
 from collections import deque
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple, NoReturn
 
@@ -275,6 +276,12 @@ class SegmentStorage(SnapshotFilesMixin):
             StorageFailed: The new segment could not be written.
             StorageError: The log is unreadable, or in the format of another version.
         """
+        found, finish = self.start_load()
+        finish()
+        return found
+
+    def start_load(self) -> tuple[Loaded, Callable[[], None]]:
+        """Do the reading of ``load``. Return its result, and a function that does its writing."""
         if self._sequence:
             raise StorageError(f"{self._directory}: load was already called")
         verdict, spoilt = self._read()
@@ -296,6 +303,15 @@ class SegmentStorage(SnapshotFilesMixin):
         )
         self._compacted = found.compacted_through
         self.torn = tuple(verdict.torn)
+        return found, partial(self._finish_load, verdict)
+
+    def _finish_load(self, verdict: Verdict) -> None:
+        try:
+            for name in self._disk.names(self._directory):
+                if name.endswith(TEMPORARY_SUFFIX):
+                    self._disk.remove(self._directory / name)
+        except OSError as error:
+            raise StorageError(f"{self._directory}: cannot be read: {error}") from error
         if verdict.end_lost:
             self._refusal = DataDamaged(
                 f"{self._directory}: the end of the log is corrupt, so a promise may be lost; this"
@@ -303,7 +319,6 @@ class SegmentStorage(SnapshotFilesMixin):
             )
         else:
             self._rewrite_last_batch(verdict)
-        return found
 
     def begin(self) -> None:
         """Write batch 1 to segment 1. Called only by ``create``."""
@@ -415,9 +430,6 @@ class SegmentStorage(SnapshotFilesMixin):
 
     def _read(self) -> tuple[Verdict, list[str]]:
         try:
-            for name in self._disk.names(self._directory):
-                if name.endswith(TEMPORARY_SUFFIX):
-                    self._disk.remove(self._directory / name)
             spoilt = self._snapshots.find()
             segments = find_segments(self._disk, self._directory)
             verdict = judge(segments, self.identity)

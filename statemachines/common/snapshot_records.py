@@ -29,12 +29,12 @@ class SnapshotDamaged(ValueError):
 
 
 def cut_records(
-    records: Iterable[tuple[Any, ...]], chunk_bytes_max: int | None = None
+    records: Iterable[tuple[Any, ...] | bytes], chunk_bytes_max: int | None = None
 ) -> Iterator[bytes]:
     """Encode records and yield them as chunks.
 
     Args:
-        records: Tuples of at most 64 values that msgpack can encode.
+        records: Tuples of at most 64 values that msgpack can encode, or their encodings.
         chunk_bytes_max: The chunk size; ``CHUNK_BYTES_MAX`` if None. Use a smaller size if records
             are slow to produce.
     """
@@ -43,8 +43,10 @@ def cut_records(
     pending = bytearray()
     checksum = count = 0
     for record in records:
-        pending += pack(record)
+        pending += record if type(record) is bytes else pack(record)
         count += 1
+        if len(pending) < room:
+            continue
         start = 0
         while len(pending) - start >= room:
             body = bytes(pending[start : start + room])

@@ -64,7 +64,7 @@ from statemachines.edge_config.kv import requests as kv
 from statemachines.edge_config.kv.ranges import Reader
 from statemachines.edge_config.leases import Leases
 from statemachines.edge_config.machine import EdgeConfig, holds, summary_fields
-from statemachines.edge_config.mvcc import LEASE, VALUE, MvccStore, Version
+from statemachines.edge_config.mvcc import LEASE, VALUE, MvccStore, Version, decoded
 
 TAKE: Final = 40
 PART: Final = 41
@@ -463,7 +463,7 @@ class ConfigCopy(EdgeConfig):
                 raise CommandFailed("this edge has a later revision")
             self._untrue_through = self._store.revision
         # The new store starts without history: it has only the latest version of each key.
-        kept = self._store.latest.values() if how == UPDATE else ()
+        kept = map(decoded, self._store.latest.values()) if how == UPDATE else ()
         items = {item[0]: item for item in chain(kept, self._parts)}
         base = [_version(item) for _, item in sorted(items.items()) if item[1] is not None]
         previous, self._store = self._store, MvccStore(self._store.keep, through, base)
@@ -490,7 +490,7 @@ class ConfigCopy(EdgeConfig):
 
     # --- snapshots --------------------------------------------------------------------------------
 
-    def _records(self) -> Iterator[Fields]:
+    def _records(self) -> Iterator[Fields | bytes]:
         parts = list(self._parts)
         if self._complete_from is not None:
             # Earlier releases ignore staged items, so this record does not prevent a downgrade.

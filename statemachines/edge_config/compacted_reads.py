@@ -130,10 +130,10 @@ class _StateView(_View):
             for version, before in store.readers.log[revision]:
                 self._base.setdefault(version[KEY], before)
         self._dropped = sorted(key for key in self._base if key not in store.latest)
-        tombstones: dict[str, Version] = {
+        tombstones: dict[str, Version | bytes] = {
             key: (key, None, "", 0, store.oldest, 0, 0) for key in self._dropped
         }
-        self.latest = cast(dict[str, Version], ChainMap(store.latest, tombstones))
+        self.latest = cast(dict[str, Version | bytes], ChainMap(store.latest, tombstones))
 
     def before(self, version: Version) -> Version | None:
         key = version[KEY]

@@ -284,6 +284,13 @@ def is_path(key: str, limits: EdgeConfigLimits = DEFAULT_LIMITS) -> bool:
     return _KEY(key) is not None and (len(key) * 4 <= most or len(key.encode()) <= most)
 
 
+def non_paths(keys: list[str]) -> list[str]:
+    """Return the keys that fail ``is_path``. If there are none, one match finds that out."""
+    if _KEY("/".join(keys)) and 4 * max(map(len, keys)) <= DEFAULT_LIMITS.key_bytes_max:
+        return []
+    return [key for key in keys if not is_path(key)]
+
+
 def next_pattern(key: str, limits: EdgeConfigLimits) -> str | None:
     """Return a bound at which a format 1 listing can resume at ``key``, or None if it is done.
 

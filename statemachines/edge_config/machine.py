@@ -271,7 +271,15 @@ class EdgeConfig:
         """
         self._take_records(read_records(chunks))
 
-    def _records(self) -> Iterator[Fields]:
+    def _blank(self) -> EdgeConfig:
+        """Return an instance with no state; see ``paxos.core.hooks.blank_copies``."""
+        return EdgeConfig(self._limits)
+
+    def _take_state(self, other: EdgeConfig) -> None:
+        self._store, self._leases, self._quota = other._store, other._leases, other._quota
+        self._watches = WatchIndex()
+
+    def _records(self) -> Iterator[Fields | bytes]:
         tables = chain(self._quota.records(self._default_quota), self._leases.records())
         return snapshot_records(self._store, chain(tables, self._deletion_records()))
 

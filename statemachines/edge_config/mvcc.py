@@ -14,6 +14,9 @@ does not depend on the number of keys.
 Each log entry also holds the previous version of its key. Reads follow this chain backward, and an
 old version is freed when the change that replaced it is compacted.
 
+A version that outlives its revision in the log is kept as its snapshot record, and decoded for each
+read. It then needs one object instead of five, and a snapshot only copies it.
+
 Captures are cheap because versions are immutable. A capture reads from the live store. Before the
 store compacts changes, it passes them to every open capture.
 """
@@ -23,14 +26,17 @@ from __future__ import annotations
 import weakref
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import islice
 from typing import Final, cast
+
+from msgpack import Packer, unpackb
 
 from statemachines.common.fields import Fields
 from statemachines.common.key_index import KeyIndex
 from statemachines.common.quota import ENTRY_BYTES
 from statemachines.common.reader_history import ReaderHistory
 from statemachines.edge_config.deletions import Deletions
-from statemachines.edge_config.format import is_path
+from statemachines.edge_config.format import is_path, non_paths
 from statemachines.edge_config.wait_queues import QUEUED, WaitQueues
 
 Version = tuple[str, bytes | None, str, int, int, int, int]
@@ -73,6 +79,15 @@ _SEARCHED_MAX = 8
 """A revision with more changes than this is indexed by key when one of them is first looked up."""
 
 
+_ENCODED_BYTES_MAX = 1024  # for a larger value, encoding saves little and each read would copy it
+_LOADED_AT_ONCE = 256
+
+
+def decoded(stored: Version | bytes) -> Version:
+    """Return the version that an entry of ``MvccStore.latest`` holds."""
+    return unpackb(stored, use_list=False) if isinstance(stored, bytes) else stored
+
+
 def entry_bytes(key: str, value: bytes | None) -> int:
     """Return the bytes that a key and value are charged against the quota; 0 for a deletion."""
     return 0 if value is None else ENTRY_BYTES + len(key) + len(value)
@@ -80,7 +95,9 @@ def entry_bytes(key: str, value: bytes | None) -> int:
 
 def version_bytes(version: Version | None) -> int:
     """Return ``entry_bytes`` of a version; 0 for an absent key."""
-    return 0 if version is None else entry_bytes(version[KEY], version[VALUE])
+    if version is None or (value := version[VALUE]) is None:
+        return 0
+    return ENTRY_BYTES + len(version[KEY]) + len(value)
 
 
 def net_changes(changes: Sequence[Change]) -> dict[str, Change]:
@@ -106,7 +123,7 @@ class MvccStore:
     Args:
         keep: The number of revisions to retain before the current one, at least 1.
         oldest: The initial revision.
-        base: The state at that revision, as returned by ``Capture.base``.
+        base: The state at that revision, in key order.
         begins: The initial value of the ``begins`` attribute.
 
     Attributes:
@@ -115,7 +132,7 @@ class MvccStore:
         keep: The number of revisions to retain. Compact after assigning it.
         log: The retained changes for every revision from ``oldest + 1`` to ``revision``. An entry
             can be empty only at revision 1, or in an edge's partial copy.
-        latest: The newest version of every retained key, including deletions.
+        latest: The newest version of every retained key, including deletions; see ``decoded``.
         begins: The first revision after a restore from backup, or 0. Lower revisions belong to the
             previous cluster.
         state_bytes: The ``version_bytes`` of all current keys.
@@ -135,18 +152,16 @@ class MvccStore:
         self.begins = begins
         self.revision = oldest
         self.oldest = oldest
-        self.latest = {version[KEY]: version for version in base}
-        self.state_bytes = sum(map(version_bytes, self.latest.values()))
-        self.history_bytes = 0
-        self._index = KeyIndex(list(self.latest))
-        self.non_paths = {key for key in self.latest if not is_path(key)}
+        self.latest: dict[str, Version | bytes] = {}
+        self.state_bytes = self.history_bytes = 0
+        self.non_paths: set[str] = set()
         self.floor: int | None = None
         self.compacted_deletions: Deletions | None = None
         self.readers: ReaderHistory[tuple[Change, ...]] = ReaderHistory()
         self.queues = WaitQueues()
-        for key, version in self.latest.items():
-            if QUEUED in key:
-                self.queues.add(key, version[CREATED])
+        self._pack = Packer().pack
+        self._load(iter(base))
+        self._index = KeyIndex(list(self.latest))
         self.log: dict[int, tuple[Change, ...]] = {}
         self._by_key: dict[int, dict[str, Change]] = {}  # see ``_SEARCHED_MAX``
         self._staged: list[Change] = []  # written at revision + 1, not yet committed
@@ -155,6 +170,20 @@ class MvccStore:
         self._deleted = 0  # keys whose newest version is a deletion
         self._deletions: deque[Version] = deque()  # the tombstones in the log, oldest first
         self._captures: list[weakref.ref[Capture]] = []  # captures that may still be read
+
+    def _load(self, base: Iterator[Version]) -> None:
+        while versions := list(islice(base, _LOADED_AT_ONCE)):
+            keys = [version[KEY] for version in versions]
+            self.non_paths.update(non_paths(keys))
+            self.state_bytes += sum(map(version_bytes, versions))
+            self.latest.update(zip(keys, list(map(self._encoded, versions)), strict=True))
+            for version in versions:
+                if QUEUED in version[KEY]:
+                    self.queues.add(version[KEY], version[CREATED])
+
+    def _encoded(self, version: Version) -> Version | bytes:
+        value = version[VALUE]
+        return version if value is None or len(value) > _ENCODED_BYTES_MAX else self._pack(version)
 
     @property
     def keys_count(self) -> int:
@@ -179,7 +208,7 @@ class MvccStore:
         may be staged only once per commit, except that a deletion may follow a write.
         """
         latest = self.latest
-        before = latest.get(key)
+        before = self.newest(key)
         replaced = version_bytes(before)
         self.state_bytes += entry_bytes(key, value) - replaced
         self.history_bytes += replaced
@@ -211,7 +240,7 @@ class MvccStore:
         """Delete existing keys as ``stage`` would, without its calls."""
         latest, revision, size = self.latest, self.revision + 1, 0
         for key in keys:
-            before = latest[key]
+            before = decoded(latest[key])
             latest[key] = tombstone = key, None, "", 0, revision, 0, time
             size += ENTRY_BYTES + len(key) + len(before[VALUE] or b"")
             self._deleted += 1
@@ -226,6 +255,8 @@ class MvccStore:
     def put(self, key: str, value: bytes, content_type: str, time: int) -> int:
         """Write one key and return the new revision. Faster than ``stage`` plus ``commit``."""
         before = self.latest.get(key)
+        if isinstance(before, bytes):
+            before = decoded(before)
         if before is None or (replaced := before[VALUE]) is None:
             self.stage(key, value, content_type, time)
             return self.commit()
@@ -296,8 +327,10 @@ class MvccStore:
             for revision in forgotten:
                 self._by_key.pop(revision, None)
         for changes in map(self.log.pop, forgotten):
-            for _, before in changes:
+            for version, before in changes:
                 self.history_bytes -= version_bytes(before)
+                if self.latest[version[KEY]] is version:
+                    self.latest[version[KEY]] = self._encoded(version)
         self.oldest = oldest
         if self._deletions and self._deletions[0][REVISION] <= oldest:
             self._drop_tombstones()
@@ -377,9 +410,14 @@ class MvccStore:
         earlier = self.compacted_deletions
         return None if earlier is None or after < earlier.since else [*earlier.after(after), *keys]
 
+    def newest(self, key: str) -> Version | None:
+        """Return the newest retained version of a key, which may be a deletion."""
+        stored = self.latest.get(key)
+        return decoded(stored) if isinstance(stored, bytes) else stored
+
     def live(self, key: str) -> Version | None:
         """Return the current version of a key, or None if the key does not exist."""
-        latest = self.latest.get(key)
+        latest = self.newest(key)
         return None if latest is None or latest[VALUE] is None else latest
 
     def at(self, key: str, revision: int) -> Version | None:
@@ -387,7 +425,7 @@ class MvccStore:
 
         The cost is proportional to the number of later versions of the key.
         """
-        version = self.latest.get(key)
+        version = self.newest(key)
         while version is not None and version[REVISION] > revision:
             version = self.before(version)
         return None if version is None or version[VALUE] is None else version
@@ -416,14 +454,14 @@ class MvccStore:
         If more than ``keys_max`` keys match, this is the current revision.
         """
         if exact:
-            return self.latest[pattern][REVISION] if pattern in self.latest else 0
+            return decoded(self.latest[pattern])[REVISION] if pattern in self.latest else 0
         last = 0
         for count, key in enumerate(self.scan(pattern)):
             if not key.startswith(pattern):
                 break
             if count >= keys_max:
                 return self.revision
-            last = max(last, self.latest[key][REVISION])
+            last = max(last, decoded(self.latest[key])[REVISION])
         return last
 
     def scan(self, start: str) -> Iterator[str]:
@@ -437,7 +475,7 @@ class MvccStore:
     def history(self, key: str, after: int) -> list[Version]:
         """Return the retained versions of a key after revision ``after``, oldest first."""
         versions: list[Version] = []
-        version = self.latest.get(key)
+        version = self.newest(key)
         while version is not None and version[REVISION] > after:
             # Skip a compacted tombstone that a later version still refers to.
             if version[VALUE] is not None or version[REVISION] > self.oldest:
@@ -497,15 +535,19 @@ class Capture:
                 # For the first compacted change of a key, the previous version is the base.
                 self._versions.setdefault(version[KEY], before)
 
-    def base(self) -> Iterator[Version]:
-        """Yield the state at ``oldest`` in key order."""
+    def base(self) -> Iterator[Version | bytes]:
+        """Yield the state at ``oldest`` in key order. Encoded versions stay encoded."""
         versions, at, oldest = self._versions, self._store.at, self.oldest
+        latest = self._store.latest
         for block in self._blocks:
             for key in block:
                 if key in versions:
                     version = versions.pop(key)
                     if version is not None and version[VALUE] is None:
                         version = None
+                elif isinstance(stored := latest.get(key), bytes):
+                    yield stored  # it is older than the log
+                    continue
                 else:
                     version = at(key, oldest)
                 if version is not None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from itertools import chain
-from typing import cast
+from typing import Any
 
 from statemachines.common.fields import Fields
 from statemachines.common.quota import Quota
@@ -25,13 +25,13 @@ _CHANGE_FIELDS = (5, 6)  # revision, key, value, content type, time, and an opti
 _VERSION_FIELDS = (7, 8)
 
 
-def snapshot_records(store: MvccStore, tables: Iterator[Fields]) -> Iterator[Fields]:
+def snapshot_records(store: MvccStore, tables: Iterator[Fields]) -> Iterator[Fields | bytes]:
     """Capture the store now, and return an iterator over its records and those of ``tables``."""
     floor = () if store.floor is None else ((_FLOOR_RECORD, store.floor, None, None),)
     return _records(store.capture(), chain(floor, tables))
 
 
-def _records(capture: Capture, tables: Iterator[Fields]) -> Iterator[Fields]:
+def _records(capture: Capture, tables: Iterator[Fields]) -> Iterator[Fields | bytes]:
     retention = (capture.revision, capture.oldest, capture.keep_revisions)
     begins = (capture.begins,) if capture.begins else ()
     yield (_SNAPSHOT_NAME, _SNAPSHOT_FORMAT, *retention, *begins)
@@ -50,17 +50,13 @@ def state_from(records: Iterator[Fields], gaps: bool) -> tuple[MvccStore, Leases
         name, number, revision, oldest, keep, *begins = next(records, ())
         if (name, number) != (_SNAPSHOT_NAME, _SNAPSHOT_FORMAT):
             raise SnapshotDamaged(f"not a snapshot of {_SNAPSHOT_NAME}, format {_SNAPSHOT_FORMAT}")
-        base: list[Version] = []
-        change: Fields | None = None
-        for record in records:
-            if len(record) in _VERSION_FIELDS:
-                base.append(cast(Version, record))
-            elif len(record) in _CHANGE_FIELDS:
-                change = record
-                break
-            elif not leases.is_record(record):
+        tables: list[Fields] = []
+        first_change: list[Fields] = []
+        store = MvccStore(keep, oldest, _base(records, tables, first_change), *begins)
+        for record in tables:
+            if not leases.is_record(record):
                 raise SnapshotDamaged("the snapshot has records in an unknown format")
-            elif len(record) == 4 and record[0] == _FLOOR_RECORD:
+            if len(record) == 4 and record[0] == _FLOOR_RECORD:
                 floor = record[1]
             elif len(record) == 4 and record[0] == deletions.RECORD:
                 deleted.append(record)
@@ -68,7 +64,7 @@ def state_from(records: Iterator[Fields], gaps: bool) -> tuple[MvccStore, Leases
                 quota = found
             else:
                 leases.restore(record)
-        store = MvccStore(keep, oldest, base, *begins)
+        change = first_change[0] if first_change else None
         store.floor = floor
         store.compacted_deletions = deletions.Deletions.restored(deleted) if deleted else None
         if floor is not None and (change is None or change[0] > 1):
@@ -91,6 +87,20 @@ def state_from(records: Iterator[Fields], gaps: bool) -> tuple[MvccStore, Leases
     if any(store.live(key) is None for key in leases.lease_of):
         raise SnapshotDamaged("the snapshot attaches a missing key to a lease")
     return store, leases, quota
+
+
+def _base(
+    records: Iterator[Any], tables: list[Fields], first_change: list[Fields]
+) -> Iterator[Version]:
+    """Yield the versions up to the first change, and append the other records to the lists."""
+    for record in records:
+        if len(record) in _VERSION_FIELDS:
+            yield record
+        elif len(record) in _CHANGE_FIELDS:
+            first_change.append(record)
+            return
+        else:
+            tables.append(record)
 
 
 def _replay(store: MvccStore, change: Fields) -> None:

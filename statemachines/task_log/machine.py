@@ -71,7 +71,6 @@ class TaskLog:
             raise ValueError(f"a task can have at most {_RECORD_ITEMS_MAX} dependencies and labels")
         self._limits = limits
         self._pack: Callable[[object], bytes] = Packer().pack
-        self._reset()
         self._commands: dict[int, Callable[[Fields], Fields]] = {
             form.SUBMIT: self._submit,
             form.REGISTER: self._register,
@@ -95,9 +94,6 @@ class TaskLog:
             form.UNSCHEDULE: self._unschedule,
             QUOTA: self._set_quota,
         }
-
-    def _reset(self) -> None:
-        limits = self._limits
         self._clock = TaskClock()
         self._nodes = NodeTable()
         quota = Quota(limits.state_bytes_max, limits.history_bytes_max)
@@ -216,13 +212,17 @@ class TaskLog:
         Raises:
             SnapshotDamaged: The chunks are not a valid snapshot. The state is unchanged.
         """
-        before = self._clock, self._nodes, self._store, self._rules, self._queries
-        self._reset()
-        try:
-            load_state(read_records(chunks), self._store, self._nodes, self._rules, self._clock)
-        except BaseException:
-            self._clock, self._nodes, self._store, self._rules, self._queries = before
-            raise
+        new = self._blank()
+        load_state(read_records(chunks), new._store, new._nodes, new._rules, new._clock)
+        self._take_state(new)
+
+    def _blank(self) -> TaskLog:
+        """Return an instance with no state; see ``paxos.core.hooks.blank_copies``."""
+        return TaskLog(self._limits)
+
+    def _take_state(self, other: TaskLog) -> None:
+        self._clock, self._nodes, self._store = other._clock, other._nodes, other._store
+        self._rules, self._queries = other._rules, other._queries
 
     def skip_numbers(self, least: int) -> None:
         """Continue revisions, and therefore tokens, from a later number; see ``Numbered``.

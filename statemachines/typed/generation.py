@@ -97,6 +97,10 @@ class Generation:
             },
         }
 
+    def keeps_items(self, version: int) -> bool:
+        """Whether ``version`` takes over the items of a transactional state as they are."""
+        return self.layout.is_transactional and version not in self._migrations
+
     def migrated(self, store: Store, at: Stamp) -> Store:
         """Return the store for ``at.version``. That of the version before stays unchanged."""
         layout = self.layout
@@ -111,7 +115,9 @@ class Generation:
             return store.trial(lambda state: kind(layout, self._migrate(migration, state, at)))
         if store.layout.made is layout.made:
             return store if isinstance(store, kind) else kind(layout, store.state)
-        if was_transactional and not is_transactional:
+        if isinstance(store, TransactionalStore):
+            if is_transactional:
+                return store.with_layout(layout)
             store = PlainStore(store.layout, copy.copy(store.state))
         return kind.restore(layout, store.snapshot(in_place=True))
 

@@ -6,17 +6,21 @@ import copy
 import json
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
+from itertools import islice
 from operator import methodcaller
 from typing import Any, Generic, TypeVar
 
 from paxos.core.config import FEATURE_EXACT_REQUESTS
 from paxos.core.errors import CommandUnreadable, MachineIncompatible
+from paxos.core.hooks import read_snapshot
 from paxos.core.state_machine import FROM_FEATURE_EXACT, CommandFailed, Need, Ownership, Stamp
+from paxos.core.versions import CHECKED_BYTES
 from statemachines.typed import active_schema
 from statemachines.typed.encoding import Mismatch, to_bytes
 from statemachines.typed.forms import Convert
 from statemachines.typed.gate import Gate
 from statemachines.typed.generation import Generation, Migration, Store
+from statemachines.typed.layout import CHUNK_BYTES_MAX
 from statemachines.typed.plain_store import PlainStore
 from statemachines.typed.rejections import raise_with_class
 from statemachines.typed.requests import Command, Query, Watch, codec_of, decode, parse
@@ -165,6 +169,28 @@ class Machine(Generic[S]):
         """
         self._store = self._store.restore(self._generation.layout, chunks)
 
+    @property
+    def _is_transactional(self) -> bool:
+        """Whether the state has only fields. A plain one may also hold an index or a resource."""
+        return all(each.layout.is_transactional for each in self._generations)
+
+    def _fork(self) -> Machine[S]:
+        """Return a machine with a copy of the state."""
+        twin = copy.copy(self)
+        twin._store = self._store.copy()
+        return twin
+
+    def _blank(self) -> Machine[S] | None:
+        """Return an instance with no state; see ``paxos.core.hooks.blank_copies``."""
+        if not self._is_transactional:
+            return None
+        twin = copy.copy(self)
+        twin._store = _new_store(self._generation)
+        return twin
+
+    def _take_state(self, other: Machine[S]) -> None:
+        self._store = other._store
+
     # --- optional interfaces ---
 
     def due(self) -> int | None:
@@ -289,11 +315,18 @@ class Machine(Generic[S]):
 
     def rehearse(self, version: int, at: Stamp) -> Iterable[bytes]:
         """Migrate a copy of the state to ``version``, and return its lazily encoded snapshot."""
-        trial = copy.copy(self)
-        trial._store = self._store.copy()
-        for each in range(self._version + 1, version + 1):
+        steps = range(self._version + 1, version + 1)
+        is_trivial = (
+            type(self) is Machine  # a subclass may have overridden ``migrate`` or ``snapshot``
+            and isinstance(self._store, TransactionalStore)
+            and all(self._generation_of(each).keeps_items(each) for each in steps)
+        )
+        trial = copy.copy(self) if is_trivial else self._fork()
+        for each in steps:
             trial.migrate(at.at_version(each))
-        return trial._snapshot_in_place() if type(self) is Machine else trial.snapshot()
+        chunks = read_snapshot(trial)
+        # Validated items can always be stored, so read only what the activation's digest covers.
+        return list(islice(chunks, CHECKED_BYTES // CHUNK_BYTES_MAX)) if is_trivial else chunks
 
     # --- the check of slots that precede the first activation ---
 

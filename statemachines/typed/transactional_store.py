@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Iterator
-from itertools import chain, compress, count
+from itertools import chain, compress, count, islice
 from operator import attrgetter, is_not
 from typing import Any, TypeVar
 
@@ -31,6 +31,7 @@ _NEEDS_PLAIN = re.compile(
 )
 """The errors of ``heapq`` and ``json``, which are written in C and accept only real containers."""
 
+_GROUP_VALUES = 14  # the most whole pairs in an array whose header is one byte
 _ARRAY_32 = b"\xdd"  # msgpack's header of an array with a length of four bytes
 
 
@@ -68,6 +69,23 @@ class TransactionalStore:
     def copy(self) -> TransactionalStore:
         """Return a copy that shares only immutable values with this store."""
         return TransactionalStore(self.layout, self.state)
+
+    def with_layout(self, layout: Layout) -> TransactionalStore:
+        """Return this state as an instance of a compatible class. Do not change both stores.
+
+        The result is that of a snapshot and a restore. But the containers share their items, which
+        do not depend on the class unless their keys are records.
+        """
+        values, shared = list(self._committed), []
+        for position, (name, old) in enumerate(self.layout.fields.items()):
+            if old.kind is not None:
+                new, values[position] = layout.fields[name], values[position].stored(in_place=True)
+                if old.kind is list or not (old.key.load or new.key.load):
+                    shared.append((new, values[position]))
+                    values[position] = old.kind()
+        store = self.restore(layout, cut_records(self._records(values)))
+        store._set(shared)
+        return store
 
     # --- transactions ---
 
@@ -182,10 +200,11 @@ class TransactionalStore:
     def _records(self, values: list[Any]) -> Iterator[tuple[Any, ...]]:
         for (name, field), value in zip(self.layout.fields.items(), values, strict=False):
             if field.kind is list:
-                yield from _batches(name, zip(value))
+                yield from _batches(name, iter(value))
             elif field.kind is dict:
                 keys = value if field.key.load is None else map(field.key.form.pack, value)
-                yield from _batches(name, zip(keys, value.values(), strict=True))
+                pairs = zip(keys, value.values(), strict=True)
+                yield from _batches(name, chain.from_iterable(pairs))
             elif (data := to_bytes(field.value.form.pack(value))) != field.default_bytes:
                 yield name, data
 
@@ -258,11 +277,11 @@ def _assign(container: Any, items: Any, before: Any) -> None:
             container[min(len(items), len(before)) :] = items[len(before) :]
 
 
-def _batches(name: str, rows: Iterable[tuple[Any, ...]]) -> Iterator[tuple[str, bytes, int]]:
+def _batches(name: str, values: Iterator[Any]) -> Iterator[tuple[str, bytes, int]]:
     pack, batch, length = packer(), bytearray(), 0
-    for row in rows:
-        batch += memoryview(pack(row))[1:]  # without the header of the array
-        length += len(row)
+    while group := tuple(islice(values, _GROUP_VALUES)):
+        batch += memoryview(pack(group))[1:]  # without the header of the array
+        length += len(group)
         if len(batch) >= CHUNK_BYTES_MAX:
             yield name, bytes(batch), length
             batch, length = bytearray(), 0

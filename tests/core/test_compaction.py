@@ -47,9 +47,9 @@ def test_snapshot_is_due_at_every_multiple_of_entries_or_bytes() -> None:
 
 def test_snapshots_larger_than_their_distance_stand_further_apart() -> None:
     compaction = Compaction(LIMITS, None, 0)
-    compaction.saved(name(10, size=1500), 10, 10)
+    compaction.saved(name(10, size=12_000), 10, 10)
     assert due(compaction, 50, first=11) == [20, 40]
-    compaction.saved(name(40, size=1500), 40, 40)
+    compaction.saved(name(40, size=12_000), 40, 40)
     assert due(compaction, 90, first=41, slot_bytes=45) == [45, 60, 80, 89]
 
 
@@ -150,3 +150,11 @@ def test_whatever_is_lost_beyond_a_quorum_the_state_is_still_had(
     assert covered == 0 or len(holders) >= phase2
     more = [voter for voter in VOTERS if saved.get(voter, 0) > covered]
     assert len(more) < phase2
+
+
+def test_pin_follows_a_peer_through_the_log_until_the_latest_snapshot() -> None:
+    compaction = Compaction(Limits(), SnapshotName(30, 1, b""), 0)
+    compaction.pin(VOTERS[0], 10, at(0.0))
+    for decided_through, pinned in ((3, 10), (20, 20), (30, None)):
+        assert compaction.follow(VOTERS[0], decided_through, at(1.0)) is (pinned is None)
+        assert compaction.pinned(at(1.0)) == pinned

@@ -420,6 +420,26 @@ def test_compaction_waits_for_a_peer_that_fetches_and_snapshots_wait_too() -> No
     assert replica.acceptor.compacted_through > fetched.through
 
 
+def test_download_that_outlasts_the_snapshot_interval_continues_with_the_log() -> None:
+    world = World()
+    node = world.follower
+    world.put(40, without=node)
+    helper = fetching(world, node)
+    fetched = world.replicas[node].snapshots.fetcher.name
+    for _ in range(25):
+        world.ask_for_one()
+        world.settle(lambda t: not isinstance(t.message, SnapshotRequest) and t.target != node)
+    assert world.replicas[helper].snapshots.latest != fetched
+    offset = world.replicas[node].snapshots.fetcher.offset
+    world.handle(helper, Received(world.identity[node], SnapshotRequest(fetched, offset)))
+    world.settle(lambda t: isinstance(t.message, SnapshotRequest | SnapshotChunk))
+    assert world.replicas[node].executor.applied_through == fetched.through
+    assert world.replicas[helper].acceptor.compacted_through <= fetched.through
+    world.run(1.0)
+    assert world.entries(node) == world.entries(world.leader)
+    assert world.replicas[helper].acceptor.compacted_through > fetched.through
+
+
 def test_compaction_does_not_wait_for_ever_for_a_peer_that_no_longer_asks() -> None:
     world = World()
     node = world.follower

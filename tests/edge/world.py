@@ -88,7 +88,7 @@ class Cluster(Place):
 
 def state_of(machine: EdgeConfig) -> State:
     """Return what is agreed of the keys in scope."""
-    live = machine._store.latest.values()
+    live = map(machine._store.newest, machine._store.latest)
     return {
         each[KEY]: (each[VALUE], each[REVISION])
         for each in live

@@ -21,6 +21,14 @@ class Shop:
     reserved: int = 0
 
 
+@dataclass
+class TransactionalShop(Shop, typed.State):
+    pass
+
+
+STATE = Shop
+
+
 @dataclass(frozen=True)
 class Restock(typed.Command[Shop, int]):
     sku: str
@@ -74,7 +82,7 @@ HISTORY = (Restock("a", 5), Reserve("a", 1), Reserve("b", 1), Reserve("a", 2))
 
 
 def machine(edit="", **versions):
-    return typed.Machine(Shop, Restock, reserve(edit), Label, Left, **versions)
+    return typed.Machine(STATE, Restock, reserve(edit), Label, Left, **versions)
 
 
 def edited():

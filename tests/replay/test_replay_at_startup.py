@@ -14,14 +14,23 @@ from structlog.testing import capture_logs
 import paxos
 from paxos import typed
 from paxos.core.errors import MachineIncompatible, StatesDiffer
+from paxos.logging.flight_recorder import read_events
 from paxos.replay import record, recorder
 from paxos.replay.record import BOTH_NAMES, RESULTS_NAME, read_record
+from paxos.runtime import startup_progress
 from paxos.testing.replay import check_replay
 from statemachines.edge_config.machine import EdgeConfig
 from tests.replay import shop
 from tests.replay.shop import Reserve, Restock, machine
 
 pytestmark = pytest.mark.costly
+
+
+@pytest.fixture(autouse=True, params=[shop.Shop, shop.TransactionalShop])
+def state(request, monkeypatch):
+    """A plain state is checked in a separate replay, and a transactional one in the node's own."""
+    monkeypatch.setattr(shop, "STATE", request.param)
+    return request.param
 
 
 def refusal(made, make, node=1):
@@ -53,6 +62,22 @@ def test_single_node_refuses_changed_logic_and_starts_again_with_the_previous_co
     assert "the state after slot" in refusal(made, partial(make, "state"))
     assert shop.left(made, partial(make, "reworded")) == 2
     assert shop.left(made, make) == 2
+
+
+def test_restart_replays_a_transactional_state_once_and_shows_progress(
+    tmp_path, monkeypatch, state
+):
+    made = shop.found(tmp_path, snapshot_entries=20)
+    shop.write(made, commands=[*[Restock("a", 1)] * 22, Restock("b", 1), *shop.HISTORY])
+    calls = []
+    apply, restore = Restock.apply, typed.Machine.restore
+    monkeypatch.setattr(Restock, "apply", lambda c, s, at: calls.append(c.sku) or apply(c, s, at))
+    monkeypatch.setattr(typed.Machine, "restore", lambda m, c: calls.append("r") or restore(m, c))
+    monkeypatch.setattr(startup_progress, "INTERVAL_S", 0)
+    assert shop.left(made) == 24
+    assert calls.count("b") == calls.count("r") == (2 if state is shop.Shop else 1)
+    steps = [each["event"] for each in read_events(made.data_directory(1)) if "percent" in each]
+    assert list(dict.fromkeys(steps)) == ["restoring the snapshot", "replaying the log"]
 
 
 def test_last_command_counts_although_the_log_does_not_mark_it_as_decided(tmp_path):
@@ -197,16 +222,10 @@ FAULTS = {
 }
 
 
-@pytest.fixture(scope="module")
-def written(tmp_path_factory):
-    made = shop.found(tmp_path_factory.mktemp("shop"))
-    shop.write(made)
-    return made
-
-
 @pytest.mark.parametrize("fault", FAULTS)
-def test_faulty_record_never_stops_a_node(written, tmp_path, fault):
-    made = paxos.cluster.load(shutil.copytree(written.path.parent, tmp_path / "c") / "cluster.toml")
+def test_faulty_record_never_stops_a_node(tmp_path, fault):
+    made = shop.found(tmp_path)
+    shop.write(made)
     path = made.data_directory(1) / RESULTS_NAME
     FAULTS[fault](path)
     with capture_logs() as events:
@@ -245,6 +264,7 @@ def test_single_node_that_lost_its_last_batches_keeps_accepting_its_code(tmp_pat
     assert check_replay(directory, {"shop": machine}).unrecorded == 0
 
 
+@pytest.mark.parametrize("state", [shop.Shop], indirect=True)
 def test_refusal_of_unchanged_code_names_a_query_that_changes_the_state(tmp_path, monkeypatch):
     monkeypatch.setattr(shop.Left, "answer", lambda _, state: state.stock.setdefault("new", 0))
     made = shop.found(tmp_path)

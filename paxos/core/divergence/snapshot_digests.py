@@ -53,9 +53,9 @@ class SnapshotDigests:
     def __init__(self) -> None:
         self._by_slot: dict[Slot, bytes] = {}
 
-    def add(self, through: Slot, digest: SnapshotDigest) -> None:
+    def add(self, through: Slot, digest: bytes) -> None:
         """Record a finished digest."""
-        self._by_slot[through] = digest.digest()
+        self._by_slot[through] = digest
         if len(self._by_slot) > SNAPSHOTS_COMPARED:
             del self._by_slot[min(self._by_slot)]
 

@@ -17,6 +17,13 @@ from paxos.core.messages import SnapshotName
 PIN_TIMEOUT_S = 60.0
 """A peer that makes no progress for this many seconds no longer blocks compaction."""
 
+AMPLIFICATION_MAX = 8
+"""The most bytes of snapshot that are written per byte of log.
+
+Replaying a byte of small commands takes about this many times as long as restoring one. A restart
+therefore spends about as long on the log as on the snapshot.
+"""
+
 SNAPSHOTS_KEPT = 2
 """The number of durable snapshots kept: the latest, and one that a peer may still be fetching."""
 
@@ -26,7 +33,7 @@ class Compaction:
 
     A snapshot is due when the cumulative log size passes a multiple of ``snapshot_log_bytes``, or
     when the slot number passes a multiple of ``snapshot_entries``. Both intervals are doubled until
-    the byte interval is at least the size of the last snapshot, which limits write amplification.
+    the last snapshot is within ``AMPLIFICATION_MAX`` times the byte interval.
     All these inputs are replicated.
 
     Args:
@@ -116,7 +123,7 @@ class Compaction:
     def _aim(self, slot: Slot, log_bytes: int) -> None:
         size = self._names[-1].size if self._names else 0
         every_bytes, every_slots = self._limits.snapshot_log_bytes, self._limits.snapshot_entries
-        while every_bytes < size:
+        while every_bytes * AMPLIFICATION_MAX < size:
             every_bytes, every_slots = 2 * every_bytes, 2 * every_slots
         self._due_bytes = (log_bytes // every_bytes + 1) * every_bytes
         self._due_slot = (slot // every_slots + 1) * every_slots

@@ -357,8 +357,11 @@ class Snapshots:
             self._head_through = max(self._head_through, through)
             return learned
         if learned is not None:
-            whole = self._executor.restore(snapshot)
-            ensure(whole, f"the snapshot at slot {through} has no state")
+            if event.restored is not None:
+                self._executor.install(event.restored)
+            else:
+                whole = self._executor.restore(snapshot)
+                ensure(whole, f"the snapshot at slot {through} has no state")
             self._agreement.forget(through, out)  # no-op if the log is compacted further
         self._keep(name)
         self._compact(now, out)

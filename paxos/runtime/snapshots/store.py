@@ -5,7 +5,8 @@ durable, and a download is accepted only if it matches the size and digest in it
 decides when to take a snapshot and which to download.
 
 State machines are not thread-safe, so they are serialized in the node's thread, in short slices
-between event loop iterations. Disk writes run in worker threads.
+between event loop iterations. Disk writes run in worker threads. So does the restore of a large
+download, if it can go into separate instances.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ import trio
 
 from paxos.codec import snapshot as snapshot_format
 from paxos.core.effects import StoreChunk
-from paxos.core.errors import ensure
+from paxos.core.errors import PaxosError, ensure
 from paxos.core.events import (
     Event,
     SnapshotFetched,
@@ -29,12 +30,13 @@ from paxos.core.events import (
 )
 from paxos.core.ids import NodeId, Slot
 from paxos.core.messages import SnapshotName
-from paxos.core.snapshot import Snapshot
+from paxos.core.snapshot import Snapshot, SnapshotPart
 from paxos.logging.setup import logger
 from paxos.runtime.redaction import SNAPSHOT_FAILED
 from paxos.storage.base import DataDamaged, StorageFull
 
 if TYPE_CHECKING:
+    from paxos.core.executor import Executor
     from paxos.runtime.options import NodeOptions
     from paxos.storage.base import SnapshotWriter, Storage
 
@@ -46,6 +48,9 @@ BACKLOG_MAX = 8
 
 HEAD_BYTES_MAX = 1024 * 1024
 """A generous upper bound on the size of a snapshot's header."""
+
+INLINE_BYTES_MAX = 1024 * 1024
+"""A downloaded snapshot up to this size is restored in the event loop, in about 20 ms."""
 
 Tell = Callable[[Event], None]
 """Queues an event for the replica."""
@@ -231,6 +236,7 @@ class SnapshotFetcher:
         node: This node's ID, for logging.
         tell: Notified of the outcome.
         room_made: Called whenever the backlog shrinks.
+        blank: See ``Executor.blank``.
     """
 
     def __init__(
@@ -240,7 +246,9 @@ class SnapshotFetcher:
         node: NodeId,
         tell: Tell,
         room_made: Callable[[], None],
+        blank: Callable[[], Executor | None] = lambda: None,
     ) -> None:
+        self._blank = blank
         self._storage = storage
         self._retry_s = options.disk_retry_s
         self._tell = tell
@@ -324,7 +332,27 @@ class SnapshotFetcher:
             self._tell(SnapshotSpoilt(name))
             return
         self._log.info("snapshot fetched", through=name.through, size=name.size)
-        self._tell(SnapshotFetched(name, snapshot))
+        restored = await self._restore(snapshot) if name.size > INLINE_BYTES_MAX else None
+        self._tell(SnapshotFetched(name, snapshot, restored))
+
+    async def _restore(self, snapshot: Snapshot) -> Executor | None:
+        """Restore a snapshot in a worker thread, while the node keeps voting and serving reads."""
+
+        def parts() -> Iterator[SnapshotPart]:
+            for part in snapshot.parts():
+                trio.from_thread.check_cancelled()
+                yield part
+
+        executor = self._blank()
+        if executor is None:
+            return None
+        try:
+            await trio.to_thread.run_sync(executor.restore, Snapshot(snapshot.head, parts))
+        except (PaxosError, LookupError) as error:
+            # If the replica still needs this snapshot, it restores it and stops with this error.
+            self._log.warning("the fetched snapshot could not be restored", why=str(error))
+            return None
+        return executor
 
     async def _no_room(self, name: SnapshotName, why: str) -> None:
         self.trouble = why

@@ -24,6 +24,7 @@ from paxos.runtime.snapshots.server import Fetcher, SnapshotServer
 from paxos.runtime.snapshots.store import Progress, SnapshotFetcher, SnapshotSaver, Tell
 
 if TYPE_CHECKING:
+    from paxos.core.executor import Executor
     from paxos.core.limits import Limits
     from paxos.runtime.connections import Connections
     from paxos.runtime.options import NodeOptions
@@ -47,6 +48,7 @@ class SnapshotTasks:
         links: The connections on which chunks are sent.
         tell: Queues an event for the replica.
         ring: Wakes the node's main task.
+        blank: See ``Executor.blank``.
     """
 
     def __init__(
@@ -58,11 +60,13 @@ class SnapshotTasks:
         links: Connections,
         tell: Tell,
         ring: Callable[[], None],
+        *,
+        blank: Callable[[], Executor | None],
     ) -> None:
         self._connections = links
         self.held_back: deque[tuple[Voter, SnapshotChunk]] = deque()
         self._saver = SnapshotSaver(storage, options, node, tell)
-        self._fetcher = SnapshotFetcher(storage, options, node, tell, ring)
+        self._fetcher = SnapshotFetcher(storage, options, node, tell, ring, blank)
         self._server = SnapshotServer(
             storage,
             options,

@@ -21,6 +21,7 @@ from statemachines.edge_config.mvcc import (
     VERSION,
     MvccStore,
     Version,
+    decoded,
     recorded_lease,
 )
 from statemachines.edge_config.paging import ITEM_BYTES
@@ -74,7 +75,7 @@ class Reader:
                 keys = store.keys_between(following, stop, chunk + 1)
             following = keys.pop() if len(keys) > chunk else None
             self.steps += len(keys)
-            versions: Iterable[Version] = map(store.latest.__getitem__, keys)
+            versions: Iterable[Version] = map(decoded, map(store.latest.__getitem__, keys))
             if 0 < revision < store.revision:
                 versions = self._rewound(versions, revision)
             yield [each for each in versions if each[VALUE] is not None], following
@@ -91,7 +92,7 @@ class Reader:
     def lease(self, version: Version) -> int:
         """Return the lease of a version, or 0."""
         key, lease = version[KEY], recorded_lease(version)
-        if not lease and key in self.leases.lease_of and self.store.latest[key] is version:
+        if not lease and key in self.leases.lease_of and self.store.newest(key) == version:
             return self.leases.lease_of[key]  # written before the store began to record leases
         return lease
 

@@ -1,0 +1,45 @@
+"""Log lines that show how far a slow start has come."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+
+from paxos.core.ids import Slot
+from paxos.core.records import Recovered
+from paxos.core.snapshot import Snapshot, SnapshotPart
+from paxos.logging.setup import NodeLog
+
+INTERVAL_S = 3.0
+"""The time before the first line, and between lines."""
+
+
+class StartupProgress:
+    """Follows a replica as it starts from ``recovered``, whose snapshot this object wraps."""
+
+    def __init__(self, recovered: Recovered, log: NodeLog) -> None:
+        self._log = log
+        self._due = time.monotonic() + INTERVAL_S
+        self._first = 0
+        self._last = max(recovered.held, default=0)
+        if recovered.snapshot is not None:
+            name, snapshot = recovered.snapshot
+            self._first = name.through
+            wrapped = Snapshot(snapshot.head, lambda: self._parts(snapshot, name.size))
+            recovered.snapshot = name, wrapped
+
+    def _parts(self, snapshot: Snapshot, size: int) -> Iterator[SnapshotPart]:
+        done = 0
+        for part in snapshot.parts():
+            done += len(part.chunk)
+            self._report("restoring the snapshot", done, size)
+            yield part
+
+    def replayed(self, slot: Slot) -> None:
+        """Record that a slot of the log was applied."""
+        self._report("replaying the log", slot - self._first, self._last - self._first)
+
+    def _report(self, step: str, done: int, total: int) -> None:
+        if (now := time.monotonic()) >= self._due:
+            self._due = now + INTERVAL_S
+            self._log.info(step, percent=100 * done // total)
