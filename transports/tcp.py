@@ -122,7 +122,8 @@ class TcpChannel:
         """See ``Channel.receive_nowait``. Reads once; remaining data wakes the poller again."""
         if not self._open:
             raise ChannelClosed(f"{self._remote}: {self._close_reason}")
-        self._raise_fault()
+        if self._cutter.fault:
+            self._raise_fault()
         try:
             length = self._sock.recv_into(self._buffer)
         except BlockingIOError:

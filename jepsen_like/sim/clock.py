@@ -2,16 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from functools import partial
-
-from paxos.core.ids import Instant
+from paxos.core.ids import Instant, new_instant
 
 EPOCH_US = 1_700_000_000_000_000
 """Wall clock time at the start of a simulation, in microseconds."""
-
-_new_instant: Callable[[tuple[float, int, int]], Instant] = partial(tuple.__new__, Instant)
-# Uses the tuple constructor for speed: every event loop iteration creates an Instant.
 
 
 class Clock:
@@ -74,7 +68,7 @@ class Clock:
         elapsed = time * self._rate
         wall = EPOCH_US + int(elapsed * 1e6) + self.wall_error_us
         self.shown_at = time
-        self.shown = _new_instant((self._offset + elapsed, wall, self.slept_us))
+        self.shown = new_instant((self._offset + elapsed, wall, self.slept_us))
         return self.shown
 
     def seconds(self, microseconds: int) -> float:

@@ -198,6 +198,7 @@ class Client(OffersRecipes, Administers):
         self.endpoints = tuple(endpoints)
         """The URLs that the client was opened with, without duplicates."""
         self._owning_run = OwningRun()
+        self._now = trio.lowlevel.current_clock().current_time
         self._core = core
         self._transport_for = transport_for
         self._poller = poller
@@ -570,7 +571,7 @@ class Client(OffersRecipes, Administers):
     def move(self, url: str) -> None:
         """Switch to the replica at ``url``, including for requests that are in flight."""
         self._leave()
-        self._carry_out(self._core.move(url, trio.current_time()))
+        self._carry_out(self._core.move(url, self._now()))
         self._poller.ring()
 
     def rest(self) -> None:
@@ -833,7 +834,7 @@ class Client(OffersRecipes, Administers):
                     await self._yield_to_callers()
             if threads is not None:
                 threads.begin_all()
-            now = trio.current_time()
+            now = self._now()
             if now >= due and now >= core.next_deadline():
                 self._handle(DeadlinePassed())
             if self._flush_wanted:
@@ -885,17 +886,17 @@ class Client(OffersRecipes, Administers):
         """
         for _ in range(2):
             if not self._flush_wanted:
-                await trio.lowlevel.checkpoint()
+                await trio.lowlevel.cancel_shielded_checkpoint()  # the next wait is cancellable
 
     def _flush(self) -> None:
         """Send the queued requests."""
         self._flush_wanted = False
         self._begin_calls()
-        self._carry_out(self._core.flush(trio.current_time(), self._slept_s()))
+        self._carry_out(self._core.flush(self._now(), self._slept_s()))
         self._transmit()
 
     def _handle(self, event: ClientEvent) -> None:
-        self._carry_out(self._core.handle(event, trio.current_time(), self._slept_s()))
+        self._carry_out(self._core.handle(event, self._now(), self._slept_s()))
 
     def _slept_s(self) -> float:
         return read_slept_us() / 1e6 if self._measures_staleness else 0.0
@@ -934,7 +935,7 @@ class Client(OffersRecipes, Administers):
         before = self._connection
         if before is not None and not before.greeted:
             why = "connection timed out"
-            self._reachability.note_lost(before.endpoint, why, trio.current_time())
+            self._reachability.note_lost(before.endpoint, why, self._now())
         self._leave()
         assert self._nursery is not None
         self._connection = connection = _Connection(endpoint)
@@ -975,7 +976,7 @@ class Client(OffersRecipes, Administers):
     def _lose(self, connection: _Connection, why: str) -> None:
         if connection is not self._connection:
             return
-        now = trio.current_time()
+        now = self._now()
         self._reachability.note_lost(connection.endpoint, why, now)
         self._leave()
         if denial := self._reachability.denial(self.endpoints, self.urls, now):

@@ -133,7 +133,8 @@ class Elector:
         # The earliest time for the next campaign. A leader's heartbeats postpone it.
         has_others = configurations.latest.voters != (me,)  # a sole voter needs no jitter
         self._election_at = now.monotonic + self._random_timeout(0.0) * has_others
-        self._waiting = False  # a campaign is due but blocked; recheck at each response
+        self.waiting = False
+        """Whether a campaign is due but blocked. The caller rechecks after every message."""
         self._preempted = BALLOT_ZERO  # the ballot that this node led with when preempted
         self._named = BALLOT_ZERO  # the connected leader named in that rejection
         self._reclaimed_at = -math.inf  # when it last campaigned after being preempted
@@ -186,11 +187,6 @@ class Elector:
     def saw_promise(self, ballot: Ballot) -> None:
         """Record a promise made by any node."""
         self._highest_promised = max(self._highest_promised, ballot)
-
-    @property
-    def waiting(self) -> bool:
-        """Whether a campaign is due but blocked. The caller rechecks after every message."""
-        return self._waiting
 
     # --- heartbeats ---
 
@@ -355,7 +351,7 @@ class Elector:
         self._decided_at = self._confirmed_at = now.monotonic
         self._preempted = BALLOT_ZERO
         self._leader = BALLOT_ZERO
-        self._waiting = False
+        self.waiting = False
         self._deferring_at = math.inf
         self._preferred = None
 
@@ -377,14 +373,14 @@ class Elector:
         self._preempted = ballot
         self._named = leader
         self._election_at = now.monotonic + self._random_timeout(0.0)
-        self._waiting = False
+        self.waiting = False
 
     def gave_way(self, now: Instant) -> None:
         """Delay this node's next campaign after it steps down, so that others campaign first."""
         delay_s = self._random_timeout(1.0 + 2.0 * self._rng.random())
         has_others = self._configurations.latest.voters != (self._me,)
         self._election_at = now.monotonic + delay_s * has_others
-        self._waiting = False
+        self.waiting = False
 
     def campaigned(self, now: Instant) -> None:
         """Record a new campaign, and schedule the next one after a random timeout."""
@@ -392,7 +388,7 @@ class Elector:
             self._reclaimed_at = now.monotonic
             self._preempted = BALLOT_ZERO
         self._election_at = now.monotonic + self._random_timeout(1.0)
-        self._waiting = False
+        self.waiting = False
         self._deferring_at = math.inf
 
     def fetched(self, winning: bool, now: Instant) -> None:
@@ -407,7 +403,7 @@ class Elector:
             self._catching_up = (self._catching_up[0], now.monotonic)
         if winning:
             self._election_at = now.monotonic + self._random_timeout(1.0)
-            self._waiting = False
+            self.waiting = False
 
     # --- eligibility and successors ---
 
@@ -492,7 +488,7 @@ class Elector:
 
     def next_deadline(self) -> float:
         """Return when the next heartbeat or election timer is due, in monotonic seconds."""
-        if self._waiting or not self._may_campaign:
+        if self.waiting or not self._may_campaign:
             return self._next_heartbeat_at
         return min(self._next_heartbeat_at, self._election_at)
 
@@ -541,10 +537,10 @@ class Elector:
             self._election_at = self._leader_at + self._random_timeout(1.0)
             return Verdict.WAIT
         if not self.is_eligible(decided_through):
-            self._waiting = False
+            self.waiting = False
             self._election_at = now.monotonic + self._random_timeout(1.0)
             return Verdict.WAIT
-        self._waiting = True
+        self.waiting = True
         if not self._may_try(decided_through, now) or self._behind(decided_through, now):
             return Verdict.WAIT
         return Verdict.WAIT if self._defers(decided_through, now) else Verdict.CAMPAIGN
@@ -602,7 +598,7 @@ class Elector:
         self._leader_at = now.monotonic
         self._preempted = BALLOT_ZERO
         self._election_at = now.monotonic + self._random_timeout(1.0)
-        self._waiting = False
+        self.waiting = False
         self._deferring_at = math.inf
 
     def _lose_leader(self, now: Instant) -> None:
@@ -611,7 +607,7 @@ class Elector:
         self._leader_at = -math.inf
         spread = self._rng.random() * 2 * self._timing.heartbeat_interval_s
         self._election_at = min(self._election_at, now.monotonic + spread)
-        self._waiting = False
+        self.waiting = False
 
     def _random_timeout(self, least: float) -> float:
         """Return a random duration between ``least`` and ``least + 1`` election timeouts."""

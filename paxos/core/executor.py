@@ -147,9 +147,11 @@ class Executor:
         self.rights = self._authorizer.rights
         self.rights.feature = FEATURE_FIRST
         self._applied_through: Slot = 0
-        self._moment = Moment(0, 0)  # replicated time, which never decreases, and the calendar
+        self.moment = Moment(0, 0)
+        """Replicated time and the corresponding calendar time."""
         self._has_calendar = False  # whether a two-part timestamp was applied
-        self._log_bytes = 0  # the total size of all applied values
+        self.log_bytes = 0
+        """Size of all values applied so far, ``SLOT_OVERHEAD_BYTES`` for each slot included."""
         self._results_digest = b""  # covers all results so far
         self._recent = RecentResults()
         # For each slot above ``_window_after``, the first bytes of the results digest as of that
@@ -182,12 +184,7 @@ class Executor:
     @property
     def time(self) -> int:
         """Replicated time in microseconds: the highest timestamp applied so far."""
-        return self._moment.time
-
-    @property
-    def moment(self) -> Moment:
-        """Replicated time and the corresponding calendar time."""
-        return self._moment
+        return self.moment.time
 
     @property
     def due(self) -> int | None:
@@ -213,11 +210,6 @@ class Executor:
     def session(self, session_id: SessionId) -> tuple[Session | None, bool]:
         """Return a session without marking it as used, and whether its ID was ever assigned."""
         return self._sessions.look(session_id)
-
-    @property
-    def log_bytes(self) -> int:
-        """Size of all values applied so far, ``SLOT_OVERHEAD_BYTES`` for each slot included."""
-        return self._log_bytes
 
     @property
     def results_digest(self) -> bytes:
@@ -256,19 +248,19 @@ class Executor:
             raise InvariantBroken(f"slot {slot} after {self._applied_through}")
         self._applied_through = slot
         self.rights.feature = feature
-        self._log_bytes += value.size + SLOT_OVERHEAD_BYTES
+        self.log_bytes += value.size + SLOT_OVERHEAD_BYTES
         applied = NOTHING_APPLIED
         if value.stamp is not None:
             counter, taken = even_recursion_budget()
             try:
                 if value.commands.startswith(SWITCH_PREFIX):
                     self.versions.switch(self._unpack(value.commands), self._stamp(0))
-                before, self._moment = self._moment, self._moment.after(value)
+                before, self.moment = self.moment, self.moment.after(value)
                 self._has_calendar |= value.calendar is not None
                 if not self._results_digest:
                     self.versions.start(self._unpack(value.commands), self._stamp(0))
                 if self._timers.machines and self._has_calendar:
-                    time, calendar = self._moment
+                    time, calendar = self.moment
                     jumped = calendar - before.calendar != time - before.time
                     self._timers.fire(time, self._stamp, jumped)
                 applied = self._apply_batch(slot, value)
@@ -291,7 +283,7 @@ class Executor:
         assert value.change is not None
         by = value.commands.decode(errors="replace")
         what = f"change members to configuration {value.change.configuration.version}"
-        self.rights.did.append(Did(slot, self._moment.calendar, by, what))
+        self.rights.did.append(Did(slot, self.moment.calendar, by, what))
 
     def _note_results(self) -> None:
         self._window += self._results_digest[:_RESULTS_BYTES].ljust(_RESULTS_BYTES, b"\0")
@@ -304,7 +296,7 @@ class Executor:
 
     def _stamp(self, position: int, machine: str = "") -> Stamp:
         """Return the stamp for a position in the slot that is being applied."""
-        time, calendar = self._moment
+        time, calendar = self.moment
         at = _new_stamp((self._applied_through, position, time))
         if self._has_calendar:
             at.calendar = calendar
@@ -424,11 +416,11 @@ class Executor:
         return Snapshot(head, parts if digest is None else hashed_parts)
 
     def _head(self, governing: tuple[Governing, ...]) -> SnapshotHead:
-        time, calendar = self._moment
+        time, calendar = self.moment
         return SnapshotHead(
             self._applied_through,
             time,
-            self._log_bytes,
+            self.log_bytes,
             self._results_digest,
             governing,
             calendar if self._has_calendar else None,
@@ -524,8 +516,8 @@ class Executor:
         self._applied_through = head.through
         self.rights.feature = feature
         self._has_calendar = head.calendar is not None
-        self._moment = Moment(head.time, head.time if head.calendar is None else head.calendar)
-        self._log_bytes, self._results_digest = head.log_bytes, head.results_digest
+        self.moment = Moment(head.time, head.time if head.calendar is None else head.calendar)
+        self.log_bytes, self._results_digest = head.log_bytes, head.results_digest
         self._window_after, self._window = head.through - 1, bytearray()
         self._recent = RecentResults()
         self._note_results()
@@ -577,7 +569,7 @@ class Executor:
 
     def _take_digest(self, bytes_max: int) -> bytes:
         total, room = blake2b(digest_size=16), bytes_max
-        time, calendar = self._moment
+        time, calendar = self.moment
         told = f"{self._applied_through} {time}"
         total.update((f"{told} {calendar}" if self._has_calendar else told).encode())
         with_texts = self.rights.feature < FEATURE_VERSIONS
@@ -629,7 +621,7 @@ class Executor:
             if made:
                 out.extend(made)
                 return position + len(made)
-        apply, (time, calendar) = self._apply_of(submit.machine, name), self._moment
+        apply, (time, calendar) = self._apply_of(submit.machine, name), self.moment
         has_calendar, feature = self._has_calendar, self.rights.feature
         version = self.versions.of(submit.machine) if self.versions.active else 1
         for request, command in enumerate(submit.commands, submit.first):

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
+from functools import partial
 from typing import NamedTuple
 
 NodeId = int
@@ -78,3 +80,7 @@ class Instant(NamedTuple):
     def elapsed(self) -> int:
         """Microseconds since an arbitrary fixed point, including time spent suspended."""
         return int(self.monotonic * 1e6) + self.slept
+
+
+new_instant: Callable[[tuple[float, int, int]], Instant] = partial(tuple.__new__, Instant)
+"""A faster constructor, because every event loop iteration creates an ``Instant``."""

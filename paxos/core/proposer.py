@@ -151,7 +151,7 @@ class Proposer:
         self._issued = issued
         self._limits = limits
         self._timing = timing
-        self.phase = Phase.IDLE
+        self._enter(Phase.IDLE)
         self.ballot = BALLOT_ZERO
         self._attempt = self._new_attempt()
         self._issuing = False  # whether the last issued ballot is not yet durable
@@ -165,10 +165,10 @@ class Proposer:
         """The highest ballot this node ever issued. Never decreases."""
         return self._issued
 
-    @property
-    def leading(self) -> bool:
+    def _enter(self, phase: Phase) -> None:
+        self.phase = phase
+        self.leading = phase is Phase.LEADING
         """Whether phase 1 is complete, no higher ballot was seen, and this node proposes."""
-        return self.phase is Phase.LEADING
 
     @property
     def confirms(self) -> bool:
@@ -259,7 +259,7 @@ class Proposer:
         self.stop()
         self._issued = max(self._issued, above).next_for(self._me.node)
         self.ballot = self._issued
-        self.phase = Phase.PREPARING
+        self._enter(Phase.PREPARING)
         self._attempt.began = now
         self._issuing = self._attempt.missing_promises = True
         for slot, value in ahead.items():
@@ -350,7 +350,7 @@ class Proposer:
             return False
         if decided_through < attempt.compacted_through or not self._has_promises(decided_through):
             return False
-        self.phase = Phase.LEADING
+        self._enter(Phase.LEADING)
         attempt.missing_promises = False
         attempt.next_slot = decided_through + 1
         attempt.reports = {s: r for s, r in attempt.reports.items() if s > decided_through}
@@ -359,13 +359,13 @@ class Proposer:
 
     def only_read(self) -> None:
         """Stop making new proposals at the current ballot, but continue to confirm reads."""
-        self.phase = Phase.READING
+        self._enter(Phase.READING)
         self._attempt.change = None
         self._attempt.pending.clear()
 
     def stop(self) -> None:
         """Abandon the current ballot. Nothing is ever sent at that ballot again."""
-        self.phase = Phase.IDLE
+        self._enter(Phase.IDLE)
         self._attempt = self._new_attempt()
 
     # --- phase 2 ---
@@ -516,7 +516,7 @@ class Proposer:
         if flight is not None:
             if flight.batch is not None:
                 self._attempt.pending.decided(flight.batch)
-            return flight.value == value
+            return flight.value is value or flight.value == value
         self._merge(Report(slot, None, value))
         return True
 

@@ -373,7 +373,7 @@ class Replica:
             phase = self.proposer.phase
         if phase is Phase.LEADING:
             if self.administration.is_idle:
-                self.agreement.propose(self.executor.time, now, out)
+                self.agreement.propose(self.executor.moment.time, now, out)
             else:
                 self._apply_all(now, out)  # the permission check needs the current ACL
                 self._propose_changing(now, out)

@@ -86,7 +86,7 @@ class StepOrder:
         """
         self._take_arrived()
         self._take_deadline()
-        if self._thrifty is not None:
+        if self._thrifty is not None and self._thrifty.has_work:
             for send in self._thrifty.expire(self._now.monotonic):
                 self._post(send)
         return self._send_and_write()
@@ -97,7 +97,8 @@ class StepOrder:
         Return whether any such waiting messages were sent.
         """
         self._flush()
-        self._apply(True)
+        if effects := self._execute(self._now, True):
+            self._respond(effects)
         released = self._write()
         if released:
             for send in released:
@@ -106,15 +107,15 @@ class StepOrder:
                 self._now = self._read_clocks()  # the write may have been slow
                 self._deliver_to_self()
             self._flush()
-        self._apply(False)
+        if effects := self._execute(self._now, False):
+            self._respond(effects)
         return bool(released)
 
-    def _apply(self, early: bool) -> None:
-        effects = self._execute(self._now, early)
-        if effects:
-            self._carry_out(effects)
-            self._deliver_to_self()
-            self._flush()
+    def _respond(self, effects: list[Effect]) -> None:
+        """Carry out the effects of applying slots."""
+        self._carry_out(effects)
+        self._deliver_to_self()
+        self._flush()
 
     def _handle(self, event: Event) -> None:
         """Pass one event to the replica, followed by the messages that it sends to itself."""

@@ -40,6 +40,7 @@ class Thrifty:
 
     Attributes:
         deadline: When ``expire`` must be called. Infinite if nothing is deferred.
+        has_work: Whether ``expire`` may have a slot to time or Accepts to release.
     """
 
     def __init__(self, agreement: Agreement, timing: Timing) -> None:
@@ -48,6 +49,7 @@ class Thrifty:
         self._configurations = agreement.configurations
         self._delay_s = timing.notice_interval_s
         self.deadline = math.inf
+        self.has_work = False
         self._ballot = self._proposer.ballot  # the ballot of all the state below
         self._deferred: dict[NodeId, list[Send]] = {}
         self._send_by = math.inf  # when the oldest deferred Accept must be sent
@@ -62,6 +64,7 @@ class Thrifty:
         """Return the messages to send now in place of ``send``, in order."""
         message = send.message
         if type(message) is Accept:
+            self.has_work = True
             if message is not self._accept:
                 self._accept, self._prompt = message, self._recipients(message, now)
             if self._prompt is not None and send.to not in self._prompt:
@@ -72,11 +75,13 @@ class Thrifty:
         return (*self._take(send.to), send)
 
     def expire(self, now: float) -> Sequence[Send]:
-        """Return the deferred Accepts that are due. Call it in every event loop iteration."""
+        """Return the deferred Accepts that are due. Call it in each iteration with work."""
         if self._timed is not None:
             self._time_slot(self._timed, now)
         if self._deferred:
             self._set_deadline()
+        else:
+            self.has_work = self._timed is not None
         if now < self.deadline:
             return ()
         return [send for node in list(self._deferred) for send in self._take(node)]

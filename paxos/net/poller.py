@@ -98,6 +98,8 @@ class Poller:
 
     def __init__(self) -> None:
         self.patience_s = 0.0
+        self.now: Callable[[], float] = trio.current_time
+        """Reads trio's clock. Once a task has waited, it does so without looking up the run."""
         self._yielded = -math.inf  # when other tasks last had a chance to run
         self._sockets: set[Channel] = set()  # channels that are registered in the selector
         self._of_tasks: Channel | None = None  # the task-driven channel that was ready last
@@ -182,7 +184,9 @@ class Poller:
         """
         ready: dict[Channel, None] = {}
         self._sleeping = True
-        now = trio.current_time()
+        if self.now is trio.current_time:
+            self.now = trio.lowlevel.current_clock().current_time
+        now = self.now()
         due = self._rung or self._rung_for_all or deadline <= now
         patience_s = self.patience_s
         if patience_s and self._of_tasks is not None and not self._of_tasks.closed:
@@ -200,7 +204,7 @@ class Poller:
             if self._alarm is not None:
                 self._alarm.set(deadline)
             await trio.lowlevel.wait_readable(self._selector.fileno())
-            self._sleeping, self._yielded = False, trio.current_time()
+            self._sleeping, self._yielded = False, self.now()
             self._collect(ready)
         self._rung_for_all = False
         # Another thread may call `ring`, so iterate over a copy and delete entries one by one.

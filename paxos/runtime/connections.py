@@ -16,6 +16,7 @@ from __future__ import annotations
 import functools
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 import trio
@@ -138,6 +139,9 @@ class Taken(NamedTuple):
     channel: Channel
     origin: Origin
     frames: list[bytes]
+
+
+_new_taken: Callable[[tuple[Channel, Origin, list[bytes]]], Taken] = partial(tuple.__new__, Taken)
 
 
 @dataclass(frozen=True, slots=True)
@@ -295,7 +299,7 @@ class Connections:
         self._clients_seen = 0
         self._now = 0.0
         """When the current event loop iteration started."""
-        self._events: list[ConnectionEvent] = []
+        self.events: list[ConnectionEvent] = []
         self._dropped: dict[NodeId, int] = {}
         self._trouble: dict[NodeId, str] = {}
         self._frames_bad = 0
@@ -327,7 +331,7 @@ class Connections:
             admit_peer=self._admit_peer,
             drop=self._drop,
             fail=self._fail,
-            emit=lambda event: self._events.append(event),
+            emit=lambda event: self.events.append(event),
             answer_probe=answer_probe,
             log=self._log,
             repeats=self._repeats,
@@ -515,29 +519,29 @@ class Connections:
             The sender and the frames of each channel, in order. Handshake frames are consumed;
                 frames that arrived behind a handshake are returned.
         """
-        now = self._now = trio.current_time()
-        return [Taken(channel, *self._take(channel, now)) for channel in channels]
+        self._now = self._poller.now()
+        return list(map(self._take, channels))
 
-    def _take(self, channel: Channel, now: float) -> tuple[Origin, list[bytes]]:
+    def _take(self, channel: Channel) -> Taken:
         connection = self._connections.get(channel)
         if connection is None:
-            return None, []
+            return Taken(channel, None, [])
         try:
             frames = channel.receive_nowait()
         except FrameInvalid as error:
             self._frames_bad += 1
             self._fail(connection, str(error))
-            return None, []
+            return Taken(channel, None, [])
         except ChannelClosed as error:
             self._fail(connection, str(error))
-            return None, []
+            return Taken(channel, None, [])
         if connection.gathering is not None:
-            self._limits.note_partial(connection, connection.gathering, bool(frames), now)
+            self._limits.note_partial(connection, connection.gathering, bool(frames), self._now)
         if frames:
-            connection.heard = now
+            connection.heard = self._now
             if connection.origin is None:
                 frames = self._handshakes.greet(connection, frames)
-        return connection.origin, frames
+        return _new_taken((channel, connection.origin, frames))
 
     def reject(self, channel: Channel, reason: str, frame: bytes = b"") -> None:
         """Close a channel that delivered an undecodable frame, and count and log the error.
@@ -565,8 +569,8 @@ class Connections:
         Call this after ``take`` in every event loop iteration, even if no channel was ready. Handle
         the events before the frames of that iteration.
         """
-        events = self._events
-        self._events = []
+        events = self.events
+        self.events = []
         return events
 
     def send(self, to: NodeId, frames: Sequence[bytes]) -> bool:
@@ -685,13 +689,13 @@ class Connections:
         origin = connection.origin
         if isinstance(origin, Voter):
             del self._peers[origin.node]
-            self._events.append(PeerDown(origin))
+            self.events.append(PeerDown(origin))
             self._log.info(
                 "peer disconnected", peer=origin.node, remote=connection.channel.remote, why=why
             )
         elif origin is not None:
             del self._clients[origin]
-            self._events.append(ClientDown(origin))
+            self.events.append(ClientDown(origin))
             self._log.debug(
                 "client disconnected", client=origin, remote=connection.channel.remote, why=why
             )
@@ -713,7 +717,7 @@ class Connections:
         self._clients_seen += 1
         connection.origin = self._clients_seen
         self._clients[self._clients_seen] = connection
-        self._events.append(ClientUp(self._clients_seen))
+        self.events.append(ClientUp(self._clients_seen))
         self._log.debug(
             "client connected", client=self._clients_seen, remote=connection.channel.remote
         )
@@ -730,5 +734,5 @@ class Connections:
         self._trouble.pop(peer.node, None)
         found = self._handshakes.compare_settings(connection, peer, settings)
         python = next((theirs for key, theirs, _ in found if key == PYTHON), "")
-        self._events.append(PeerUp(peer, connection.feature, python))
+        self.events.append(PeerUp(peer, connection.feature, python))
         self._log.info("peer connected", peer=peer.node, remote=connection.channel.remote)

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from paxos.logging.setup import logger
+from paxos.runtime.heap import trim_heap
 from paxos.storage.base import StorageFull
 
 if TYPE_CHECKING:
@@ -53,11 +54,13 @@ class DiskSpaceKeeper:
         self._reserved_at = 0  # Writer.written_bytes at the last reservation
         self._compactions = 0  # Writer.compactions at the last reservation
         self._wanted = trio.Event()
+        self.trims_heap = False
+        """Whether to release memory after a compaction, which affects the whole process."""
         self.full = False
         """Whether there is too little space to persist another vote."""
 
     def look(self) -> None:
-        """Request a reservation if one is due. Called after every event loop iteration."""
+        """Request a reservation if one is due. Called after each write and each heartbeat."""
         writer = self._writer
         if (
             writer.written_bytes - self._reserved_at >= RESERVE_EVERY_BYTES
@@ -74,6 +77,7 @@ class DiskSpaceKeeper:
         Raises:
             StorageFailed: The storage failed. This is fatal.
         """
+        trimmed_at = 0
         while True:
             self._wanted = trio.Event()
             why = None
@@ -88,6 +92,9 @@ class DiskSpaceKeeper:
                 # so this reading is unreliable. Check again after the write.
                 full = self.full
             self._note(full, why or f"only {room_bytes} bytes available")
+            if self.trims_heap and trimmed_at != self._compactions:
+                trimmed_at = self._compactions
+                await trio.to_thread.run_sync(trim_heap)
             if why is None and not self.full:
                 await self._wanted.wait()
             else:

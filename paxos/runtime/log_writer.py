@@ -157,6 +157,10 @@ class Writer:
         self._held_back = False  # the last fsync found the disk full and must be retried
         self._compacting = False  # the next fsync includes a compaction
         self._compacted = False  # the fsync in flight includes a compaction
+        self.has_work = False
+        """Whether anything is staged, in flight or held back."""
+        self.writes = 0
+        """The number of fsyncs that have completed or found the disk full."""
         self.syncs = 0
         self.sync_s = 0.0
         """Total fsync time in seconds, as observed by the event loop."""
@@ -186,11 +190,12 @@ class Writer:
     def stage(self, persist: Persist) -> None:
         """Queue records, and the messages that depend on them, behind all earlier ones."""
         self._staged.append((persist, record_bytes(persist.records)))
+        self.has_work = True
 
     def compact(self, through: Slot) -> None:
         """Compact the log up to and including ``through``. The next write makes this durable."""
         self._storage.compact(through)
-        self._compacting = True
+        self._compacting = self.has_work = True
 
     def write(self) -> list[Send]:
         """Start the next write unless one is in flight. Return the messages that may be sent.
@@ -228,10 +233,12 @@ class Writer:
         try:
             if self._disk.finished():
                 self.sync_s += time.perf_counter() - self._sync_began
+                self.writes += 1
                 self._release(released)
         except StorageFull:
             # None of the records is known to be durable. The storage keeps them staged.
             self._syncing, self._held_back = False, True
+            self.writes += 1
 
     def close(self) -> None:
         """Wait for any write in flight. Staged records and waiting messages are dropped."""
@@ -241,6 +248,7 @@ class Writer:
         for persist in self._outstanding:
             released.extend(persist.then)
         self._outstanding.clear()
+        self.has_work = bool(self._staged) or self._compacting
         self._syncing = False
         if self._traced is not None:
             self.log_end = self._traced.log_end

@@ -52,7 +52,7 @@ from paxos.core.events import (
     WatchCancelled,
     WatchRequested,
 )
-from paxos.core.ids import ClientId, Instant, NodeId, RequestName, Slot, Voter
+from paxos.core.ids import ClientId, Instant, NodeId, RequestName, Slot, Voter, new_instant
 from paxos.core.limits import Limits, Timing
 from paxos.core.messages import (
     CancelWatch,
@@ -148,7 +148,7 @@ DIGEST_BYTES_MAX = 128 * 1024
 DIGEST_BYTES_MAX_QUIET = 4 * 1024 * 1024
 """The digest size limit on an idle node. Hashing this much takes less than an election timeout."""
 
-PATIENCE_S = 0.001
+PATIENCE_S = 0.003
 """How long the poller may block. In a busy cluster, the next message usually arrives sooner."""
 
 ASK_TIMEOUT_S = 2.0
@@ -629,6 +629,7 @@ class Node(StepOrder):
     def has_process(self) -> None:
         """Declare that the node has the process to itself, so its poller may block briefly."""
         self._poller.patience_s = PATIENCE_S
+        self._room.trims_heap = True
 
     async def listen(self, url: str, nursery: trio.Nursery) -> None:
         """Also listen on ``url`` until ``nursery`` is canceled, and make it the node's URL.
@@ -656,7 +657,7 @@ class Node(StepOrder):
         self._serves = True
         try:
             while True:
-                if self._writer.can_write():
+                if self._writer.has_work and self._writer.can_write():
                     # Staged records are ready to be written, so poll without blocking.
                     self._poller.ring()
                 self._due = self._replica.next_deadline()
@@ -671,7 +672,7 @@ class Node(StepOrder):
             self._serves = False  # a failed iteration may have left a command half applied
 
     def _read_clocks(self) -> Instant:
-        return Instant(self._monotonic(), self._wall_clock_us(), read_slept_us())
+        return new_instant((self._monotonic(), self._wall_clock_us(), read_slept_us()))
 
     # --- one event loop iteration -----------------------------------------------------------------
 
@@ -679,8 +680,10 @@ class Node(StepOrder):
         self._is_intact = False
         decided_through = self._replica.learner.decided_through
         self._taken = self._connections.take(channels)
+        writes = self._writer.writes
         self._run_iteration()
-        self._room.look()
+        if self._writer.writes != writes:
+            self._room.look()
         if self._results is not None:
             self._results.tick(self._replica, self._now.monotonic)
         if self._findings:
@@ -707,16 +710,20 @@ class Node(StepOrder):
         self._began = now
         if late_s > self._late_s or stood_s > self._late_s:
             self._log.warning("stood still", for_s=round(max(late_s, stood_s), 3))
-        if events := self._connections.take_events():
-            self._handle_connections(events)
+        if self._connections.events:
+            self._handle_connections(self._connections.take_events())
         if self._told or self._snapshots.held_back or self._room.full is not self._disk_full_told:
             self._handle_told()
-        for channel, origin, frames in self._taken:
-            if type(origin) is Voter:
-                self._handle_peer(channel, origin, frames)
+        from_clients = []
+        for taken in self._taken:
+            if type(taken.origin) is Voter:
+                self._handle_peer(taken.channel, taken.origin, taken.frames)
+            else:
+                from_clients.append(taken)
         if self._replica.backpressure.unsent:
             self._resume_deferred()
-        self._handle_clients(self._taken)
+        if from_clients:
+            self._handle_clients(from_clients)
 
     def _resume_deferred(self) -> None:
         """Resubmit the reads and watches that were deferred until their clients caught up."""
@@ -734,6 +741,7 @@ class Node(StepOrder):
         now = self._now.monotonic
         if now >= self._due and now >= self._replica.next_deadline():
             self._handle(DeadlinePassed(self._writer.log_end))
+            self._room.look()
             self._note_leader()
             self._note_versions()
             self._troubles.note_timers(self._replica.executor.timer_errors())
@@ -901,7 +909,7 @@ class Node(StepOrder):
             elif isinstance(message, CancelWatch):
                 self._handle(WatchCancelled(client, message.number))
             elif isinstance(message, StatusRequest):
-                self._apply(False)  # so that applied_through does not appear to lag
+                self._respond(self._execute(self._now, False))  # or applied_through seems to lag
                 self._answer(client, StatusAnswer(message.number, self._status_for(client)))
             elif isinstance(message, FindRequest):
                 request = RequestName(message.session, message.request)

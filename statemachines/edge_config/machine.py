@@ -281,7 +281,8 @@ class EdgeConfig:
 
     def _records(self) -> Iterator[Fields | bytes]:
         tables = chain(self._quota.records(self._default_quota), self._leases.records())
-        return snapshot_records(self._store, chain(tables, self._deletion_records()))
+        deletions = self._deletion_records()  # there are some only if all members read batches
+        return snapshot_records(self._store, chain(tables, deletions), in_batches=bool(deletions))
 
     def _deletion_records(self) -> Sequence[Fields]:
         deletions = self._store.compacted_deletions

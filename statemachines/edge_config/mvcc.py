@@ -26,8 +26,7 @@ from __future__ import annotations
 import weakref
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import islice
-from typing import Final, cast
+from typing import Final, NamedTuple, cast
 
 from msgpack import Packer, unpackb
 
@@ -80,7 +79,13 @@ _SEARCHED_MAX = 8
 
 
 _ENCODED_BYTES_MAX = 1024  # for a larger value, encoding saves little and each read would copy it
-_LOADED_AT_ONCE = 256
+
+
+class Encoded(NamedTuple):
+    """Consecutive keys with their encoded versions. Loading them does not count ``state_bytes``."""
+
+    keys: list[str]
+    versions: list[bytes]
 
 
 def decoded(stored: Version | bytes) -> Version:
@@ -146,7 +151,7 @@ class MvccStore:
     """
 
     def __init__(
-        self, keep: int, oldest: int = 0, base: Iterable[Version] = (), begins: int = 0
+        self, keep: int, oldest: int = 0, base: Iterable[Version | Encoded] = (), begins: int = 0
     ) -> None:
         self.keep = keep
         self.begins = begins
@@ -160,7 +165,7 @@ class MvccStore:
         self.readers: ReaderHistory[tuple[Change, ...]] = ReaderHistory()
         self.queues = WaitQueues()
         self._pack = Packer().pack
-        self._load(iter(base))
+        self._load(base)
         self._index = KeyIndex(list(self.latest))
         self.log: dict[int, tuple[Change, ...]] = {}
         self._by_key: dict[int, dict[str, Change]] = {}  # see ``_SEARCHED_MAX``
@@ -171,15 +176,19 @@ class MvccStore:
         self._deletions: deque[Version] = deque()  # the tombstones in the log, oldest first
         self._captures: list[weakref.ref[Capture]] = []  # captures that may still be read
 
-    def _load(self, base: Iterator[Version]) -> None:
-        while versions := list(islice(base, _LOADED_AT_ONCE)):
-            keys = [version[KEY] for version in versions]
+    def _load(self, base: Iterable[Version | Encoded]) -> None:
+        for each in base:
+            if isinstance(each, Encoded):
+                keys = each.keys
+                self.latest.update(zip(keys, each.versions, strict=True))
+            else:
+                keys = [each[KEY]]
+                self.latest[each[KEY]] = self._encoded(each)
+                self.state_bytes += version_bytes(each)
             self.non_paths.update(non_paths(keys))
-            self.state_bytes += sum(map(version_bytes, versions))
-            self.latest.update(zip(keys, list(map(self._encoded, versions)), strict=True))
-            for version in versions:
-                if QUEUED in version[KEY]:
-                    self.queues.add(version[KEY], version[CREATED])
+            for key in keys:
+                if QUEUED in key:
+                    self.queues.add(key, decoded(self.latest[key])[CREATED])
 
     def _encoded(self, version: Version) -> Version | bytes:
         value = version[VALUE]
@@ -535,26 +544,20 @@ class Capture:
                 # For the first compacted change of a key, the previous version is the base.
                 self._versions.setdefault(version[KEY], before)
 
-    def base(self) -> Iterator[Version | bytes]:
-        """Yield the state at ``oldest`` in key order. Encoded versions stay encoded."""
-        versions, at, oldest = self._versions, self._store.at, self.oldest
-        latest = self._store.latest
+    def base(self) -> Iterator[tuple[str, Version | bytes]]:
+        """Yield the keys at ``oldest`` in order, with their versions, encoded unless large."""
+        saved, store = self._versions, self._store
         for block in self._blocks:
-            for key in block:
-                if key in versions:
-                    version = versions.pop(key)
-                    if version is not None and version[VALUE] is None:
-                        version = None
-                elif isinstance(stored := latest.get(key), bytes):
-                    yield stored  # it is older than the log
+            for key, stored in zip(block, list(map(store.latest.get, block)), strict=True):
+                if type(stored) is bytes and key not in saved:  # it is older than the log
+                    yield key, stored
                     continue
-                else:
-                    version = at(key, oldest)
-                if version is not None:
-                    yield version
+                version = saved.pop(key) if key in saved else store.at(key, self.oldest)
+                if version is not None and version[VALUE] is not None:
+                    yield key, store._encoded(version)
             self._base_through = block[-1]
         self._blocks = ()
-        versions.clear()
+        saved.clear()
 
     def log(self) -> Iterator[Version]:
         """Yield every change after ``oldest``, in order."""

@@ -158,3 +158,13 @@ def test_pin_follows_a_peer_through_the_log_until_the_latest_snapshot() -> None:
     for decided_through, pinned in ((3, 10), (20, 20), (30, None)):
         assert compaction.follow(VOTERS[0], decided_through, at(1.0)) is (pinned is None)
         assert compaction.pinned(at(1.0)) == pinned
+
+
+def test_save_that_outlasts_two_intervals_is_followed_by_another() -> None:
+    for last, is_overdue in ((29, False), (30, True)):
+        compaction = Compaction(LIMITS, None, 0)
+        assert compaction.is_due(10, 0)
+        compaction.began(10)
+        assert not any(compaction.is_due(slot, 0) for slot in range(11, last + 1))
+        compaction.ended()
+        assert compaction.is_overdue is is_overdue

@@ -45,22 +45,19 @@ class Compaction:
     def __init__(self, limits: Limits, latest: SnapshotName | None, log_bytes: int) -> None:
         self._limits = limits
         self._names: list[SnapshotName] = [] if latest is None else [latest]
-        self._covered: Slot = 0 if latest is None else latest.through
+        self.covered: Slot = 0 if latest is None else latest.through
+        """The highest slot that is covered by durable snapshots, on this node or on its peers."""
         self._saving: Slot = 0
         self._due_slot: Slot = 0
         self._due_bytes = 0
+        self._skipped = 0  # the snapshots that came due since the last one began
         self._pins: dict[Voter, tuple[Slot, float]] = {}  # snapshot slot and last request time
-        self._aim(self._covered, log_bytes)
+        self._aim(self.covered, log_bytes)
 
     @property
     def latest(self) -> SnapshotName | None:
         """The latest durable snapshot that holds state."""
         return self._names[-1] if self._names else None
-
-    @property
-    def covered(self) -> Slot:
-        """The highest slot that is covered by durable snapshots, on this node or on its peers."""
-        return self._covered
 
     @property
     def saving(self) -> Slot:
@@ -82,12 +79,21 @@ class Compaction:
         if slot < self._due_slot and log_bytes < self._due_bytes and not is_forced:
             return False
         self._aim(slot, log_bytes)
+        self._skipped += 1
+        return self._may_begin()
+
+    @property
+    def is_overdue(self) -> bool:
+        """Whether the last save took so long that a restart would replay several intervals."""
+        return self._skipped > 1 and self._may_begin()
+
+    def _may_begin(self) -> bool:
         latest = self._names[-1].through if self._names else 0
         return not self._saving and all(pinned >= latest for pinned, _ in self._pins.values())
 
     def began(self, through: Slot) -> None:
         """Record that a snapshot at ``through`` is being written."""
-        self._saving = through
+        self._saving, self._skipped = through, 0
 
     def ended(self) -> None:
         """Record that the write has finished or failed."""
@@ -111,7 +117,7 @@ class Compaction:
         Before this call, the membership configurations for the slots after ``through`` must be
         durable on this node.
         """
-        self._covered = max(self._covered, through)
+        self.covered = max(self.covered, through)
 
     def spoilt(self, name: SnapshotName) -> bool:
         """Forget an unreadable snapshot. Return whether it was one of the durable snapshots."""
@@ -142,7 +148,7 @@ class Compaction:
         """
         if peer not in self._pins:
             return False
-        if decided_through >= self._covered:
+        if decided_through >= self.covered:
             self.unpin(peer)
         elif decided_through > self._pins[peer][0]:
             self.pin(peer, decided_through, now)

@@ -225,7 +225,8 @@ class Snapshots:
             self._waiting = [each for each in self._waiting if each[2] > name.through]
             offered = SnapshotOffer(name, name.through)
             out.extend(Reply(client, offered) for client, _, _ in served)
-            self._wanted = bool(self._waiting) or self._executor.versions.changed_at > name.through
+            has_changed = self._executor.versions.changed_at > name.through
+            self._wanted = bool(self._waiting) or has_changed or self._compaction.is_overdue
         else:
             self._head_through = max(self._head_through, name.through)
             self._compaction.cover(name.through)

@@ -44,7 +44,8 @@ class Fetcher:
 
     def __init__(self, timeout_s: float) -> None:
         self._timeout_s = timeout_s
-        self._name: SnapshotName | None = None
+        self.name: SnapshotName | None = None
+        """The snapshot that is being downloaded or verified, or None."""
         self._offset = 0  # the number of bytes received
         self._helper: Voter | None = None  # the peer that was asked for the next chunk
         self._asked_at = -math.inf
@@ -60,11 +61,6 @@ class Fetcher:
         ] = []  # peers that reported not having the snapshot
         self._not_before = -math.inf
         self._fetched = 0  # total bytes of all downloads
-
-    @property
-    def name(self) -> SnapshotName | None:
-        """The snapshot that is being downloaded or verified, or None."""
-        return self._name
 
     @property
     def offset(self) -> int:
@@ -84,11 +80,11 @@ class Fetcher:
     @property
     def is_whole(self) -> bool:
         """Whether all bytes have arrived, and the snapshot is being verified and made durable."""
-        return self._name is not None and self._offset == self._name.size
+        return self.name is not None and self._offset == self.name.size
 
     def next_deadline(self) -> float:
         """Return when ``repeat`` is due, in monotonic seconds."""
-        if self._name is None or self.is_whole or self._helper is None:
+        if self.name is None or self.is_whole or self._helper is None:
             return math.inf
         return self._asked_at + self._timeout_s
 
@@ -102,9 +98,9 @@ class Fetcher:
         """
         if name.through <= decided_through or now.monotonic < self._not_before:
             return []
-        if self._name is None or (self._name != name and self._gives_way_to(sender, name)):
+        if self.name is None or (self.name != name and self._gives_way_to(sender, name)):
             self._begin(name)
-        if self._name != name:
+        if self.name != name:
             return []
         if sender in self._peers_without_snapshot:
             self._peers_without_snapshot.remove(sender)
@@ -121,7 +117,7 @@ class Fetcher:
             others: The reachable peers that could serve the download instead.
             now: The node's clocks.
         """
-        name = self._name
+        name = self.name
         if name is None or chunk.name != name or self.is_whole:
             return []
         if not chunk.data:
@@ -156,13 +152,13 @@ class Fetcher:
 
     def handle_alive(self, peer: Voter, now: Instant) -> list[Effect]:
         """Request the next chunk from a live peer if the download has no helper."""
-        if self._name is None or self._helper is not None or peer in self._peers_without_snapshot:
+        if self.name is None or self._helper is not None or peer in self._peers_without_snapshot:
             return []
         return self._ask(peer, now)
 
     def handle_spoilt(self, name: SnapshotName, now: Instant) -> None:
         """Abandon a download that is corrupt or does not fit on disk, and pause."""
-        if name == self._name:
+        if name == self.name:
             self.drop()
             self._not_before = now.monotonic + FAILURE_PAUSE_S
 
@@ -175,22 +171,22 @@ class Fetcher:
         """Replace the current download with ``name``, starting at offset 0."""
         tolerated = 2 * self._tolerated if self._is_mostly_stalled() else self._tolerated
         self._clear()
-        self._name, self._tolerated = name, tolerated
+        self.name, self._tolerated = name, tolerated
 
     def _clear(self) -> None:
-        self._name, self._offset, self._helper, self._stalled = None, 0, None, False
+        self.name, self._offset, self._helper, self._stalled = None, 0, None, False
         self._waited_s = self._flowed_s = 0.0
         self._flows_since = None
         self._peers_without_snapshot.clear()
 
     def _gives_way_to(self, sender: Voter, name: SnapshotName) -> bool:
         """Whether to abandon the current download for the snapshot that ``sender`` offers."""
-        assert self._name is not None
+        assert self.name is not None
         if self.is_whole:
             return False
         if self._helper is None or self._stalled:
             return True
-        is_newer = name.through > self._name.through
+        is_newer = name.through > self.name.through
         return is_newer and sender != self._helper and self._is_mostly_stalled()
 
     def _is_mostly_stalled(self) -> bool:
@@ -213,10 +209,10 @@ class Fetcher:
             self._waited_s = self._flowed_s = 0.0
 
     def _ask(self, helper: Voter, now: Instant) -> list[Effect]:
-        assert self._name is not None
+        assert self.name is not None
         self._helper = helper
         self._asked_at = now.monotonic
-        return [Send(helper.node, SnapshotRequest(self._name, self._offset))]
+        return [Send(helper.node, SnapshotRequest(self.name, self._offset))]
 
     def _ask_another(self, others: Iterable[Voter], now: Instant) -> list[Effect]:
         """Continue with the first of ``others`` that may have the snapshot.
