@@ -106,7 +106,9 @@ class _Snapshots(SnapshotTasks):
         self, setup: NodeSetup, links: Connections, tell: Tell, ring: Callable[[], None]
     ) -> None:
         node = setup.identity.node
-        super().__init__(setup.storage, setup.options, setup.limits, node, links, tell, ring)
+        super().__init__(
+            setup.storage, setup.options, setup.limits, node, links, tell, ring, blank=lambda: None
+        )
         self._storage = setup.storage
         self._tell = tell
         self._steps: Iterator[SnapshotSaved | None] | None = None

@@ -354,7 +354,7 @@ class Simulation:
     def _run_healed(self) -> None:
         world = self.world
         bound = PROGRESS_S + PROGRESS_TIMEOUTS * self._plan.timing.election_timeout_s
-        look, progress, since, finishing = 0.0, (-1, 0), world.now, False
+        look, progress, since, finishing = 0.0, (-1, 0, 0), world.now, False
         while True:
             world.advance(look)
             look = world.now + LOOK_S
@@ -380,17 +380,19 @@ class Simulation:
         gone = max(node.facts.compacted_through for node in self._healed)
         return any(node.up and node.facts.decided_through < gone for node in self._healed)
 
-    def _progress(self) -> tuple[int, int]:
-        """Measure progress as (number of responses, total applied slots).
+    def _progress(self) -> tuple[int, int, int]:
+        """Measure progress as (number of responses, total applied slots, download offsets).
 
         Applied slots are counted only while no client is waiting, because retries use slots even
-        when they make no progress.
+        when they make no progress. A download that restarts counts once it has come further.
         """
         answered = self._admin.steps + sum(client.answered for client in self._clients)
         if any(client.waiting for client in self._clients):
-            return answered, 0
+            return answered, 0, 0
         self._healed = [node for node in self._healed if not node.retired]
-        return answered, sum(node.replica.executor.applied_through for node in self._healed)
+        replicas = [node.replica for node in self._healed]
+        applied = sum(each.executor.applied_through for each in replicas)
+        return answered, applied, sum(each.snapshots.fetcher.offset for each in replicas)
 
     def _lacking(self) -> str:
         """Describe what the healed cluster has yet to complete, or return "" if nothing."""

@@ -23,8 +23,8 @@ from paxos.core.executor import Executor
 from paxos.core.hooks import raise_if_fatal, rehearse
 from paxos.core.ids import Instant, Slot, Voter
 from paxos.core.messages import Rehearse, Rehearsed
-from paxos.core.state_machine import Stamp
-from paxos.core.versions import CHECKED_BYTES, ResultHash
+from paxos.core.state_machine import CHECKED_BYTES, Stamp
+from paxos.core.versions import ResultHash
 
 STEP_BYTES = 16 * 1024
 """How much of a full rehearsal's result is encoded and hashed at a time. This blocks the node."""

@@ -87,6 +87,9 @@ class Stamp(_Place):
 UNKNOWN_MACHINE = "no state machine is named"
 """The start of the error for a state machine that the cluster does not run."""
 
+CHECKED_BYTES = 256 * 1024
+"""How much of a migrated snapshot the digest in an activation covers. It must never change."""
+
 CRASHED = "unhandled exception in the state machine: "
 """From feature level 6 on, precedes the class name of any exception but ``CommandFailed``."""
 

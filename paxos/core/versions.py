@@ -26,6 +26,7 @@ from paxos.core.ids import Slot
 from paxos.core.messages import Activate, Rehearse, Support, VersionEntry
 from paxos.core.roster import ROSTER, names_in
 from paxos.core.state_machine import (
+    CHECKED_BYTES,
     Described,
     Stamp,
     StateMachine,
@@ -38,9 +39,6 @@ VERSIONS = ".versions"
 
 SCHEMA_BYTES_MAX = 2 * 1024 * 1024
 """The limit for all schemas of a node. They must fit in one frame beside a full batch."""
-
-CHECKED_BYTES = 256 * 1024
-"""How much of a migrated snapshot the digest in an activation covers. It must never change."""
 
 SWITCH_PREFIX = b"\x92"
 """The first byte of a batch that holds an activation with a digest."""

@@ -26,7 +26,7 @@ from __future__ import annotations
 import weakref
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Final, NamedTuple, cast
+from typing import Any, Final, NamedTuple, cast
 
 from msgpack import Packer, unpackb
 
@@ -263,8 +263,8 @@ class MvccStore:
 
     def put(self, key: str, value: bytes, content_type: str, time: int) -> int:
         """Write one key and return the new revision. Faster than ``stage`` plus ``commit``."""
-        before = self.latest.get(key)
-        if isinstance(before, bytes):
+        before: Any = self.latest.get(key)
+        if type(before) is bytes:
             before = decoded(before)
         if before is None or (replaced := before[VALUE]) is None:
             self.stage(key, value, content_type, time)

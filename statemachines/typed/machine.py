@@ -12,9 +12,14 @@ from typing import Any, Generic, TypeVar
 
 from paxos.core.config import FEATURE_EXACT_REQUESTS
 from paxos.core.errors import CommandUnreadable, MachineIncompatible
-from paxos.core.hooks import read_snapshot
-from paxos.core.state_machine import FROM_FEATURE_EXACT, CommandFailed, Need, Ownership, Stamp
-from paxos.core.versions import CHECKED_BYTES
+from paxos.core.state_machine import (
+    CHECKED_BYTES,
+    FROM_FEATURE_EXACT,
+    CommandFailed,
+    Need,
+    Ownership,
+    Stamp,
+)
 from statemachines.typed import active_schema
 from statemachines.typed.encoding import Mismatch, to_bytes
 from statemachines.typed.forms import Convert
@@ -324,7 +329,7 @@ class Machine(Generic[S]):
         trial = copy.copy(self) if is_trivial else self._fork()
         for each in steps:
             trial.migrate(at.at_version(each))
-        chunks = read_snapshot(trial)
+        chunks = trial._snapshot_in_place() if type(self) is Machine else trial.snapshot()
         # Validated items can always be stored, so read only what the activation's digest covers.
         return list(islice(chunks, CHECKED_BYTES // CHUNK_BYTES_MAX)) if is_trivial else chunks
 

@@ -37,10 +37,10 @@ from paxos.core.messages import (
 # none there).
 FIGURES = {
     # path, machine: {commands: (Python calls, C calls)}
-    ("leader", MINIMAL): {1: (303, 199), 8: (311, 222), 40: (343, 319)},
-    ("leader", CONFIG): {1: (312, 209), 8: (348, 276), 40: (508, 565)},
-    ("follower", MINIMAL): {1: (158, 89), 8: (166, 112), 40: (198, 208)},
-    ("follower", CONFIG): {1: (167, 99), 8: (203, 166), 40: (363, 454)},
+    ("leader", MINIMAL): {1: (284, 196), 8: (292, 212), 40: (324, 277)},
+    ("leader", CONFIG): {1: (293, 207), 8: (329, 276), 40: (489, 565)},
+    ("follower", MINIMAL): {1: (146, 87), 8: (154, 103), 40: (186, 167)},
+    ("follower", CONFIG): {1: (156, 99), 8: (191, 166), 40: (351, 454)},
     ("client", "any"): {1: (49, 44), 8: (70, 93), 40: (166, 318)},
 }
 DEARER = 1.03

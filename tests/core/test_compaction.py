@@ -76,8 +76,8 @@ def test_snapshot_that_is_fetched_does_not_end_the_one_under_way() -> None:
     assert compaction.saving == 0
 
 
-@given(st.integers(0, 9000), st.integers(1, 200))
-def test_large_snapshots_stand_as_far_apart_as_they_are_large_at_the_same_slots_everywhere(
+@given(st.integers(0, 72_000), st.integers(1, 200))
+def test_interval_grows_with_the_snapshot_and_gives_the_same_slots_everywhere(
     size: int, start: int
 ) -> None:
     """Whoever joins late has its snapshots where the others have theirs, if they are as large."""
@@ -88,7 +88,7 @@ def test_large_snapshots_stand_as_far_apart_as_they_are_large_at_the_same_slots_
         late, 1000, slot_bytes=100, first=start + 1
     )
     gaps = [b - a for a, b in pairwise(slots)]
-    assert all(gap * 100 >= size for gap in gaps)
+    assert all(size <= 8 * gap * 100 <= max(2 * size, 8000) for gap in gaps)
 
 
 def test_snapshots_kept_are_the_latest_two() -> None:

@@ -31,7 +31,7 @@ class Noted(StepOrder):
 
     def _execute(self, now: Instant, early: bool) -> list[Effect]:
         self.did.append("may apply" if early else "applies")
-        return self._wants.get(Submitted, []) if early else []
+        return self._wants.get(Submitted, []) if early else self._wants.get(Received, [])
 
     def _stage(self, persist: Persist) -> None:
         self.did.append("stages")
@@ -89,6 +89,12 @@ def test_leader_answers_before_it_writes() -> None:
     assert node.did == [
         *("DeadlinePassed", "sends", "may apply", "answers", "sends", "writes", "applies")
     ]
+
+
+def test_follower_responds_after_it_writes() -> None:
+    node = Noted({Received: [Reply(5, Redirect(0))]})
+    node.make_pass()
+    assert node.did[-4:] == ["writes", "applies", "answers", "sends"]
 
 
 def test_pass_whose_write_lasts_lets_nothing_leave_that_waits_for_it() -> None:

@@ -420,7 +420,7 @@ def test_compaction_waits_for_a_peer_that_fetches_and_snapshots_wait_too() -> No
     assert replica.acceptor.compacted_through > fetched.through
 
 
-def test_download_that_outlasts_the_snapshot_interval_continues_with_the_log() -> None:
+def test_log_after_a_downloaded_snapshot_is_kept_until_the_peer_has_caught_up() -> None:
     world = World()
     node = world.follower
     world.put(40, without=node)
@@ -428,16 +428,32 @@ def test_download_that_outlasts_the_snapshot_interval_continues_with_the_log() -
     fetched = world.replicas[node].snapshots.fetcher.name
     for _ in range(25):
         world.ask_for_one()
-        world.settle(lambda t: not isinstance(t.message, SnapshotRequest) and t.target != node)
+        world.settle(lambda t: node not in (t.source, t.target))
     assert world.replicas[helper].snapshots.latest != fetched
-    offset = world.replicas[node].snapshots.fetcher.offset
-    world.handle(helper, Received(world.identity[node], SnapshotRequest(fetched, offset)))
-    world.settle(lambda t: isinstance(t.message, SnapshotRequest | SnapshotChunk))
-    assert world.replicas[node].executor.applied_through == fetched.through
+    world.handle(helper, Received(world.identity[node], SnapshotRequest(fetched, fetched.size)))
     assert world.replicas[helper].acceptor.compacted_through <= fetched.through
     world.run(1.0)
     assert world.entries(node) == world.entries(world.leader)
     assert world.replicas[helper].acceptor.compacted_through > fetched.through
+
+
+@pytest.mark.parametrize("feature", [5, 8])
+def test_snapshot_restored_in_a_blank_executor_installs_the_same_state(monkeypatch, feature):
+    founding = World().replicas[1].agreement.configurations.latest
+    world = World(founding=replace(founding, feature=feature))
+    node = world.follower
+    world.put(12, without=node)
+    executor = world.replicas[node].executor
+    assert executor.blank() is None
+    monkeypatch.setattr(Ledger, "_blank", lambda _: Ledger(), raising=False)
+    monkeypatch.setattr(Ledger, "_take_state", lambda a, b: a.restore(b.entries), raising=False)
+    name, data = world.snapshots[world.leader]
+    snapshot = snapshot_format.read(len(data), lambda at, length: data[at : at + length])
+    blank = executor.blank()
+    blank.restore(snapshot)
+    world.react(node, SnapshotFetched(name, Snapshot(snapshot.head, tuple), blank))
+    assert executor.digest() == blank.digest()
+    assert world.replicas[node].snapshots.digest == world.replicas[world.leader].snapshots.digest
 
 
 def test_compaction_does_not_wait_for_ever_for_a_peer_that_no_longer_asks() -> None:

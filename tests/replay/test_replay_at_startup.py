@@ -237,7 +237,9 @@ def test_faulty_record_never_stops_a_node(tmp_path, fault):
         assert warnings == 1
 
 
-def test_record_is_readable_by_its_owner_only(written):
+def test_record_is_readable_by_its_owner_only(tmp_path):
+    written = shop.found(tmp_path)
+    shop.write(written)
     assert stat.S_IMODE((written.data_directory(1) / RESULTS_NAME).stat().st_mode) == 0o600
 
 

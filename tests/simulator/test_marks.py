@@ -285,7 +285,7 @@ def test_answer_that_names_a_leader_to_a_node_that_would_campaign_is_marked(scen
     answer = HeartbeatAnswer(1, MIDDLE, MIDDLE, True, 0, 0)
     scene.arrives(1, VOTERS[2], answer)
     assert scene.hit == []
-    scene.replica.elector._waiting = True
+    scene.replica.elector.waiting = True
     scene.arrives(1, VOTERS[2], answer)
     assert scene.hit == ["pre-vote refused"]
 

@@ -6,7 +6,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from paxos.core.state_machine import CommandFailed, Guarded, Need, Ownership, Stamp, WorkerNeed
+from paxos.core.state_machine import (
+    FROM_FEATURE_EXACT,
+    CommandFailed,
+    Guarded,
+    Need,
+    Ownership,
+    Stamp,
+    WorkerNeed,
+)
 from statemachines.common.requests import request
 from statemachines.edge_config import client as config
 from statemachines.edge_config import format as config_form
@@ -172,4 +180,5 @@ def test_nonsense_is_refused_as_that_or_names_what_it_touches(
         except CommandFailed:
             continue
         assert needs or (kind, rest) == (config_form.TRANSACTION, [[], [], []])  # touches nothing
+        needs = [each for each in needs if each is not FROM_FEATURE_EXACT]  # a marker, not a need
         assert all(each.path is None or type(each.path) is str for each in needs)
