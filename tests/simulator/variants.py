@@ -86,8 +86,8 @@ class _CarelessFetcher(Fetcher):
     def handle_chunk(
         self, sender: Voter, chunk: SnapshotChunk, others: Iterable[Voter], now: Instant
     ) -> list[Effect]:
-        if self._name is not None and chunk.data:
-            chunk = SnapshotChunk(self._name, self._offset, chunk.data)
+        if self.name is not None and chunk.data:
+            chunk = SnapshotChunk(self.name, self._offset, chunk.data)
         return super().handle_chunk(sender, chunk, others, now)
 
 
