@@ -8,7 +8,7 @@ from jepsen_like.sim.coverage import MARKS
 from jepsen_like.sim.plan import draw_plan_of
 from jepsen_like.sim.simulation import simulate
 
-SEEDS = (237, 3761, 3763, 3768, 3772, 3782, 3897, 3972, 4912)
+SEEDS = (234, 237, 3761, 3763, 3768, 3772, 3782, 3897, 3972, 4912)
 
 
 def rollouts(seeds):
