@@ -77,7 +77,8 @@ class Ours:
 
     def term(self) -> int:
         """Return a number that rises with each election."""
-        return int(self._status(1)["ballot"].partition(".")[0])
+        # A node that has just restarted knows no ballot yet.
+        return max(int(self._status(node)["ballot"].partition(".")[0]) for node in (1, 2, 3))
 
     def restart(self) -> float:
         """Kill a follower, and return the seconds from its start until it has caught up."""
