@@ -909,7 +909,8 @@ class Node(StepOrder):
             elif isinstance(message, CancelWatch):
                 self._handle(WatchCancelled(client, message.number))
             elif isinstance(message, StatusRequest):
-                self._respond(self._execute(self._now, False))  # or applied_through seems to lag
+                if effects := self._execute(self._now, False):  # or applied_through seems to lag
+                    self._respond(effects)
                 self._answer(client, StatusAnswer(message.number, self._status_for(client)))
             elif isinstance(message, FindRequest):
                 request = RequestName(message.session, message.request)
