@@ -74,13 +74,14 @@ class TransactionalStore:
         """Return this state as an instance of a compatible class. Do not change both stores.
 
         The result is that of a snapshot and a restore. But the containers share their items, which
-        do not depend on the class unless their keys are records.
+        do not depend on the class unless their keys are records or only one class encodes them.
         """
         values, shared = list(self._committed), []
         for position, (name, old) in enumerate(self.layout.fields.items()):
             if old.kind is not None:
                 new, values[position] = layout.fields[name], values[position].stored(in_place=True)
-                if old.kind is list or not (old.key.load or new.key.load):
+                has_same_form = (old.value.load is None) == (new.value.load is None)
+                if has_same_form and (old.kind is list or not (old.key.load or new.key.load)):
                     shared.append((new, values[position]))
                     values[position] = old.kind()
         store = self.restore(layout, cut_records(self._records(values)))

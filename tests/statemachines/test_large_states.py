@@ -7,6 +7,7 @@ import pytest
 
 from benchmarks.call_counter import CallCounter
 from paxos import Stamp, typed
+from paxos.core.errors import ConfigurationInvalid
 from statemachines.common.snapshot_records import read_records
 from statemachines.edge_config.format import EdgeConfigLimits, is_path, non_paths
 from statemachines.edge_config.machine import EdgeConfig
@@ -99,3 +100,21 @@ def calls_to_switch(count):
 
 def test_version_switch_without_a_migration_does_not_read_the_whole_state():
     assert calls_to_switch(2_000) >= calls_to_switch(20_000)
+
+
+@dataclass
+class Numbers(typed.State):
+    values: dict[str, int] = field(default_factory=dict)
+
+
+@dataclass
+class NumbersOrRows(typed.State):
+    values: dict[str, int | Row] = field(default_factory=dict)
+
+
+def test_rehearsal_fails_if_the_new_class_stores_items_differently():
+    machine = typed.Machine(NumbersOrRows, version=2, previous=typed.Machine(Numbers))
+    machine.adopt(1, machine.common_schema(1, [machine.describe()], b"", True))
+    machine.state = Numbers({"a": 1})
+    with pytest.raises(ConfigurationInvalid, match="'values' does not match"):
+        machine.rehearse(2, stamp())
