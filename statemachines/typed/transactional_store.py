@@ -80,8 +80,14 @@ class TransactionalStore:
         for position, (name, old) in enumerate(self.layout.fields.items()):
             if old.kind is not None:
                 new, values[position] = layout.fields[name], values[position].stored(in_place=True)
-                has_same_form = (old.value.load is None) == (new.value.load is None)
-                if has_same_form and (old.kind is list or not (old.key.load or new.key.load)):
+                if new.value.load and not old.value.load:  # a union has gained a record
+                    items, encode = values[position], new.value.store
+                    values[position] = (
+                        list(map(encode, items))
+                        if old.kind is list
+                        else {key: encode(value) for key, value in items.items()}
+                    )
+                if old.kind is list or not (old.key.load or new.key.load):
                     shared.append((new, values[position]))
                     values[position] = old.kind()
         store = self.restore(layout, cut_records(self._records(values)))

@@ -7,7 +7,6 @@ import pytest
 
 from benchmarks.call_counter import CallCounter
 from paxos import Stamp, typed
-from paxos.core.errors import ConfigurationInvalid
 from statemachines.common.snapshot_records import read_records
 from statemachines.edge_config.format import EdgeConfigLimits, is_path, non_paths
 from statemachines.edge_config.machine import EdgeConfig
@@ -105,16 +104,23 @@ def test_version_switch_without_a_migration_does_not_read_the_whole_state():
 @dataclass
 class Numbers(typed.State):
     values: dict[str, int] = field(default_factory=dict)
+    blobs: list[bytes] = field(default_factory=list)
 
 
 @dataclass
 class NumbersOrRows(typed.State):
     values: dict[str, int | Row] = field(default_factory=dict)
+    blobs: list[bytes | Row] = field(default_factory=list)
 
 
-def test_rehearsal_fails_if_the_new_class_stores_items_differently():
+def test_values_are_kept_when_their_union_gains_a_record():
     machine = typed.Machine(NumbersOrRows, version=2, previous=typed.Machine(Numbers))
     machine.adopt(1, machine.common_schema(1, [machine.describe()], b"", True))
-    machine.state = Numbers({"a": 1})
-    with pytest.raises(ConfigurationInvalid, match="'values' does not match"):
-        machine.rehearse(2, stamp())
+    values = {"a": 1}, [b"\xc4\x01x"]  # these bytes are also the encoding of b"x"
+    machine.state = Numbers(*values)
+    rehearsed = list(machine.rehearse(2, stamp()))
+    assert machine.state == Numbers(*values)
+    machine.migrate(stamp().at_version(2))
+    assert machine.state == NumbersOrRows(*values)
+    machine.restore(rehearsed)
+    assert machine.state == NumbersOrRows(*values)
