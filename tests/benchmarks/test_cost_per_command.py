@@ -28,13 +28,12 @@ from paxos.core.messages import (
     Submit,
 )
 
-# Calls of Python and of C functions for one slot, which holds one submission of so many commands.
-# The leader: two passes of the node, one with the client's frame and its own write, one with the
-# votes of two peers, which ends with the reply's frame. A follower: one pass, from the Accept's
-# frame to the vote's, and the slot before is applied. Sockets, and waiting for them, are no part of
-# it. The client: from the commands to the frame, and from the reply's frame to the outcomes.
-# Counted on Python 3.11; on 3.12 and 3.13 it is one or two Python calls fewer (comprehensions are
-# none there).
+# Python and C function calls for one slot, which holds one submission of N commands. Leader: two
+# event loop iterations, one for the client's frame and the local write, and one from the votes of
+# two peers to the reply frame. Follower: one iteration, from the Accept frame to the vote frame,
+# which also applies the previous slot. Client: from the commands to the frame, and from the reply
+# frame to the outcomes. Socket I/O and polling are excluded. Counted on Python 3.11; 3.12 and 3.13
+# inline comprehensions and make one or two fewer Python calls.
 FIGURES = {
     # path, machine: {commands: (Python calls, C calls)}
     ("leader", MINIMAL): {1: (284, 196), 8: (292, 212), 40: (324, 277)},
@@ -51,7 +50,7 @@ KEYS = 10
 WARM_UP = 10
 
 Calls = tuple[float, float]
-"""Of Python and of C functions, per slot."""
+"""Python calls and C calls per slot."""
 
 
 def counted(run: Callable[[], object], slots: int = SLOTS) -> Calls:
@@ -163,11 +162,11 @@ def test_write_costs_the_same_at_a_hundred_times_as_many_keys(machine: str) -> N
     def calls(keys: int) -> Calls:
         load = Load(machine, keys, 1, 1, 1_000)
         leading = Leading(load)
-        # As many writes for few keys: then as much of what retention forgets is behind it.
+        # Write equally often at both sizes, so that both have compacted as much history.
         for _ in range(many // 1_000):
             leading.run(leading.prepare(1))
         load.commands = 8
-        # What a snapshot costs a write is told by benchmarks.growth, over as many as it lasts for.
+        # Exclude snapshots: benchmarks.growth measures their amortized cost.
         while leading.node.saving:
             leading.run(leading.prepare(1))
         leading.run(leading.prepare(WARM_UP))
@@ -180,7 +179,7 @@ def test_write_costs_the_same_at_a_hundred_times_as_many_keys(machine: str) -> N
 def test_write_costs_the_same_however_many_sessions_there_are() -> None:
     def calls(sessions: int) -> Calls:
         leading = Leading(Load(MINIMAL, KEYS, sessions, 1, 8))
-        leading.run(leading.prepare(2 * sessions))  # a session's second write forgets its first
+        leading.run(leading.prepare(2 * sessions))  # a session's second write evicts its first
         return counted(partial(leading.run, leading.prepare(SLOTS)))
 
     assert_flat(calls(1), calls(1_000))

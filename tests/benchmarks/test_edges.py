@@ -1,4 +1,4 @@
-"""The benchmarks of many edges, with few: they end by themselves and tell what they say they do."""
+"""Smoke tests of the edge benchmarks at a small scale."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The benchmark of growth: what its processes count, and what it calls flat."""
+"""The growth benchmark: its call counts and its criterion for a flat cost."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Benchmarks use much of the product by name: they load, whatever was moved."""
+"""Every benchmark module can be imported, so a rename in the product cannot break one unnoticed."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Edges that lie to those who follow them: copies whose answers are not what they have."""
+"""Faulty relays: copies whose responses to downstream edges differ from their state."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from statemachines.config_copy.machine import ConfigCopy
 from statemachines.edge_config import format as form
 
 KEYS = ("site-7/fps", "a/1")
-"""What they lie about."""
+"""The keys whose changes are falsified."""
 
 
 class Honest(ConfigCopy):
-    """It lies about nothing."""
+    """Responds correctly."""
 
     def query(self, query: bytes) -> bytes:
         return self._told(query, super().query(query))
@@ -30,26 +30,26 @@ class Honest(ConfigCopy):
         return packb(answer)
 
     def tell(self, through: int, items: Any) -> tuple[int, Any]:
-        """Return what is said of the changes after one revision and through another."""
+        """Return the end revision and the changes to report for a range of revisions."""
         return through, items
 
 
 class Alters(Honest):
-    """It tells another value."""
+    """Reports a wrong value."""
 
     def tell(self, through: int, items: Any) -> tuple[int, Any]:
         return through, [(k, b"99" if k in KEYS else value, *more) for k, value, *more in items]
 
 
 class LeavesOut(Honest):
-    """It does not tell of a change."""
+    """Omits changes."""
 
     def tell(self, through: int, items: Any) -> tuple[int, Any]:
         return through, [item for item in items if item[0] not in KEYS]
 
 
 class HoldsBack(Honest):
-    """It says that nothing happens any more."""
+    """Never advances past its first revision."""
 
     first = 0
 
@@ -59,7 +59,7 @@ class HoldsBack(Honest):
 
 
 class Invents(Honest):
-    """It tells of a change that is still to come."""
+    """Reports a change at a future revision."""
 
     def tell(self, through: int, items: Any) -> tuple[int, Any]:
         at = through + 50
@@ -67,7 +67,7 @@ class Invents(Honest):
 
 
 class InventsWithNews(Invents):
-    """It does so only where there is a change to tell."""
+    """Reports a future revision only when there is a real change."""
 
     def tell(self, through: int, items: Any) -> tuple[int, Any]:
         return super().tell(through, items) if items else (through, items)

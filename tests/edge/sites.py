@@ -1,4 +1,4 @@
-"""A cluster of one and edges of it on loopback, for tests."""
+"""Test support: a single-replica cluster and its edges on loopback."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ SCOPE = ["site-7/"]
 
 
 class Cluster:
-    """One replica that can be gone for a while."""
+    """One replica that can be stopped and restarted."""
 
     def __init__(self, directory: Path) -> None:
         machines = {"config": "statemachines.edge_config:EdgeConfig"}
@@ -37,7 +37,7 @@ class Cluster:
 async def settled(
     client: paxos.Client, key: str, value: object, prefix: str = "site-7/"
 ) -> Listing:
-    """Wait until an edge has a value; return all that it has."""
+    """Wait until a key has the value, and return the listing of the prefix."""
     with trio.fail_after(20):
         while True:
             try:

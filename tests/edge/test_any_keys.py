@@ -1,4 +1,4 @@
-"""Replication of keys that are not paths, of leases and of large revisions, beside old releases."""
+"""Replication of non-path keys, leases and large revisions, also with old releases."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""An edge beside a cluster, on loopback: with a link, without one, and with one again."""
+"""An edge and its cluster on loopback: online, offline and reconnected."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ RELAY = f"tcp://127.0.0.1:{free_base_port(1)}"
 
 @pytest.fixture(autouse=True)
 def hasty(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Ask again soon, so that what is missed by a watch comes soon too."""
+    """Shorten the refresh and retry intervals, so that changes missed by a watch arrive soon."""
     monkeypatch.setattr(follower, "REFRESH_S", 0.2)
     monkeypatch.setattr(follower, "REACH_S", 1.0)
     monkeypatch.setattr(follower, "RETRY_MIN_S", 0.05)
@@ -151,14 +151,14 @@ async def test_age_at_an_edge_rises_without_a_link_and_counts_that_of_the_edge_a
             lost.set()
             with trio.move_on_after(3):
                 await trio.sleep_forever()
-            # The edge above answers all the time, and its copy is old.
+            # The relay keeps responding, but its copy is stale.
             assert await age(edge) >= 2
             with pytest.raises(paxos.RequestRefused, match=r"is an edge of .* copy is up to"):
                 await edge.config.get("site-7/hall/fps", max_age=1.0)
 
 
 async def age(edge: paxos.Client) -> float:
-    """Return how old an edge says that its copy is, once it knows."""
+    """Wait until the edge knows the staleness of its copy, and return it."""
     with trio.fail_after(20):
         while True:
             try:
@@ -286,7 +286,7 @@ async def test_edge_answers_nobody_before_its_first_copy_and_says_what_it_waits_
             while said not in caplog.text:
                 with trio.move_on_after(0.05):
                     await trio.sleep_forever()
-        with trio.move_on_after(1):  # it tries again all the time
+        with trio.move_on_after(1):  # the edge keeps retrying
             await trio.sleep_forever()
         waiting.cancel()
     assert caplog.text.count(said) == 1
@@ -367,7 +367,7 @@ async def test_command_line_shows_and_forgets_writes_that_came_too_late(tmp_path
 
 
 class Metered:
-    """A transport that counts what goes over it."""
+    """A transport that counts the bytes sent and received."""
 
     schemes = ("tcp",)
 

@@ -1,4 +1,4 @@
-"""How much an edge fetches at a time."""
+"""Rate limiting and batch sizes during resynchronization."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a site's clients ask of other state machines, the task log above all, through their edge."""
+"""An edge forwards requests for other state machines, such as the task log, to the cluster."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ WHERE = tuple[Cluster, Path]
 
 
 class Counter:
-    """Counts commands: one that is applied twice shows."""
+    """Counts commands, which reveals a command that is applied twice."""
 
     total = 0
 
@@ -61,7 +61,7 @@ class Counter:
 
 @pytest.fixture
 def site(tmp_path: Path) -> WHERE:
-    """A cluster that counts, and where an edge of it lives."""
+    """A cluster with a counter, and the data directory for its edge."""
     main = Cluster(tmp_path / "cluster")
     machines = {**main.file.machines, "counter": f"{__name__}:Counter"}
     main.file = cluster.found(tmp_path / "counting", replicas=1, machines=machines)

@@ -1,4 +1,4 @@
-"""An edge that follows another one: what that one altered or held back is found out."""
+"""Edges behind a relay, including the detection of changes that the relay altered or withheld."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.edge.sites import ANY_PORT, SCOPE, Cluster, edge_of, holds, settled
 
 @pytest.fixture
 def passage(monkeypatch: pytest.MonkeyPatch) -> str:
-    """Compare often, and return where an edge lets others through."""
+    """Shorten the digest check interval, and return a URL for the relay proxy."""
     monkeypatch.setattr(follower, "REFRESH_S", 0.2)
     monkeypatch.setattr(follower, "CHECK_S", 0.2)
     monkeypatch.setattr(digest_check, "REACH_S", 2.0)
@@ -61,7 +61,7 @@ async def test_relay_that_lies_is_found_out_and_the_cluster_followed(
 async def test_restarted_edge_that_has_what_never_was_is_put_right_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, passage: str
 ) -> None:
-    monkeypatch.setattr(follower, "CHECK_S", 3600.0)  # the relay is not found out
+    monkeypatch.setattr(follower, "CHECK_S", 3600.0)  # the faulty relay stays undetected
     main = Cluster(tmp_path / "cluster")
     async with main.up() as client:
         await client.config.put("site-7/fps", 25)

@@ -1,4 +1,4 @@
-"""An edge says what it holds: only what has changed, and seldom, however many changes there are."""
+"""An edge reports its sync status after changes and as a heartbeat, at a limited rate."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ KEY = "a/.edge/reports/edges/x"
 
 
 class Watched(Cluster):
-    """A cluster that notes when each report came, and what it said."""
+    """A cluster that records each report and its arrival time."""
 
     def __init__(self) -> None:
         super().__init__(keep=10_000)
@@ -48,13 +48,13 @@ class Watched(Cluster):
 
 
 async def arrive(_link: Link, _seconds: float) -> bool:
-    """Carry what is sent over a link that loses nothing."""
+    """Deliver every message after a fixed delay."""
     await trio.sleep(0.05)
     return True
 
 
 def follow(scenario: Callable[[Watched, Edge], Awaitable[object]]) -> None:
-    """Run a scenario beside an edge that follows, on virtual time."""
+    """Run a scenario with a running edge, on virtual time."""
 
     async def main() -> None:
         cluster = Watched()

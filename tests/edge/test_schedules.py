@@ -1,6 +1,6 @@
-"""Random days of sites: cut off for hours, restarted meanwhile, behind edges of which one may lie.
+"""Edges under random faults: hours of disconnection, restarts and a faulty relay.
 
-``python -m tests.edge.test_schedules 0 2000`` plays these seeds.
+``python -m tests.edge.test_schedules 0 2000`` runs that range of seeds.
 """
 
 from __future__ import annotations
@@ -22,16 +22,16 @@ from tests.edge import liars
 from tests.edge.world import KEYS, OTHERS, SCAN, Cluster, Edge, Wire, state_of
 
 LIE_S = 60.0
-"""How long an edge may show what a relay made up."""
+"""How long an edge may serve data that a relay falsified."""
 
 MAKES = [ConfigCopy, ConfigCopy, liars.Alters, liars.LeavesOut, liars.HoldsBack, liars.Invents]
 
 
 class Day:
-    """One schedule, and what must hold in it.
+    """One random schedule and its invariants.
 
     Args:
-        seed: Draws everything.
+        seed: Determines every random choice.
     """
 
     def __init__(self, seed: int) -> None:
@@ -42,7 +42,7 @@ class Day:
         for depth in range(rng.choice([2, 2, 3])):
             rule = rng.choice(["refuse", "last-writer", "site-wins"])
             relay = self.edges[-1] if depth else None
-            made = ConfigCopy if depth else make  # only the first may lie
+            made = ConfigCopy if depth else make  # only the first may be faulty
             self.edges.append(Edge(self.cluster, rng, relay, make=made, rule=rule))
         self.is_honest = make is ConfigCopy
         self.made: dict[bytes, Edge] = {}
@@ -50,7 +50,7 @@ class Day:
         self.wrong_since: dict[Edge, float] = {}
 
     async def play(self) -> None:
-        """Let it happen; raises AssertionError where something does that must not."""
+        """Run the schedule. A violated invariant raises AssertionError."""
         rng = self.rng
         async with trio.open_nursery() as nursery:
             for edge in self.edges:
@@ -67,7 +67,7 @@ class Day:
             nursery.cancel_scope.cancel()
 
     def happen(self, name: bytes) -> None:
-        """Have one thing happen."""
+        """Perform one random action."""
         rng, chance = self.rng, self.rng.random()
         edge = rng.choice(self.edges)
         if chance < 0.35:
@@ -86,7 +86,7 @@ class Day:
             edge.crash()
 
     async def watch(self, seconds: float) -> None:
-        """Let time pass, and look now and then, beside each moment at which a copy changes."""
+        """Advance time with periodic checks, in addition to the check at each change of a copy."""
         end = trio.current_time() + seconds
         while trio.current_time() < end:
             await trio.sleep(min(end - trio.current_time(), max(5, seconds / 20)))
@@ -104,7 +104,8 @@ class Day:
             assert revision >= self.revisions[edge], "goes back"
             self.revisions[edge] = revision
             known = self.cluster.revision_at((elapsed() - edge.ages.age(elapsed(), 0)) / 1e6)
-            # What came and went meanwhile is not lacked. Below 0 nothing is said.
+            # A key created and deleted since then is not missing. A negative revision gives no
+            # bound.
             is_fresh = shown in states[max(known, 0) :]
             assert is_fresh, f"is older than it says: at {revision}, not {known}"
         elif is_so:
@@ -115,7 +116,7 @@ class Day:
             assert now - since < LIE_S, f"shows {shown} for {now - since:.0f} s"
 
     def judge(self) -> None:
-        """Check how it ended, with all links up for a while."""
+        """Check the final state, after all connections have been up for a while."""
         for edge in self.edges:
             assert state_of(edge.machine) == self.cluster.states[-1], "not what the cluster has"
         if self.is_honest:
@@ -133,7 +134,7 @@ class Day:
 
 
 def play(seed: int) -> None:
-    """Play one schedule."""
+    """Run one schedule."""
     runner = trio._core._run
     runner._ALLOW_DETERMINISTIC_SCHEDULING = True
     runner._r.seed(seed)
@@ -180,7 +181,7 @@ def test_site_whose_scope_never_rests_knows_its_age_all_the_same() -> None:
         edge = Edge(cluster, random.Random(1))
 
         async def cross(seconds: float) -> bool:
-            """Lose nothing, and have a change made while each question is on its way."""
+            """Deliver every request, and make a change while it is in flight."""
             cluster.apply(client.put_command("a/2", b"%d" % cluster.slot))
             await trio.sleep(0.1)
             return True

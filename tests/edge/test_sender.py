@@ -1,4 +1,4 @@
-"""Writes of a site that was cut off: each is applied once, or filed as a conflict, in order."""
+"""Uploads of offline writes: each is applied once and in order, or saved as a conflict."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ AREA = "a/.edge/x/"
 
 
 class Cluster:
-    """A configuration behind a link that loses, delays and doubles what goes over it."""
+    """A configuration store behind a connection that loses, delays and duplicates messages."""
 
     def __init__(self, rng: random.Random) -> None:
         self.machine = EdgeConfig()
@@ -58,7 +58,7 @@ class Cluster:
 
 
 class Edge:
-    """A site's own machine, without a link of its own."""
+    """An edge's state machine, with no connection of its own."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.machine = ConfigCopy()
@@ -87,7 +87,7 @@ class Edge:
         return None if answer is None else Head(*decode_head(answer))
 
     def send(self) -> None:
-        """Send the first write up, as far as the link lets it."""
+        """Try once to upload the oldest pending write."""
         head = self.head()
         if head is not None:
             sender = Uploader(
@@ -107,7 +107,7 @@ class Edge:
 
 
 def written(cluster: Cluster) -> list[tuple[str, bytes]]:
-    """Return every value that keys of users ever had, in order."""
+    """Return every value ever written to the user keys, in order."""
     changes = [new for made in cluster.machine._store.log.values() for new, _ in made]
     return [(new[KEY], new[VALUE]) for new in changes if new[KEY] in KEYS and new[VALUE]]
 
@@ -214,7 +214,7 @@ def test_write_with_more_keys_than_can_go_up_at_once_is_refused() -> None:
 
 
 def settled_by(rule: str | Rule, *, later: bool) -> tuple[Cluster, Edge]:
-    """Have the site and the cluster write a key, the site first or later; return what came."""
+    """Write one key at both the site and the cluster, in the given order, and upload it."""
     cluster, edge = pair()
     edge.rules = Rules({"": "refuse", "a/": rule})
     cluster.time = 1000
@@ -299,7 +299,7 @@ def test_writes_over_a_bad_link_are_applied_once_in_order_or_filed(fault: str, r
 
 
 def merge(conflict: Conflict) -> client.Put:
-    """Make another value, by which the site's can be found."""
+    """Return a merged value from which the site's value can be recovered."""
     return conflict.put(b"m" + (conflict.wanted or b""))
 
 

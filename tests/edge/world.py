@@ -1,8 +1,7 @@
-"""A cluster, edges and the links between them, on virtual time: hours pass in a moment.
+"""A cluster, edges and the network between them, on virtual time.
 
-Edges run the product's own code (``Follower`` and all below it, ``ConfigCopy``). Made up are the
-clients: they carry requests from machine to machine, late, never, or without an answer. One seed
-gives one schedule.
+Edges run the production code (``Follower``, its dependencies and ``ConfigCopy``). Only the clients
+are fakes: they delay requests and lose requests or responses. A seed determines the schedule.
 """
 
 from __future__ import annotations
@@ -35,14 +34,14 @@ KEYS = ("a/1", "a/2", "a/3", "g/1")
 OTHERS = ("b/1", "b/2")
 CLUSTER = "c" * 32
 SCAN = 4
-"""Revisions that a replica looks at for one answer."""
+"""The number of revisions that a replica scans for one response."""
 
 State = dict[str, tuple[bytes, int]]
-"""By key its value, and the revision of its last change."""
+"""Maps each key to its value and the revision of its last change."""
 
 
 class Place:
-    """A state machine that somebody runs, and who wait for it to change."""
+    """A running state machine, with an event that signals its changes."""
 
     def __init__(self, machine: EdgeConfig) -> None:
         self.machine = machine
@@ -60,13 +59,13 @@ class Place:
 
 
 class Cluster(Place):
-    """The configuration, and all that it ever was."""
+    """The configuration store and its complete history."""
 
     def __init__(self, keep: int) -> None:
         limits = EdgeConfigLimits(keep_revisions=keep, answer_items_max=5, scan_max=SCAN)
         super().__init__(EdgeConfig(limits))
         self.written: list[bytes] = []
-        """Every value that keys of users ever had, in order."""
+        """Every value ever written to the user keys, in order."""
         self.states: list[State] = [{}]
         """By revision, the keys in scope."""
         self.times = [0.0]
@@ -82,12 +81,12 @@ class Cluster(Place):
         return answer
 
     def revision_at(self, moment: float) -> int:
-        """Return the last revision that was there at a moment."""
+        """Return the latest revision at the given time."""
         return bisect_right(self.times, moment) - 1
 
 
 def state_of(machine: EdgeConfig) -> State:
-    """Return what is agreed of the keys in scope."""
+    """Return the replicated keys in scope, without pending writes."""
     live = map(machine._store.newest, machine._store.latest)
     return {
         each[KEY]: (each[VALUE], each[REVISION])
@@ -97,7 +96,7 @@ def state_of(machine: EdgeConfig) -> State:
 
 
 class Stretch:
-    """One cable, or one process on the way."""
+    """One cable or process on a network route."""
 
     def __init__(self) -> None:
         self.is_up = True
@@ -108,7 +107,7 @@ class Stretch:
 
 
 class Link:
-    """A way of one or more stretches. Each may be cut; some of what is carried is lost."""
+    """A lossy network route of one or more hops, each of which can go down."""
 
     def __init__(self, rng: random.Random, *stretches: Stretch) -> None:
         self._rng = rng
@@ -120,25 +119,25 @@ class Link:
 
     @property
     def since(self) -> float:
-        """When the last of them came up or was cut."""
+        """When a hop last went up or down."""
         return max(each.since for each in self._stretches)
 
     async def cross(self, seconds: float) -> bool:
-        """Carry something; return whether it arrives within a time."""
+        """Send a message, and return whether it arrives before the timeout."""
         await trio.sleep(self._rng.random() * 0.1)
         if self.is_up and self._rng.random() > 0.01:
             return True
         await trio.sleep(seconds)
-        self._stretches[0].since = trio.current_time()  # to who waited it was cut
+        self._stretches[0].since = trio.current_time()  # to the sender, a loss is an outage
         return False
 
 
 class Wire:
-    """A client of a place: what ``paxos.Client`` promises, and no more."""
+    """A fake client with exactly the guarantees of ``paxos.Client``."""
 
     urls = ("tcp://somewhere:1",)
     forbids = False
-    """Whether the cluster lets no site write."""
+    """Whether the cluster denies all writes from edges."""
 
     def __init__(self, place: Place, link: Link | None, rng: random.Random) -> None:
         self._place = place
@@ -175,17 +174,17 @@ class Wire:
     submit = execute
 
     def rest(self) -> None:
-        """Leave nothing: a link is no connection."""
+        """Do nothing: there is no real connection to close."""
 
     def _late(self, command: bytes) -> None:
-        """Have a command arrive when nobody expects it any more."""
+        """Deliver a command after its sender has timed out."""
 
         async def arrive() -> None:
             await trio.sleep(self._rng.random() * 60)
             try:
                 self._place.apply(command)
             except CommandFailed:
-                pass  # refused, as it would have been in time
+                pass  # rejected, as it would have been without the delay
 
         trio.lowlevel.spawn_system_task(arrive)
 
@@ -200,7 +199,7 @@ class Wire:
 
 
 class Edge(Place):
-    """A site: its copy survives what its process does not."""
+    """An edge whose copy survives crashes of its process."""
 
     def __init__(
         self,
@@ -216,7 +215,7 @@ class Edge(Place):
         self.relay = relay
         way = [self.cable] if relay is None else [self.cable, relay.process, *relay.way]
         self.way = way
-        """What lies between here and the cluster."""
+        """The hops between this edge and the cluster."""
         self.link = Link(rng, *way)
         """To the cluster."""
         self.near = Link(rng, *way[:2])
@@ -239,7 +238,7 @@ class Edge(Place):
         return answer
 
     def crash(self) -> None:
-        """End the process, with all that was not on disk."""
+        """Kill the process, which loses its volatile state."""
         self._life.cancel()
 
     async def run(self) -> None:
@@ -284,7 +283,7 @@ class Edge(Place):
         )
 
     def put(self, key: str, value: bytes) -> bool:
-        """Write at the site; return whether it was taken."""
+        """Write at the edge, and return whether the write was accepted."""
         if not self.process.is_up:
             return False
         try:

@@ -1,4 +1,4 @@
-"""What tests of the fleet share."""
+"""Fixtures for the fleet tests."""
 
 from __future__ import annotations
 
@@ -8,5 +8,5 @@ from trio.testing import MockClock
 
 @pytest.fixture
 def autojump_clock() -> MockClock:
-    """Virtual time, which jumps ahead when everybody waits; ``trio_test`` takes it."""
+    """A virtual clock for ``trio_test``, which jumps ahead when all tasks are blocked."""
     return MockClock(autojump_threshold=0)

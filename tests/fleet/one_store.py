@@ -1,7 +1,6 @@
-"""One replica of a configuration in this process, and connections to it that can break anywhere.
+"""An in-process configuration store, and connections to it that can fail at any point.
 
-It must be no kinder than a cluster: a request that is lost may have been applied, and whoever made
-it cannot know.
+As with a real cluster, a lost request may have been applied, and the caller cannot know.
 """
 
 # ruff: noqa: ASYNC109 - the timeout is the client's
@@ -42,18 +41,18 @@ class OneStore:
 
 @dataclass(frozen=True)
 class Clock:
-    """What a client's leases are counted by."""
+    """The clock that times a client's leases."""
 
     now: Callable[[], float] = trio.current_time
 
 
 class Link:
-    """A connection to it, with what recipes and the fleet need of a client.
+    """A connection to the store, with the client methods that recipes and the fleet use.
 
     Attributes:
-        before: Called before each command is applied, with its number from 1. What it raises keeps
-            the command out.
-        after: Called once it is applied. What it raises hides the answer.
+        before: Called before each command is applied, with its number from 1. If it raises,
+            the command is not applied.
+        after: Called after the command is applied. If it raises, the response is lost.
     """
 
     def __init__(self, store: OneStore) -> None:
@@ -112,5 +111,5 @@ class Link:
 
 
 def lost(_: int) -> None:
-    """For ``Link.before`` and ``Link.after``: nobody knows what became of the command."""
+    """A ``before`` or ``after`` hook that leaves the command's outcome unknown."""
     raise OutcomeUnknown("the connection was lost")

@@ -1,4 +1,4 @@
-"""Schemas, site status and rollouts beside the keys and values of etcd clients."""
+"""Schemas, site status and rollouts with keys and values written by etcd clients."""
 
 from __future__ import annotations
 

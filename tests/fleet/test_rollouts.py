@@ -41,13 +41,13 @@ Settings = dict[str, tuple[bytes, str]]
 
 
 async def settings(store: OneStore) -> Settings:
-    """Return all keys of users, with their values and content types."""
+    """Return all user keys with their values and content types."""
     items = [item async for item in EdgeConfigClient(Link(store)).items()]
     return {item.key: (item.value, item.content_type) for item in items if item.key[0] != "."}
 
 
 async def with_sites(store: OneStore, sites: list[str] = SITES) -> Settings:
-    """Give every other site the setting ``fps``; return all there is."""
+    """Give every second site the setting ``fps``, and return all settings."""
     config = EdgeConfigClient(Link(store))
     for site in sites[::2]:
         await config.put(f"{site}/fps", site.encode(), "text/x-any")
@@ -90,7 +90,7 @@ async def test_rollout_stopped_at_a_tenth_by_bad_health_is_rolled_back_exactly(
     assert (stopped.phase, stopped.reached) == ("stopped", 10)
     assert stopped.why == f"bad health at {rollout_sites[8]} (too hot)"
     assert stages[0] == ("canary", 0)
-    assert 600 <= trio.current_time() < 700  # the canary sites were well for so long
+    assert 600 <= trio.current_time() < 700  # the soak time of the canary sites
     now = of_users(await settings(store))
     changed = {key for key in now if now[key] != before.get(key)}
     assert changed == {f"{site}/fps" for site in rollout_sites[:10]}
@@ -124,7 +124,7 @@ async def test_rollout_that_goes_well_reaches_all_sites(autojump_clock: MockCloc
 
 
 def dies(at: int) -> Callable[[int], None]:
-    """For ``Link.before`` and ``Link.after``: the process ends at its command of this number."""
+    """Return a ``before`` or ``after`` hook that kills the driver at command number ``at``."""
 
     def die(number: int) -> None:
         if number == at:
@@ -143,7 +143,7 @@ async def test_drivers_that_die_at_every_step_leave_it_to_the_next(
     await Rollouts(Link(store)).start("x", {"a": 1, "b": 2, "fps": 3}, sites=SITES, soak=1)
 
     async def relay() -> tuple[str, int]:
-        """Let each driver die after one step; return how it ended, and after how many deaths."""
+        """Crash each driver after one step. Return the final phase and the number of crashes."""
         deaths = 0
         while True:
             link = Link(store)
@@ -252,7 +252,7 @@ async def test_rollback_leaves_what_somebody_else_changed_since_and_says_so(
     await rollouts.start("x", {"fps": 3}, delete=["old"], sites=SITES[:4], stages=[100], soak=0)
     await rollouts.drive("x")
     await config.put("site-000/fps", b"40", TEXT)
-    await config.put("site-001/fps", b"3", JSON)  # the same value, but somebody has decided it
+    await config.put("site-001/fps", b"3", JSON)  # the same value, but from another writer
     await config.delete("site-002/fps")
     await config.put("site-001/old", b"7", TEXT)
     await config.put("site-002/old", b"7", TEXT)
@@ -282,7 +282,7 @@ async def test_rollout_by_hand_waits_for_a_person_after_each_stage(
     reached = []
     while (rollout := await rollouts.drive("x")).phase == "paused":
         reached.append((rollout.why, rollout.reached))
-        await report(store, CANARY[0], "bad")  # a person decides, whatever is reported
+        await report(store, CANARY[0], "bad")  # a manual rollout ignores health reports
         await rollouts.resume("x")
     assert reached == [("canary is written", 2), ("10% is written", 10)]
     assert rollout.phase == "done"
@@ -503,7 +503,7 @@ EDITS = st.tuples(st.sampled_from(KEYS), st.sampled_from([None, b"1", b"2", b"7"
 
 
 class People:
-    """They change keys at any moment, and ``there`` is what they have made of them."""
+    """Other writers, which edit keys at any time and track the expected result."""
 
     def __init__(self, store: OneStore) -> None:
         self.store = store
@@ -528,7 +528,7 @@ def test_whatever_happens_a_rollback_undoes_its_own_and_nothing_else(
     happens: list[tuple[str, bytes | None] | str | None],
     turns: int,
 ) -> None:
-    """What happens does so between what a driver read and the command that stands on it."""
+    """Each fault or edit occurs between a driver's read and the command that depends on it."""
     coming = iter(happens)
 
     async def scenario() -> None:
@@ -546,7 +546,7 @@ def test_whatever_happens_a_rollback_undoes_its_own_and_nothing_else(
             try:
                 rollout = await Rollouts(link).drive("r")
             except KeyboardInterrupt:
-                continue  # somebody else goes on
+                continue  # another driver takes over
             if rollout.phase == "rolled back":
                 break
         assert await settings(store) == people.there
@@ -572,7 +572,7 @@ def test_whatever_happens_a_rollback_undoes_its_own_and_nothing_else(
 
 
 class Slow(Link):
-    """A connection on which each request takes its time, there and back."""
+    """A connection that delays requests and responses randomly."""
 
     def __init__(self, store: OneStore, rng: Random) -> None:
         super().__init__(store)
@@ -592,7 +592,7 @@ class Slow(Link):
 
 
 def play(seed: int) -> None:
-    """Let drivers, people who edit, and one who rolls back go their ways at the same time."""
+    """Run drivers, other writers and a rollback concurrently."""
     rng = Random(seed)
 
     async def scenario() -> None:

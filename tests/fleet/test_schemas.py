@@ -1,4 +1,4 @@
-"""Schemas: what they refuse before it is sent, and that a change stands on what judged it."""
+"""Schemas: client-side validation of writes, also when a schema changes concurrently."""
 
 from __future__ import annotations
 
@@ -151,12 +151,12 @@ async def test_change_is_checked_again_when_a_schema_changed_in_between() -> Non
     store = OneStore()
     link = Link(store)
     config = ValidatingConfig(link)
-    await config.put("site-7/fps", 100)  # it knows now that there are none
+    await config.put("site-7/fps", 100)  # caches that there are no schemas
     await Schemas(Link(store)).set("site-7/fps", FPS)
     with pytest.raises(ValueRefused, match="100 is greater than the maximum of 60"):
         await config.put("site-7/fps", 100)
     await Schemas(Link(store)).set("site-7/fps", {"maximum": 120})
-    await config.put("site-7/fps", 60)  # was checked by the first schema, and again
+    await config.put("site-7/fps", 60)  # validated by the old schema, then by the new one
     await config.put("site-7/fps", 100)
     await Schemas(Link(store)).remove("site-7/fps")
     await config.put("site-7/fps", 10)
@@ -210,7 +210,7 @@ async def test_schemas_of_two_who_set_them_at_once_are_both_kept() -> None:
     async with trio.open_nursery() as nursery:
         nursery.start_soon(Schemas(first).set, "a", FPS)
         nursery.start_soon(Schemas(second).set, "b", FPS)
-    assert first.commands + second.commands == 3  # one of them had to begin anew
+    assert first.commands + second.commands == 3  # one of them had to retry
     assert await Schemas(first).list() == ("a", "b")
 
 

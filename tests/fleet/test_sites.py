@@ -1,4 +1,4 @@
-"""What sites are said to run, beside what they should, from the replicated state alone."""
+"""Site status: reported against desired settings, computed from the replicated state alone."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def replicated_time(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 class Fleeting:
-    """A store with sites, whose edges report when a test says so."""
+    """A store with sites whose edges report on demand."""
 
     def __init__(self) -> None:
         self.link = Link(OneStore())
@@ -45,7 +45,7 @@ class Fleeting:
             await self.store.put(key.replace("__", "/"), value.encode(), TEXT)
 
     async def edge(self, site: str, *more: str, name: str = "e1") -> None:
-        """Report as an edge that has everything."""
+        """Report as an edge that is up to date."""
         scope = (f"{site}/", *more)
         items = [item async for item in self.store.items()]
         holding = SyncStatuses((item.key, item.mod_revision) for item in items).of(scope)

@@ -16,17 +16,17 @@ import tempfile
 from pathlib import Path
 
 MEMORY_MIB = 1024
-"""Of the whole process. A parser that keeps what it read, or believes a length, goes over it."""
+"""The limit for the process. A parser that retains input or trusts a length field exceeds it."""
 
 ALLOCATION_MIB = 300
-"""Of one call: the largest that a document of a few KiB can need, many times over."""
+"""The limit for one allocation: many times what a document of a few KiB can need."""
 
 SECONDS_PER_INPUT = 10
 INPUT_BYTES_MAX = 4096
 
 
 def main() -> None:
-    """Fuzz what the command line names."""
+    """Fuzz the targets named on the command line."""
     asked = _asked()
     import atheris
 
@@ -43,7 +43,7 @@ def main() -> None:
         return
 
     def one(data: bytes) -> None:
-        # The first byte says whose the rest is.
+        # The first byte selects the target.
         if data:
             run(names[data[0] % len(names)], data[1:])
 

@@ -1,7 +1,7 @@
-"""Every parser of ours, as something that takes any bytes and may raise only what it declares.
+"""Every parser as a fuzz target, which takes any bytes and may raise only its declared errors.
 
-Where a checksum stands in front of a parser, the bytes are put under a right one: a disk or a peer
-that is damaged stops at the checksum, one that lies or runs another release does not.
+If a checksum guards a parser, the input gets a valid one. A checksum stops corruption on a disk or
+a peer, but not a peer that is malicious or runs another release.
 """
 
 from __future__ import annotations
@@ -79,8 +79,8 @@ class Target(NamedTuple):
 
     Attributes:
         parse: Takes any bytes.
-        declared: What it may raise.
-        seeds: What it reads well, or almost.
+        declared: The exceptions that it may raise.
+        seeds: Valid or nearly valid inputs.
     """
 
     parse: Callable[[bytes], object]
@@ -89,7 +89,7 @@ class Target(NamedTuple):
 
 
 def _either(*parsers: Callable[[bytes], object]) -> Callable[[bytes], None]:
-    """Give the same bytes to several, whatever one of them says."""
+    """Pass the same bytes to several parsers, even if one rejects them."""
 
     def parse(data: bytes) -> None:
         for each in parsers:
@@ -131,7 +131,7 @@ def _real_log() -> list[bytes]:
 
 
 def _log(data: bytes) -> None:
-    """Change bytes of a log, each by four: segment, block, place, byte; mend the checksums."""
+    """Patch a log and fix its checksums. A patch has 4 bytes: segment, block, offset and value."""
     changed = [bytearray(segment) for segment in _LOG]
     for at in range(0, len(data) - 3, 4):
         segment = changed[data[at] % len(changed)]
@@ -154,7 +154,7 @@ def _log(data: bytes) -> None:
 
 
 def _snapshot(data: bytes) -> None:
-    """Read records of a snapshot, each a kind, a length and a body, under right checksums."""
+    """Parse snapshot records (kind, length, body) with valid checksums."""
     magic = snapshot_format._MAGIC + bytes([snapshot_format.SNAPSHOT_VERSION])
     writer = snapshot_format._Writer(magic)
     pieces = [magic]
@@ -203,7 +203,7 @@ def _results_record(data: bytes) -> None:
 
 
 def _outbox_records(data: bytes) -> None:
-    """Give records to an outbox behind its own first batch, under right checksums."""
+    """Parse outbox records after a valid first batch, with valid checksums."""
     about = packb([(task_outbox.FORMAT, "o")])
     _outbox(task_outbox._frame(0, about) + task_outbox._frame(1, data))
 
@@ -423,7 +423,7 @@ TARGETS: dict[str, Target] = {
 
 
 def run(name: str, data: bytes) -> bool:
-    """Give bytes to a target; return whether it took them. What it does not declare comes out."""
+    """Return whether a target accepts the bytes. Undeclared exceptions propagate."""
     target = TARGETS[name]
     try:
         target.parse(data)

@@ -1,4 +1,4 @@
-"""No bytes make a parser of ours raise what it does not declare, or take memory without end."""
+"""No input makes a parser raise an undeclared exception or use unbounded memory."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A gateway of a secure cluster: who may call, with which grants, and for how long."""
+"""A gateway of a secure cluster: authentication, authorization and revocation."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""JSON as people write it: nothing is dropped, no digit is lost, and a mistake is found at once."""
+"""Parsing hand-written JSON: no lost keys or digits, and errors with a position and a hint."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Quantities as people write them: exact, or refused with how to write them."""
+"""Parsing and formatting amounts, durations, timestamps and sizes without rounding errors."""
 
 from __future__ import annotations
 

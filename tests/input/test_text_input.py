@@ -1,4 +1,4 @@
-"""Files as editors and systems save them: the same text comes out, or a word that helps."""
+"""Reading text files: encodings, line endings, compression, size limits and error messages."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""TOML with a mistake: the line is told, and what stands in it."""
+"""Parsing TOML: an error reports the line's number and text."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""State machines with a planted bug each, deterministic like the sound ones."""
+"""Deterministic state machines with one planted bug each."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from paxos.core.state_machine import Stamp
 from statemachines.edge_config.machine import EdgeConfig
 
 FORGOTTEN = 7
-"""Every so many, something is forgotten."""
+"""About one in this many updates is lost."""
 
 
 def _forget_addition(held: Any, value: Any) -> tuple[Any, Any]:
@@ -58,7 +58,7 @@ def _acquire_anyway(held: Any, _value: Any) -> tuple[Any, Any]:
 
 
 class GenerousMutex(machines.Mutex):
-    """Gives itself to whoever asks."""
+    """Grants every acquire, even while it is held."""
 
     data_type = DataType(
         [None, 0], {**machines.Mutex.data_type.commands, "acquire": _acquire_anyway}, {}
@@ -66,7 +66,7 @@ class GenerousMutex(machines.Mutex):
 
 
 class Unfenced(EdgeConfig):
-    """Takes "created at" for "not created at": whoever does not hold a lock may write."""
+    """Inverts the create-revision guard, so that clients without the lock can write."""
 
     def apply(self, command: bytes, at: Stamp) -> bytes:
         return super().apply(command.replace(b"lock\x02\x00", b"lock\x02\x01"), at)

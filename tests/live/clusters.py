@@ -1,4 +1,4 @@
-"""Clusters of real processes for tests of what is done to them, with clients that keep writing."""
+"""Clusters of real processes under a continuous write load, for fault injection tests."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from paxos.exception_groups import plain_errors
 from statemachines.edge_config.client import EdgeConfigClient
 
 GUARD_S = 120.0
-"""No test takes so long; one that hangs fails."""
+"""Fails a test that hangs."""
 
 LEADER_TIMEOUT_S = 20.0
 POLL_S = 0.02
@@ -37,10 +37,10 @@ def run(directory: Path, act: Callable[[LiveCluster], Awaitable[None]], **option
 
 
 async def wait_whole(cluster: LiveCluster) -> None:
-    """Wait until each node has a connection with every other, and what is written reaches it.
+    """Wait until every node is connected to all others and receives new writes.
 
-    A link that was cut a moment ago may be up in name only: until TCP sends again, nothing is on it
-    that a second fault could withhold. Somebody must be writing.
+    A connection that was just cut may only appear to be up: until TCP retransmits, it carries
+    nothing that a second fault could withhold. A client must be writing.
     """
     goal = 0
     with trio.fail_after(LEADER_TIMEOUT_S):
@@ -64,7 +64,7 @@ class Load:
         self._progress = trio.Event()
 
     async def wait_progress(self, count: int = 1) -> None:
-        """Wait until so many more writes are acknowledged."""
+        """Wait until ``count`` more writes are acknowledged."""
         wanted = self.done + count
         while self.done < wanted:
             await self._progress.wait()
@@ -81,7 +81,7 @@ class Load:
                     self._progress.set()
                     self._progress = trio.Event()
                 except PaxosError:
-                    pass  # refused or unknown: what else, with faults about
+                    pass  # refusals and unknown outcomes are expected under faults
                 finally:
                     self.in_flight -= 1
 
@@ -99,7 +99,7 @@ async def under_load(cluster: LiveCluster, *, clients: int = 4) -> AsyncIterator
 
 
 def lives(pid: int) -> bool:
-    """Return whether a process exists, be it only to be collected."""
+    """Return whether a process exists, even as a zombie."""
     try:
         os.kill(pid, 0)
     except ProcessLookupError:

@@ -1,7 +1,7 @@
-"""A load on one state machine in memory, with clients that fail, on virtual time.
+"""Runs a workload on one in-memory state machine, with failing requests, on virtual time.
 
-What a client sees of a cluster, without the cluster: so that the driver, the clients' side and the
-checker can be tested together, many operations in no time.
+This imitates a client's view of a cluster, so that the driver, the client and the checker can be
+tested together on many operations quickly.
 """
 
 from __future__ import annotations
@@ -28,11 +28,11 @@ from paxos.errors import OutcomeUnknown, RequestFailed, RequestRefused
 
 
 class OneMachine:
-    """Answers as a cluster does. Stands in for a client of one.
+    """A fake client that responds as a cluster would.
 
     Args:
         machine: The state machine.
-        rng: Draws delays and failures.
+        rng: Generates delays and failures.
         trouble: The share of requests that get no answer. Some of the commands among them are
             applied nevertheless, and some of those only later.
     """

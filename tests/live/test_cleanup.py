@@ -1,4 +1,4 @@
-"""Whatever way a run ends: no process, no listener and no namespace of it is left."""
+"""A run leaves no process, listener or network namespace behind, however it ends."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def _wait_until(holds: Callable[[], bool], what: str) -> None:
 
 
 def _killed_run(directory: Path, network: str) -> tuple[int, list[int]]:
-    """Kill a run in its middle; return its process id, and those of its nodes."""
+    """Kill a run midway. Return its process ID and those of its nodes."""
     command = [sys.executable, "-c", RUN, str(directory), network]
     with subprocess.Popen(command, stdout=subprocess.PIPE) as process:
         assert process.stdout is not None

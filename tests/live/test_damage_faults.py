@@ -1,4 +1,4 @@
-"""Disks that rot under load: a node is mended by the others, or replaced as it says."""
+"""Disk corruption under load: a node is repaired by its peers, or replaced as its error advises."""
 
 from __future__ import annotations
 

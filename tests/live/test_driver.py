@@ -1,4 +1,4 @@
-"""Driver, clients' side and recorder together, on one machine in memory and virtual time."""
+"""The driver, client and recorder together, on one in-memory state machine and virtual time."""
 
 from __future__ import annotations
 
@@ -177,11 +177,11 @@ def test_operations_of_one_key_stay_below_their_bound(tmp_path: Path) -> None:
     entries, _ = record(plan, tmp_path / "h.jsonl", trouble=0.1)
     by_key = Counter(entry.key for entry in entries if entry.type == "invoke")
     assert len(by_key) > 10
-    # Those of the load, and the final reads, of which some are asked again.
+    # The load's operations plus the final reads, some of which are retried.
     assert 50 < max(by_key.values()) < 60
 
 
-# --- what must be found ---------------------------------------------------------------------------
+# --- planted bugs ---------------------------------------------------------------------------------
 
 
 @pytest.mark.slow
@@ -202,7 +202,7 @@ def test_history_of_a_broken_machine_is_refuted(name: str, machine: str, tmp_pat
 
 
 class CallsUnknownFailed(ClientAsker):
-    """The client's worst bug: what nobody knows is reported as not done."""
+    """A client with the worst possible bug: it reports an unknown outcome as a failure."""
 
     async def ask(self, op: Op) -> Ending:
         ending = await super().ask(op)
@@ -227,7 +227,7 @@ def test_history_of_a_client_that_calls_unknown_failed_is_refuted(
 
 
 def ending_of(workload: Workload, f: str, value: object, answer: bytes | Exception) -> Ending:
-    """Return how an operation ends whose request was answered so."""
+    """Return the outcome of an operation that gets the given response."""
 
     class Answering:
         async def submit(self, _machine: str, _command: bytes, **_: object) -> object:

@@ -41,7 +41,7 @@ def event(revision):
 
 
 class Script:
-    """An asker and its server. Each connection gets the next reply, and then stays open."""
+    """A client and its server. Each connection gets the next reply, and then stays open."""
 
     def __init__(self, replies):
         self.replies = list(replies)

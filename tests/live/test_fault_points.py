@@ -1,4 +1,4 @@
-"""The faults inside a node: a disk and clocks that do what they are told to do wrong."""
+"""Fault points inside a node: injected disk and clock faults."""
 
 from __future__ import annotations
 
@@ -93,7 +93,7 @@ def test_clock_at_another_rate_goes_on_from_where_it_was_and_trio_follows() -> N
         assert 0 <= clock.current_time() - before < 10
         assert clock.wall_us() >= wall
         began = time.monotonic()
-        # Not for something else to happen: how long this takes is what is asked.
+        # This sleep waits for no event: its real duration is what the test measures.
         with trio.move_on_after(2.0):
             await trio.sleep_forever()
         return time.monotonic() - began

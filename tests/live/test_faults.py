@@ -1,4 +1,4 @@
-"""Every fault on real processes: it has its effect, counts what it did, and can be taken back."""
+"""Every fault on real processes: it takes effect, counts its effects, and can be healed."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ from tests.live.clusters import LEADER_TIMEOUT_S, Load, run, under_load, wait_wh
 pytestmark = [pytest.mark.processes, pytest.mark.slow]
 
 WRITES_TIMEOUT_S = 3.0
-"""A fault may stop all writes; it lasts for so long then."""
+"""The duration of a fault that blocks all writes."""
 
 
 async def _struck(fault: Fault, cluster: LiveCluster, load: Load, writes: int = 20) -> Spell:
-    """Let a fault come, last for some writes, and go; the cluster must work afterwards."""
+    """Inject a fault for some writes, and heal it. The cluster must work afterward."""
     await wait_whole(cluster)
     stage = Stage(cluster, random.Random(1), lambda: load.in_flight)
     spell = await fault.begin(stage)
@@ -77,7 +77,7 @@ def test_faults_of_links_on_plain_replicas_have_their_effects_and_heal(tmp_path:
 
 def test_faults_inside_nodes_with_fault_points_have_their_effects_and_heal(tmp_path: Path) -> None:
     async def act(cluster: LiveCluster) -> None:
-        # Small values: all of them stay in the history, and a node tells no digest above 4 MiB.
+        # Small values: all stay in the history, and a node reports no digest above 4 MiB.
         async with under_load(cluster) as load:
             faults: list[Fault] = [
                 DiskFull("leader"),

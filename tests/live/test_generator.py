@@ -1,4 +1,4 @@
-"""Generators, asked by hand: no clock, no tasks, a context that the test makes up."""
+"""Operation generators, stepped directly with a fake context and without a clock or tasks."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def context(
 
 @dataclass(frozen=True)
 class Named:
-    """An endless source of operations of one name; counts how often it was asked."""
+    """An endless source of operations with one name, which it numbers."""
 
     f: str
     asked: int = 0
@@ -58,7 +58,7 @@ class Named:
 
 @dataclass(frozen=True)
 class Until:
-    """Pending until a time, for ever."""
+    """Always reports that it is pending until a fixed time."""
 
     until_s: float
 
@@ -67,7 +67,7 @@ class Until:
 
 
 def ops(generator: Generator, count: int, seed: int = 1) -> tuple[list[Op], Generator]:
-    """Take operations, as if each ended at once, waiting as long as is asked for."""
+    """Take operations as if each completed immediately, advancing time when one is pending."""
     rng, now = Random(seed), 0.0
     taken: list[Op] = []
     for _ in range(100 * count):
@@ -190,7 +190,7 @@ def test_rotation_of_limited_keys_begins_a_new_one_for_each_that_is_done() -> No
 
 
 def final(endings: list[Entry], workload: str = "register") -> list[Step]:
-    """Ask a final operation, end it as given, ask again, and so on; return every step."""
+    """Generate a final operation for each given outcome, and return every step."""
     generator: Generator = Finally(WORKLOADS[workload], "k")
     rng, steps = Random(1), []
     ended: dict[str | None, dict[int, Ended]] = {}

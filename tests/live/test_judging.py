@@ -1,4 +1,4 @@
-"""The verdict of a run, from histories and figures that the test writes down itself."""
+"""The verdict of a live run, computed from hand-written histories and counts."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ Spoil = Callable[[Run], None]
 
 
 def good_run(directory: Path) -> Run:
-    """Return a run that proved what it should: 200 writes and reads in turn, and faults."""
+    """Return a passing run with enough coverage: 200 alternating writes and reads, and faults."""
     directory.mkdir()
     workload = WORKLOADS["register"]
     plan = Plan(workload, workload.machine, ("kill",), 9.0, seed=1)

@@ -1,4 +1,4 @@
-"""The fault proxy: what a cut or bad weather really does to bytes and connections."""
+"""The fault proxy: the effect of cuts, delay, loss and bandwidth limits on connections."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ from paxos.exception_groups import plain_errors
 THERE, BACK = Link("c0", "n1"), Link("n1", "c0")
 BOTH = [THERE, BACK]
 GUARD_S = 10.0
-"""No test takes so long; one that hangs fails."""
+"""Fails a test that hangs."""
 
 QUIET_S = 0.05
-"""Nothing must come within this: a loopback is a thousand times quicker."""
+"""How long to wait to confirm that nothing arrives. Loopback is a thousand times faster."""
 
 
 class Wire:
-    """A client of a node that sends everything back."""
+    """A client of an echo server behind the proxy."""
 
     def __init__(self, proxy: FaultProxy) -> None:
         self.proxy = proxy

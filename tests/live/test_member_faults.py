@@ -1,4 +1,4 @@
-"""Members come and go under load: every sort of change, and machines that are wiped at once."""
+"""Membership churn under load: every type of change, including wiped machines."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def test_joining_node_that_is_killed_with_all_others_is_left_to_whoever_killed_i
 
     async def act() -> None:
         stage = Stage(cast(LiveCluster, Nodes()), random.Random(1))
-        stage.held[4] = 1  # by a spell that kills them all
+        stage.held[4] = 1  # by a fault that kills all nodes
         await start_new(stage, new)
         assert stage.cluster.nodes == (4,)
         assert stage.held[4] == 1

@@ -1,4 +1,4 @@
-"""The faults by name: every draw makes sense for every size of cluster."""
+"""The fault catalog: generated faults and fault combinations are valid for each cluster size."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The nemesis: it counts what its spells did, comes back from all of them, and keeps the pace."""
+"""The nemesis: it schedules faults, counts their effects and heals all of them."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from tests.live.clusters import LEADER_TIMEOUT_S, run, under_load
 
 @dataclass(frozen=True)
 class Prank:
-    """A fault of which one says what it does."""
+    """A fault with scripted effects."""
 
     effects: int
     on_leader: bool = False
@@ -123,7 +123,7 @@ def test_spell_goes_on_after_it_struck_and_tells_what_it_did() -> None:
 
 
 class Rest:
-    """Processes and a network to which nothing is done."""
+    """Fake processes and a fake network, which only record calls."""
 
     running: tuple[int, ...] = ()
 

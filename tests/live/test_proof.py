@@ -1,4 +1,4 @@
-"""A run that proved too little says so, and one that proved enough does not."""
+"""Coverage thresholds of a live run, and the operation counts that they are based on."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Places to hit in a data directory: they are where they say, and hitting them is damage."""
+"""Bit rot injection: choosing target bytes in a data directory, and corrupting them."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ SNAPSHOT_AT = 6
 
 @pytest.fixture
 def directory(tmp_path: Path) -> Iterator[Path]:
-    """A node that runs: twelve slots in batches of their own, and a snapshot at the sixth."""
+    """A running node with twelve slots, one per batch, and a snapshot at the sixth."""
     home = tmp_path / "node"
     create(home, WHO)
     log = open_segments(home, WHO)
@@ -60,7 +60,7 @@ def _place(directory: Path, aim: Aim, seed: int, decided_through: int = SLOTS - 
 
 
 def _slots_at(directory: Path, place: Place) -> list[int]:
-    """Return the slots whose records hold all of a place."""
+    """Return the slots whose records contain the whole target."""
     return [
         slot
         for slot in range(1, SLOTS + 1)
@@ -109,7 +109,7 @@ def test_place_at_the_end_that_is_hit_may_hide_a_promise(directory: Path) -> Non
 def test_place_in_a_snapshot_that_is_hit_spoils_it(directory: Path) -> None:
     assert latest_snapshot(directory) == SNAPSHOT_AT
     place = _place(directory, "snapshot", 1)
-    # Behind its header's fields, so that something stands there.
+    # Past the header's fields, where the file has data.
     hit(place._replace(offset=4096 + 100), random.Random(1))
     report = scrub(directory)
     assert [name.through for name in report.spoilt] == [SNAPSHOT_AT]

@@ -1,4 +1,4 @@
-"""``python -m jepsen_like run``: what it refuses, and whole runs against real processes."""
+"""``python -m jepsen_like run``: argument validation, and complete runs on real processes."""
 
 from __future__ import annotations
 
@@ -35,12 +35,12 @@ def run(*arguments: str | Path) -> subprocess.CompletedProcess[str]:
 
 
 def result(directory: Path) -> dict[str, Any]:
-    """Return what a run says of itself."""
+    """Return a run's result document."""
     document: dict[str, Any] = json.loads((directory / "result.json").read_text())
     return document
 
 
-# --- what is refused before anything starts -----------------------------------------------------
+# --- argument validation ------------------------------------------------------------------------
 
 
 @pytest.mark.slow

@@ -1,4 +1,4 @@
-"""The shapes of partitions, as the links they cut."""
+"""Network partition shapes, and the links that each one cuts."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def _links(shape: str, nodes: tuple[Party, ...] = NODES, seed: int = 1) -> set[L
 
 
 def _reached(nodes: tuple[Party, ...], cut: set[Link], start: Party) -> set[Party]:
-    """Return who is joined with ``start`` by links that work both ways."""
+    """Return the nodes reachable from ``start`` over links that work in both directions."""
     found, ahead = {start}, [start]
     while ahead:
         one = ahead.pop()

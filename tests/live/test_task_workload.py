@@ -1,4 +1,4 @@
-"""The load on the task log: what it asks, what it learns, and how it ends."""
+"""The task log workload: generated operations, tracked state and the final phase."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The workloads' state machines: sound as replicated state machines, and right as data types."""
+"""The workloads' state machines: the conformance suite, and the behavior of each data type."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def test_table_of_arguments_beside_the_machines_names_every_command() -> None:
 
 
 def told(machine: KeyedMachine, *steps: tuple[str, Any]) -> list[Any]:
-    """Run operations on one key; a refusal is told as its text."""
+    """Run operations on one key, and return each result or rejection text."""
     answers: list[Any] = []
     for f, value in steps:
         words = pack([f, "k", value])

@@ -1,4 +1,4 @@
-"""Real processes whose clocks are a year ahead, as without a battery, and are put right."""
+"""Real processes whose clocks run a year ahead, as with a dead battery, and are then corrected."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.live.clusters import GUARD_S, LEADER_TIMEOUT_S
 YEAR_S = 365 * 24 * 3600
 HOUR = 3600 * MICRO
 NOTICED_S = 5.0
-"""The calendar follows within a few heartbeats."""
+"""The replicated wall clock follows within a few heartbeats."""
 
 
 @pytest.mark.slow
@@ -42,7 +42,7 @@ async def _judge(cluster: LiveCluster, log: TaskLogClient) -> None:
     right = task_spec("meanwhile", "k", not_before_in=HOUR, deadline_in=2 * HOUR)
     await _set_clocks(cluster, YEAR_S)
     await _wait_date(log, YEAR_S)
-    # Who leads next goes on by the calendar: the year has passed for all that measures time.
+    # The next leader continues from the wall clock, so a year has passed for every timer.
     leader = await cluster.leader()
     assert leader is not None
     await cluster.processes.kill(leader)
@@ -76,7 +76,7 @@ async def _set_clocks(cluster: LiveCluster, seconds: float) -> None:
 
 
 async def _wait_date(log: TaskLogClient, ahead_s: float) -> None:
-    """Wait until the log's calendar is so far ahead, give or take a minute."""
+    """Wait until the log's wall clock is ``ahead_s`` ahead, within a minute."""
     with trio.fail_after(NOTICED_S):
         while True:
             await log.tick()

@@ -1,7 +1,7 @@
-"""The hunt: the ordinary tests, or the simulator, run in a copy of the tree with a known bug in it.
+"""Runs the tests or the simulator in a copy of the source tree that contains a mutant.
 
-It owns the verdict of each bug, and the control: the unchanged copy, over the same tests and seeds,
-must be found guilty of nothing, or no finding means anything.
+This module decides each mutant's verdict and runs the control: the unmodified copy must pass the
+same tests and seeds, or no detection is meaningful.
 """
 
 from __future__ import annotations
@@ -24,22 +24,22 @@ from typing import Any
 from tests.mutation.patches import Patch, PatchInvalid, patched_copy
 
 BASE_STEP = 10_000
-"""Between the first seeds of two searches for one bug."""
+"""The distance between the first seeds of two searches for one mutant."""
 
 FIRST_SEEDS = 4
-"""Seeds simulated at once; then four times as many, as most bugs show at the first."""
+"""Seeds in the first batch, which detects most mutants. Each next batch is four times larger."""
 
 HANG_S = 600
-"""What takes longer has found a loop without end."""
+"""A run that takes longer is in an infinite loop."""
 
 
 class Hangs(PatchInvalid):
-    """What ran did not end. In a patched copy that is a finding, in the control it is not."""
+    """A run did not finish. This counts as a detection for a mutant, but not for the control."""
 
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """What found a bug: an invariant at a seed, or a test."""
+    """What detected a mutant: an invariant at a seed, or a test."""
 
     seed: int
     check: str
@@ -49,16 +49,16 @@ class Finding:
 
 @dataclass(slots=True)
 class Result:
-    """What came of one bug.
+    """The result for one mutant.
 
     Attributes:
-        patch: Which.
-        state: "found" by what it names, each time it was looked for; "not found"; "unexpected" if
-            something else found it; "invalid" if it could not be looked for; or why it was not.
-        ran: By first seed, how many were simulated; by test, 1.
-        findings: One for each time that it was found.
-        shrunk: The least of the first finding that still shows it, as ``simulate`` tells it.
-        trouble: Why it is not found.
+        patch: The mutant.
+        state: "found" if an expected check detected it in every search; "not found"; "unexpected"
+            if another check did; "invalid" if it could not run; or the reason it was skipped.
+        ran: The number of simulated seeds for each first seed, and 1 for each test.
+        findings: One for each detection.
+        shrunk: The minimized first failure, as ``simulate`` reports it.
+        trouble: Why it was not detected.
         wall_s: Real time.
     """
 
@@ -89,13 +89,13 @@ class Result:
 
 @dataclass(frozen=True, slots=True)
 class Order:
-    """How to look.
+    """How to search for each mutant.
 
     Attributes:
-        bases: How many times to look for each in a simulation, from another seed on.
-        seeds: The budget instead of each one's own, or None.
-        shrink: How many simulations the shrinking of a finding may take.
-        jobs: How many bugs at once.
+        bases: The number of simulator searches per mutant, each from a different first seed.
+        seeds: A seed budget that overrides each mutant's own, or None.
+        shrink: The maximum number of simulations used to shrink a failure.
+        jobs: The number of mutants that run in parallel.
     """
 
     bases: int = 1
@@ -105,13 +105,13 @@ class Order:
 
 
 def hunt_all(patches: Sequence[Patch], order: Order) -> Iterator[Result]:
-    """Look for each bug; yield what came of each, in their order, as soon as it is known."""
+    """Run each mutant, and yield the results in order as they become available."""
     with ThreadPoolExecutor(order.jobs) as pool:
         yield from pool.map(lambda patch: hunt(patch, order), patches)
 
 
 def hunt(patch: Patch, order: Order) -> Result:
-    """Look for one bug. What cannot be looked for is no error here: it is said in the result."""
+    """Run one mutant. If it cannot run, the result reports that and nothing is raised."""
     if patch.state:
         return Result(patch, patch.state)
     began = time.perf_counter()
@@ -163,7 +163,7 @@ def _look(tree: Path, result: Result, order: Order) -> None:
 
 
 def _search(tree: Path, base: int, patch: Patch) -> tuple[int, list[Finding]]:
-    """Simulate more and more seeds; return how many, and the first that one expects, or any."""
+    """Simulate growing batches. Return the seed count and the first expected (or any) failure."""
     first, count, strange = base, FIRST_SEEDS, []
     while first < base + patch.seeds:
         seeds = range(first, min(first + count, base + patch.seeds))
@@ -240,7 +240,7 @@ def _run(tree: Path, module: str, *words: str) -> subprocess.CompletedProcess[st
             raise Hangs(f"did not end within {HANG_S} s: {' '.join(words)}") from error
         finally:
             with contextlib.suppress(ProcessLookupError):
-                os.killpg(child.pid, signal.SIGKILL)  # what it started may go on without it
+                os.killpg(child.pid, signal.SIGKILL)  # its children may outlive it
     return subprocess.CompletedProcess(command, child.returncode, stdout, stderr)
 
 
@@ -248,10 +248,10 @@ def _run(tree: Path, module: str, *words: str) -> subprocess.CompletedProcess[st
 
 
 def control(results: Sequence[Result]) -> tuple[dict[str, int], list[Finding]]:
-    """Run the unchanged code over all tests and seeds at which a bug was looked for.
+    """Run the unmodified code on all tests and seeds that the mutants used.
 
     Returns:
-        How many tests and seeds, and what was found: nothing, or no finding means anything.
+        The numbers of tests and seeds, and the failures. Any failure invalidates the results.
     """
     tests = sorted({each for result in results for each in result.ran if isinstance(each, str)})
     bases: dict[tuple[str, int], int] = {}

@@ -1,6 +1,6 @@
-"""Known bugs: patches of the product's source, and a copy of the tree to put them into.
+"""Mutants: patches that inject a bug, and the copy of the source tree that they are applied to.
 
-Owns the two formats that a directory may hold. ``*.toml``, one bug each:
+A directory may hold two formats. A ``*.toml`` file defines one mutant:
 
     id = "A1"                          # unique; the file's name begins with it, in any case
     title = "accepts a ballot below its promise"
@@ -40,7 +40,7 @@ from paxos.core.errors import PaxosError
 ROOT = Path(__file__).parents[2]
 
 PRODUCT = ("paxos", "transports", "statemachines")
-"""What a patch may change: never what judges it."""
+"""The packages that a patch may change. The checkers and tests are excluded."""
 
 COPIED = (*PRODUCT, "jepsen_like", "tests", "pyproject.toml")
 
@@ -57,7 +57,7 @@ AREAS = {
     "storage": ("tests/storage",),
     "processes": ("tests/simulator/test_simulation.py",),
 }
-"""Tests by what they are about: for a patch that names no tests of its own."""
+"""Tests by area, for a patch that names no tests of its own."""
 
 REASONS = {"waits_for": "waits", "equivalent": "equivalent", "held_by": "held"}
 """Why a patch is not run, and the state that it then has."""
@@ -69,7 +69,7 @@ class PatchInvalid(PaxosError):
 
 @dataclass(frozen=True, slots=True)
 class Patch:
-    """One known bug, and what finds it.
+    """One mutant, and the checks that detect it.
 
     Attributes:
         id: Its name.
@@ -103,7 +103,7 @@ def read_patches(directory: Path, ids: Sequence[str] = ()) -> list[Patch]:
     """Return a directory's patches in the order of their ids (A2 before A10), all or some.
 
     Raises:
-        PatchInvalid: There is no such directory, nothing in it, or something that is wrong.
+        PatchInvalid: The directory is missing, is empty, or holds an invalid mutant.
     """
     if not directory.is_dir():
         raise PatchInvalid(f"{directory}: there is no such directory; name one with --from")
@@ -128,10 +128,10 @@ def _natural(name: str) -> tuple[str, int, str]:
 
 
 def read_patch(path: Path) -> Patch:
-    """Return the bug that a file holds.
+    """Read one mutant from a file.
 
     Raises:
-        PatchInvalid: It holds none.
+        PatchInvalid: The file is not a valid mutant.
     """
     if path.suffix != ".toml":
         everywhere = tuple(test for tests in AREAS.values() for test in tests)
@@ -168,10 +168,10 @@ def _from_table(table: dict[str, Any]) -> Patch:
 def patched_copy(patch: Patch | None) -> Iterator[Path]:
     """Make a copy of the tree with a patch in it, or unchanged, and remove it afterwards.
 
-    The checkout itself is never written to: a bug that was forgotten there would be the worst.
+    The checkout itself is never modified, so no mutant can be left behind in it.
 
     Raises:
-        PatchInvalid: It does not apply, or what it makes is no Python.
+        PatchInvalid: The patch does not apply, or the result is not valid Python.
     """
     with TemporaryDirectory(prefix="paxos-mutant-") as name:
         tree = Path(name).resolve()
@@ -189,7 +189,7 @@ def apply(patch: Patch, tree: Path) -> None:
     """Put a patch into a copy of the tree.
 
     Raises:
-        PatchInvalid: It does not apply, or what it makes is no Python.
+        PatchInvalid: The patch does not apply, or the result is not valid Python.
     """
     if patch.diff:
         names = re.findall(r"^\+\+\+ [^/\s]+/(\S+)", patch.diff, re.MULTILINE)

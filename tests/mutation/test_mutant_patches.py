@@ -1,4 +1,4 @@
-"""Known bugs, put into a copy of the tree, are found by the tests or invariants that they name."""
+"""Each mutant applies to the source and is detected by the tests or invariants that it names."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def test_known_bug_applies_to_todays_source(bug: Patch, tmp_path: Path) -> None:
 
 @EACH
 def test_known_bug_uses_no_attribute_that_is_gone(bug: Patch) -> None:
-    """It would be found for that, whether or not anything sees the bug."""
+    """Otherwise an AttributeError would count as a detection, even if no check sees the bug."""
     added = "".join(new for _, _, new in bug.edits)
     made = set(re.findall(r"(?:def |self\.)(\w+)(?:\(self|(?:: [^=\n]+)? = )", added))
     for file, _, new in bug.edits:
@@ -75,7 +75,7 @@ def test_unchanged_copy_over_the_tests_and_seeds_of_known_bugs_is_found_guilty_o
     assert ran["cluster"] > 0
 
 
-# --- what is refused -----------------------------------------------------------------------------
+# --- invalid mutants -----------------------------------------------------------------------------
 
 EDIT = '[[edit]]\nfile = "paxos/core/quorum.py"\nold = "class Quorums"\nnew = "class Quora"\n'
 NAMED = 'id = "X1"\ntitle = "t"\n'

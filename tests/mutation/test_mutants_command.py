@@ -1,4 +1,4 @@
-"""``python -m jepsen_like mutants``: what it prints, and how it ends."""
+"""``python -m jepsen_like mutants``: its output and exit statuses."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How long a holder believes in its lease, on virtual time, whatever becomes of its renewals."""
+"""Lease renewal on virtual time: how long a holder considers its lease valid when renewals fail."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ SECONDS = 10.0
 
 
 class Cluster:
-    """Grants and renews; ``answer`` decides what becomes of a renewal."""
+    """Grants and renews leases. ``answer`` decides the outcome of a renewal."""
 
     def __init__(self) -> None:
         self.renewals: list[float] = []
@@ -106,7 +106,7 @@ def test_holder_believes_for_nine_tenths_from_when_it_first_sent_what_was_answer
         assert kept.lost
         cluster.answer = trio.lowlevel.checkpoint
         await trio.sleep(100)
-        assert kept.lost  # for good
+        assert kept.lost  # permanently
         assert cluster.ended == [1]
 
     tell(story)

@@ -1,4 +1,4 @@
-"""What a holder is told that lost its lease, in each way of calling."""
+"""How a holder learns that it lost its lease, with trio, asyncio and the blocking client."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from statemachines.edge_config.client import EdgeConfigClient
 from tests.client.ways import MACHINES
 
 SECONDS = 0.9
-"""Renewed every 0.3 seconds: so soon a holder hears that its lease was ended."""
+"""Renewed every 0.3 seconds, so a holder learns of a revocation within that time."""
 
 
 async def end_lease(client: Any, held: Any) -> None:
@@ -32,7 +32,7 @@ def test_trio_block_is_cancelled_when_its_lock_is_lost() -> None:
                 async with client.lock("it", seconds=SECONDS) as lock:
                     await end_lease(client, lock)
                     await trio.sleep_forever()
-            with trio.move_on_after(0) as scope:  # a cancellation of somebody else's goes on
+            with trio.move_on_after(0) as scope:  # an outer cancellation propagates
                 async with client.lock("it"):
                     await trio.sleep_forever()
             assert scope.cancelled_caught

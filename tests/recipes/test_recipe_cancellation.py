@@ -131,7 +131,7 @@ CANCELLATIONS = [
 
 
 async def with_fault(client: Any, how: Any, number: int, moment: str, use: Any) -> tuple[Any, bool]:
-    """Return the result of ``use``, and whether it made so many requests that the fault struck."""
+    """Return the result of ``use``, and whether it made enough requests to trigger the fault."""
     made: list[Faulty] = []
 
     async def call(fault: Any) -> Any:

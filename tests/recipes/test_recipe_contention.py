@@ -1,4 +1,4 @@
-"""Recipes when many want the same thing: who gets it, in which order, and at what cost."""
+"""Recipes under contention: mutual exclusion, fairness and cost."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ from tests.client.ways import MACHINES
 
 
 class Watched:
-    """A client that counts how often somebody waits for changes, and may lose one answer."""
+    """A client that counts watches and bytes read, and can lose one response."""
 
     def __init__(self, client: Any) -> None:
         self._client = client
         self.watches = 0
         self.bytes_read = 0
         self.unheard = 0
-        """The answer to this command from now on is lost; 0: none."""
+        """The number of commands until a response is lost, or 0 for never."""
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._client, name)
@@ -71,7 +71,7 @@ async def keys(client: Any, prefix: str) -> list[str]:
 
 
 async def until_waiting(client: Any, prefix: str, count: int) -> None:
-    """Wait until as many keys are below a prefix."""
+    """Wait until a prefix has at least ``count`` keys."""
     while len(await keys(client, prefix)) < count:
         await trio.lowlevel.checkpoint()
 
@@ -97,7 +97,7 @@ def test_lock_serves_in_order_and_wakes_only_the_next() -> None:
                 await until_waiting(client, "lock/it/", number + 2)
         assert [number for number, _ in served] == list(range(20))
         assert served == sorted(served, key=lambda each: each[1])
-        assert watched.watches == 20  # each for the end of the one before it
+        assert watched.watches == 20  # each watches only its predecessor
 
     run(scenario)
 

@@ -1,4 +1,4 @@
-"""Counters: everything that is added counts once."""
+"""The counter recipe: each addition is applied exactly once."""
 
 from __future__ import annotations
 

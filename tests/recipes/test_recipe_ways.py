@@ -1,4 +1,4 @@
-"""Every recipe in each way of calling it: trio, asyncio and plain threads."""
+"""Every recipe with each client API: trio, asyncio and blocking."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A holder that stands still past its lease, and then goes on as if nothing had happened."""
+"""A lock holder that is paused past its lease, and then resumes writing."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A large downloaded snapshot is restored beside the event loop, with the same result."""
+"""A large downloaded snapshot is restored off the event loop, with the same result."""
 
 import threading
 from contextlib import AsyncExitStack

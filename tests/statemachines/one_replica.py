@@ -1,7 +1,7 @@
-"""One replica of a task log in this process, behind a connection that fails when it is told to.
+"""One in-process task log replica, behind a connection that fails on demand.
 
-Its time is trio's clock, so that tests run on virtual time. It must be no kinder than a cluster: a
-request that is lost may have been applied, and whoever made it cannot know.
+It uses trio's clock, so that tests run on virtual time. As with a real cluster, a lost request may
+have been applied, and the caller cannot know.
 """
 
 from __future__ import annotations
@@ -25,17 +25,17 @@ TIMEOUT_S = 0.3
 
 
 async def pass_time(seconds: float) -> None:
-    """Let virtual time go on."""
+    """Advance virtual time."""
     with trio.move_on_after(seconds):
         await trio.sleep_forever()
 
 
 class Unreachable(PaxosError):
-    """The connection gave up: the request may have been applied, or not."""
+    """The request timed out, and may or may not have been applied."""
 
 
 class OneReplica:
-    """The task log, and the slot of its last command. ``dated``: whether it has a calendar."""
+    """The task log and the slot of its last command. With ``dated``, it has a wall clock."""
 
     def __init__(self, limits: TaskLogLimits = DEFAULT_LIMITS, *, dated: bool = True) -> None:
         self.dated = dated
@@ -57,15 +57,15 @@ class OneReplica:
 
 
 class Link:
-    """A connection to it: a ``MachineClient``.
+    """A ``MachineClient`` connected to the replica.
 
     Args:
-        replica: Where it leads.
+        replica: The replica to connect to.
         rng: Decides which requests are lost; None loses none.
-        lost: How many of a hundred requests are lost, before or after they are applied.
+        lost: The percentage of requests that are lost, before or after they are applied.
 
     Attributes:
-        cut: Whether nothing comes through. May be changed at any time.
+        cut: Whether the connection is down. May be changed at any time.
         before: Called with every command before it is applied.
     """
 
@@ -82,7 +82,7 @@ class Link:
         self._rng = None
 
     async def execute(self, machine: str, command: bytes) -> tuple[int, bytes]:
-        """Apply a command, or lose it, or its answer."""
+        """Apply a command. The request or its response may be lost."""
         assert machine == "tasks"
         await self._travel()
         self.before(command)
@@ -93,13 +93,13 @@ class Link:
     async def query(
         self, machine: str, query: bytes, level: Level = "linearizable"
     ) -> tuple[int, bytes]:
-        """Ask, or lose the question."""
+        """Run a query, which may be lost."""
         assert machine == "tasks"
         await self._travel()
         return self._replica.slot, self._replica.machine.query(query)
 
     async def watch_once(self, machine: str, query: bytes) -> tuple[int, bytes]:
-        """Wait, across cuts, until there is something to tell."""
+        """Wait, across disconnections, until the watch has an event."""
         assert machine == "tasks"
         while True:
             changed = self._replica.changed

@@ -1,4 +1,4 @@
-"""Random commands for a task log: few names and much coming and going, so that much collides."""
+"""Random task log commands that use few names and change them often, so that many conflict."""
 
 from __future__ import annotations
 
@@ -24,11 +24,11 @@ ZONES = ("a", "b")
 
 
 class RandomCommands:
-    """Makes commands that a log in its present state takes more often than not.
+    """Generates commands that the log, in its current state, usually accepts.
 
     Args:
-        rng: Where chance comes from.
-        driver: The log, which is only looked at.
+        rng: The source of randomness.
+        driver: The log, which is only read.
     """
 
     def __init__(self, rng: Random, driver: Driver) -> None:
@@ -138,7 +138,7 @@ class RandomCommands:
         return requests.claim_command(*self._registration(), count, lease)
 
     def _task(self, states: tuple[int, ...]) -> Task | None:
-        """Return a task in one of some states for the most part; else any."""
+        """Return a task, usually one in the given states."""
         found = [task for name in IDS if (task := self._driver.find(name)) is not None]
         wanted = [task for task in found if task.state in states]
         pool = wanted if wanted and self._rng.random() < 0.9 else found

@@ -1,4 +1,4 @@
-"""A task log with a clock, driven by typed calls: what its tests have in common."""
+"""Test support: a task log with a manual clock, driven by typed calls."""
 
 from __future__ import annotations
 
@@ -23,13 +23,13 @@ from statemachines.task_log.machine import TaskLog
 
 START = 1_700_000_000 * MICRO
 LEASE = 10 * MICRO
-"""What claims and registrations last, unless a test says otherwise."""
+"""The default lease of claims and registrations."""
 
 
 class Driver:
-    """One task log, at ``time`` (microseconds). Refusals come as the typed errors of clients.
+    """One task log at ``time`` (microseconds). Rejections raise the client's typed errors.
 
-    ``lead`` is what the calendar shows beyond that; None for a log without a calendar.
+    ``lead`` is the wall clock's offset from that time, or None for a log without a wall clock.
     """
 
     def __init__(
@@ -61,11 +61,11 @@ class Driver:
 
     @property
     def today(self) -> int | None:
-        """What the calendar shows."""
+        """The wall clock time."""
         return None if self.lead is None else self.time + self.lead
 
     def wait(self, microseconds: int) -> None:
-        """Let time pass, and be noticed."""
+        """Advance time, and tick until all due timers have fired."""
         self.time += microseconds
         while responses.decode_tick(self.apply(requests.tick_command())).more:
             pass
@@ -79,7 +79,7 @@ class Driver:
         return created
 
     def node(self, name: str, **fields: Any) -> int:
-        """Register a node with room for ten tasks; return its registration."""
+        """Register a node with capacity for ten tasks, and return its registration."""
         return self.update(node_spec(name, **fields), 0)
 
     def update(self, spec: NodeSpec, registration: int) -> int:
@@ -198,7 +198,7 @@ class Driver:
         return self.log.watch(requests.work_query(name, registration)) is not None
 
     def restored(self) -> Driver:
-        """Return another of the same state, restored from a snapshot of this one."""
+        """Return a new driver, restored from a snapshot of this one."""
         twin = Driver(self.limits, feature=self.feature)
         twin.log.restore(self.log.snapshot())
         twin.time, twin.slot, twin.lead = self.time, self.slot, self.lead
@@ -211,7 +211,7 @@ STATE_NAMES = dict(
 
 
 def node_spec(name: str, **fields: Any) -> NodeSpec:
-    """Return an edge node with room for ten tasks, unless ``fields`` say otherwise."""
+    """Return an edge node with capacity for ten tasks, unless ``fields`` override that."""
     return requests.node_spec(
         name,
         **{"kind": "edge", "lease": 1000 * MICRO, "capacity": 10 * MICRO, **fields},
@@ -219,9 +219,9 @@ def node_spec(name: str, **fields: Any) -> NodeSpec:
 
 
 def indexes(value: Any, seen: frozenset[int] = frozenset()) -> Any:
-    """Return all that an object of the task log holds in its private fields, as plain data.
+    """Return the private fields of a task log object as plain data.
 
-    Two that behave alike hold alike, whatever the way on which they came there.
+    Objects that behave identically give equal data, however they reached their state.
     """
     if isinstance(value, KeyIndex):
         return list(value.scan()), len(value)

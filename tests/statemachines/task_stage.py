@@ -1,4 +1,4 @@
-"""A stage for workers: a task log on virtual time, handlers, and what the workers told."""
+"""Test support for workers: a task log on virtual time, handlers, and the workers' events."""
 
 from __future__ import annotations
 
@@ -27,12 +27,12 @@ def node(name: str = "edge-1", capacity: int = 8) -> NodeSpec:
 
 
 def on_virtual_time(scenario: Callable[[], Awaitable[None]]) -> None:
-    # Not at once: a thread that writes or works does not show as something to wait for.
+    # A nonzero threshold, because the clock cannot see a thread that is writing or working.
     trio.run(scenario, clock=trio.testing.MockClock(autojump_threshold=0.002))
 
 
 class Stage:
-    """A task log, a client of it that nothing cuts off, and workers."""
+    """A task log, a client that is never disconnected, and workers."""
 
     def __init__(self, limits: TaskLogLimits = DEFAULT_LIMITS) -> None:
         self.replica = OneReplica(limits)
@@ -109,7 +109,7 @@ def sleeper(seconds: float, ran: list[str] | None = None) -> Handler:
 
 
 async def keep_time(stage: Stage) -> None:
-    """Let replicated time go on, as other clients' commands would."""
+    """Advance the replicated clock, as other clients' commands would."""
     while True:
         await pass_time(LEASE_S / 10)
         await stage.log.tick()

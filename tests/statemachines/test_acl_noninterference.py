@@ -48,7 +48,7 @@ KEYS = ("open/@/1", "open/@/2", "opens/1", "drop/1", "hidden/a")
 PREFIXES = ("", "open", "open/", "open/@/", "drop/", "hidden/")
 ODD_KEYS = (b"open", b"open/", b"open//\xff", b"open\0", b"open\xff", b"/open/a", b"drop/\0")
 SECRET_KEYS = (b"open-", b"open0", b"open\0/a", b"ope\xff", b"/open/b", b"drop0", b"\0", b"\xff")
-"""These exist in only one cluster. They sort right beside the keys that eve may use."""
+"""These exist in only one cluster. They sort next to the keys that eve may use."""
 SPANS = (
     *((b"open/", end) for end in (b"open0", b"open0\0", b"open1", b"open/\xff", b"\0")),
     *((b"open", end) for end in (b"open\0", b"open/", b"open0", b"opeo")),

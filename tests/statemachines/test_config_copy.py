@@ -1,4 +1,4 @@
-"""The copy of a part of a configuration: it shows what that showed, or says why it cannot."""
+"""An edge's partial copy of the configuration: it matches the source, or reports why it cannot."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def items_of(machine: EdgeConfig, prefix: str) -> tuple[KeyValue, ...]:
 
 
 def follow(source: EdgeConfig, copy: ConfigCopy, life: str = "one") -> bool:
-    """Bring a copy up to date, as who follows does; return whether changes were enough."""
+    """Update a copy as an edge does. Return whether incremental changes were enough."""
     present = decode_about(copy.query(about_query())).about
     known = (present.life, present.scope) == (life, SCOPE)
     if known:
@@ -233,7 +233,7 @@ class AnyHistory(RuleBasedStateMachine):
             assert items_of(self.copy, prefix) == items_of(self.source, prefix)
 
     def watch(self) -> None:
-        """Follow the copy as a client does: what it is told must be what happened."""
+        """Watch the copy as a client does, and check that each event really happened."""
         while True:
             try:
                 answer = self.copy.watch(client.watch_query("a/", self.watched))

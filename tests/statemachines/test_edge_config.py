@@ -1,4 +1,4 @@
-"""Edge configuration by example: what each command and query means."""
+"""The configuration store: the behavior of each command and query, by example."""
 
 from __future__ import annotations
 
@@ -624,7 +624,7 @@ def test_watch_that_waits_is_refused_when_a_restored_state_begins_later() -> Non
         watch(copy, "b/", 0)
 
 
-# --- the gate -------------------------------------------------------------------------------------
+# --- request validation ---------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(

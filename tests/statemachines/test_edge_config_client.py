@@ -1,4 +1,4 @@
-"""The client: what it refuses before sending, and what it makes of a cluster's answers."""
+"""The configuration client: request validation and response decoding."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a command costs does not grow with the state. Counted in calls, not in time."""
+"""The cost of a store command, counted in function calls, does not grow with the state."""
 
 from __future__ import annotations
 
@@ -150,4 +150,4 @@ def test_watches_are_asked_only_when_one_of_them_may_have_news() -> None:
                 queries[place] = client.watch_query(f"site-{place}/", revision)
                 assert machine.watch(queries[place]) is None
     assert asked < 20
-    assert answered >= 4 + 2 * len(queries)  # quiet ones are moved on before they would be too old
+    assert answered >= 4 + 2 * len(queries)  # idle watches get progress before compaction

@@ -1,4 +1,4 @@
-"""Documents of edge configuration: what is imported is what was meant, and comes out again."""
+"""Importing and exporting configuration documents without loss."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Arbitrary bytes in every place where bytes come in: only the declared errors come out."""
+"""Fuzzing every input of the configuration store: only the declared errors are raised."""
 
 from __future__ import annotations
 

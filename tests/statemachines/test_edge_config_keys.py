@@ -1,4 +1,4 @@
-"""What is no key is refused with the key that was meant."""
+"""Key and prefix validation, and the corrections that its errors suggest."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Leases of the edge configuration: keys that live as long as somebody renews them."""
+"""Leases of the configuration store: attached keys exist for as long as the lease is renewed."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ BEFORE = Stamp(1, 0, 5)
 
 
 class Store:
-    """A state machine, and time."""
+    """A configuration store with a manual clock."""
 
     def __init__(self, limits: EdgeConfigLimits | None = None) -> None:
         self.machine = EdgeConfig(limits or EdgeConfigLimits())
@@ -119,7 +119,7 @@ def test_lease_that_is_over_is_refused_by_name_and_changes_nothing() -> None:
         assert isinstance(failure, LeaseEnded)
         assert failure.lease == lease
     assert store.keys() == []
-    assert store.end(lease) == 0  # to end it is no error
+    assert store.end(lease) == 0  # revoking it is not an error
 
 
 def test_lease_that_is_ended_takes_its_keys_along_at_once() -> None:
@@ -181,7 +181,7 @@ def test_leases_and_their_keys_have_bounds_that_are_told() -> None:
     with pytest.raises(CommandFailed, match="too many leases: the limit is 2"):
         store.grant(1)
     store.write(Put("a", b"", lease=lease), Put("b", b"", lease=lease))
-    store.write(Put("b", b"", lease=lease))  # it hangs there already
+    store.write(Put("b", b"", lease=lease))  # already attached
     with pytest.raises(CommandFailed, match="too many keys on one lease: the limit is 2"):
         store.write(Put("c", b"", lease=lease))
     store.wait(1)
@@ -240,7 +240,7 @@ KEYS = st.sampled_from(["a", "b", "c", "d"])
 
 
 class AnyHistory(RuleBasedStateMachine):
-    """Grants, renewals, writes and time in any order, beside a table of what must be there."""
+    """Grants, renewals, writes and time in any order, checked against a simple model."""
 
     granted = Bundle("granted")
 
@@ -248,8 +248,8 @@ class AnyHistory(RuleBasedStateMachine):
         super().__init__()
         self.store = Store()
         self.twin = Store()  # restored from a snapshot now and then
-        self.ends: dict[int, tuple[int, int]] = {}  # by lease its length and end
-        self.there: dict[str, int] = {}  # by key its lease, or 0
+        self.ends: dict[int, tuple[int, int]] = {}  # lease -> (TTL, expiry time)
+        self.there: dict[str, int] = {}  # key -> lease, or 0
 
     def both(self, command: bytes) -> bytes | None:
         answers: list[bytes | str] = []

@@ -1,8 +1,8 @@
-"""Edge configuration against its naive twin: every state there ever was, kept whole.
+"""The configuration store against a naive reference model that keeps every past state.
 
-The twin knows nothing of versions, indexes or waiting watches. Whatever commands come, the machine
-must give its answers, refuse what it refuses, and tell every watcher what the twin's log holds:
-each event once, in order, over restores and compactions, or say that it cannot.
+The model has no version chains, indexes or pending watches. For any commands, the store must return
+the model's results and errors. Every watcher must receive each event of the model's log once and in
+order, across restores and compactions, or get an error.
 
 Commands go through a replica's executor, alone or in batches. A batch may repeat requests of
 earlier batches, as a client's retry does, and those must not be applied again.
@@ -70,7 +70,7 @@ conditions = st.lists(
 
 @dataclass
 class Twin:
-    """Edge configuration as one would write it down on paper."""
+    """The simplest possible implementation of the configuration store."""
 
     keep: int = LIMITS.keep_revisions
     oldest: int = 0
@@ -163,7 +163,7 @@ class Twin:
 
 @dataclass
 class Watcher:
-    """One that follows a key or a prefix, and knows everything up to ``after``."""
+    """A watcher of a key or prefix that has seen every event up to ``after``."""
 
     pattern: str
     exact: bool
@@ -391,7 +391,7 @@ class EdgeConfigAgainstTwin(RuleBasedStateMachine):
         except CommandFailed as refused:
             failure = client.decode_failure(refused)
         if failure is not None:
-            # Right only if the revision is gone; then the watcher is told so, and ends.
+            # Correct only if the revision was compacted, which ends the watch.
             assert isinstance(failure, client.RevisionCompacted)
             assert watcher.after < self.twin.oldest == failure.oldest
             self.watchers.remove(watcher)

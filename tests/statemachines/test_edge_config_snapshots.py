@@ -1,4 +1,4 @@
-"""Snapshots of edge configuration that are read while it goes on, against those read at once."""
+"""Store snapshots that are streamed during writes equal those that are read in one step."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ LIMITS = EdgeConfigLimits(keep_revisions=20)
 
 @pytest.fixture
 def tiny_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Chunks of one or two records, and blocks of few keys, so that much can come in between."""
+    """Use tiny chunks and key blocks, so that many writes interleave with a snapshot."""
     monkeypatch.setattr(snapshot_records, "CHUNK_BYTES_MAX", 40)
     monkeypatch.setattr(key_index, "_BLOCK_KEYS_MAX", 4)
 
 
 def change_something(machine: EdgeConfig, rng: Random, number: int) -> None:
-    """Write, delete, compact or change the retention, of 40 keys."""
+    """Write or delete some of 40 keys, compact, or change the retention."""
     key, other = (f"k{each:02}" for each in rng.sample(range(40), 2))
     commands: list[Callable[[], bytes]] = [
         *([lambda: client.put_command(key, b"%d" % number)] * 6),
@@ -39,7 +39,7 @@ def change_something(machine: EdgeConfig, rng: Random, number: int) -> None:
     try:
         machine.apply(rng.choice(commands)(), Stamp(number + 1, 0, number))
     except CommandFailed:
-        pass  # it compacts what has not come to pass yet
+        pass  # a compaction of a future revision
 
 
 @pytest.mark.usefixtures("tiny_pieces")

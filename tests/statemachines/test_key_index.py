@@ -1,4 +1,4 @@
-"""The ordered set of keys against its naive twin, a sorted list."""
+"""The ordered key index, compared with a sorted list."""
 
 from __future__ import annotations
 

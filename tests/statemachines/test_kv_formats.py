@@ -1,4 +1,4 @@
-"""What each request format accepts and hides."""
+"""The store's request formats 1, 2 and 3: which keys and fields each accepts and returns."""
 
 from __future__ import annotations
 

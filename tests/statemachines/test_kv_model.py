@@ -1,4 +1,4 @@
-"""The configuration store against an independent model of etcd, beside native commands.
+"""The configuration store against an independent model of etcd, mixed with native commands.
 
 The limits are tiny, so ``KvClient`` has to join pages of ranges and of events.
 """

@@ -1,4 +1,4 @@
-"""What commands and queries touch, as the rights of a cluster are asked for it."""
+"""The permissions that each command and query of the built-in state machines requires."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def at(slot: int) -> Stamp:
 
 
 def store() -> EdgeConfig:
-    """A store in which one key hangs on lease 1."""
+    """A store with one key attached to lease 1."""
     made = EdgeConfig()
     made.apply(leases.grant_command(10.0), at(1))
     made.apply(config.transaction_command([], [config.Put(FPS, b"25", lease=1)]), at(2))

@@ -1,4 +1,4 @@
-"""One task's node: the terms against exact fractions, each policy's choice, and the reasons."""
+"""Placing one task: cost terms against exact fractions, each policy's choice, and explanations."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ weights_of = st.builds(Weights, amounts, amounts, amounts)
 
 
 def exact_terms(job: Job, node: Node, nodes: dict[str, Node]) -> tuple[Fraction, ...]:
-    """The definition, in units and seconds: nothing rounded but the compute time it builds on."""
+    """The cost terms by definition, in units and seconds. Only the compute time is rounded."""
     units = Fraction(1, UNIT)
     compute = units * ceil(SECOND * Fraction(job.size, node.speed))
     foreign = max(0, node.reported - node.placed)
@@ -113,7 +113,7 @@ def test_terms_of_a_node_are_the_exact_ones_rounded_up(job: Job, nodes: Iterable
 
 
 def naive_choice(job: Job, nodes: dict[str, Node], now: int, weights: Weights) -> str | None:
-    """Every rule of the policies once more, as the documentation has them."""
+    """A reference implementation of the policies, as documented."""
     by_rank: list[tuple[tuple[int, ...], str]] = []
     for id_, node in sorted(nodes.items()):
         wrong_kind = job.kind not in ("any", node.kind)
@@ -239,7 +239,7 @@ def test_place_one_just_in_time_for_the_deadline_is_not_late(deadline: int, chos
 def test_place_one_among_equal_costs_takes_who_finishes_first_or_the_first(
     policy: Policy, chosen: str
 ) -> None:
-    # The slower saves in price, of a second and 1.0, what it takes longer.
+    # The slower node's lower price exactly offsets its extra time, at 1.0 per second.
     slow = Node("a", "cloud", speed=UNIT, price=UNIT)
     fast = Node("b", "cloud", speed=2 * UNIT, price=3 * UNIT)
     if policy == "cost":
@@ -256,7 +256,7 @@ def test_place_one_among_equal_costs_takes_who_finishes_first_or_the_first(
 def test_place_one_under_energy_one_by_one_reaches_the_optimum_of_all(
     curves: list[Curve], count: int
 ) -> None:
-    # In whole units, so that nothing is rounded; with convex curves the next best stays right.
+    # Whole units avoid rounding. With convex curves, the greedy choice is optimal.
     nodes = fleet(
         *(
             Node(f"n{number}", "edge", capacity=5 * UNIT, curve=Curve(*(UNIT * x for x in curve)))

@@ -1,4 +1,4 @@
-"""Assignments against all that there are, and what bounds the search."""
+"""The assignment solver against brute force, and the limits on its search."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ Costs = Sequence[Sequence[int | None]]
 
 
 def best_of_all(costs: Costs, demands: Sequence[int], capacities: Sequence[int]) -> Assignment:
-    """Every assignment there is, the fewest left out first, then the least total, then in order."""
+    """Try every assignment. Prefer the fewest unassigned, then the lowest cost, then the first."""
     outside = len(capacities)
     best: tuple[int, int, tuple[int, ...]] | None = None
     for choice in product(range(outside + 1), repeat=len(demands)):
@@ -136,7 +136,7 @@ def test_assign_of_many_tasks_comes_near_the_cheapest_node_of_each(seed: int) ->
     assert not found.exact
     assert_sound(found, costs, demands, capacities)
     assert None not in found.choice
-    # No assignment costs less than this, and one with room for all seldom costs so little.
+    # A lower bound, which an assignment that respects the capacities rarely reaches.
     least = sum(min(cost for cost in row if cost is not None) for row in costs)
     assert found.total < least * 5 // 4
 

@@ -1,4 +1,4 @@
-"""Many tasks at once: never worse than one by one, the best where that is known, and bounded."""
+"""Batch placement: never worse than sequential placement, optimal if small, and of bounded cost."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ from statemachines.placement.batch import place_many
 
 SECOND = 1_000_000
 ROUNDING = 8
-"""Micro-units by which costs of the two ways may differ: some terms, each rounded once."""
+"""The tolerance in micro-units between the two methods, which round each cost term once."""
 
 amounts = st.integers(0, 5 * UNIT)
 positive = st.integers(1, 5 * UNIT)
@@ -49,7 +49,7 @@ def fleets(draw: st.DrawFn) -> dict[str, Node]:
             kind=draw(st.sampled_from(["cloud", "edge"])),
             labels=draw(st.dictionaries(st.just("gpu"), st.sampled_from(["yes", "no"]))),
             capacity=draw(positive),
-            # Slower, and a micro-unit of size would take longer than costs are rounded to.
+            # At lower speeds, one micro-unit of size would exceed the rounding tolerance.
             speed=draw(st.integers(UNIT, 9 * UNIT)),
             price=draw(amounts),
             curve=draw(st.builds(Curve, amounts, amounts, amounts)),
@@ -93,7 +93,7 @@ def test_place_many_of_one_task_chooses_as_well_as_place_one(
     got = candidate(job, nodes[chosen], holder, now, weights)
     best = candidate(job, nodes[alone], holder, now, weights)
     if best.late or got.late:
-        # Both too late, or one only by what is rounded: then it is about when it ends.
+        # Both are late, or one is only due to rounding: compare the finish times.
         assert got.finish <= max(best.finish, job.deadline) + ROUNDING
     else:
         assert got.preferred == best.preferred
@@ -143,7 +143,7 @@ def price_of(jobs: Sequence[Job], nodes: dict[str, Node], chosen: Sequence[str |
 def test_place_many_with_room_for_all_costs_as_little_as_the_best_of_all(
     sizes: list[int], prices: list[int], seats: int, labelled: int
 ) -> None:
-    # In whole units, so that nothing is rounded. Under `cost` no task waits while there is room.
+    # Whole units avoid rounding. Under `cost`, no task waits while there is free capacity.
     nodes = {
         f"n{number}": Node(
             f"n{number}",
@@ -267,7 +267,7 @@ def random_jobs(rng: random.Random, count: int, policy: Policy) -> list[Job]:
 def test_place_many_of_any_tasks_never_costs_more_than_one_by_one(
     nodes: list[tuple[int, int, int]], drawn: list[tuple[int, int]]
 ) -> None:
-    # In units that both ways count exactly: otherwise one may see equals where the other does not.
+    # Use units that are exact in both methods, or only one of them might see a tie.
     by_id = {
         f"n{number}": Node(
             f"n{number}", "edge", capacity=seats * UNIT, speed=speed * UNIT, price=price * UNIT
@@ -301,7 +301,7 @@ def test_place_many_where_tasks_must_wait_chooses_as_one_by_one(policy: Policy) 
 
 
 def total_of(jobs: Sequence[Job], nodes: dict[str, Node], chosen: Sequence[str | None]) -> int:
-    """What all cost if each, as it comes, waits for those before it."""
+    """Return the total cost if each task waits for those placed before it."""
     nodes = deepcopy(nodes)
     total = 0
     for job, id_ in zip(jobs, chosen, strict=True):

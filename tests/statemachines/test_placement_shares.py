@@ -1,4 +1,4 @@
-"""Divisible loads: the worked examples, brute force over all splits, and no better exchange."""
+"""Splitting a divisible load: worked examples, brute force, and local optimality."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from statemachines.placement import UNIT, Curve, Node
 from statemachines.placement.load_split import LoadTooLarge, split_by_cost, split_by_energy
 
-# Loads of a few micro-units, on curves so steep that every part of them matters there.
+# Loads of a few micro-units, on curves so steep that every term matters at that scale.
 tiny_curves = (
     st.builds(Curve, st.integers(0, 10**13), st.integers(0, 10**7), st.integers(0, 100))
     | st.builds(Curve, st.just(0), st.sampled_from([0, 10**6, 2 * 10**6]), st.integers(0, 3))
@@ -133,7 +133,7 @@ def test_split_by_energy_takes_as_little_as_the_best_of_all_splits(
 def test_split_by_energy_with_idle_alone_switches_on_the_cheapest_that_suffice(
     drawn: list[tuple[int, int]], part: Fraction
 ) -> None:
-    # A knapsack: no rule of thumb finds it, so that the search is what is tested.
+    # This is a knapsack problem, which no heuristic solves, so it tests the search.
     nodes = [
         Node(f"n{number}", "edge", capacity=capacity, curve=Curve(0, 0, idle))
         for number, (capacity, idle) in enumerate(drawn)
@@ -169,7 +169,7 @@ real_nodes = st.lists(
 def test_split_by_energy_at_real_sizes_gains_nothing_by_moving_a_micro_unit(
     nodes: list[Node], part: Fraction
 ) -> None:
-    # The energy is convex, so that no better exchange of two nodes is no better split at all.
+    # The energy is convex, so a split that no pairwise exchange improves is optimal.
     load = int(part * sum(node.capacity for node in nodes))
     split = split_by_energy(load, nodes)
     assert valid(load, nodes, split.shares)

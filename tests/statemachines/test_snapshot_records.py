@@ -1,4 +1,4 @@
-"""Snapshots as checked chunks: whatever is cut comes back, and nothing less passes for it."""
+"""Checksummed snapshot chunks: records round-trip, and truncation or reordering is detected."""
 
 from __future__ import annotations
 

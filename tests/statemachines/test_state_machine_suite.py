@@ -1,4 +1,4 @@
-"""The shipped checks: edge configuration passes them, and each broken machine fails its own."""
+"""The state machine conformance suite: it passes correct machines and detects each planted bug."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ def test_edge_config_keeps_the_state_machine_contract() -> None:
 
 
 class Register:
-    """A sound machine of the smallest kind; those below break one promise each."""
+    """A minimal correct machine. Each subclass violates one property."""
 
     def __init__(self) -> None:
         self.value = b"0"
@@ -118,7 +118,7 @@ class SnapshotsLate(Register):
 
 
 class Words:
-    """A sound machine of several chunks; those below snapshot it in ways that look right."""
+    """A correct machine with several chunks. Its subclasses have subtle snapshot bugs."""
 
     def __init__(self) -> None:
         self.words: dict[str, list[str]] = {}
@@ -172,7 +172,7 @@ class CopiesAtTheFirstChunk(Words):
 
 
 class KeepsTheLatestOnly(Words):
-    """It copies on write, into the one snapshot that it knows of."""
+    """Copies on write, but only for the most recent snapshot."""
 
     kept: dict[str, list[str]] | None = None
 
@@ -207,7 +207,7 @@ class ClearsOnRestore(Words):
 
 
 class CutsByHistory(Register):
-    """Restored, it is cut at another place, though its bytes are the same."""
+    """After a restore, its snapshot has the same bytes but other chunk boundaries."""
 
     pieces: tuple[bytes, ...] = (b"0",)
 
@@ -285,7 +285,7 @@ def test_results_that_differ_between_instances_are_found() -> None:
 
 
 class Together(Register):
-    """One that applies several commands at a time, as it would one by one."""
+    """Applies a batch with the same results as individual commands."""
 
     def apply(self, command: bytes, at: Stamp) -> bytes:
         return super().apply(command, at) + b" at %d" % at.position
@@ -301,7 +301,7 @@ class Together(Register):
 
 
 class TogetherOtherwise(Together):
-    apply = Together.apply  # so that both stand in one class
+    apply = Together.apply  # both methods must be defined in the same class
 
     def apply_all(self, commands: Sequence[bytes], at: Stamp) -> list[bytes | Exception]:
         return super().apply_all(commands[::-1], at)[::-1]

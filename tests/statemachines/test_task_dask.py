@@ -1,4 +1,4 @@
-"""A worker whose executor is a Dask cluster: real processes, none of them ours."""
+"""A worker whose executor is a real Dask cluster."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from statemachines.worker.handlers import Job, in_executor
 from statemachines.worker.worker import TaskWorker, WorkerBroken
 from tests.statemachines.one_replica import Link, OneReplica
 
-# What Dask itself warns of differs from release to release.
+# Dask's own warnings differ between its releases.
 pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.filterwarnings("default")]
 
 TASKS = 12
@@ -32,7 +32,7 @@ def work_elsewhere(job: Job) -> bytes:
 
 @pytest.fixture(scope="module")
 def distributed() -> Any:
-    """Dask, which takes seconds to load: only where its tests run."""
+    """Import Dask only when its tests run, because that takes seconds."""
     return pytest.importorskip("distributed", reason="Dask is not installed; it is in `dev`")
 
 

@@ -1,4 +1,4 @@
-"""Handlers: async, in threads, in executors; what a lost claim does to each of them."""
+"""Task handlers in threads and executors: results, errors, and cancellation after a lost claim."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def test_job_given_to_an_executor_that_was_shut_down_finds_it_broken() -> None:
 
 
 class Held(Executor):
-    """An executor that runs nothing until it is told to."""
+    """An executor whose futures the test completes."""
 
     def __init__(self) -> None:
         self.futures: list[Future[bytes]] = []
@@ -77,7 +77,7 @@ class Held(Executor):
 
 
 class CutOff(Executor):
-    """An executor whose scheduler is gone says so with an error of its own."""
+    """An executor that has lost its scheduler, and raises its own error type."""
 
     def submit(self, *_arguments: object, **_named: object) -> Future[bytes]:  # type: ignore[override]
         raise Exception("Tried to submit to a closed client")
@@ -123,7 +123,7 @@ def test_job_cancelled_after_the_executor_began_it_is_waited_for_by_nobody() -> 
         assert held.futures[0].set_running_or_notify_cancel()
 
     trio.run(cancelled, in_executor(held, square), begun)
-    held.futures[0].set_result(b"late")  # its callback finds no loop to wake, and says nothing
+    held.futures[0].set_result(b"late")  # its callback has no loop to wake, and must not fail
 
 
 def test_function_in_a_thread_tells_progress_and_returns() -> None:

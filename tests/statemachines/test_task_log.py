@@ -1,4 +1,4 @@
-"""The task log by example: submissions, claims and tokens, and what is refused."""
+"""The task log by example: submissions, claims, fencing tokens and rejections."""
 
 from __future__ import annotations
 
@@ -166,7 +166,7 @@ def test_claim_stops_where_the_capacity_of_the_node_is_used_up() -> None:
     log.task("a", demand=2 * MICRO)
     log.task("b", demand=2 * MICRO)
     log.task("c", demand=MICRO)
-    # c would fit, but must not overtake b for ever.
+    # c would fit, but must not starve b.
     (claim,) = log.claim("n1", registration, 3)
     assert claim.task.id == "a"
     assert not log.has_work("n1", registration)

@@ -1,4 +1,4 @@
-"""The client of the task log: every method over a machine, and what it makes of odd answers."""
+"""The task log client: every method against a state machine, and invalid responses."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def test_client_follows_a_task_from_submission_to_its_result() -> None:
         await log.leave("edge-1", registration)
         assert (await log.nodes()).nodes[0].state == form.LAPSED
         assert (await log.retain(1)).count == 1
-        assert (await log.get("a")).task is None  # the one finished first is forgotten
+        assert (await log.get("a")).task is None  # the task that finished first is deleted
         assert not (await log.tick()).more
 
     run(scenario)
@@ -227,7 +227,7 @@ def test_client_waiting_for_work_hears_that_its_node_was_forgotten() -> None:
 
 
 class Odd(Link):
-    """Answers what no task log would."""
+    """Returns responses that no task log would."""
 
     answer = packb((form.FORMAT, 5, ()))
 

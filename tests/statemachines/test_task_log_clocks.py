@@ -1,4 +1,4 @@
-"""The task log where clocks are wrong and put right: durations last, and dates stay dates."""
+"""The task log across wall clock jumps: durations keep their length, and dates stay fixed."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ YEAR = 365 * 24 * HOUR
 
 
 def ahead() -> Driver:
-    """A log of a cluster that was founded with clocks a year ahead; they were put right."""
+    """Return a log that was created with clocks a year ahead, which were then corrected."""
     log = Driver(lead=0)
     log.node("n1", lease=24 * HOUR)
     log.task("before", not_before=START + HOUR)
@@ -124,7 +124,7 @@ def test_task_with_durations_is_equal_when_it_is_submitted_again() -> None:
     first = log.submit(spec)
     log.time += 10 * MICRO
     assert log.submit(spec).created == first.created
-    assert log.submit(log.get("a").spec).created == first.created  # as it is told, too
+    assert log.submit(log.get("a").spec).created == first.created  # also as ``get`` returns it
     with pytest.raises(CommandFailed, match="other content"):
         log.submit(task_spec("a", "work", not_before_in=HOUR, deadline_in=3 * HOUR))
 
@@ -152,7 +152,7 @@ def test_log_without_a_calendar_takes_dates_only_and_says_it_as_ever() -> None:
         log.task("a", deadline_in=HOUR)
 
 
-# --- what is told ---------------------------------------------------------------------------------
+# --- reported times -------------------------------------------------------------------------------
 
 
 def test_what_happened_is_told_with_the_date_it_happened_at() -> None:
@@ -182,7 +182,7 @@ def test_lease_and_estimates_are_told_by_the_calendar() -> None:
     (claim,) = log.claim("n2", registration)
     assert claim.task.deadline == log.today + HOUR
     assert log.get("a").until == log.today + LEASE
-    # To the worker it is told as replicated time, as ever.
+    # The worker gets the time of the replicated clock, as in earlier releases.
     assert claim.until == log.time + LEASE
 
 

@@ -1,7 +1,7 @@
-"""What a command on the task log costs does not grow with the log. Counted in calls, not in time.
+"""The cost of a task log command, counted in function calls, does not grow with the log.
 
-The indexes are sorted blocks, in which a search costs more comparisons but no more calls, and a
-split costs a few calls once in hundreds: so costs may differ by a little, and not by more.
+The indexes are sorted blocks. A search in a larger one takes more comparisons but no more calls,
+and a block split takes a few calls once in hundreds of inserts, so costs may differ slightly.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ FEW, MANY = 1000, 20_000
 
 
 class Filled:
-    """A log with so many queued tasks, on two nodes, with room for changes to be forgotten."""
+    """A log with ``tasks`` queued tasks on two nodes, and a short change history."""
 
     def __init__(self, tasks: int) -> None:
         self.driver = Driver(TaskLogLimits(keep_changes=50))
@@ -103,7 +103,7 @@ def test_submissions_that_one_node_can_run_look_at_all_nodes_once() -> None:
         driver = Driver()
         for number in range(200):
             driver.node(f"n{number}", capacity=10**9 if number == 199 else 1)
-            driver.drain(f"n{number}")  # what placing costs is another matter
+            driver.drain(f"n{number}")  # excludes the cost of placement
         specs = [
             requests.task_spec(f"t{number}", "k", demand=10**9 - number) for number in range(tasks)
         ]
@@ -118,7 +118,7 @@ def test_submissions_for_named_nodes_cost_the_same_in_any_fleet() -> None:
         driver = Driver()
         for number in range(nodes):
             driver.node(f"n{number}", labels={"name": f"n{number}"})
-            driver.drain(f"n{number}")  # what placing costs is another matter
+            driver.drain(f"n{number}")  # excludes the cost of placement
         specs = [
             requests.task_spec(f"t{number}", "k", labels={"name": f"n{nodes - 1 - number}"})
             for number in range(10)

@@ -1,4 +1,4 @@
-"""The task log by example: failures, dependencies, cancelling, retrying and forgetting."""
+"""The task log by example: failures, dependencies, cancellation, retries and retention."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Arbitrary bytes wherever bytes come into the task log: only the declared errors come out."""
+"""Fuzzing every input of the task log: only the declared errors are raised."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ scalars = (
 )
 trees = st.recursive(scalars, lambda inner: st.lists(inner, max_size=5), max_leaves=20)
 
-# Fields that are right for the most part, so that what is wrong is met behind the first checks.
+# Mostly valid fields, so that an invalid one gets past the first checks.
 ids = st.sampled_from(["a", "b", "c", "d"])
 specs = st.tuples(
     ids,
@@ -97,7 +97,7 @@ right = st.one_of(
 
 @st.composite
 def spoilt(draw: st.DrawFn) -> bytes:
-    """Return a right command or query with one field, at most, replaced by anything."""
+    """Return a valid command or query with at most one field replaced by an arbitrary value."""
     fields: list[object] = list(draw(right))
     path = fields
     while draw(st.booleans()):

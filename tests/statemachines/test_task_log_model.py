@@ -1,9 +1,9 @@
-"""The task log against its naive twin: a list of tasks that is looked through again and again.
+"""The task log against a naive reference model, which rescans a list of tasks.
 
-The twin knows no index, no timer and no follow-up: after every command it goes over all tasks until
-nothing changes any more. Every task names the one node that can run it, so that placement, which
-has twins of its own, decides nothing here. Whatever commands come, the log must end in the twin's
-states, hand out what the twin would, and refuse what it refuses.
+The model has no indexes, timers or deferred work: after every command, it scans all tasks until
+nothing changes. Every task names the only node that can run it, so placement, which has its own
+models, has no effect here. For any commands, the log must match the model's states, claims and
+rejections.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ rarely = st.sampled_from([False, False, False, True])
 
 @dataclass
 class TwinTask:
-    """A task as one would write it down on paper."""
+    """A task in the reference model."""
 
     spec: TaskSpec
     number: int
@@ -51,7 +51,7 @@ class TwinTask:
 
 @dataclass
 class TwinNode:
-    """A node as one would write it down on paper."""
+    """A node in the reference model."""
 
     registration: int
     lease: int
@@ -61,7 +61,7 @@ class TwinNode:
 
 
 class Twin:
-    """The rules, without anything that makes them fast."""
+    """The task log's rules, without optimizations."""
 
     def __init__(self) -> None:
         self.tasks: dict[str, TwinTask] = {}
@@ -289,7 +289,7 @@ class TaskLogAgainstTwin(RuleBasedStateMachine):
         twin.let_time_pass()
 
     def claimed(self, task_id: str, wrong: bool) -> tuple[str, int]:
-        """Return a task, for the most part one that is claimed, and a token, mostly the right."""
+        """Return a task that is usually claimed, and a token that is usually valid."""
         claimed = [name for name, task in self.twin.tasks.items() if task.state == "claimed"]
         if claimed and not wrong:
             task_id = claimed[IDS.index(task_id) % len(claimed)]

@@ -1,4 +1,4 @@
-"""The task log by example: nodes that come, lapse, leave and are drained, and placing."""
+"""The task log by example: node registration, expiry, leaving and draining, and task placement."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Claims that are given back, and tokens that go on over a restore."""
+"""Releasing a claim, and fencing tokens that keep increasing after a restore from backup."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def test_claim_that_is_given_back_uses_no_attempt_and_goes_to_another_node() -> 
 
 
 def test_claim_is_given_back_only_once_every_replica_knows_how() -> None:
-    """A replica of the release before refuses the command, and so must all beside it."""
+    """A replica of the previous release rejects the command, so all its peers must too."""
     log = Driver()
     registration = log.node("n1", capacity=4 * MICRO)
     log.submit(task_spec("t", "work"))

@@ -1,4 +1,4 @@
-"""The task log by example: lists, numbers and watches."""
+"""The task log by example: listings, statistics and watches."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Requests to the task log: what is refused before it is sent, with which text; and their bytes."""
+"""Task log requests: validation, error messages and encoding."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ TASK = task_spec("a", "k")
 
 
 def task_fields(**fields: Any) -> bytes:
-    """Return a submission whose fields nobody has checked."""
+    """Return a submission that bypasses the client's validation."""
     return bytes(requests._bytes(form.SUBMIT, [TASK._replace(**fields)]))
 
 

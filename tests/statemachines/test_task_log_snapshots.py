@@ -1,4 +1,4 @@
-"""Random lives of the task log: snapshots of it, its copies, and what must always hold of it."""
+"""The task log under random commands: snapshots, restored copies and invariants."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ SEEDS = [0, 1, 2, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range
 
 @pytest.fixture
 def tiny_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Chunks of one or two records, and blocks of few keys, so that much can come in between."""
+    """Use tiny chunks and key blocks, so that many commands interleave with a snapshot."""
     monkeypatch.setattr(snapshot_records, "CHUNK_BYTES_MAX", 60)
     monkeypatch.setattr(key_index, "_BLOCK_KEYS_MAX", 4)
 
@@ -96,7 +96,7 @@ def test_copy_holds_the_same_indexes_and_goes_the_same_way(seed: int, lead: int 
             twin.time, twin.lead = driver.time, driver.lead
             assert result(twin, command) == result(driver, command)
         assert list(twin.log.snapshot()) == list(driver.log.snapshot())
-    assert taken > 200  # of 480: most commands mean something
+    assert taken > 200  # of 480: enough commands are accepted
 
 
 def result(driver: Driver, command: bytes) -> bytes:
@@ -129,7 +129,7 @@ def test_random_life_keeps_what_is_promised(seed: int, lead: int | None) -> None
 
 
 class Promises:
-    """Follows the changes that a watch of everything tells."""
+    """Checks the changes that an unfiltered watch returns."""
 
     def __init__(self) -> None:
         self.revision = 0
@@ -150,11 +150,12 @@ class Promises:
             self._tokens = self._claims[name] = change.token
             return
         if change.state == CLAIMED:
-            assert self._claims[name] == change.token  # progress, by who holds it
+            assert self._claims[name] == change.token  # progress from the claim's holder
             return
         held = self._claims.pop(name, None)
         if change.state == DONE:
-            # One result, by the token that held it; again only after it was forgotten.
+            # One result, with the holder's token. Another is possible only after the task is
+            # deleted.
             assert held == change.token
             assert self._done.get(name, 0) < change.token
             self._done[name] = change.token

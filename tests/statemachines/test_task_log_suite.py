@@ -1,4 +1,4 @@
-"""The task log keeps the contract of state machines: the shipped checks over a varied life."""
+"""The task log passes the state machine conformance suite on a varied command sequence."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ pytestmark = pytest.mark.costly
 
 
 def task_log_exercise() -> Exercise:
-    """Commands of a random life, whose times stand still: the suite has its own."""
+    """Return random commands without their timestamps, because the suite supplies its own."""
     driver = Driver()
     makers = RandomCommands(Random(7), driver)
     commands = [requests.register_command(node_spec(f"n{each}", lease=MICRO)) for each in range(3)]

@@ -1,4 +1,4 @@
-"""The outbox: what was written is found again after every crash; damage is never passed over."""
+"""The worker's outbox: written reports survive every crash, and corruption is detected."""
 
 from __future__ import annotations
 
@@ -102,7 +102,7 @@ def run_steps(disk: ModelDisk) -> int:
 
 
 def subsets(unsynced: list[Unsynced]) -> list[tuple[Unsynced, ...]]:
-    """All, or where those are too many, the small and the large ones."""
+    """Return all subsets or, if there are too many, only the smallest and the largest."""
     sizes = range(len(unsynced) + 1)
     if len(unsynced) > 8:
         sizes = [0, 1, 2, len(unsynced) - 1, len(unsynced)]  # type: ignore[assignment]
@@ -125,7 +125,7 @@ def test_outbox_cut_at_every_step_of_the_disk_loses_nothing_written(
         for kept in subsets(crashed.unsynced()):
             disk = crashed.copy()
             disk.power_cut(kept)
-            # What was under way may have arrived or not; what had returned is there.
+            # A write in flight may or may not survive. A completed write must.
             assert opened(disk).pending in states[finished : finished + 2]
             cuts += 1
     assert cuts > 2 * whole.steps
@@ -181,7 +181,7 @@ def test_outbox_damaged_before_its_last_batch_is_refused() -> None:
         if offset < ends[1]:
             with pytest.raises(OutboxDamaged, match="move the file away to continue without it"):
                 opened(disk)
-        else:  # not to be told from a write that a crash has torn: nobody was told of it
+        else:  # indistinguishable from a torn write, which was never acknowledged
             assert opened(disk).pending == (done(1, 40),)
 
 
@@ -208,7 +208,7 @@ def test_outbox_of_another_owner_or_format_is_refused(monkeypatch: pytest.Monkey
         later.setattr(task_outbox, "FORMAT", 2)
         with pytest.raises(OutboxDamaged, match="unsupported format; this version"):
             opened(disk)
-    assert opened(disk).pending == (done(1),)  # and was left as it was, for nobody holds it
+    assert opened(disk).pending == (done(1),)  # the file is unchanged and unlocked
 
 
 def test_outbox_format_1_reads_its_golden_bytes() -> None:

@@ -33,7 +33,7 @@ from tests.statemachines.one_replica import Link, OneReplica, pass_time
 
 
 class Stage:
-    """A task log, and workers that run beside the scenario until it ends."""
+    """A task log, and workers that run in the background until the scenario ends."""
 
     def __init__(self, nursery: trio.Nursery, limits: TaskLogLimits) -> None:
         self.replica = OneReplica(limits)

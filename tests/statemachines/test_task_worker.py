@@ -1,4 +1,4 @@
-"""The worker: what is placed on its node is run and reported once, whatever it is."""
+"""The worker: running tasks, and reporting their results, failures and progress."""
 
 from __future__ import annotations
 
@@ -378,7 +378,7 @@ def test_worker_whose_executor_breaks_stops_and_says_so() -> None:
         with pytest.raises(WorkerBroken, match="a child died"):
             await stage.worker({"work": broken}, slots=1).run()
         tasks = [await stage.task(f"t{number}") for number in range(9)]
-        assert {task.attempt for task in tasks} == {0}  # none is to blame: all are for others
+        assert {task.attempt for task in tasks} == {0}  # no task is at fault, so all are released
         assert {task.node for task in tasks} == {""}
 
     on_virtual_time(scenario)

@@ -1,4 +1,4 @@
-"""Workers on a real cluster of three in memory: its leader dies while they work."""
+"""Workers on a three-replica in-memory cluster whose leader fails while they run tasks."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ async def slow_echo(work: Work) -> bytes:
 
 
 class Cluster:
-    """Three replicas on virtual time, each with a life of its own."""
+    """Three replicas on virtual time, which can be killed and restarted individually."""
 
     def __init__(self, file: ClusterFile, nursery: trio.Nursery) -> None:
         self.file = file

@@ -1,4 +1,4 @@
-"""Workers under faults: whatever is lost, cut or killed, every task has exactly one result."""
+"""Workers under lost requests, disconnections and kills: every task has exactly one result."""
 
 from __future__ import annotations
 
@@ -25,12 +25,12 @@ pytestmark = pytest.mark.costly
 LEASE_S = 3
 TASKS = 40
 FAULTS = 12
-LOST = 8  # of a hundred requests
+LOST = 8  # of all requests
 WHERE = Path("/outbox")
 
 
 class Fleet:
-    """Three workers with faulty links and disks, and what they have told."""
+    """Three workers with faulty connections and disks, and their events."""
 
     def __init__(self, rng: Random) -> None:
         self.rng = rng
@@ -68,7 +68,7 @@ class Fleet:
             await pass_time(self.rng.choice([0.1, LEASE_S / 2, 2 * LEASE_S]))
 
     async def strike(self) -> None:
-        """Kill workers and cut links, and mend everything in the end."""
+        """Kill workers and cut connections, and finally repair all connections."""
         for _ in range(FAULTS):
             await pass_time(self.rng.uniform(0, 3))
             name = self.rng.choice(self.names)
@@ -132,10 +132,10 @@ def test_tasks_of_a_fleet_under_faults_have_one_result_each(seed: int) -> None:
             assert tokens == sorted(set(tokens))
             task = (await log.get(name)).task
             assert task is not None
-            # The one whose result it is ran under the last token, and no other was told "done".
+            # The result comes from the last token, and no other claim was acknowledged as done.
             assert task.result == b"%d" % task.token == b"%d" % tokens[-1]
             assert {token for done, token in accepted if done == name} <= {task.token}
-        # A claim is run once, by the life of a worker that made it.
+        # Each claim runs once, in the worker incarnation that made it.
         assert len(fleet.begun) == len(set(fleet.begun))
         assert len(fleet.begun) > TASKS
 

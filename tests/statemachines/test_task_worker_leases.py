@@ -1,4 +1,4 @@
-"""The worker and its leases: cut off, replaced, stopped and killed, it reports each result once."""
+"""Worker leases: a disconnected, replaced, stopped or killed worker reports each result once."""
 
 from __future__ import annotations
 
@@ -142,7 +142,7 @@ def test_worker_cut_off_for_longer_than_its_lease_loses_and_works_again() -> Non
             await stage.until_told("lost", 2)
             other.stop()
             await stage.log.submit([task_spec("next", "short")])
-            assert (await stage.finished("next")).node == "edge-1"  # registered anew
+            assert (await stage.finished("next")).node == "edge-1"  # it has registered again
             nursery.cancel_scope.cancel()
         assert [(task.result, task.node) for task in tasks] == [(b"2", "edge-2")] * 2
         assert sorted(ran) == ["finished 1", "finished 2", "next 1", "running 1", "running 2"]
@@ -174,7 +174,7 @@ def test_worker_without_room_whose_registration_lapsed_gives_up_its_work() -> No
 
 @pytest.mark.parametrize("work_s", [1.5, 100 * LEASE_S])
 def test_worker_alone_cut_off_for_longer_than_its_lease_registers_again(work_s: float) -> None:
-    """Nobody else's command tells the task log that the lease is over."""
+    """No command from another client makes the task log notice that the lease has expired."""
 
     async def scenario() -> None:
         stage = Stage()
@@ -277,7 +277,7 @@ def test_worker_whose_own_lost_registration_arrives_late_registers_again() -> No
     on_virtual_time(scenario)
 
 
-# --- ending ---------------------------------------------------------------------------------------
+# --- shutdown -------------------------------------------------------------------------------------
 
 
 def test_worker_that_is_stopped_finishes_its_work_and_leaves_the_rest() -> None:
@@ -370,7 +370,7 @@ def test_worker_whose_outbox_holds_what_is_over_drops_it() -> None:
 def test_worker_whose_result_is_over_the_limits_of_the_cluster_fails_the_task(
     cluster: int, client: int
 ) -> None:
-    """Its limits are not the cluster's, or were not when an earlier life ended."""
+    """The worker's limits differ from the cluster's, now or before its last restart."""
 
     async def scenario() -> None:
         stage = Stage(TaskLogLimits(payload_bytes_max=cluster))

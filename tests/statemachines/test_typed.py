@@ -1,4 +1,4 @@
-"""Typed state machines: as safe as one by hand, and refused alike by replicas of other releases."""
+"""Typed state machines: conformance, serialization, compatibility between releases, and clients."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a typed client sends is what arrives, also if the two sides have different classes."""
+"""Typed requests, results and rejections arrive intact, even if the two sides' classes differ."""
 
 import sys
 from dataclasses import dataclass, field, make_dataclass

@@ -1,4 +1,4 @@
-"""Timers, watches, permissions and numbers of typed machines, and the clients that use them."""
+"""Hooks of typed machines (timers, watches, permissions, ``skip_numbers``), and their clients."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What type checkers know of a typed state machine's calls, checked with mypy on the example."""
+"""Static types of a typed state machine's calls, checked with mypy on the example."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Waiting watches: who is touched by what, and that asking a quiet one costs next to nothing."""
+"""The index of pending watches: which changes match which watch, and the cost of an idle one."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ PATTERNS = ("", "a", "a/", "a/1", "ab", "c")
 
 
 class Changes:
-    """Changes of one key each, that count how often they are looked at."""
+    """Single-key changes that count how often they are read."""
 
     def __init__(self, keys: list[str]) -> None:
         self._keys = keys
@@ -54,7 +54,7 @@ def test_watch_index_over_its_bound_forgets_the_one_not_asked_for_longest() -> N
     assert [index.find(query) is None for query in (b"1", b"2", b"3")] == [False, True, False]
     index.wait(b"4", "c", False, 0)
     index.wait(b"5", "d", False, 0)
-    # Nothing is kept for those that were forgotten.
+    # Evicted watches leave no entries.
     assert set(index._prefixes) == {"c", "d"}
     assert (index._keys, index._lengths, index._ascending) == ({}, {1: 2}, (1,))
 
