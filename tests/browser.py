@@ -1,6 +1,6 @@
-"""A browser that looks at pages: Debian's chromium, without a window.
+"""Headless Chromium for tests of HTML pages.
 
-What a page did is read from its document afterwards.
+Tests inspect the DOM after the page's script has run.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ import pytest
 CHROMIUM = shutil.which("chromium")
 TIMEOUT_S = 60
 STARTS = 2
-"""Of a browser that hangs: a headless chromium now and then never ends, whatever the page."""
+"""Attempts per page: headless Chromium occasionally hangs, regardless of the page."""
 
 needs_browser = pytest.mark.skipif(
     CHROMIUM is None, reason="chromium is not installed: nobody looks at the page"
@@ -24,7 +24,7 @@ needs_browser = pytest.mark.skipif(
 
 @dataclass
 class Browser:
-    """Opens pages, each time as if for the first time."""
+    """Opens each page with a fresh profile."""
 
     directory: Path
 
@@ -33,7 +33,7 @@ class Browser:
         return self._run(html, "--dump-dom")
 
     def picture(self, html: str, size: str) -> bytes:
-        """Return what the page looks like."""
+        """Return a screenshot of the page."""
         target = self.directory / "page.png"
         self._run(html, f"--screenshot={target}", f"--window-size={size}", "--hide-scrollbars")
         return target.read_bytes()
@@ -44,7 +44,7 @@ class Browser:
         return self.visit(page.as_uri(), *arguments)
 
     def visit(self, url: str, *arguments: str) -> str:
-        """Open what is at a URL; return what the browser printed."""
+        """Open a URL and return the browser's output."""
         assert CHROMIUM is not None
         profile = self.directory / "profile"
         flags = (

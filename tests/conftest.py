@@ -1,4 +1,4 @@
-"""What every test has in common: how many random examples are tried, and what coverage watches.
+"""Settings for all tests: Hypothesis profiles, process-wide state and the scope of coverage.
 
 ``HYPOTHESIS_PROFILE`` names a profile; without it, a machine that sets ``CI`` gets ``ci`` (the same
 examples every time, so that a red run is red again) and everyone else ``dev``.
@@ -18,7 +18,7 @@ import structlog
 from hypothesis import HealthCheck, settings
 
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
-    # So it is in the background of a script. What tests start and interrupt would inherit it.
+    # Background jobs of a script ignore SIGINT, and the tests' child processes would inherit that.
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
 # A deadline per example measures the machine, not the code: it is off everywhere.
@@ -52,8 +52,8 @@ PORTS_OF_A_WORKER = 1000
 
 @pytest.fixture(scope="session", autouse=True)
 def other_workers_take_other_ports() -> None:
-    """Ports of a test are free for moments, while a replica is down: nobody may take them then."""
-    from paxos.testing import processes  # not before coverage watches
+    """Give each xdist worker its own ports, so that none takes the port of a stopped replica."""
+    from paxos.testing import processes  # not before coverage starts
 
     worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
     first = processes.PORTS[worker * PORTS_OF_A_WORKER % len(processes.PORTS)]
@@ -87,7 +87,7 @@ def no_default_certificate_or_proxy() -> Iterator[None]:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Generator[None, object, object]:
-    """Keep modules and tests, which live to the end, from being searched for garbage."""
+    """Exclude modules and tests, which live until the end, from garbage collection."""
     gc.disable()
     try:
         return (yield)
@@ -98,16 +98,16 @@ def pytest_collection() -> Generator[None, object, object]:
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Let long tests begin first: what begins last is waited for with idle workers."""
+    """Start long tests first, so that workers are not idle at the end of the run."""
     items.sort(key=lambda item: item.get_closest_marker("long") is None)
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
-    """Let coverage watch only the tests that are to cover.
+    """Measure coverage only for the deterministic tests in ``COVERED_AREAS``.
 
-    Code takes four times as long when it is watched; and a branch of the core that only a
-    simulation or a random example reaches has no test that says what it is for.
+    Tracing makes code four times slower. Also, a core branch that only a simulation or a random
+    example reaches has no test that documents its purpose.
     """
     try:
         from coverage import Coverage
@@ -115,7 +115,7 @@ def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object
         return (yield)
     watching = Coverage.current()
     area = item.path.relative_to(Path(__file__).parent).parts[0]
-    # Hypothesis gives its mark to all that it draws cases for.
+    # Hypothesis adds this marker to every test that it generates cases for.
     uncounted = any(item.get_closest_marker(mark) for mark in ("uncounted", "hypothesis"))
     if watching is None or (area in COVERED_AREAS and not uncounted):
         return (yield)

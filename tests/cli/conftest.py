@@ -1,6 +1,6 @@
-"""Clusters of real processes that the tests of a module share: starting one takes a second.
+"""Clusters of real processes, shared within a module because starting one takes a second.
 
-None outlives its module: three replicas at rest take a tenth of a core.
+None outlives its module: three idle replicas use a tenth of a core.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ def fresh_cluster(tmp_path: Path) -> Iterator[Replicas]:
 
 @pytest.fixture(scope="module")
 def task_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Replicas]:
-    """Three replicas over TCP that have workers, which report all the time: it is never at rest."""
+    """Three replicas over TCP for tests with workers, whose reports keep the cluster busy."""
     with replicas(tmp_path_factory.mktemp("tasks") / "cluster") as cluster:
         cluster.start(*cluster.nodes)
         cluster.leader()
@@ -52,7 +52,7 @@ def task_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Replicas]
 
 @pytest.fixture(scope="module")
 def edge_1(task_cluster: Replicas, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Worker]:
-    """The worker of node edge-1: a payload is a shell script, and what it prints its result."""
+    """The worker edge-1, which runs each payload as a shell script and returns its output."""
     options = ["--kind", "edge", "--label", "gpu=yes", "--capacity", "8", "--exec", "sh"]
     with worker(task_cluster, tmp_path_factory.mktemp("workers"), "edge-1", *options) as running:
         yield running
@@ -60,7 +60,7 @@ def edge_1(task_cluster: Replicas, tmp_path_factory: pytest.TempPathFactory) -> 
 
 @pytest.fixture(params=["tcp", "ws"])
 def cluster(request: pytest.FixtureRequest) -> Replicas:
-    """Each of the two, for what must hold over both."""
+    """The TCP cluster and the WebSocket cluster in turn."""
     found = request.getfixturevalue(f"{request.param}_cluster")
     assert isinstance(found, Replicas)
     return found

@@ -1,7 +1,6 @@
-"""Real ``paxos serve`` processes for tests: founded, started, killed, and never left behind.
+"""Bootstrap, start, kill and clean up real ``paxos serve`` processes.
 
-Waits are for a condition that the processes themselves fulfil (the ready line, the end of a
-process); whoever waits for something else asks ``paxos status`` again until it is so.
+Tests wait for a process event (the ready line, an exit), or poll ``paxos status``.
 """
 
 from __future__ import annotations
@@ -24,13 +23,13 @@ from paxos.cli import main
 from paxos.cli.options import ENVIRONMENT
 from paxos.testing.processes import free_base_port
 
-# Guards against a hang on a machine that does much else; nothing is promised about these.
+# These only guard against a hang on a busy machine; they are not guarantees.
 READY_TIMEOUT_S = 60.0
 WAIT_TIMEOUT_S = 60.0
 END_TIMEOUT_S = 60.0
-# Promised: a replica that is told to stop ends within this.
+# A replica is guaranteed to exit within this time after a stop signal.
 STOP_TIMEOUT_S = 5.0
-"""What the contract of ``paxos serve`` says."""
+"""Part of the contract of ``paxos serve``."""
 
 
 def paxos(*arguments: str, env: dict[str, str] | None = None, stdin: bytes = b"") -> Result:
@@ -44,7 +43,7 @@ def objects(result: Result) -> list[dict[str, Any]]:
 
 
 def wait_until(holds: Callable[[], bool], what: str, timeout_s: float = WAIT_TIMEOUT_S) -> None:
-    """Ask until it holds. ``holds`` asks a process, and so never spins for nothing."""
+    """Poll until ``holds`` is true. It queries a process, so the loop needs no sleep."""
     deadline = time.monotonic() + timeout_s
     while not holds():
         assert time.monotonic() < deadline, f"after {timeout_s:g} s still not: {what}"
@@ -87,7 +86,7 @@ class Replicas:
         return self.config.parent / str(self.founded["nodes"][node - 1]["data"])
 
     def log(self, node: int) -> str:
-        """What a node said on standard error."""
+        """Return a node's standard error."""
         return (self.config.parent / f"{node}.log").read_text()
 
     def spawn(self, node: int, *options: str) -> subprocess.Popen[bytes]:
@@ -115,7 +114,7 @@ class Replicas:
         return ready
 
     def start(self, *nodes: int) -> list[dict[str, Any]]:
-        """Start nodes side by side; return their ready lines."""
+        """Start nodes concurrently and return their ready lines."""
         for node in nodes:
             self.spawn(node)
         return [self.wait_ready(node) for node in nodes]
@@ -168,7 +167,7 @@ class Replicas:
         def equal() -> bool:
             rows[:] = self.status().values()
             told = {(row["applied_through"], row["digest"]) for row in rows}
-            # A replica that is busy with a large state says no digest.
+            # A replica that is busy with a large state reports no digest.
             return len(told) == 1 and bool(rows[0]["digest"])
 
         wait_until(equal, "all replicas hold the same state")
@@ -194,7 +193,7 @@ class Replicas:
             bench.wait()
 
     def close(self) -> None:
-        """End whatever still runs."""
+        """Kill all remaining processes."""
         for node in tuple(self.running):
             self.running[node].kill()
             self.wait_end(node)
@@ -208,13 +207,13 @@ def replicas(
     storage: str = "segments",
     *more: str,
 ) -> Iterator[Replicas]:
-    """Found a cluster; whatever was started of it is ended on the way out.
+    """Bootstrap a cluster, and kill its processes on exit.
 
     Args:
-        directory: Where.
-        transport: Over what.
-        count: How many.
-        storage: What keeps the logs.
+        directory: The cluster directory.
+        transport: The URL scheme.
+        count: The number of replicas.
+        storage: The storage backend.
         more: Further options of ``paxos init``.
     """
     cluster = Replicas(directory, transport, count, storage, *more)
@@ -236,7 +235,7 @@ def flip_a_bit(data: Path, needle: bytes) -> Path:
 
 
 def processes_that_name(text: str) -> list[int]:
-    """Return the ids of processes with ``text`` in their command line, this one left out."""
+    """Return the IDs of other processes with ``text`` in their command line."""
     found = []
     for entry in Path("/proc").iterdir():
         if entry.name.isdigit() and int(entry.name) != os.getpid():

@@ -1,4 +1,4 @@
-"""``paxos access`` on a cluster of real processes: what was granted can be done, and no more."""
+"""``paxos access`` on real processes: a client can do exactly what it was granted."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ pytestmark = pytest.mark.processes
 
 @pytest.fixture(scope="module")
 def secure(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Replicas]:
-    """A cluster in which admin administers, and nobody else may do anything."""
+    """A cluster in which only admin has permissions."""
     directory = tmp_path_factory.mktemp("rights") / "cluster"
     with replicas(directory, "tcp", 3, "segments", "--secure") as cluster:
         cluster.start(*cluster.nodes)
@@ -34,7 +34,7 @@ def secure(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Replicas]:
 
 
 def somebody(cluster: Replicas, name: str, directory: Path) -> dict[str, str]:
-    """Issue a certificate; return the environment of whoever uses it."""
+    """Issue a client certificate and return the environment that uses it."""
     assert cluster("cert", "issue", "client", name, str(directory)).exit_code == 0
     return {ENVIRONMENT: str(directory / "cluster.toml")}
 

@@ -1,4 +1,4 @@
-"""What the command line makes of its arguments, before any replica is asked."""
+"""Argument parsing, help output and usage errors that need no running replica."""
 
 from __future__ import annotations
 
@@ -238,6 +238,6 @@ def test_timeout_that_is_no_duration_exits_2_and_is_named(timeout: str) -> None:
 
 @pytest.mark.parametrize("timeout", ["10", "10s", "0.1", "1m30s", "inf"])
 def test_timeout_with_or_without_a_unit_is_taken(timeout: str) -> None:
-    # The port is not listened on: whoever got so far has read the option.
+    # Nothing listens on the port, so status 4 shows that the option was parsed.
     result = run("status", "--endpoints", "tcp://127.0.0.1:1", "--timeout", timeout)
     assert result.exit_code == 4

@@ -1,6 +1,6 @@
-"""``paxos backup``, ``restore``, ``recover``, ``scrub`` and ``upgrade``: what they refuse, and how.
+"""Errors of ``paxos backup``, ``restore``, ``recover``, ``scrub`` and ``upgrade``.
 
-What they do when all is well is on docs/operations.md, which is run as it stands.
+The manual's examples, which run as tests, cover the successful cases.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""``paxos bench`` against real replicas: what it reports, and that the load is what was asked."""
+"""``paxos bench`` against real replicas: its report and the load that it generates."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A machine with more to do than it can: slow is not dead, and nobody is elected for it."""
+"""CPU contention does not trigger a leader election."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def settled_ballot(cluster: Replicas) -> str:
 def test_leader_on_a_machine_whose_cores_are_all_busy_keeps_its_ballot(tmp_path: Path) -> None:
     with replicas(tmp_path / "c") as cluster:
         cluster.start(*cluster.nodes)
-        cluster("bench", "--duration", "1", "--warmup", "0")  # whoever campaigns has by then
+        cluster("bench", "--duration", "1", "--warmup", "0")  # let initial elections finish
         before = settled_ballot(cluster)
         with busy_machine():
             loaded = objects(cluster("bench", "--duration", str(LOAD_S), "--json"))[0]

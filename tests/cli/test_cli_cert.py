@@ -71,7 +71,7 @@ def test_issued_directory_is_all_that_a_client_needs(founded: Path, tmp_path: Pa
     file = cluster.load(tmp_path / "alice" / "cluster.toml")
     assert str(credentials_of(file)().own) == "client alice"
     assert not (tmp_path / "alice" / "tls" / "authority.key").exists()
-    # Who has it cannot make certificates of his own.
+    # The client cannot issue certificates.
     refused = paxos("cert", "issue", "node", "1", str(tmp_path / "n"), "--config", str(file.path))
     assert refused.exit_code == 2
     assert "the CA's private key is missing" in refused.output
@@ -107,7 +107,7 @@ def test_revoked_certificates_are_those_of_that_name_only(founded: Path, tmp_pat
     assert list(states.values()).count("counts") == 4
     again = paxos("cert", "revoke", "client", "alice", "--config", str(founded))
     assert again.exit_code == 1
-    # What is issued afterwards counts.
+    # A certificate issued afterwards is valid.
     (new,) = cert(founded, "issue", "client", "alice", str(tmp_path / "alice"))
     assert cert(founded, "list")[-1]["state"] == new["state"] == "counts"
 

@@ -1,4 +1,4 @@
-"""``paxos config`` against real replicas: what each command prints, and how it ends."""
+"""``paxos config`` against real replicas: output and exit status of each command."""
 
 from __future__ import annotations
 
@@ -386,7 +386,7 @@ def test_config_with_bad_input_exits_2_and_names_it_without_asking_a_node(
         nobody.setblocking(False)
         endpoint = f"tcp://127.0.0.1:{nobody.getsockname()[1]}"
         refused = paxos("config", *arguments, "--endpoints", endpoint, stdin=stdin)
-        with pytest.raises(BlockingIOError):  # nobody has connected
+        with pytest.raises(BlockingIOError):  # no connection was made
             nobody.accept()
     assert refused.exit_code == 2, refused.output
     assert culprit in refused.stderr

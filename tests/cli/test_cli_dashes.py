@@ -1,4 +1,4 @@
-"""Arguments that begin with a dash: values as people type them, and mistyped options refused."""
+"""Arguments that begin with a dash are accepted as values, but mistyped options are rejected."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``paxos demo``: it works from nowhere, cleans up, and fails when a promise is broken."""
+"""``paxos demo`` runs in an empty directory, cleans up, and fails if a check fails."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ from tests.cli.replicas import processes_that_name
 pytestmark = pytest.mark.processes
 
 LIMIT_S = 40.0
-"""What is promised of the demo, on 2 cores."""
+"""The demo's guaranteed maximum run time on 2 cores."""
 
 
 def start_demo(directory: Path) -> subprocess.Popen[str]:
-    """Start the demo in an empty directory, with another for what it makes."""
+    """Start the demo in an empty directory, with a separate TMPDIR."""
     for name in ("empty", "temporary"):
         (directory / name).mkdir()
     return subprocess.Popen(
@@ -80,19 +80,19 @@ def test_demo_that_is_interrupted_cleans_up_and_does_not_exit_0(tmp_path: Path) 
 
 @pytest.fixture
 def hurried(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The same story with less waiting: it is about what is proved, not for how long."""
+    """Shorten the load phases, whose duration does not affect the checks."""
     monkeypatch.setattr(scenario, "LOAD_BEFORE_S", 0.3)
     monkeypatch.setattr(scenario, "LOAD_AFTER_S", 0.3)
 
 
 def with_step(broken: Callable[[Stage], object], before: Callable[[Stage], object]) -> list[Step]:
-    """Return the story with a step put in front of another."""
+    """Return the demo's steps with ``broken`` inserted ahead of ``before``."""
     at = [step for _, step in STEPS].index(before)  # type: ignore[arg-type]
     return [*STEPS[:at], ("Somebody interferes", broken), *STEPS[at:]]  # type: ignore[list-item]
 
 
 async def lose_an_acknowledged_write(stage: Stage) -> None:
-    """As if the replicas had said "done" and then forgotten."""
+    """Simulate the loss of an acknowledged write."""
     await stage.store.delete(next(iter(stage.acknowledged)))
 
 

@@ -1,4 +1,4 @@
-"""Files that people hand over, from the command line to the cluster and back: nothing is lost."""
+"""Input files round-trip through the cluster unchanged, or are rejected with a precise error."""
 
 from __future__ import annotations
 

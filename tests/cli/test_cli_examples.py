@@ -1,4 +1,4 @@
-"""Every example that a ``--help`` shows is typed as it stands, against a running cluster."""
+"""Every ``--help`` example runs against a real cluster."""
 
 from __future__ import annotations
 
@@ -28,17 +28,17 @@ ENDLESS = {
     ("rollout", "start"): ["--soak", "0s"],
     ("bench",): ["--duration", "0.1", "--warmup", "0"],
 }
-"""What is added to commands that would take their time."""
+"""Arguments that make long-running commands finish quickly."""
 
 ELSEWHERE = {"serve", "edge", "gateway", "demo", "worker", "--present", "--follow"}
-"""What runs until it is told to stop, or takes long: it has tests of its own."""
+"""Commands and options that run until stopped, or for long. They have their own tests."""
 
 
 CHANGES_MEMBERS = {"add", "promote", "remove", "replace", "update", "quorums"}
-"""Commands that would change the cluster that all tests share: typed where no replica answers."""
+"""Commands that would change the shared cluster. They run against a stopped one."""
 
 NEEDS_CERTIFICATES = {"cert", "access"}
-"""Commands for a cluster with certificates: typed where its files are, and no replica answers."""
+"""Commands that need certificates. They run against a stopped TLS cluster."""
 
 NEEDS_BACKUP = ("restore", "--verify")
 
@@ -85,7 +85,7 @@ def home(
 ) -> Path:
     """A directory with the files that the examples name, and the node that they name."""
     monkeypatch.chdir(tmp_path)
-    # What is watched has been changed before, so that every watch has something to show.
+    # Write first, so that every watch has an event to print.
     for key in ("k", "site-7/cam-3/fps"):
         assert task_cluster("config", "put", key, "25").exit_code == 0
     assert task_cluster("report", "site-7", "--program", "any").exit_code == 0
@@ -151,15 +151,15 @@ def test_example_of_a_help_text_typed_as_it_stands_works(
         assert made.exit_code == 0, made.output
     if "--replay" in words:
         copy_of_a_node(home)
-    # Ports are this machine's choice; the examples name the usual ones.
+    # The examples use the default ports, but the test cluster uses free ones.
     for node in task_cluster.nodes:
         line = line.replace(f"tcp://127.0.0.1:700{node}", task_cluster.url(node))
     result = typed(line, config)
-    # A condition may be false, a key absent, a revision not there: but it was understood and done.
+    # Status 1 (false condition, absent key or revision) still means that the command was valid.
     is_asked = config == task_cluster.config or words[1] == "cert"
     understood = (0, 1) if is_asked else (4,)
     if words[1] == "explain":
-        understood = (0, 3)  # nobody has the request that it names
+        understood = (0, 3)  # the example's request ID does not exist
     assert result.exit_code in understood, f"{line}\n{result.output}"
     assert "Traceback" not in result.output
     assert result.exception is None or isinstance(result.exception, SystemExit)

@@ -1,4 +1,4 @@
-"""How a request that was not done is told: exit statuses 1, 3 and 4, and what is printed."""
+"""Exit statuses and output of failed requests."""
 
 from __future__ import annotations
 
@@ -102,9 +102,9 @@ def test_change_without_any_replica_tells_its_outcome_as_json_too(nobody: str) -
 def against_a_silent_replica(
     *arguments: str, stdin: bytes = b"", store: EdgeConfig | None = None
 ) -> Result:
-    """Run a command against a replica that takes everything and answers no request.
+    """Run a command against a replica that accepts requests but never responds.
 
-    Questions about ``store`` are answered, if there is one.
+    If ``store`` is given, the replica answers queries from it.
     """
     ended: list[Result] = []
 
@@ -116,7 +116,7 @@ def against_a_silent_replica(
                 url,
                 "--timeout",
                 "2",
-            )  # enough to get through, busy as it may be
+            )  # enough to connect on a busy machine
             ended.append(
                 await trio.to_thread.run_sync(lambda: paxos(*arguments, *options, stdin=stdin))
             )

@@ -1,4 +1,4 @@
-"""``paxos explain``: what writes wait for, in words."""
+"""``paxos explain`` describes what pending writes are waiting for."""
 
 from __future__ import annotations
 

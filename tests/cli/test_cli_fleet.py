@@ -18,7 +18,7 @@ HOSTILE = "\x1b[31mred\x07"
 
 @pytest.fixture(scope="module")
 def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Replicas]:
-    """A cluster whose sites are those of these tests."""
+    """A dedicated cluster, so that only these tests' sites appear."""
     with replicas(tmp_path_factory.mktemp("fleet") / "cluster", count=1) as cluster:
         cluster.start(1)
         cluster.leader()

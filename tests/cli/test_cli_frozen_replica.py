@@ -1,4 +1,4 @@
-"""A replica that hangs: its process is there, its connections are open, and nothing comes."""
+"""Watches on a frozen replica, whose connections stay open but idle."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.cli.replicas import Replicas, replicas
 pytestmark = [pytest.mark.processes, pytest.mark.slow]
 
 GUARD_S = 20.0
-"""Below what only the system's own timeouts would bring."""
+"""Shorter than the operating system's connection timeouts."""
 
 
 @pytest.fixture
@@ -35,7 +35,7 @@ def test_watch_on_a_replica_that_hangs_is_told_by_another(three: Replicas) -> No
             paxos.open_client([three.url(follower), *others], watch_silence=1.0) as watcher,
             paxos.open_client(others) as other,
         ):
-            await EdgeConfigClient(watcher).get("k", level="local")  # so it is there that it asks
+            await EdgeConfigClient(watcher).get("k", level="local")  # connects to the follower
             three.running[follower].send_signal(signal.SIGSTOP)
             with trio.fail_after(GUARD_S):
                 async with trio.open_nursery() as nursery:

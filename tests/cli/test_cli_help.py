@@ -1,4 +1,4 @@
-"""Every command of both programs tells its help. CI asks the oldest click that we allow as well."""
+"""Every command of both CLIs prints its help. CI also runs this with the oldest allowed click."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from paxos.cli.program import main as paxos
 
 
 def commands(command: click.Command, *path: str) -> Iterator[tuple[str, ...]]:
-    """Yield the words that lead to a command and to all below it."""
+    """Yield the paths of a command and all its subcommands."""
     yield path
     if isinstance(command, click.Group):
         context = click.Context(command)

@@ -1,4 +1,4 @@
-"""Files as people have them, read for `paxos config import`: each gives the keys that it means."""
+"""Format detection and parsing for `paxos config import`."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from statemachines.edge_config.client import RequestInvalid
 
 
 def read(text, name="", asked=None):
-    """Return what a text was taken for, and its keys with their values and short types."""
+    """Return the detected format, and each key's short content type and value."""
     found = read_entries(text, name, asked)
     types = {"application/json": "json", "text/plain": "text", "application/octet-stream": "bytes"}
     entries = {entry.key: (types[entry.content_type], entry.value) for entry in found.entries}

@@ -114,7 +114,7 @@ def test_init_for_several_machines_parts_what_each_needs(tmp_path: Path) -> None
         assert machine.http(node) == "0.0.0.0:9101"
         assert read_identity(RealDisk(), machine.data_directory(node)) == machine.identity(node)
         assert credentials_of(machine, node)().own.is_node(node)
-        assert credentials_of(machine)().own.is_node(node)  # of commands there
+        assert credentials_of(machine)().own.is_node(node)  # used by the CLI there
         files -= {f"machine-{node}/tls/{name}.pem" for name in ("authority", f"node-{node}")}
     assert files == {"tls/authority.pem", "tls/administrator-admin.pem"}
     assert credentials_of(here)().own.name == "admin"

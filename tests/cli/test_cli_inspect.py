@@ -1,4 +1,4 @@
-"""``paxos inspect``: sound logs, damaged ones, and what is no log at all."""
+"""``paxos inspect`` on intact logs, corrupt logs and invalid directories."""
 
 from __future__ import annotations
 

@@ -37,7 +37,7 @@ async def write_until_killed(cluster: Replicas) -> tuple[dict[str, bytes], dict[
             except OutcomeUnknown:
                 uncertain[key] = value
             except RequestRefused:
-                return  # nobody is there any more
+                return  # all replicas are down
             else:
                 acknowledged[key] = value
             if len(acknowledged) >= WRITES_BEFORE_THE_KILL:

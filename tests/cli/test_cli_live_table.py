@@ -1,4 +1,4 @@
-"""Tables that are shown again: in their place on a terminal, one after the other elsewhere."""
+"""Live tables redraw in place on a terminal, and are appended to other output."""
 
 from __future__ import annotations
 

@@ -31,7 +31,7 @@ Begin = Callable[..., subprocess.Popen[str]]
 
 @pytest.fixture
 def begin() -> Iterator[Begin]:
-    """Starts ``paxos lock`` for a cluster; nobody is at a terminal."""
+    """Starts ``paxos lock`` for a cluster, without a terminal."""
     with ExitStack() as stack:
 
         def start(cluster: Replicas, *arguments: str) -> subprocess.Popen[str]:

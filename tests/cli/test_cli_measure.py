@@ -1,4 +1,4 @@
-"""How a closed-loop run is summed up."""
+"""The benchmark report: throughput, percentiles and CPU time."""
 
 from __future__ import annotations
 

@@ -26,7 +26,7 @@ WAIT_S = "60"
 
 @contextmanager
 def command(cluster: Replicas, *arguments: str) -> Iterator[subprocess.Popen[str]]:
-    """Run a command beside the test; what it prints is read line by line."""
+    """Run a command in the background, with its output piped."""
     process = subprocess.Popen(
         [sys.executable, "-m", "paxos.cli", *arguments, "--json"],
         env=os.environ | {ENVIRONMENT: str(cluster.config)},
@@ -64,7 +64,7 @@ def adopt(cluster: Replicas, node: int, config: str) -> None:
 
 
 def parts(cluster: Replicas) -> dict[int, str]:
-    """Return what each member is."""
+    """Return each member's role."""
     (told,) = objects(cluster("member", "list", "--json"))
     return {row["node"]: row["part"] for row in told["members"]}
 
@@ -93,7 +93,7 @@ def test_member_add_in_one_command_ends_with_a_voter_that_has_the_state(
     members = done["configuration"]["members"]
     assert [(row["node"], row["part"], row["priority"]) for row in members][3] == (4, "voter", 1)
     assert done["configuration"]["quorums"] == {"phase1": 3, "phase2": 3}
-    # A file of before the change finds the new member, and the new one's file finds everybody.
+    # The old cluster file discovers the new member, and the new file reaches the cluster.
     assert sorted(three.status()) == [1, 2, 3, 4]
     three.wait_equal()
     told = paxos("config", "get", "k", "--config", joined["config"])
@@ -133,7 +133,7 @@ def test_removed_replica_ends_by_itself_and_again_when_it_is_started_again(
             three.start(node)
         output = three.running[node].stdout
         assert output is not None
-        assert json.loads(output.read()) == told  # all that it says until it ends
+        assert json.loads(output.read()) == told  # its only output before it exits
         assert three.wait_end(node) == 0
         assert text in three.log(node)
 

@@ -1,4 +1,4 @@
-"""A data directory that is put back from an older copy: found out by peers, refused, and kept."""
+"""Peers detect a data directory that was rolled back to a stale copy, and the node stops."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ STORAGES = ["segments", "sqlite"]
 
 
 def copy_and_write_on(cluster: Replicas, copy: Path) -> None:
-    """Copy node 3 as it is now; then let it and node 1 decide what node 2 never hears of."""
+    """Copy node 3's directory, then let nodes 1 and 3 decide writes while node 2 is down."""
     cluster.start(1, 2, 3)
     assert cluster("config", "put", "site", "old").exit_code == Exit.DONE
     cluster.wait_equal()
@@ -33,7 +33,7 @@ def copy_and_write_on(cluster: Replicas, copy: Path) -> None:
 
 
 def known_of(cluster: Replicas) -> int:
-    """Let node 1 write once more; return how far it has noted that the log of node 3 reached."""
+    """Write once more, and return node 3's log position as recorded by node 1."""
     assert cluster("config", "put", "other", "value").exit_code == Exit.DONE
     return recorded_by(cluster, 1)
 
@@ -64,13 +64,13 @@ def test_older_copy_is_refused_by_itself_as_soon_as_the_peer_that_knows_is_back(
         copy_and_write_on(cluster, copy)
         put_back(cluster, copy)
         cluster.start(2, 3)
-        assert value(cluster) == "old"  # nobody who is there can tell
+        assert value(cluster) == "old"  # no running node can detect the rollback
         cluster.start(1)
         assert cluster.wait_end(3) == Exit.DAMAGED
         assert "went back" in cluster.log(3)
         assert "paxos member replace 3 --url URL" in cluster.log(3)
         assert value(cluster) == "new"
-        # Whoever starts it again, with whomever: it has not forgotten what it was told.
+        # The detection is durable: node 3 refuses to run even while node 1 is down.
         cluster.kill(1)
         cluster.spawn(3)
         assert cluster.wait_end(3) == Exit.DAMAGED

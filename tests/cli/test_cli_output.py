@@ -1,4 +1,4 @@
-"""The spelling of results, and of the demo's story."""
+"""Formatting of command results and of the demo's narration."""
 
 from __future__ import annotations
 

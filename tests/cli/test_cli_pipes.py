@@ -1,4 +1,4 @@
-"""Commands whose reader goes away or whose user has had enough."""
+"""Commands handle a closed output pipe and SIGINT."""
 
 from __future__ import annotations
 

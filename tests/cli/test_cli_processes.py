@@ -1,4 +1,4 @@
-"""Replica processes as children: whatever happens, none is left behind."""
+"""``replica_processes`` controls child processes and always cleans them up."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def cluster(tmp_path: Path) -> Replicas:
 
 
 def _state(pid: int) -> str:
-    """Return what the kernel says of a process: "T" is stopped."""
+    """Return a process's kernel state; "T" means stopped."""
     return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]
 
 

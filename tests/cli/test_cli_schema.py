@@ -1,4 +1,4 @@
-"""``paxos config schema``, and what the commands that write make of schemas."""
+"""``paxos config schema``, and schema validation in the write commands."""
 
 from __future__ import annotations
 

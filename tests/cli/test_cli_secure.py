@@ -1,4 +1,4 @@
-"""Secure clusters of real processes: every command works, and only for whom it should."""
+"""Commands against a mutual TLS cluster of real processes."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def secure(
 
 
 def issued(cluster: Replicas, role: str, name: str, directory: Path) -> dict[str, str]:
-    """Issue a certificate; return the environment of whoever uses it."""
+    """Issue a certificate and return the environment that uses it."""
     made = cluster("cert", "issue", role, name, str(directory))
     assert made.exit_code == 0, made.output
     return {ENVIRONMENT: str(directory / "cluster.toml")}
@@ -152,7 +152,7 @@ def test_node_that_joins_gets_a_certificate_of_its_own(secure: Replicas, tmp_pat
         wait_until(
             lambda: (secure.status().get(4, {}).get("applied_through") or 0) > 0, "it has caught up"
         )
-        # On its machine, commands show the certificate of the node.
+        # On the node's host, commands present the node's certificate.
         assert paxos("config", "list", "--config", config).exit_code == 0
         assert secure("member", "remove", "4").exit_code == 0
     finally:

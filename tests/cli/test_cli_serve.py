@@ -1,4 +1,4 @@
-"""``paxos serve``: the ready line, the signals, and what it refuses to run on."""
+"""``paxos serve``: the ready line, signals and startup errors."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def founded(directory: Path) -> Replicas:
 
 
 def serve(cluster: Replicas, node: int) -> tuple[int, str]:
-    """Start a node that must not get ready; return its exit status and what it said."""
+    """Start a node that must fail, and return its exit status and log."""
     cluster.spawn(node)
     return cluster.wait_end(node), cluster.log(node)
 

@@ -1,4 +1,4 @@
-"""The service example, over each transport: it runs to its end, and shows what it says."""
+"""``examples/service.sh`` runs over each transport and prints the expected output."""
 
 from __future__ import annotations
 

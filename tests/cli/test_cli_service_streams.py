@@ -1,4 +1,4 @@
-"""Logs and output that go nowhere: replicas and workers run on."""
+"""Replicas and workers keep running when their logs or output cannot be written."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def format_lost(lines, why):
 
 @pytest.fixture
 def spot(tmp_path):
-    """A file that may become a full disk, and have room again, while it is open."""
+    """An open file whose disk can be made full and freed again."""
     file = os.open(tmp_path / "log", os.O_RDWR | os.O_CREAT | os.O_APPEND)
     spare, full = os.dup(file), os.open(FULL, os.O_WRONLY)
 
@@ -113,7 +113,7 @@ def test_replica_whose_log_nobody_reads_serves_on_and_stops_when_told(tmp_path, 
         assert b"ready" in process.stdout.readline()
         if reader == "gone":
             process.stderr.close()
-        # Each client that comes and goes is a line: more than the pipe holds.
+        # Each client connection logs a line; together they overflow the pipe.
         for _ in range(40):
             assert cluster("status").exit_code == 0
         assert cluster.end(1) == 0

@@ -1,4 +1,4 @@
-"""``paxos status --check``: what ends it with another status than 0."""
+"""The conditions under which ``paxos status --check`` fails."""
 
 from __future__ import annotations
 

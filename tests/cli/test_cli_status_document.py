@@ -1,4 +1,4 @@
-"""How the answers of several replicas become one status document."""
+"""Merging the responses of several replicas into one status document."""
 
 from __future__ import annotations
 
@@ -190,7 +190,7 @@ def test_status_of_a_replica_with_a_full_disk_shows_it_and_why(
     ("fields", "said"),
     [
         ({"digest": "ffff"}, "nodes 1, 2 have different states at slot 7"),
-        ({"digest": "ffff", "applied_through": 6}, ""),  # at another slot it may
+        ({"digest": "ffff", "applied_through": 6}, ""),  # digests may differ across slots
         ({"digest": "", "part": "witness"}, ""),
         ({"differs": {"1": 5, "3": 4}}, "nodes 1 and 2, 2 and 3 returned different results"),
         (

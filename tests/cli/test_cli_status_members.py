@@ -1,4 +1,4 @@
-"""``paxos status`` shows who is a member: the cluster says it, not the configuration file."""
+"""``paxos status`` takes the member list from the cluster, not from the cluster file."""
 
 from __future__ import annotations
 
@@ -28,13 +28,13 @@ def shown(
     urls: Mapping[int, str] = URLS,
     endpoints: tuple[str, ...] = (),
 ) -> list[tuple[int | None, str, bool]]:
-    """Return node, URL and whether it answered, of each row.
+    """Return the node ID, URL and reachability of each row.
 
     Args:
-        monkeypatch: Puts nodes that answer in place of real ones.
-        running: Who answers, by URL.
-        members: Those of the cluster, by node id.
-        urls: Those of the configuration file.
+        monkeypatch: Replaces the status request with a fake.
+        running: The IDs of the responding nodes, by URL.
+        members: The members' URLs, by node ID.
+        urls: The URLs in the cluster file.
         endpoints: URLs that are given instead of a file.
     """
     entries = [Member(node, 1000 + node, Part.VOTER, url) for node, url in members.items()]

@@ -1,4 +1,4 @@
-"""What the demo proves, with a state machine in this process: every broken promise is found."""
+"""The demo's checks detect each kind of violation, using an in-process state machine."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ Change = Callable[[Stage], object]
 
 
 class Here:
-    """A cluster of one state machine in this process, which never fails unless told to."""
+    """One in-process state machine, which fails only when ``refuse`` is set."""
 
     def __init__(self) -> None:
         self.machine = EdgeConfig()
@@ -83,7 +83,7 @@ def staged(here: Here, rows: Sequence[NodeAnswer] = EQUAL) -> Stage:
 
 
 async def after_a_load(stage: Stage) -> None:
-    """Import the fleet and write ten keys, as the story does, up to the proof."""
+    """Import the fleet and write ten keys, as the demo does before its checks."""
     await stage.store.import_entries(stage.fleet)
     for number in range(10):
         key = f"{scenario.LOAD_PREFIX}gateway-1/{number}"
@@ -105,7 +105,7 @@ def prove(change: Callable[[Stage], Awaitable[None]], rows: Sequence[NodeAnswer]
 
 
 async def nothing(_: Stage) -> None:
-    """Break no promise."""
+    """Inject no fault."""
 
 
 async def lose_a_write(stage: Stage) -> None:
@@ -142,7 +142,7 @@ async def falsify_an_event(stage: Stage) -> None:
 
 
 async def end_a_write_unknown(stage: Stage) -> None:
-    """A write of unknown outcome may be there: that breaks no promise."""
+    """Add writes with unknown outcome, which may legally be present or absent."""
     key = f"{scenario.LOAD_PREFIX}perhaps"
     written = await stage.store.put(key, b"x")
     stage.uncertain[key] = b"x"

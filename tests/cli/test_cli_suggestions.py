@@ -1,4 +1,4 @@
-"""Mistakes that people make on a command line are answered with the way out."""
+"""Error messages suggest a fix for common command-line mistakes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``paxos task`` against real replicas and a real worker: what is printed, and how it ends."""
+"""``paxos task`` against real replicas and a real worker: output and exit statuses."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def name() -> str:
 
 
 def submit(cluster: Replicas, name: str, script: str, *options: str) -> dict[str, Any]:
-    """Submit a task that nobody but edge-1 takes, and return what was told of it."""
+    """Submit a task that only edge-1 can run, and return the JSON output."""
     arguments = ["--kind", "script", "--on", "edge", "--label", "gpu=yes", *options]
     done = cluster("task", "submit", name, script, *arguments, "--json")
     assert done.exit_code == 0, done.output

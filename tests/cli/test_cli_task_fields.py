@@ -1,4 +1,4 @@
-"""What is shown of tasks and nodes: names, spelling, and what a person reads of a state."""
+"""JSON fields, table rows and text output for tasks and worker nodes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The fleet example: it shows what it says, and its checker finds what would be wrong."""
+"""``examples/task_fleet.py`` runs correctly, and its checker detects violations."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def test_fleet_that_loses_a_worker_and_the_leader_has_one_result_per_task(tmp_pa
     assert killed[0].rpartition("-")[0] in ("cloud", "edge")
     assert killed[1].startswith("replica-")
     claims, tasks = (int(told[-1].split(",")[at].split()[0]) for at in (0, 1))
-    # What the worker had begun was claimed once more, by another.
+    # Another worker claimed the killed worker's tasks again.
     assert claims > tasks == 60
     assert told[-1].endswith("exactly one accepted result each")
     assert list((tmp_path / "temporary").iterdir()) == []

@@ -1,4 +1,4 @@
-"""Programs run for tasks: what their end means, and that nothing of them is left behind."""
+"""Task subprocesses: results, exit statuses, limits and cleanup."""
 
 from __future__ import annotations
 
@@ -124,7 +124,7 @@ def test_program_that_says_too_much_is_ended_for_good() -> None:
 def test_program_whose_child_stays_behind_ends_at_once_with_its_own_result(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    # The child holds the pipes open: who waited for their end would wait so long.
+    # The child holds the pipes open, so waiting for EOF would take this long.
     monkeypatch.setattr(program, "DRAIN_S", 600.0)
     mark = str(tmp_path)
     script = f"sh -c 'while :; do sleep 1; done; : {mark}' & echo done"

@@ -1,4 +1,4 @@
-"""Progress of programs: the latest line gets through, and none holds a program up."""
+"""The progress pipe reports a program's latest line and never blocks the program."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def writer(path: Path) -> Iterator[int]:
 
 
 def told_of(path: Path, pieces: list[bytes]) -> list[bytes]:
-    """Write pieces, each once the one before had time to be told, and return what was."""
+    """Write each piece, wait for the reporting interval, and return the reported lines."""
     told: list[bytes] = []
 
     async def tell(line: bytes) -> None:

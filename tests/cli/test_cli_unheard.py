@@ -1,4 +1,4 @@
-"""Answers that cannot be written: what was done stays done, and the exit status says so."""
+"""Commands whose output cannot be written still take effect, and exit with status 6."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ NO_READER = "| true"
 OUTPUTS = {
     FULL: "cannot be written: No space left on device",
     CLOSED: "cannot be written: Bad file descriptor",
-    # Not a word: whoever reads no more knows it.
+    # A broken pipe prints no message: the reader closed it on purpose.
     NO_READER: "",
 }
 

@@ -23,7 +23,7 @@ ENCRYPTED = {"tcp": "tls", "ws": "wss"}
 
 
 class Writer:
-    """A client that writes without end; the first write that fails ends it, and the test."""
+    """Writes continuously. The first failed write stops it and fails the test."""
 
     def __init__(self, file: ClusterFile) -> None:
         self._file = file
@@ -70,7 +70,7 @@ def restart_each(cluster: Replicas, writer: Writer) -> None:
         writer.goes_on()
         assert cluster.end(node) == 0
         cluster.start(node)
-        # Not the next one before this one takes part again.
+        # Wait for this node to catch up before restarting the next.
         wait_until(lambda node=node: cluster.status()[node]["lag"] == 0, f"node {node} is back")
 
 
@@ -101,7 +101,7 @@ def test_plain_cluster_becomes_a_secure_one_while_clients_write(
         assert {row["certificate"]["name"] for row in rows.values()} == {
             f"node {node}" for node in cluster.nodes
         }
-        # From now on nobody gets in without a certificate.
+        # From now on, clients need a certificate.
         urls = ",".join(plain.urls.values())
         refused = paxos("config", "get", "count", "--endpoints", urls, "--timeout", "2s")
         assert refused.exit_code != 0

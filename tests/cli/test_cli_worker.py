@@ -1,4 +1,4 @@
-"""``paxos worker`` and ``paxos node`` over real processes: limits, signals, deaths, the outbox."""
+"""``paxos worker`` and ``paxos node`` as real processes: limits, signals, crashes, outbox."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ NUMBERS = count(1)
 
 @pytest.fixture
 def node() -> str:
-    """A node, and a label that it alone has, that no other test uses."""
+    """A node name, also used as a label, that no other test uses."""
     return f"node-{next(NUMBERS)}"
 
 
@@ -62,7 +62,7 @@ def of_node(cluster: Replicas, name: str) -> dict[str, Any]:
     return next(row for row in rows if row["node"] == name)
 
 
-# --- what a program is told, and may take --------------------------------------------------------
+# --- a program's environment and limits ---------------------------------------------------------
 
 
 @pytest.mark.slow
@@ -121,7 +121,7 @@ def test_tasks_of_a_node_run_side_by_side_as_far_as_it_has_capacity(
     task_cluster: Replicas, tmp_path: Path, node: str
 ) -> None:
     with shell(task_cluster, tmp_path, node):
-        # Each waits for the other to begin; a third would have to wait for room.
+        # Each waits for the other to start; together they use the full capacity.
         script = "touch {here}; while ! test -e {there}; do sleep 0.05; done"
         one, two = tmp_path / "one", tmp_path / "two"
         names = [

@@ -1,4 +1,4 @@
-"""Real ``paxos worker`` processes for tests: started, told to stop, and never left behind."""
+"""Start, stop and clean up real ``paxos worker`` processes."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ LEASE = "3s"
 
 
 class Worker:
-    """One worker. What it says under ``--json`` goes to a file, so that it is never held up."""
+    """One worker. Its JSON output goes to a file, so that it never blocks on a pipe."""
 
     def __init__(self, cluster: Replicas, said: Path, node: str, *options: str) -> None:
         self.node = node
@@ -47,12 +47,12 @@ class Worker:
         return self._said.read_text()
 
     def events(self, what: str = "") -> list[dict[str, Any]]:
-        """Return what it has told, or that of one kind."""
+        """Return its events, optionally only those of one kind."""
         told = [json.loads(line) for line in self.said.splitlines() if line.startswith("{")]
         return [event for event in told if what in ("", event["event"])]
 
     def wait_event(self, what: str, count: int = 1) -> dict[str, Any]:
-        """Wait until it has told that so often, and return the last of them."""
+        """Wait for ``count`` events of a kind, and return the last."""
 
         def told() -> bool:
             assert self.process.poll() is None or self.events(what), self.said
@@ -79,7 +79,7 @@ def worker(cluster: Replicas, directory: Path, node: str, *options: str) -> Iter
         yield running
     finally:
         if running.process.poll() is None:
-            # Told twice it ends its programs too; killed it could not.
+            # A second signal also stops its programs, which SIGKILL would not.
             running.tell(signal.SIGTERM)
             running.tell(signal.SIGINT)
         try:

@@ -14,7 +14,7 @@ from tests.client.ways import MACHINES
 
 
 def in_child(act: Callable[[], object], *, in_loop: bool = False) -> None:
-    """Fork, have the child print what ``act`` gives, and wait until it has ended well."""
+    """Fork, print the result of ``act`` in the child, and wait for it to exit with 0."""
     child = os.fork()
     if not child:
         try:
@@ -23,7 +23,7 @@ def in_child(act: Callable[[], object], *, in_loop: bool = False) -> None:
             print("RuntimeError:", error, flush=True)
         if in_loop:
             os._exit(0)  # a copied event loop cannot be left in any other way
-        sys.exit()  # with all that is done at the end of a program
+        sys.exit()  # runs the exit handlers
     assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 0
 
 

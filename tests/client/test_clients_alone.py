@@ -1,4 +1,4 @@
-"""Clients that have their thread to themselves: single requests pass by its event loop."""
+"""Clients on a dedicated thread, where single requests bypass the event loop."""
 
 from __future__ import annotations
 
@@ -87,7 +87,7 @@ def test_calls_of_a_client_that_breaks_down_end_all_the_same(
                 await asyncio.gather(asyncio.wait_for(call(client), 30), return_exceptions=True)
             )
 
-    ended: list[object] = []  # judged outside: the client's error would hide any other
+    ended: list[object] = []  # checked outside: the client's error would hide any other
     with pytest.raises(RuntimeError, match="broken"):
         asyncio.run(main())
     assert isinstance(ended[0], paxos.PaxosError)
@@ -109,7 +109,7 @@ def test_threads_that_are_told_together_wake_one_another_without_the_client(
     monkeypatch.setattr(waiters, "LATE_S", 3600.0)
 
     def work(number: int) -> list[int]:
-        # Some leave early: nobody may count on their next call.
+        # Some threads finish early, so wake-ups must not rely on their next call.
         return [client.config.put(f"line/{number}", n).revision for n in range(1 + number % 7)]
 
     with ThreadPoolExecutor(80) as pool, paxos.blocking.open_client(served) as client:
@@ -118,7 +118,7 @@ def test_threads_that_are_told_together_wake_one_another_without_the_client(
 
 
 def told_together(client: paxos.blocking.Client) -> list[waiters.Waiter]:
-    """Hand over commands for which threads waited that were interrupted: none wakes the next."""
+    """Queue commands as if their threads were interrupted, so that none wakes the next."""
     thread, command = client._client_thread(), put_command("line/interrupted", b"")
     made = [
         waiters.Waiter(commands_to("config", None), command, thread._wait_queue) for _ in range(6)

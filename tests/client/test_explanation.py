@@ -1,4 +1,4 @@
-"""What follows of one request from all that the replicas say of it."""
+"""Deriving a request's state from the reports of all replicas."""
 
 from __future__ import annotations
 

@@ -20,7 +20,7 @@ ROOT = Path(__file__).parents[2]
 def test_client_after_a_fork_connects_anew_or_says_why_not_and_every_process_ends(
     served: Path,
 ) -> None:
-    # From 3.12 on Python warns of every fork beside threads; what it warns of is tested here.
+    # Python 3.12 warns about forking with threads, which is the case under test.
     quiet = [sys.executable, "-W", "ignore::DeprecationWarning"]
     done = subprocess.run(
         [*quiet, "-m", "tests.client.forking_program", str(served)],

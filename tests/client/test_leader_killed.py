@@ -1,4 +1,4 @@
-"""Clients of each kind at work while leaders are killed: every call ends, and in time, as it says.
+"""While leaders are killed, every client call completes in time and reports a correct outcome.
 
 Each call writes a key of its own. So the keys that are there in the end, and how often each was
 written, show what became of every call. Every second call adds to a counter that all share instead.
@@ -23,7 +23,7 @@ from tests.cli.replicas import Replicas, wait_until
 from tests.client.ways import WAYS
 
 LIMIT_S = 5.0
-PATIENCE_S = 5.0  # for a machine that does much else
+PATIENCE_S = 5.0  # for a busy machine
 CALLS_BETWEEN = 200
 COUNTER = "counter/calls"
 

@@ -1,4 +1,4 @@
-"""Clients near a follower, in each way of calling: their reads go there, and tell their age."""
+"""Follower reads with bounded staleness, from the trio, asyncio and blocking clients."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A claim or a lease whose caller is cancelled before the answer arrives is given back."""
+"""A claim or lease is released if its caller is cancelled before the response arrives."""
 
 from __future__ import annotations
 

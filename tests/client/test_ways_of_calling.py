@@ -1,4 +1,4 @@
-"""A client called from asyncio and from plain threads: as in trio, and never left waiting."""
+"""The asyncio and blocking clients behave like the trio client, and never hang."""
 
 from __future__ import annotations
 
@@ -191,7 +191,7 @@ def test_asyncio_commands_that_are_cancelled_together_before_they_leave_never_do
     async def main() -> None:
         async with paxos.open_local(MACHINES) as client:
             many = asyncio.create_task(client.submit_many("counter", [b"x"] * 5))
-            client._wake_planned = True  # so that the client hears of both at once
+            client._wake_planned = True  # so that the call and its cancellation arrive together
             await asyncio.sleep(0)
             many.cancel()
             await asyncio.wait([many])

@@ -1,4 +1,4 @@
-"""The web applications in ``examples``, asked over HTTP, each on a cluster of its own."""
+"""The web applications in ``examples``, tested over HTTP against a real cluster."""
 
 from __future__ import annotations
 

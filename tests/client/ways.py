@@ -1,4 +1,4 @@
-"""The same few lines against a client in each way of calling it: trio, asyncio and blocking."""
+"""Run one scenario against each client flavor: trio, asyncio and blocking."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ MACHINES = {"counter": Counter, "config": EdgeConfig}
 
 
 RECIPES = {"counter", "elected", "lease", "lock", "queue", "registry", "semaphore"}
-"""Methods of a client that return an object and wait for nothing; and likewise of those objects."""
+"""Client methods that return a recipe object without blocking."""
 
 
 PARTS = {"checked_config", "config", "fleet", "rollouts", "schemas"}
@@ -53,7 +53,7 @@ PARTS = {"checked_config", "config", "fleet", "rollouts", "schemas"}
 
 
 class Awaited:
-    """A blocking object whose methods can be awaited: so that one scenario fits every way."""
+    """Wraps a blocking object in awaitable methods, so that one scenario fits every flavor."""
 
     def __init__(self, blocking: Any) -> None:
         self._blocking = blocking
@@ -115,4 +115,4 @@ WAYS: dict[str, Callable[..., None]] = {
     "asyncio": lambda scenario, opening=open_local: asyncio.run(_in_loop(scenario, opening)),
     "blocking": _in_thread,
 }
-"""Run a scenario with a client; of a small cluster of its own, unless ``opening`` says else."""
+"""Runners of a scenario. Each opens a one-replica cluster, unless ``opening`` is given."""

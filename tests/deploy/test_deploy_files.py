@@ -1,4 +1,4 @@
-"""The files in ``examples/deploy``: each is read by its own tool where that is here."""
+"""The files in ``examples/deploy``, each validated by its own tool if that is installed."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""nginx in front of replicas: what clients do through it, and who is who then."""
+"""nginx as a reverse proxy for replicas: client operations and authentication."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ pytestmark = [
 
 @contextmanager
 def nginx(directory: Path, server: str) -> Iterator[Path]:
-    """Run nginx with a server block inside the context; the value is the file of its requests."""
+    """Run nginx with a server block, and yield the path of its access log."""
     assert NGINX is not None
     directory.mkdir()
     kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
@@ -124,7 +124,7 @@ def test_clients_write_read_and_watch_a_secure_cluster_through_nginx(
         alice = load(tmp_path / "alice" / "cluster.toml")
 
         def transport_for(url: str) -> Transport:
-            assert url in urls.split(",")  # inside names of nodes lead nowhere for others
+            assert url in urls.split(",")  # the nodes' internal URLs are unreachable from outside
             return transports_of(alice)(url)
 
         async def use_it() -> None:
@@ -137,11 +137,11 @@ def test_clients_write_read_and_watch_a_secure_cluster_through_nginx(
         env = {ENVIRONMENT: str(alice.path)}
         told = paxos("config", "get", "site-7/fps", "--endpoints", urls, env=env)
         assert told.stdout == "31\n", told.output
-        # Without a certificate nginx lets nobody through; nor would a client believe this one.
+        # Without a certificate nginx rejects the client, which would not trust nginx either.
         refused = paxos("config", "get", "k", "--endpoints", urls, "--timeout", "2s")
         assert refused.exit_code != 0
         assert "use a cluster.toml that sets a certificate in [tls]" in refused.output
-        # A node never takes a proxy for another node.
+        # A node never accepts a proxy's certificate as a node's.
         node = {ENVIRONMENT: str(secure.config.parent / "node.toml")}
         text = secure.config.read_text().replace("administrator-admin", "node-2")
         Path(node[ENVIRONMENT]).write_text(text)
@@ -151,7 +151,7 @@ def test_clients_write_read_and_watch_a_secure_cluster_through_nginx(
 
 
 def web_certificate(directory: Path) -> tuple[Path, Path]:
-    """An authority as browsers know them, and a certificate of it for localhost."""
+    """Create a stand-in for a public CA, and a certificate for localhost signed by it."""
     from cryptography import x509
 
     names = certificates._cryptography()
@@ -189,7 +189,7 @@ def test_clients_need_no_file_where_nginx_has_a_certificate_of_the_web(
             assert put.exit_code == 0, put.output
             rows = objects(paxos("status", "--endpoints", urls, "--json"))[0]["nodes"]
             assert {row["node"] for row in rows if row["reachable"]} == {1, 2, 3}
-            # Another name leads to the same server, and its certificate is not for that.
+            # The IP address reaches the same server, but the certificate does not cover it.
             told = paxos(
                 *("config", "get", "k", "--timeout", "2s"),
                 *("--endpoints", urls.replace("localhost", "127.0.0.1")),

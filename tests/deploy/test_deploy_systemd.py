@@ -1,7 +1,7 @@
 """The unit under a real systemd, set up by the lines of ``docs/deploy.md``.
 
-That runs in a container with a network of its own, which sees /usr of this machine and cannot
-change it. Where none can be booted, ``test_deploy_files`` has the unit verified all the same.
+It runs in a container with a private network and a read-only view of the host's /usr. Where no
+container can boot, the tests of the deployment files still verify the unit.
 """
 
 from __future__ import annotations

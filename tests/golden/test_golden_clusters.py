@@ -43,7 +43,7 @@ def test_log_of_the_release_before_is_read_record_by_record(
         compacted = (loaded.snapshot is not None, loaded.compacted_through > 0)
         assert compacted == (feature > 1, feature > 1)
         found |= {type(record) for record in loaded.records}
-    # What was learned otherwise may have left a log that was compacted.
+    # Compaction may have removed all records of slots that were learned from peers.
     assert found | ({DecidedRecord} if feature > 1 else set()) == {
         AcceptedRecord,
         DecidedRecord,

@@ -1,7 +1,7 @@
-"""The codec of the release: what it understands is said to it in its own bytes.
+"""Wire and record format compatibility with release 0.2.0.
 
-A process of the release decodes what this tree encodes, and encodes it again. In a cluster of its
-features everything is as it was; what the third feature added it refuses, and survives.
+A process of that release decodes what this tree encodes, and encodes it again. At its feature
+levels the bytes are identical. It rejects the additions of level 3 without crashing.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ LATER = (
     Supports,
     Rehearsed,
 )
-"""Messages that later features added: nobody sends them before, nor to whom knows less."""
+"""Messages of later feature levels. They are never sent at a lower level, or to an older peer."""
 
 Echo = subprocess.Popen[str]
 

@@ -1,4 +1,4 @@
-"""This directory's async tests run under trio, with what the runtime's tests have for nodes."""
+"""Run async tests under trio, with the fixtures of the runtime tests."""
 
 from tests.runtime.conftest import (  # noqa: F401 - pytest finds them by name
     free_ports,

@@ -1,4 +1,4 @@
-"""The page that shows a whole cluster: what it is told, and what a browser makes of it."""
+"""The cluster dashboard: its JSON document, and its rendering in a browser."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def service_machines(_node: int) -> dict[str, Any]:
 
 
 class Unfaithful(Ledger):
-    """Gives other results on every node."""
+    """Returns different results on each node."""
 
     def __init__(self, node: int) -> None:
         super().__init__()
@@ -47,7 +47,7 @@ class Unfaithful(Ledger):
 async def cluster(
     port: int, machines: Callable[[int], dict[str, Any]] = service_machines, running: int = 3
 ) -> AsyncIterator[list[paxos.Node]]:
-    """Run nodes of a cluster of three, the first with its pages at ``port``."""
+    """Run nodes of a three-node cluster; node 1 serves monitoring on ``port``."""
     plain = paxos.memory_cluster(3)
     shown = replace(plain, serving=NodeOptions(http=f"127.0.0.1:{port}"))
     async with AsyncExitStack() as stack:
@@ -60,7 +60,7 @@ async def cluster(
 
 
 async def document(port: int, when: Callable[[dict[str, Any]], bool]) -> dict[str, Any]:
-    """Return what the page is told, once that is so."""
+    """Poll ``/status.json`` until ``when`` accepts it, and return it."""
     async with httpx.AsyncClient() as client:
         with trio.fail_after(60):
             while True:

@@ -1,4 +1,4 @@
-"""The small HTTP server: what it answers, and that nobody holds it up."""
+"""The monitoring HTTP server: responses, timeouts and the connection limit."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a node's pages say, of nodes that run and of what they can say about themselves."""
+"""A node's ``/healthz``, ``/readyz`` and ``/metrics`` endpoints."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ DEPLOY = ROOT / "examples" / "deploy"
 
 @asynccontextmanager
 async def node(http: str, nodes: int = 1) -> AsyncIterator[paxos.Node]:
-    """Run the first of ``nodes``, with its pages at ``http``."""
+    """Run the first of ``nodes``, with its monitoring endpoints at ``http``."""
     cluster = replace(paxos.memory_cluster(nodes), serving=NodeOptions(http=http))
     async with paxos.open_node(cluster, 1, machines={"ledger": Ledger()}) as running:
         yield running

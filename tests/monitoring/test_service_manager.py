@@ -1,4 +1,4 @@
-"""What a node tells systemd, on a socket that the test makes."""
+"""systemd notifications, received on a socket that the test creates."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ async def test_serving_node_says_when_it_is_ready_and_when_it_stops(
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux has such names")
 def test_name_in_no_file_system_is_reached(monkeypatch: pytest.MonkeyPatch) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sock:
-        sock.bind("")  # Linux draws such a name
+        sock.bind("")  # Linux assigns an abstract name
         sock.settimeout(10)
         monkeypatch.setenv(VARIABLE, "@" + sock.getsockname()[1:].decode())
         tell_service_manager("READY=1")

@@ -1,4 +1,4 @@
-"""A cluster for tests of operators' flows: it answers as a leader would, without any replica."""
+"""A fake cluster for tests of operator workflows. It responds as a leader would."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ THREE = configuration(member(1), member(2), member(3))
 
 
 class Told:
-    """A watcher that remembers what it was told, as (what, node, ...), and lets a test react."""
+    """Records progress events as (kind, node, ...), and lets a test react to them."""
 
     def __init__(self) -> None:
         self.events: list[tuple[Any, ...]] = []
@@ -51,7 +51,7 @@ class Told:
 
 
 class FakeCluster:
-    """Takes any configuration that bears the next version; its nodes run as the test says.
+    """Accepts any configuration with the next version. The test controls which nodes run.
 
     ``running`` has, by URL, the status of each node that answers.
     """
@@ -62,7 +62,7 @@ class FakeCluster:
         self.refuse: list[str] = []
         """Reasons with which the next requests are refused."""
         self.race: list[Configuration] = []
-        """What somebody else has decided right before the next requests."""
+        """Concurrent changes, each decided just before one of the next requests."""
         self.silent = False
         """Whether requests are taken, and never answered."""
         self.decided_through = 100

@@ -1,4 +1,4 @@
-"""Runs this directory's async tests under trio, on virtual time: no wait of a flow takes any."""
+"""Run this directory's async tests under trio, on virtual time."""
 
 from __future__ import annotations
 

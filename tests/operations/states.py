@@ -1,4 +1,4 @@
-"""States of an edge configuration to found clusters from, and nodes that run in this process."""
+"""Config store states to bootstrap clusters from, and in-process nodes."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def writing(request: int, key: str, value: bytes) -> Value:
 
 
 def values(through: int) -> dict[int, Value]:
-    """What the log holds in slots 1 to ``through``: key k is as the slot."""
+    """Return the log values of slots 1 to ``through``. Each sets key k to its slot number."""
     rest = {slot: writing(slot - 1, "k", b"%d" % slot) for slot in range(2, through + 1)}
     return {1: opening()} | rest
 
@@ -48,7 +48,7 @@ def state(through: int) -> Snapshot:
 
 
 def memory_urls(count: int) -> list[str]:
-    """URLs within this process, that nobody else uses."""
+    """Return unique in-memory URLs."""
     name = secrets.token_hex(4)
     return [f"memory://{name}-{node}" for node in range(1, count + 1)]
 

@@ -1,4 +1,4 @@
-"""Backups: whole, verified and durable under their name, or not there; and never out of date."""
+"""Backups are atomic, checksummed, and include every acknowledged write."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ class Giving(FakeCluster):
         """How many snapshots are of a slot before the last one."""
         self.refusing: set[str] = set()
         self.acknowledged_through = THROUGH
-        """What a leader knows, be it one that the survey did not reach."""
+        """The leader's position, even if member discovery did not reach it."""
         self.leaderless = False
 
     async def barrier(self) -> int:

@@ -1,4 +1,4 @@
-"""What ``paxos doctor`` finds, of files, machines and answers that a test makes."""
+"""The preflight checks of ``paxos doctor``, on fake files, hosts and responses."""
 
 from __future__ import annotations
 

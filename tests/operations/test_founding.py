@@ -1,4 +1,4 @@
-"""A cluster that is founded from an old one's state: what lives on, what does not, what is left."""
+"""Bootstrapping a new cluster from an old cluster's state: what is kept and what is reset."""
 
 from __future__ import annotations
 
@@ -144,7 +144,7 @@ async def _meet_old_revisions(file: ClusterFile, seen: int) -> int:
 def test_revisions_given_after_a_backup_are_never_given_again_by_what_is_restored(
     old: ClusterFile,
 ) -> None:
-    """A condition on such a revision, or a watch from it, would meet another value in silence."""
+    """Otherwise a condition or a watch on such a revision would silently see another value."""
     first = bootstrap_from(state(THROUGH), founding(old, 1))
     revision = trio.run(_meet_old_revisions, first, THROUGH + 2)
     again = replace(founding(old, 1), directory=old.path.parent.parent / "again")

@@ -1,4 +1,4 @@
-"""Flows of membership changes: their order, their waits, and going on after being cut short."""
+"""Membership change workflows: step order, waiting, and resuming after an interruption."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def file(tmp_path: Path) -> ClusterFile:
 
 
 class Stage:
-    """A fake cluster and what a flow on it has told."""
+    """A fake cluster, and the progress events of a workflow on it."""
 
     def __init__(self, latest: Configuration = THREE) -> None:
         self.cluster = FakeCluster(latest)

@@ -1,4 +1,4 @@
-"""The next configuration: what a wish means for members, parts and quorums, and what is refused."""
+"""Planning the next configuration: members, roles, quorums, and invalid requests."""
 
 from __future__ import annotations
 

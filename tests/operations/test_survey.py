@@ -1,4 +1,4 @@
-"""A survey of members: everybody is asked, and one answer that makes no sense spoils nothing."""
+"""Member discovery queries every member and tolerates invalid responses."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def status(node: int, knows: Configuration) -> dict[str, Any]:
 
 
 class Nodes:
-    """Nodes that answer as a test says, by id."""
+    """Fake nodes that respond with the given status documents."""
 
     def __init__(self, *documents: dict[str, Any]) -> None:
         self.documents = {member(each["node"]).url: each for each in documents}

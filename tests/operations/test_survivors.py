@@ -1,4 +1,4 @@
-"""What is left of a cluster without its quorum: what is kept, what is dropped, and what is said."""
+"""Disaster recovery after quorum loss: which slots are kept, dropped and reported."""
 
 from __future__ import annotations
 
@@ -126,7 +126,7 @@ def head(through: int) -> Snapshot:
 
 
 def test_snapshot_of_a_witness_is_not_taken_for_the_state(file: ClusterFile) -> None:
-    """It reaches further than all that has state: what is between is lost, and said to be."""
+    """The witness is ahead of every node with state, so the later slots are reported as lost."""
     known = values(9)
     fill(file, 1, decided(some(known, 5, 6)), state(4))
     fill(file, 3, decided(some(known, 8, 9)), head(7))
@@ -140,7 +140,7 @@ def test_snapshot_of_a_witness_is_not_taken_for_the_state(file: ClusterFile) -> 
 def test_state_that_a_survivor_compacted_its_log_by_and_nobody_has_is_told_as_lost(
     file: ClusterFile,
 ) -> None:
-    """A quorum that lacks it could elect nobody; so there is something to recover."""
+    """A quorum without those slots cannot elect a leader, so recovery is needed."""
     fill(file, 1, decided(values(5)))
     fill(file, 2, [], head(7))
     left = remains(file, 1, 2)

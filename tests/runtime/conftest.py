@@ -114,13 +114,13 @@ class LocalCluster:
             await self._nursery.start(self._run, node, storage)
 
     async def kill(self, *nodes: int) -> None:
-        """Cancel nodes where they stand, and wait until they are gone."""
+        """Cancel nodes abruptly, and wait until they have stopped."""
         for node in nodes or tuple(self.nodes):
             self._scopes[node].cancel()
             await self._ended[node].wait()
 
     async def leader(self) -> int:
-        """Wait until all nodes that run know of a leader, the same; return it."""
+        """Wait until all running nodes agree on a leader, and return it."""
         found: list[int] = []
 
         def agree(_: object) -> bool:
@@ -141,18 +141,18 @@ class LocalCluster:
             await node.wait_applied(last)
         states = {(node.applied_through, node.status()["digest"]) for node in nodes}
         assert len(states) == 1
-        assert all(digest for _, digest in states)  # or equal ones would say nothing
+        assert all(digest for _, digest in states)  # empty digests would be trivially equal
 
     async def compacted(
         self, client: paxos.Client, above: int, start: int = 0, node: int | None = None
     ) -> int:
         """Submit c0, c1, ... until ``node``, or every node that runs, has compacted above a slot.
 
-        How many that takes depends on the threads that write: a snapshot that is due is passed over
-        while another is under way.
+        The number of commands depends on the writer threads: a due snapshot is skipped while
+        another is in progress.
 
         Args:
-            client: Who submits.
+            client: The client that submits.
             above: The slot.
             start: The number to begin with.
             node: Which node; all that run if None.
@@ -166,7 +166,7 @@ class LocalCluster:
             await client.submit(NAME, b"c%d" % number)
             number += 1
             with trio.move_on_after(0.05):
-                await trio.sleep_forever()  # virtual time passes only when nobody has work
+                await trio.sleep_forever()  # virtual time passes only when all tasks are idle
         return number
 
     def opened(
@@ -211,7 +211,7 @@ async def _local_cluster(file: ClusterFile) -> AsyncIterator[LocalCluster]:
 
 
 class Acknowledged:
-    """Commands that a client was told are done, in that order."""
+    """Acknowledged commands, in order."""
 
     def __init__(self) -> None:
         self.commands: list[bytes] = []
@@ -276,7 +276,7 @@ def any_cluster(
 
 @pytest.fixture
 def free_ports() -> list[int]:
-    """Return three ports that nobody listens on, nor gets for a connection of his own."""
+    """Return three unused ports outside the ephemeral range."""
     first = free_base_port(3)
     return [first, first + 1, first + 2]
 

@@ -1,4 +1,4 @@
-"""Requests of administrators: where they go, and how each ends when connections break."""
+"""Admin requests: routing to the leader, retries, and snapshot downloads."""
 
 from __future__ import annotations
 
@@ -35,16 +35,16 @@ from paxos.transport import Channel, ChannelClosed
 from transports import transport_for
 
 virtual = pytest.mark.usefixtures("autojump_clock")
-"""Not for what waits for a thread: virtual time jumps ahead meanwhile."""
+"""Not for tests that wait for a thread: virtual time would jump ahead meanwhile."""
 
 CLUSTER = "ab" * 16
 Answer = Callable[[Any], Sequence[ClientAnswer] | None]
-"""What a node says to a message; None: it closes the connection."""
+"""A node's responses to a message, or None to close the connection."""
 URLS = {node: f"memory://admin-{node}" for node in (1, 2, 3)}
 
 
 class Scripted:
-    """Nodes that answer as a test tells them."""
+    """Fake nodes with scripted responses."""
 
     def __init__(self, nursery: trio.Nursery) -> None:
         self.asked: list[tuple[int, Any]] = []
@@ -103,7 +103,7 @@ async def transfer(*urls: str, within_s: float = 60) -> admin.AdminDone:
 
 
 def anywhere(timeout_s: float = 10) -> LiveCluster:
-    """Return what asks a node that each call names."""
+    """Return a cluster handle for calls that specify their own URL."""
     return LiveCluster((), CLUSTER, timeout_s)
 
 

@@ -1,4 +1,4 @@
-"""Clients that reach nodes under other names than the cluster's: through a proxy."""
+"""Clients that reach nodes through a proxy, at URLs other than the members' own."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 
 class Doors:
-    """The only way in: one URL for each node. The cluster's own names lead nowhere."""
+    """Maps one proxy URL to each node. The members' own URLs are unreachable."""
 
     def __init__(self, inside: dict[int, str]) -> None:
         self.inside = {f"memory://door-{node}": url for node, url in inside.items()}

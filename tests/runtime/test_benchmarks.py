@@ -1,4 +1,4 @@
-"""What benchmarks say is what happened: the pauses they tell, and the machine they load."""
+"""Benchmark helpers: the statistics of a load phase, and the minimal store."""
 
 from __future__ import annotations
 

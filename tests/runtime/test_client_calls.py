@@ -1,4 +1,4 @@
-"""Calls of a client that cannot work say so at once, with what to do instead."""
+"""Client misuse raises an immediate error that explains the fix."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ async def test_client_used_from_another_threads_run_says_where_it_belongs(
                 trio.run(call, client)
 
         await trio.to_thread.run_sync(elsewhere)
-        assert (await client.submit("counter", b"x")).data == b"1"  # and is none the worse for it
+        assert (await client.submit("counter", b"x")).data == b"1"  # the client still works
 
 
 async def test_client_used_from_a_thread_without_a_run_says_how_to_call_it() -> None:

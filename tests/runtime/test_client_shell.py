@@ -1,4 +1,4 @@
-"""The async client: every request ends, once, and an outcome in doubt is never called a failure."""
+"""The trio client: each request completes once, and an unknown outcome is never a failure."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ async def test_read_without_a_quorum_is_refused_and_writes_are_never_called_fail
             await cluster.kill(*(node for node in cluster.file.urls if node != leader))
             with pytest.raises((paxos.OutcomeUnknown, paxos.RequestRefused)) as caught:
                 await client.submit(ledger_name, b"y")
-            # It left for a leader that had not noticed yet, so nobody can say.
+            # The leader received it before noticing the quorum loss, so the outcome is unknown.
             assert isinstance(caught.value, paxos.OutcomeUnknown)
             with pytest.raises(paxos.RequestRefused):
                 await client.read(ledger_name, b"count")
@@ -62,7 +62,7 @@ async def test_client_that_reaches_a_follower_first_finds_the_leader(
         await cluster.start()
         leader = await cluster.leader()
         for node, url in cluster.file.urls.items():
-            # It knows one URL only: the others it learns from whom it reaches.
+            # The client knows one URL, and learns the others from that node.
             async with paxos.open_client([url]) as client:
                 done = await client.submit(ledger_name, b"by %d" % node)
                 assert isinstance(done, Done)
@@ -206,7 +206,7 @@ async def test_cancelled_submit_returns_at_once_and_harms_no_other(
     memory_cluster: Any, ledger_name: str
 ) -> None:
     async with memory_cluster() as cluster, cluster.client(timeout=60) as client:
-        # Nobody runs yet, so that the first one cannot have left.
+        # No node runs yet, so these requests cannot have been sent.
         with trio.move_on_after(1) as scope:
             await client.submit(ledger_name, b"cancelled")
         assert scope.cancelled_caught

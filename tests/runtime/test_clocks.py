@@ -1,4 +1,4 @@
-"""What a machine slept, as its clocks tell it."""
+"""Measuring the time that the host was suspended."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The cluster file: what is written can be read, and what cannot be run is refused in words."""
+"""The cluster file: writing, parsing, validation errors and bootstrap."""
 
 from __future__ import annotations
 
@@ -175,7 +175,7 @@ def test_cluster_file_without_a_feature_has_the_first() -> None:
 
 
 def test_cluster_file_with_joined_nodes_has_them_beside_the_founding_ones() -> None:
-    # It listens where a founding node did, which has left; and order is not asked of anybody.
+    # It reuses the URL of a removed initial node, and the entries may be in any order.
     entry = replace(later_node(5), url="tcp://127.0.0.1:7001")
     text = cluster.dump(replace(three_nodes(), joined=(later_node(7), entry)))
     loaded = cluster.parse(text, PATH)
@@ -185,7 +185,7 @@ def test_cluster_file_with_joined_nodes_has_them_beside_the_founding_ones() -> N
     assert loaded.identity(5).incarnation == 105
     assert loaded.data_directory(5) == PATH.parent / "node-5"
     assert list(loaded.urls) == [1, 2, 3, 5, 7]
-    # Who founded the cluster stays what it was.
+    # The initial configuration is unchanged.
     assert loaded.configurations().at(1) == three_nodes().configurations().at(1)
     with pytest.raises(
         ClusterFileInvalid, match="no node 4; the file has nodes 1 to 3 and 5 and 7"

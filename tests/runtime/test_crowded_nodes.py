@@ -1,4 +1,4 @@
-"""Nodes with more clients than places, and clients that begin frames which never end."""
+"""A node's limits on client connections and on partial frames."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ async def one_node(
 
 
 def greeted(stack: ExitStack, url: str) -> socket.socket:
-    """Return a connection on which a client was welcomed; to be called in a thread."""
+    """Return a client connection after its handshake. Call this in a thread."""
     parts = urlsplit(url)
     sock = stack.enter_context(socket.create_connection((parts.hostname, parts.port), timeout=20))
     sock.sendall(wrap([handshake.encode(Hello("", Kind.CLIENT))]))
@@ -76,7 +76,7 @@ async def test_client_that_finds_no_place_at_the_leader_is_told_so(memory_cluste
         await cluster.start()
         leader = await cluster.leader()
         async with cluster.client() as watcher, trio.open_nursery() as nursery:
-            await watcher.submit("ledger", b"x")  # so it is at the leader that it watches
+            await watcher.submit("ledger", b"x")  # connects the watcher to the leader
             nursery.start_soon(watcher.watch_once, "ledger", b"1000")
             await trio.testing.wait_all_tasks_blocked()
             async with cluster.client(timeout=5) as client:
@@ -98,7 +98,7 @@ async def test_frames_that_never_end_are_bounded_over_all_clients_and_a_large_wr
             for sock in socks:
                 begun = b"\xc6" + (2_000_000).to_bytes(4, "big") + bytes(part)
                 await trio.to_thread.run_sync(sock.sendall, begun)
-            # Those that were silent for longest had to go.
+            # The connections that were idle for longest are evicted.
             for sock in socks[:3]:
                 assert await trio.to_thread.run_sync(_ended, sock)
             assert (await service.node_status(url))["connections"] <= bound // part + 1
@@ -173,5 +173,5 @@ def _ended(sock: socket.socket) -> bool:
         while sock.recv(65536):
             pass
     except ConnectionError:
-        pass  # closed with something on its way
+        pass  # closed with data in flight
     return True

@@ -1,4 +1,4 @@
-"""What becomes of a node that was removed: it hears of it, says so, and ends in order."""
+"""A removed node learns of its removal, reports it, and shuts down cleanly."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.runtime.test_members import Opened
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 WAIT_S = 100.0
-"""Of virtual time: the doubts of a node that hears no leader begin after five seconds or so."""
+"""Virtual time. A node without a leader starts to check for its removal after about 5 s."""
 
 FORGOTTEN_S = 2 * LEAVING_TIMEOUTS * Timing().election_timeout_s
 """By then the others do not talk to a removed node any more."""
@@ -69,7 +69,7 @@ async def test_node_removed_while_it_was_away_hears_of_it_when_it_comes_back(
         await years.cluster.start(node)
         removed = years.cluster.nodes.pop(node)
         await let_go(removed)
-        # What it knows by itself is older: it took nobody's word for anything else.
+        # Its own configuration is still the old one: it trusted its peers only about the removal.
         assert removed.status()["configuration"]["version"] < removed.status()["removed_by"]
 
 
@@ -88,7 +88,7 @@ async def test_removed_node_refuses_what_it_would_answer_from_the_past(
                     await client.read(ledger_name, b"all", level=level)
             with pytest.raises(paxos.RequestRefused, match="n3 was removed from the cluster"):
                 await client.watch_once(ledger_name, b"0")
-            # It shows the way to those who can answer.
+            # It redirects linearizable reads to the members.
             assert (await client.read(ledger_name, b"all")).data == b"before"
 
 
@@ -158,7 +158,7 @@ def test_status_of_another_node_says_a_removal_only_where_it_governs(
 
 
 class Standing:
-    """What the replica says of itself, as far as it matters here."""
+    """The fields of a replica's status that the watcher reads."""
 
     leader = 0
     removed = False

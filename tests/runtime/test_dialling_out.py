@@ -37,7 +37,7 @@ async def test_cluster_client_and_edge_need_nothing_but_the_proxy(
         )
         async with paxos.open_client([edge.url]) as near:
             assert (await near.config.get("site-7/fps")).value == "25"
-        # Who leads decides whether anybody dials node 3: of two nodes the later one dials.
+        # Node 3 is dialed only if it leads: between two nodes, the one with the higher ID dials.
         assert {"node.invalid:7001", "node.invalid:7002"} <= set(proxy.asked)
         assert "correct" not in repr(file) + repr(running.status())
     told = capfd.readouterr()

@@ -1,4 +1,4 @@
-"""An embedded node's client reaches its node in the process, with the outcomes of a socket."""
+"""An embedded node's client bypasses the socket, with the same outcomes."""
 
 from __future__ import annotations
 

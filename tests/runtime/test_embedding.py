@@ -1,4 +1,4 @@
-"""A node inside asyncio, trio and plain threads: ready, stopped, and never failing in silence."""
+"""Embedded nodes in asyncio, trio and threads: startup, shutdown and failure reporting."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ def file(short_lived_path: Path, free_ports: list[int]) -> ClusterFile:
 
 
 class Awaited:
-    """A blocking node or client whose methods can be awaited: so that one test fits every way."""
+    """Wraps a blocking node or client in awaitable methods, so that one test fits every flavor."""
 
     def __init__(self, blocking: Any) -> None:
         self._blocking = blocking
@@ -162,7 +162,7 @@ def test_read_with_a_bound_needs_no_connection_in_each_way(
 
 
 class Transfers(Fragile):
-    """Is inconsistent amid each command, and lets other threads run then."""
+    """Is inconsistent in the middle of each command, and yields to other threads there."""
 
     def __init__(self) -> None:
         super().__init__()

@@ -1,4 +1,4 @@
-"""A call that timed out names its request, and its client explains what became of that."""
+"""A timed-out call reports its request ID, and ``client.explain`` gives that request's state."""
 
 from __future__ import annotations
 

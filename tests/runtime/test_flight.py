@@ -1,4 +1,4 @@
-"""The flight recorder: what a node writes down, and how much of it stays."""
+"""The flight recorder: which events a node records, and how many it retains."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ async def test_node_writes_down_when_it_began_and_who_leads(short_lived_path: Pa
     for count in (1, 2):
         async with paxos.open_node(file, 1, machines={"ledger": Ledger()}) as node:
             with trio.fail_after(60):
-                while len(led()) < count:  # it is written down with the next heartbeat
+                while len(led()) < count:  # it is recorded with the next heartbeat
                     await node.client.submit("ledger", b"x")
     events = read_events(file.data_directory(1))
     began = [event for event in events if event["event"] == "began"]
@@ -39,7 +39,7 @@ def test_recorder_keeps_the_latest_events_in_two_files_of_bounded_size(tmp_path:
     recorder = FlightRecorder(tmp_path, bytes_max=1000)
     for number in range(500):
         recorder.note("event", number=number, path=tmp_path)
-    kept = list(tmp_path.iterdir())  # right after it was full, the latter alone
+    kept = list(tmp_path.iterdir())  # only one file just after a rotation
     assert {path.name for path in kept} <= {EVENTS_NAME, BEFORE_NAME}
     assert max(path.stat().st_size for path in kept) < 1300
     numbers = [event["number"] for event in read_events(tmp_path)]

@@ -1,4 +1,4 @@
-"""What a node says of state machines that raise, or that give each node another state."""
+"""How a node reports state machine exceptions and divergence."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.runtime.conftest import Ledger
 
 @pytest.fixture
 def lines():
-    """Set structlog up, and return what gives the events that were logged so far."""
+    """Configure structlog, and return a function that lists the events logged so far."""
     stream = io.StringIO()
     log_setup.configure("json", stream=stream)
     yield lambda: [json.loads(line) for line in stream.getvalue().splitlines()]
@@ -27,7 +27,7 @@ def lines():
 
 
 class Unlike(Ledger):
-    """From its third command on it answers as no other node does, like one that reads a clock."""
+    """Returns a node-specific result from its third command on, as if it read a clock."""
 
     def __init__(self, own: bytes) -> None:
         super().__init__()
@@ -53,7 +53,7 @@ class Unsaved(Ledger):
 
 
 class UnsavedLater(Ledger):
-    """Finds out when its snapshot is read."""
+    """Fails only when its snapshot is iterated."""
 
     def snapshot(self):
         yield b"chunk"

@@ -1,4 +1,4 @@
-"""Members that come and go: joined, promoted, removed, replaced, while clients go on."""
+"""Adding, promoting, removing and replacing members while clients keep working."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def following(before: Configuration, *members: Member) -> Configuration:
 
 
 async def until(condition: Callable[[], bool]) -> None:
-    """Wait until something holds that nobody tells: look again every now and then."""
+    """Poll until a condition holds."""
     while not condition():
         with trio.move_on_after(0.5):
             await trio.sleep_forever()
@@ -54,7 +54,7 @@ class Years:
         await self.client.reconfigure(following(await self.configuration(), *members))
 
     async def join(self, part: Part = Part.LEARNER) -> Member:
-        """Add a node as a learner, run it, and give it its part once it has caught up."""
+        """Add a node as a learner, run it, and give it its role once it has caught up."""
         before = await self.configuration()
         node = before.next_node
         name = self.file.nodes[0].url.removeprefix("memory://").rpartition("-")[0]
@@ -130,7 +130,7 @@ async def test_removed_node_may_be_wiped_at_once_and_is_told_why_it_is_refused(
     async with Opened(memory_cluster) as years:
         await years.client.submit(ledger_name, b"before")
         await years.join(Part.VOTER)
-        node = 3  # which dials the others when it comes back, and so hears what they say
+        node = 3  # it dials the others after its restart, and so receives their rejection
         await years.client.transfer_leader(node if leads else 1)
         await years.remove(node)
         await years.cluster.kill(node)
@@ -199,7 +199,7 @@ async def test_change_that_makes_no_sense_is_refused_with_the_reason(
         unreachable = Member(4, 99, Part.VOTER, "memory://nowhere")
         with pytest.raises(AdminRefused, match="4"):
             await years.client.reconfigure(following(latest, *latest.members, unreachable))
-        # And the cluster goes on.
+        # The cluster still works.
         assert (await years.client.submit(ledger_name, b"y")).data == b"2"
 
 

@@ -1,4 +1,4 @@
-"""Reads that any replica answers, and clients that prefer the one of their own site."""
+"""Routing of follower reads to the client's preferred replica."""
 
 from __future__ import annotations
 

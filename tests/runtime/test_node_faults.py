@@ -1,4 +1,4 @@
-"""What a node does when its disk, its peers, its clients or its configuration are bad."""
+"""A node's handling of disk faults, misbehaving peers and clients, and misconfiguration."""
 
 from __future__ import annotations
 
@@ -207,7 +207,7 @@ async def test_peer_that_sends_nonsense_is_cut_off_and_the_node_goes_on(
         hello = Hello(file.cluster, Kind.REPLICA, 3, file.node(3).incarnation, 9, 1, FEATURE)
         with Poller() as doorbell:
             channel = await transport_for(file.urls[1]).connect(file.urls[1], doorbell, nursery)
-            # A vote, then what only a client may say: the rest of the pass is not looked at.
+            # A peer message, then client-only ones: frames after the first invalid one are ignored.
             ask = codec.encode(StatusRequest(1))
             channel.send_nowait([handshake.encode(hello), codec.encode(CatchUp(0)), ask, ask])
             await frames_until_closed(channel, doorbell)
@@ -298,7 +298,7 @@ async def test_leader_that_leaves_in_the_middle_of_writing_loses_nothing_acknowl
 
 
 class Machine:
-    """Answers a command with itself; some commands are bad for it."""
+    """Echoes commands; two special commands make it raise."""
 
     def apply(self, command: bytes, at: Stamp) -> bytes:
         if command == b"divide":

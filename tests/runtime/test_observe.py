@@ -75,7 +75,7 @@ async def test_node_tells_what_happens_to_it(memory_cluster: Any) -> None:
         await cluster.start()
         leader = await cluster.leader()
         await cluster.kill(leader)
-        # Virtual time: long enough for another leader, and for the others to say so.
+        # Virtual time: long enough to elect another leader and log it.
         with trio.move_on_after(10):
             await trio.sleep_forever()
     lines = [json.loads(line) for line in stream.getvalue().splitlines()]
@@ -85,7 +85,7 @@ async def test_node_tells_what_happens_to_it(memory_cluster: Any) -> None:
 
 
 class FullDisk(io.StringIO):
-    """A file on a disk that is full until it has room again."""
+    """A stream that fails with ENOSPC while ``full`` is set."""
 
     full = True
 

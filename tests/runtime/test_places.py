@@ -1,4 +1,4 @@
-"""Places that are shared fairly between parties, and bytes likewise."""
+"""Connection quotas and the receive buffer budget are shared fairly between clients."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Bytes of commands and results as people see them: what they say, in one harmless line."""
+"""Formatting the bytes of commands and results as one readable, escaped line."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A program with a replica inside reads from that, and with ``max_age`` over no connection."""
+"""Bounded-staleness reads from an embedded replica, which need no connection."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 @asynccontextmanager
 async def three_programs(seed: int = 0) -> AsyncIterator[tuple[list[Any], Callable[..., None]]]:
-    """Yield their nodes, the leader first, and what cuts one off from the others, or none."""
+    """Yield the nodes, leader first, and a function that isolates one of them, or none."""
     file, network = paxos.memory_cluster(3, "n"), MemoryNetwork()
 
     def cut_off(node: Any = None) -> None:
@@ -130,4 +130,4 @@ async def test_no_answer_is_older_than_it_says_while_nodes_are_cut_off(seed: int
         return max((count for at, count in acknowledged if at < moment - 1e-5), default=0)
 
     assert all(count >= count_at(at - age) for at, age, count in answers)
-    assert any(count < count_at(at) for at, _, count in answers)  # or ages were never needed
+    assert any(count < count_at(at) for at, _, count in answers)  # some reads were stale

@@ -1,4 +1,4 @@
-"""Programs of a secure cluster: its file is all that they need, whichever way they call."""
+"""Clients, embedded nodes and edges take their TLS credentials from the cluster file."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ async def test_clients_of_two_secure_clusters_each_show_their_own_certificate(
             assert (await there.config.get("which")).value == "other"
         told = node.status()["certificate"]
         assert (told["name"], told["warning"]) == ("node 1", "")
-        # With the certificate of one cluster nobody gets into the other.
+        # One cluster's certificate gives no access to the other.
         mixed = replace(other, tls=one.tls, path=one.path)
         async with client_of(mixed, timeout=1) as stranger:
             with pytest.raises(

@@ -1,4 +1,4 @@
-"""The composition root: state machines by name, storage by kind, and the whole thing in a file."""
+"""``paxos.service``: loading state machines and storage, and running a node from its file."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ async def test_cluster_file_alone_is_enough_to_run_a_node(
             with pytest.raises(DirectoryInUse):
                 service.open_storage(file, 1)
             async with paxos.open_client(file.path) as client:
-                # Nonsense for that state machine: decided, applied, and answered all the same.
+                # An invalid command is still decided, applied and answered.
                 with pytest.raises(paxos.CommandFailed):
                     await client.submit("config", b"nonsense")
             assert node.applied_through >= round_

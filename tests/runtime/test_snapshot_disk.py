@@ -1,4 +1,4 @@
-"""Snapshots to disk: made in slices, named only once durable, fetched ones checked as a whole."""
+"""Saving snapshots incrementally and durably, and verifying downloaded ones."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ async def elapse(seconds: float) -> None:
 
 
 class Heard:
-    """Events that were told, and a way to wait for the next."""
+    """Collects reported events, and lets a test wait for the next."""
 
     def __init__(self) -> None:
         self._send, self._receive = trio.open_memory_channel[Event](100)
@@ -254,7 +254,7 @@ async def test_fetched_snapshot_with_a_flaw_is_spoilt_and_never_durable(flaw: st
 
 
 async def test_fetched_snapshot_that_newer_ones_have_displaced_meanwhile_is_not_told() -> None:
-    """This node has saved two of its own behind it: the fetched one is removed as it is named."""
+    """The node has saved two newer snapshots, so storage drops the fetched one on completion."""
     storage = loaded(MemoryStorage(IDENTITY))
     async with saving(storage) as (saver, heard):
         for through in (8, 9):
@@ -273,7 +273,7 @@ async def test_fetched_pieces_out_of_order_are_dropped_and_offset_0_begins_anew(
     name, data = encoded([b"x" * 30_000])
     first, second, third, *rest = pieces(name, data)
     async with fetching(storage) as (fetcher, heard):
-        # Of one that was given up; anew; a gap; twice the same; and then the rest.
+        # A chunk of an abandoned download, a restart, a gap, a duplicate, and then the rest.
         for piece in (second, first, second, first, *rest[-1:], second, second, third, *rest):
             fetcher.store(piece)
         assert isinstance(await heard.next(), SnapshotFetched)

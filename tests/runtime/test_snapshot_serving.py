@@ -1,4 +1,4 @@
-"""Serving snapshots: in pieces that suit a link, within a rate, to each fetcher in its turn."""
+"""Serving snapshots: adaptive chunk sizes, the rate limit, and fairness between fetchers."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Three nodes in one process, over every transport: what a user sees of a cluster."""
+"""End-to-end behavior of three nodes in one process, over every transport."""
 
 from __future__ import annotations
 

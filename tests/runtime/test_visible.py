@@ -1,4 +1,4 @@
-"""Texts of others, made harmless for where they are shown."""
+"""Escaping untrusted text for terminals, logs and pipes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The writer: what waits for a write leaves when it is durable, in order, never after a failure."""
+"""The log writer releases messages in order once their write is durable, never after a failure."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ ROOM = 1_000_000
 
 
 class ScriptedStorage:
-    """Remembers what was synced; syncs wait for a gate, and fail when told to."""
+    """Records synced batches. Each fsync waits for a gate, and fails on request."""
 
     identity = Identity("0" * 32, 1, 1)
     disk_bytes = 0
@@ -101,7 +101,7 @@ def released(sends: list[Send]) -> list[int]:
 
 
 class RungThread:
-    """A thread disk, and how often it rang."""
+    """A threaded disk, and a way to wait for its completion callback."""
 
     def __init__(self, storage: ScriptedStorage) -> None:
         self.rung = threading.Semaphore(0)
@@ -208,7 +208,7 @@ def test_writer_holds_back_a_sync_that_found_no_room_and_all_behind_it(threaded:
         assert not writer.outstanding
         assert not writer.can_write()
         assert write() == []
-    storage.room_bytes = ROOM  # it seemed so, and was taken again
+    storage.room_bytes = ROOM  # space looks free, but the next fsync fails again
     assert writer.can_write()
     assert write() == []
     assert not writer.can_write()

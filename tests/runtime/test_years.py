@@ -1,4 +1,4 @@
-"""A cluster over the years: snapshots, compaction, catch-up by snapshot, damage, and backups."""
+"""Snapshots in a running cluster: compaction, catch-up, repair of corruption, and backups."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ async def test_all_nodes_restarted_after_compaction_have_all_that_was_acknowledg
             await cluster.start()
             everything = (await client.read(ledger_name, b"all", timeout=30)).data.split()
             assert everything == commands(count)
-            # The session is in the snapshot: the client goes on in it.
+            # The snapshot includes the session, so the client continues to use it.
             assert (await client.submit(ledger_name, b"more")).data == b"%d" % (count + 1)
         await cluster.caught_up()
 

@@ -1,4 +1,4 @@
-"""Certificates for tests, made when they are needed: none that is stored can end."""
+"""Test certificates, generated on demand so that no stored one can expire."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ CLUSTER = "ab" * 16
 
 
 class Certificates:
-    """An authority, and files of what it issues."""
+    """A CA, and the files of the certificates that it issues."""
 
     def __init__(self, directory: Path, cluster: str = CLUSTER) -> None:
         pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")

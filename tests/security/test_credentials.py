@@ -1,4 +1,4 @@
-"""What a process shows of itself: checked at the start, and read again once it changes."""
+"""A process's TLS credentials: validated at startup, and reloaded when their files change."""
 
 from __future__ import annotations
 
@@ -113,7 +113,7 @@ def test_certificate_is_revoked_while_the_process_runs(certificates: Certificate
     serial = credentials._tls.value.own["serialNumber"]
     certificates.revoked.write_text(f"# who left\n{serial} client alice\n")
     assert credentials.own.fault == "its certificate was revoked"
-    # That the list is gone must not let anybody in again.
+    # Deleting the list must not undo a revocation.
     certificates.revoked.unlink()
     assert credentials.own.fault == "its certificate was revoked"
 

@@ -1,4 +1,4 @@
-"""Whom a certificate speaks for: one identity or none, whatever names stand in it."""
+"""Mapping the names in a certificate to at most one identity."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def test_name_that_another_authority_gave_means_what_the_cluster_file_says(
 ) -> None:
     assert str(judged(name)) == said
     assert str(judged(common=name[1])) == said
-    # The common name counts only where there is no other.
+    # The common name is used only if there is no alternative name.
     assert judged(("DNS", "other.example.com"), common=name[1]).fault
 
 

@@ -1,4 +1,4 @@
-"""``[tls]`` in a cluster file: what is written can be read, and what makes no sense is refused."""
+"""The ``[tls]`` table of a cluster file: round trip, validation and file paths."""
 
 from __future__ import annotations
 

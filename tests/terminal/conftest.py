@@ -1,4 +1,4 @@
-"""A cluster with something to show."""
+"""A cluster whose data contains terminal control sequences."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ FORGED = "one\nshow/z = forged"
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    """Three replicas whose keys and tasks hold texts that would act on a terminal."""
+    """Three replicas whose keys and tasks contain terminal control sequences."""
     directory = tmp_path_factory.mktemp("shown") / "cluster"
     with replicas(directory) as running:
         running.start(*running.nodes)

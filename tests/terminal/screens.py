@@ -1,7 +1,7 @@
-"""Commands on a pseudo-terminal, and the screen as the person in front of it sees it.
+"""Run commands on a pseudo-terminal and inspect the rendered screen.
 
-What a command sends goes through a terminal emulator, so a test reads lines and colours, and not
-escape sequences. The screen is tall enough that nothing ever leaves it at the top.
+Output goes through a terminal emulator, so a test reads lines and colors instead of escape
+sequences. The screen is tall enough that nothing scrolls off the top.
 """
 
 from __future__ import annotations
@@ -23,13 +23,13 @@ import pyte
 COLUMNS = 80
 ROWS = 400
 TIMEOUT_S = 60.0
-"""Guards against a hang on a machine that does much else."""
+"""Guards against a hang on a busy machine."""
 
 PLAIN = {"TERM": "dumb"}
 """The environment of a terminal that can do nothing but print."""
 
 COLOURLESS = {"NO_COLOR": "1"}
-"""The environment of a person who does not want colours."""
+"""The environment that disables colors."""
 
 UNSET = ("NO_COLOR", "FORCE_COLOR", "TTY_COMPATIBLE", "COLUMNS", "LINES", "PAXOS_CONFIG")
 
@@ -57,11 +57,11 @@ class Terminal:
 
     @property
     def unwrapped(self) -> str:
-        """The text with what the screen's edge broke put together again."""
+        """The text with wrapped lines joined."""
         return self.text.replace("\n", "")
 
     def colours(self, word: str) -> set[str]:
-        """Return the colours in which ``word`` stands on the screen, wherever it does."""
+        """Return the colors of every occurrence of ``word`` on the screen."""
         found = set()
         for row, line in enumerate(self._screen.display):
             at = line.find(word)
@@ -71,7 +71,7 @@ class Terminal:
         return found
 
     def read_until(self, text: str) -> None:
-        """Read until ``text`` stands on the screen."""
+        """Read until ``text`` appears on the screen."""
         deadline = time.monotonic() + TIMEOUT_S
         while text not in self.text:
             assert self._read(deadline), f"it ended without {text!r}:\n{self.text}"
@@ -84,7 +84,7 @@ class Terminal:
         return self.process.wait(TIMEOUT_S)
 
     def interrupt(self) -> int:
-        """Do what Ctrl-C does, and then the same."""
+        """Send SIGINT as Ctrl-C does, and return the exit status."""
         os.killpg(self.process.pid, signal.SIGINT)
         return self.end()
 
@@ -94,7 +94,7 @@ class Terminal:
         assert ready, f"nothing comes and it does not end:\n{self.text}"
         try:
             sent = os.read(self._master, 65536)
-        except OSError:  # how Linux says that nobody has the other side open
+        except OSError:  # Linux raises this once the other side is closed
             return False
         self.sent += sent
         self._stream.feed(sent)
@@ -126,7 +126,7 @@ def on_terminal(*command: str, env: Mapping[str, str] | None = None) -> Iterator
 
 
 def shown(*arguments: str, env: Mapping[str, str] | None = None) -> Terminal:
-    """Run ``paxos`` on a terminal to its end, and return what stands on the screen then."""
+    """Run ``paxos`` on a terminal until it exits, and return the terminal."""
     with on_terminal(sys.executable, "-m", "paxos.cli", *arguments, env=env) as terminal:
         terminal.end()
         return terminal

@@ -1,4 +1,4 @@
-"""Every command that draws, as it is seen on 80 columns."""
+"""The output of each command on an 80-column terminal."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.terminal.screens import COLOURLESS, COLUMNS, PLAIN, on_terminal, show
 pytestmark = pytest.mark.processes
 
 OBEYED = re.compile(rb"\x1b\[31mred|\x1b\]0;|\x07|\xe2\x80\xae|\xc2\x9b")
-"""What a user's text would do to the terminal."""
+"""Control sequences from user data that must never reach the terminal."""
 
 KINDS = {"colours": {}, "no colours": COLOURLESS, "dumb": PLAIN}
 

@@ -1,4 +1,4 @@
-"""The demo where people begin with it: on a terminal of 80 columns, of every kind."""
+"""The demo on 80-column terminals with various colors and encodings."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the tests of transports share."""
+"""Shared fixtures of the transport tests."""
 
 from __future__ import annotations
 
@@ -11,5 +11,5 @@ from tests.runtime.conftest import pytest_pyfunc_call as pytest_pyfunc_call
 
 @pytest.fixture
 def autojump_clock() -> MockClock:
-    """A clock on which nobody waits: it jumps to the next deadline when all tasks wait."""
+    """A virtual clock that jumps to the next deadline when all tasks are blocked."""
     return MockClock(autojump_threshold=0)

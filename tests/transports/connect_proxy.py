@@ -14,7 +14,7 @@ LOGIN = base64.b64encode(f"edge-7:{PASSWORD}".encode())
 
 
 class ConnectProxy:
-    """A small CONNECT proxy on loopback. It alone knows where the names of nodes lead."""
+    """A small CONNECT proxy on loopback. Only it can resolve the nodes' host names."""
 
     def __init__(self, port: int, places: dict[str, int], answer: bytes) -> None:
         self.url = f"http://edge-7:correct%20horse@127.0.0.1:{port}"
@@ -50,7 +50,7 @@ async def _carry(source: trio.SocketStream, sink: trio.SocketStream) -> None:
             await sink.send_all(data)
         await sink.send_eof()
     except (trio.BrokenResourceError, trio.ClosedResourceError):
-        pass  # one of them has left
+        pass  # one side has disconnected
 
 
 @asynccontextmanager

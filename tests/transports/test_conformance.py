@@ -1,4 +1,4 @@
-"""Every transport of ours against the suite that any third party's can run."""
+"""Every built-in transport against the public conformance suite."""
 
 from __future__ import annotations
 

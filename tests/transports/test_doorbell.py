@@ -1,4 +1,4 @@
-"""The doorbell: no ring is lost, whoever rings and whenever."""
+"""The poller never loses a wakeup, from any thread and at any time."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from paxos.transport import Channel
 
 
 class Silent:
-    """A channel that is only rung for."""
+    """A channel that is only used to identify wakeups."""
 
     remote = "nowhere"
     unsent_bytes = 0

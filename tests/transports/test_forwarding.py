@@ -1,4 +1,4 @@
-"""X-Forwarded-For counts from proxies that are named, and in it only what these added."""
+"""Only the X-Forwarded-For entries that trusted proxies added are used."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ CLIENT = "203.0.113.7"
         (["10.0.0.5"], "10.0.0.5:99", ["198.51.100.1", CLIENT], f"{CLIENT}:99"),
         # Two proxies, one behind the other.
         (["10.0.0.0/8"], "10.0.0.5:99", [f"{CLIENT}, 10.0.0.6"], f"{CLIENT}:99"),
-        # What is no address ends what is believed.
+        # An invalid entry ends the trusted part of the header.
         (["10.0.0.5"], "10.0.0.5:99", [f"{CLIENT}, unknown"], "10.0.0.5:99"),
         (["10.0.0.5"], "(gone)", [CLIENT], "(gone)"),
     ],

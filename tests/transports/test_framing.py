@@ -1,4 +1,4 @@
-"""Frames on a byte stream: whole whatever the pieces, and no byte makes it raise or grow."""
+"""Framing a byte stream: any split gives the same frames, and bad input uses bounded memory."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def cut_all(pieces: list[bytes], limit: int = SMALL) -> tuple[list[bytes], str]:
 
 @contextlib.contextmanager
 def traced() -> Iterator[Callable[[], int]]:
-    """Yields a function that tells the most memory held since, in bytes."""
+    """Yield a function that returns the peak memory use since entry, in bytes."""
     running = tracemalloc.is_tracing()
     if not running:
         tracemalloc.start()

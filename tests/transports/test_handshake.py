@@ -1,4 +1,4 @@
-"""The handshake: its bytes, who is refused and in which words, and what arbitrary bytes do."""
+"""The handshake: wire format, rejection reasons, and malformed input."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Impersonation on real connections: only a gateway names a caller, and only a client."""
+"""Impersonation on real connections: only a gateway may impersonate, and only a client."""
 
 from __future__ import annotations
 

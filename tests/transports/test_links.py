@@ -1,6 +1,6 @@
-"""Links: who is believed, what is dropped, and that connections come back by themselves.
+"""A node's connections: admission, send buffer limits, timeouts and reconnection.
 
-On a network in memory and virtual time, so that minutes of silence and backoff take no time.
+They run on an in-memory network and virtual time, so long timeouts and backoff take no time.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ CLIENT = Hello(CLUSTER, Kind.CLIENT)
 
 
 class Node:
-    """What a node does with its links, without a replica: it keeps what they say."""
+    """A connection manager without a replica. It records events and frames."""
 
     def __init__(
         self,
@@ -97,7 +97,7 @@ class Node:
 
     async def until(self, condition: Callable[[], object]) -> None:
         while not condition():
-            # Not everything that changes is worth a pass of the node: look again soon.
+            # Not every change wakes the node's event loop, so poll as well.
             with trio.move_on_after(0.01):
                 await self._passed.wait()
 
@@ -109,7 +109,7 @@ class Node:
 
 
 class Stranger:
-    """One raw channel to a node, in the hands of the test."""
+    """A raw channel to a node, driven by the test."""
 
     def __init__(self, channel: Channel, bell: Poller) -> None:
         self.channel = channel
@@ -203,7 +203,7 @@ async def elapse(seconds: float) -> None:
 
 
 async def keep_talking(one: Node, other: Node) -> None:
-    """As heartbeats do, nodes 1 and 2 to each other."""
+    """Send frames between nodes 1 and 2, as heartbeats do."""
     while one.links.send(2, [b"still here"]) and other.links.send(1, [b"still here"]):
         await elapse(0.1)
 
@@ -292,7 +292,7 @@ def test_link_that_is_cut_and_healed_connects_again_soon() -> None:
 
 @pytest.fixture
 def attempts(monkeypatch: pytest.MonkeyPatch) -> list[float]:
-    """When anybody tried to connect to anybody."""
+    """The times of all connection attempts."""
     times: list[float] = []
     connect = MemoryNetwork.connect
 
@@ -462,7 +462,7 @@ def test_newer_connection_of_the_same_process_replaces_the_older() -> None:
     in_world(test)
 
 
-# --- strangers ------------------------------------------------------------------------------------
+# --- invalid handshakes and frames --------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -554,7 +554,7 @@ def test_channel_rejected_by_the_codec_is_closed_and_counted() -> None:
     in_world(test)
 
 
-# --- where a url leads ----------------------------------------------------------------------------
+# --- dialing ------------------------------------------------------------------------------------
 
 
 def test_url_that_leads_to_another_node_is_told_on_the_dialling_side() -> None:
@@ -628,7 +628,7 @@ def test_frames_that_came_before_the_dialler_knew_the_channel_are_not_overlooked
         self: MemoryTransport, url: str, doorbell: Poller, nursery: trio.Nursery
     ) -> Channel:
         channel = await connect(self, url, doorbell, nursery)
-        # As with a WebSocket, whose tasks run before the caller does: its ring goes to nobody.
+        # As with a WebSocket, whose tasks run before the caller does: the wakeup is missed.
         await elapse(1)
         return channel
 
@@ -728,7 +728,7 @@ def test_channel_that_closes_while_it_is_sent_to_is_reported_once() -> None:
         await peer.welcome()
         await client.welcome()
         await one.until_event(PeerUp(V3), ClientUp(1))
-        # In this very pass, before the node has heard of the cut.
+        # In the same event loop iteration, before the node notices the partition.
         world.network.cut("n1", "peer")
         world.network.cut("n1", "client")
         assert not one.links.send(3, [b"x"])

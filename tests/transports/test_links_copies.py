@@ -1,4 +1,4 @@
-"""Handshakes between nodes of which one is an older copy of itself, or has other settings."""
+"""Handshakes with a node whose data directory was rolled back, or whose settings differ."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def test_older_copy_that_dials_who_knows_refuses_the_answer_and_says_why() -> No
             await world._nursery.start(node.run)
         await copy.until_event(WentBack(V1, END))
         assert PeerUp(V1) not in copy.events
-        # It was let in before it had read the answer; what it says then is its refusal alone.
+        # It was admitted before it read the response, and then sends only its rejection.
         await other.until(lambda: other.frames)
         assert WENT_BACK.encode() in other.frames[0][1]
 

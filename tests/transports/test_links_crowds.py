@@ -1,4 +1,4 @@
-"""More clients than a node has places for: who gets in, who makes room, and what the log says."""
+"""Client connection limits: admission, eviction and logging."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def logged() -> Iterator[list[Any]]:
 
 
 async def crowded(world: World, busy: bool = False) -> tuple[Node, list[Stranger]]:
-    """Return a node all of whose places are taken, and by whom."""
+    """Return a node at its connection limit, and its clients."""
     one = await world.node(1, options=NodeOptions(clients_max=FULL))
     clients = [await world.stranger() for _ in range(FULL)]
     for client in clients:
@@ -133,7 +133,7 @@ def test_busy_client_of_whoever_has_most_places_makes_room_for_another_address()
             greedy = await world.stranger(name=f"greedy:{number}")
             greedy.say(CLIENT)
             await greedy.welcome()
-        # One gives way to each newcomer until all have as many.
+        # Each new address evicts one connection, until all addresses have equal shares.
         for name in ("honest:1", "other:1"):
             newcomer = await world.stranger(name=name)
             newcomer.say(CLIENT)

@@ -1,4 +1,4 @@
-"""Links whose members come and go: who is dialled, who is taken in, who is refused, and how."""
+"""Peer connections during membership changes: dialing, admission and rejection."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ def test_stranger_with_an_id_that_may_be_new_is_taken_in_where_members_change() 
         assert (await joiner.welcome()).node == 1
         await one.until_event(PeerUp(V4))
         assert one.link(4).connected
-        # In another life than the configuration says, once there is one that names it.
+        # It is disconnected once a configuration lists it with another incarnation.
         one.links.follow({**MEMBERS, 4: Member("memory://n4", 999)}, 5)
         await one.until_event(PeerDown(V4))
 

@@ -1,4 +1,4 @@
-"""The network within a process: names, and links that tests cut."""
+"""The in-memory network: names and partitions."""
 
 from __future__ import annotations
 

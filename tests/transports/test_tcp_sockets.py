@@ -1,4 +1,4 @@
-"""TCP where the other end is a plain socket: strangers, resets, and what a pass costs."""
+"""The TCP transport against raw sockets: invalid input, resets and system call counts."""
 
 from __future__ import annotations
 
@@ -149,7 +149,7 @@ class _Failing:
 
 
 class _Counting:
-    """A socket that counts the calls that cost."""
+    """A socket that records its method calls."""
 
     def __init__(self, sock: socket.socket) -> None:
         self._sock = sock
@@ -194,7 +194,7 @@ def test_remainder_of_many_sends_leaves_in_order() -> None:
                 await there.bell.wait(trio.current_time() + 0.001)
             assert bytes(received) == stream
             assert channel.unsent_bytes == 0
-            # A socket with room that is still watched for room would wake the node for ever.
+            # A writable socket that is still polled for writing would wake the node forever.
             key = there.bell._selector.get_key(channel._sock)  # type: ignore[attr-defined]
             assert key.events == selectors.EVENT_READ
             channel.close()
@@ -271,7 +271,7 @@ def test_connection_to_a_machine_that_may_vanish_is_probed() -> None:
             assert sock.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
             assert sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE) == 30
             assert sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
-            # Probes do not run while data is on its way.
+            # Keepalive probes are not sent while data is in flight.
             assert sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT) == 60_000
             channel.close()
 

@@ -1,6 +1,6 @@
-"""Encrypted transports where one side is not who it must be: both sides are told, nobody suffers.
+"""TLS authentication failures: both sides get the reason, and other connections keep working.
 
-The same for TLS over TCP and for WebSocket.
+The tests cover TLS over TCP and secure WebSocket.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ def scheme(request: pytest.FixtureRequest) -> str:
 
 
 class Log:
-    """What the log is told of who was refused."""
+    """Records the reasons of logged connection rejections."""
 
     def __init__(self) -> None:
         self.told: list[str] = []
@@ -84,7 +84,7 @@ def log(monkeypatch: pytest.MonkeyPatch) -> Log:
 
 
 class Nobody:
-    """Shows no certificate, and takes any."""
+    """Credentials that present no certificate and accept any."""
 
     def __init__(self, like: Credentials) -> None:
         self._like = like
@@ -108,7 +108,7 @@ def transport(scheme: str, credentials: Any) -> Transport:
 
 
 class Side:
-    """A doorbell that is answered all the time, as a node does, and what came by it."""
+    """A poller that is served continuously, as in a node, and what it received."""
 
     def __init__(self, bell: Poller, nursery: trio.Nursery) -> None:
         self.bell = bell
@@ -154,7 +154,7 @@ class Side:
         return self._came.pop(channel)
 
     async def end(self, channel: Channel) -> ChannelClosed:
-        """Return how a channel said that it is closed."""
+        """Wait for a channel to close, and return its error."""
         error = await self.until(lambda: self._ends.get(channel))
         assert isinstance(error, ChannelClosed)
         return error
@@ -173,7 +173,7 @@ async def sides(scheme: str, credentials: Any) -> AsyncGenerator[tuple[Side, Sid
 
 
 async def refused(near: Side, scheme: str, credentials: Any, url: str) -> str:
-    """Dial, and return what the dialler is told; it may believe for a moment that it is in."""
+    """Dial, and return the dialer's error. The connection may briefly appear to succeed."""
     try:
         return str(await near.end(await near.dial(scheme, credentials, url)))
     except TransportError as error:
@@ -181,7 +181,7 @@ async def refused(near: Side, scheme: str, credentials: Any, url: str) -> str:
 
 
 async def still_serves(far: Side, near: Side, scheme: str, credentials: Any) -> None:
-    """Expect that somebody with a sound certificate gets through."""
+    """Assert that a client with a valid certificate is served."""
     here = await near.dial(scheme, credentials, far.url)
     there = await far.next()
     here.send_nowait([b"sound"])
@@ -346,7 +346,7 @@ def test_half_a_handshake_holds_a_place_for_seconds_only(
                 for each in (silent, half):
                     each.settimeout(5)
                     assert await trio.to_thread.run_sync(each.recv, 100) == b""
-            monkeypatch.undo()  # a sound one may take longer where much else is going on
+            monkeypatch.undo()  # a valid handshake may take longer on a busy machine
             await still_serves(far, near, scheme, sound)
 
     in_trio(test)
@@ -390,7 +390,7 @@ def test_garbage_behind_the_handshake_ends_that_connection_only(certificates: Ce
 
 
 def test_frames_in_pieces_of_any_size_arrive_whole(certificates: Certificates) -> None:
-    """Records are cut anywhere on their way; what is left of one waits for the rest."""
+    """TLS records can be split anywhere in transit; a partial one is buffered."""
     sound = certificates.credentials()
     frames = [bytes([number]) * size for number, size in enumerate((0, 1, 5_000, 20_000, 70_000))]
 
@@ -549,7 +549,7 @@ def test_address_whose_handshakes_failed_too_often_is_not_heard_until_some_are_f
             if sys.platform == "linux":  # which has all of 127.*
                 other = socket.create_connection(where, source_address=("127.0.0.2", 0))
                 with other:
-                    other.sendall(b"GET / HTTP/1.1\r\n\r\n")  # is told that this is no TLS
+                    other.sendall(b"GET / HTTP/1.1\r\n\r\n")  # gets the "requires TLS" response
                     assert await trio.to_thread.run_sync(other.recv, 100)
             monkeypatch.setattr(accept_queue, "FAILURE_DECAY_PER_S", 1e9)
             await still_serves(far, near, scheme, sound)
@@ -569,7 +569,7 @@ def test_address_with_failed_handshakes_has_its_unfinished_ones_counted_too(
         async with sides(scheme, sound) as (far, near):
             where = ("127.0.0.1", int(far.url.rpartition(":")[2]))
             with socket.create_connection(where) as failing:
-                failing.sendall(b"nonsense")  # it is there before the connection is taken
+                failing.sendall(b"nonsense")  # it arrives before the connection is accepted
                 assert await log.heard("unrecognized protocol")
             with socket.create_connection(where), socket.create_connection(where):
                 await refused(near, scheme, sound, far.url)

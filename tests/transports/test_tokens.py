@@ -1,4 +1,4 @@
-"""Tokens on real connections: shown in place of a certificate, to nodes only, until revoked."""
+"""Token authentication on real connections: sent only to nodes, and valid until revoked."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def log(monkeypatch: pytest.MonkeyPatch) -> Log:
 
 
 def knowing(certificates: Certificates) -> Credentials:
-    """Return a node's credentials, whose cluster has a token of ci."""
+    """Return the credentials of a node that accepts a token for the client ci."""
     node = certificates.credentials()
     node.tokens = {hash_of(TOKEN): "ci"}
     return node
@@ -123,7 +123,7 @@ def test_who_shows_neither_certificate_nor_token_is_refused_either_way(
             await near.end(here)
             assert await log.heard("unknown client: peer presented no certificate")
             node.tokens = {}
-            # Without tokens nobody gets so far: the handshake itself wants a certificate.
+            # In a cluster without tokens, the TLS handshake itself requires a certificate.
             told = await refused(near, scheme, nobody, far.url)
             assert "peer requires a certificate, but none was presented" in told
 

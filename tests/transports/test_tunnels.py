@@ -1,4 +1,4 @@
-"""Dialling out through an HTTP proxy: whole, and without a word of its password anywhere."""
+"""Dialing through an HTTP CONNECT proxy, whose password never appears in errors."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Unix sockets: the suite of all transports, and the file that stands for one."""
+"""Unix sockets: the transport conformance suite, and handling of the socket file."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class TestUnix(TransportSuite):
 
     @trio_test
     async def test_url_without_sense_is_refused_by_name(self):
-        """In place of the suite's: a path without a host makes sense here."""
+        """Overrides the suite's test, because a path without a host is valid here."""
         for url in ("nonsense", "unix://", "unix://edge.sock", "unix://host:1"):
             with pytest.raises(TransportError, match=f"'{url}' is not a url like"):
                 await listen(url)

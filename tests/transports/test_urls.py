@@ -1,4 +1,4 @@
-"""URLs: which transport they find, and what a person is told when they find none."""
+"""Selecting a transport by URL scheme, and parsing addresses."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""WebSocket where the other end is no paxos node: it is closed, and nobody else notices."""
+"""The WebSocket transport with invalid peers, origin checks and close timeouts."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ class Listening:
                     return frames, error
 
     async def still_serves(self) -> None:
-        """A sound connection can be made and used."""
+        """Assert that a valid connection can be opened and used."""
         self.accepted.clear()
         async with trio.open_nursery() as nursery:
             near = await WebSocketTransport().connect(self.url, self.bell, nursery)

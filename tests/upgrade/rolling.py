@@ -1,7 +1,7 @@
-"""A cluster of which some processes run the release before and some this one, and a load on it.
+"""A cluster under load whose nodes run either an older release or this tree.
 
-The release before runs from its unpacked wheel, as ``python -m paxos.cli serve``, like this one.
-Waits are for what the cluster itself tells: a number of acknowledged writes, or a status.
+The older release runs ``python -m paxos.cli serve`` from its unpacked wheel. Tests wait for a
+number of acknowledged writes, or for a status.
 """
 
 from __future__ import annotations
@@ -33,11 +33,10 @@ from tests.golden import release
 NODES = (1, 2, 3)
 WRITERS = 3
 WAIT_S = 60.0
-"""Guards against a hang on a machine that does much else; nothing is promised about it."""
+"""Only guards against a hang on a busy machine; it is not a guarantee."""
 
 PAUSE_S = 0.01
-"""Between two writes of one writer: the load is there to be lost or not, and leaves the machine's
-time to nodes that start."""
+"""Between one writer's writes. The load only detects loss, and leaves CPU for starting nodes."""
 
 LOOK_AGAIN_S = 0.05
 
@@ -69,7 +68,7 @@ async def write(config, key):
 
 trio.run(write, *sys.argv[1:])
 """
-"""A client of the release before, which tells each write that was acknowledged to it."""
+"""A client of the older release, which prints each acknowledged write."""
 
 Fields = dict[str, Any]
 
@@ -84,7 +83,7 @@ class Acknowledged:
 
 
 class Load:
-    """Writers that never stop, and what they were told."""
+    """Continuous writers, and their acknowledged writes."""
 
     def __init__(self, store: EdgeConfigClient, old: Path, config: Path) -> None:
         self._store = store
@@ -144,7 +143,7 @@ class Load:
             self._more.notify_all()
 
     async def go_on_before(self, writes: int) -> None:
-        """Wait until the client of the release before got so many more writes acknowledged."""
+        """Wait for ``writes`` more acknowledged writes of the older release's client."""
         wanted = self._before.value + writes
         with trio.fail_after(WAIT_S):
             async with self._more:
@@ -166,7 +165,7 @@ class Load:
             item = (await self._store.get(each.key)).item
             found = 0 if item is None else int(item.value)
             assert found >= least, each
-            # What the other client was told may still be on its way here.
+            # The other client's output may not have arrived yet.
             assert found <= each.attempted or each is self._before, each
 
 
@@ -175,10 +174,10 @@ class Rolling:
     """The processes of one cluster.
 
     Attributes:
-        old: The release before, unpacked.
+        old: The older release, unpacked.
         config: The cluster file that it wrote; all nodes read it, whatever they run.
-        logs: The directory of what nodes say on standard error.
-        new: Nodes that run this release; the others run the one before.
+        logs: The directory of the nodes' standard error.
+        new: Nodes that run this release; the others run the older one.
     """
 
     old: Path
@@ -203,24 +202,24 @@ class Rolling:
         await self.processes.start(node)
 
     async def go_back(self, node: int) -> None:
-        """Stop a node, and start it again with the release before."""
+        """Restart a node with the older release."""
         assert await self.processes.stop(node) == 0
         self.new.remove(node)
         await self.processes.start(node)
 
     async def step(self, writes: int = 30) -> None:
-        """Let the load go on over what was just done, and read it all."""
+        """Wait for more writes, then verify all keys."""
         await self.load.go_on(writes)
         await self.load.go_on_before(3)
         await self.load.check()
 
     async def statuses(self) -> dict[int, Fields]:
-        """Return what each node that answers says of itself."""
+        """Return the status of each reachable node."""
         answers = await self.client.status()
         return {each["node"]: each for each in answers.values() if "node" in each}
 
     async def wait_statuses(self, holds: Callable[[dict[int, Fields]], bool], what: str) -> None:
-        """Ask all nodes until what they say together holds."""
+        """Poll all nodes until their statuses satisfy ``holds``."""
         seen: dict[int, Fields] = {}
         with trio.move_on_after(WAIT_S):
             while True:
@@ -231,7 +230,7 @@ class Rolling:
         raise AssertionError(f"after {WAIT_S:g} s still not: {what}; {seen}")
 
     def log(self, node: int) -> str:
-        """Return what a node said on standard error."""
+        """Return a node's standard error."""
         return (self.logs / f"node-{node}.log").read_text(encoding="utf-8")
 
     async def leader(self) -> int:
@@ -247,7 +246,7 @@ class Rolling:
         return found.pop()
 
     async def make_leader_new(self) -> None:
-        """Let a node of this release lead, while those of the one before follow."""
+        """Make an upgraded node the leader of nodes that run the older release."""
         while (leader := await self.leader()) not in self.new:
             assert await self.processes.stop(leader) == 0
             await self.load.go_on(1)
@@ -273,7 +272,7 @@ class Rolling:
 
         await self.wait_statuses(equal, "all nodes hold the same state")
         await self.load.check()
-        # Neither release ever said to the other what it does not understand.
+        # Neither release sent a frame that the other could not decode.
         assert not [node for node in NODES if "bad frame" in self.log(node)]
 
 
@@ -283,13 +282,13 @@ def in_release(old: Path, command: Sequence[str]) -> list[str]:
 
 
 async def pause(seconds: float) -> None:
-    """Leave the machine to the processes of the cluster for a while: nothing here waits for it."""
+    """Yield the CPU to the cluster's processes. No test depends on the duration."""
     with trio.move_on_after(seconds):
         await trio.sleep_forever()
 
 
 async def raise_feature(rolling: Rolling) -> None:
-    """Ask for the highest feature that this release understands."""
+    """Raise the feature level to the highest that this release supports."""
     latest = (await rolling.client.governing()).configuration
     wanted = replace(latest, version=latest.version + 1, feature=FEATURE)
     await rolling.client.reconfigure(wanted)
@@ -313,13 +312,13 @@ def found_by_release_before(
     secure: bool = False,
     machines: Sequence[str] = (),
 ) -> Rolling:
-    """Have the release before found a cluster of three.
+    """Bootstrap a three-node cluster with an older release.
 
     Args:
-        tmp_path: Where all of it goes.
-        old: The release before, unpacked.
-        storage: What keeps the logs.
-        feature: That of the cluster; the first is that of a file that names none.
+        tmp_path: The directory for the cluster and its logs.
+        old: The older release, unpacked.
+        storage: The storage backend.
+        feature: The feature level. For level 1, the cluster file omits the key.
         entries: How often a snapshot is taken.
         secure: Whether it uses mutual TLS.
         machines: Additional state machines, each as ``NAME=module:factory``.

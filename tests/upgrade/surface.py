@@ -1,6 +1,6 @@
 """What programs and scripts can call: functions with their arguments, commands with their flags.
 
-As a program it prints that as JSON, of whichever release stands first on the module path.
+As a program, it prints these as JSON for the first release on the module path.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ MODULES = {
     "jepsen_like": """harness history report report.facts checkers.linearizability
         checkers.state_machines workload.base workload.registers""",
 }
-"""Those that the release's manual or examples name, the roles, the ports and their adapters."""
+"""The modules in the release's manual or examples, the roles, the interfaces and their adapters."""
 
 
 def arguments(function):
-    """Return the names of those that can be given by place, of all, and of those that must be."""
+    """Return the names of the positional, all, and the required parameters."""
     every = inspect.signature(function).parameters.values()
     named = [each for each in every if each.kind not in (each.VAR_POSITIONAL, each.VAR_KEYWORD)]
     if function.__name__ == "__new__":

@@ -1,4 +1,4 @@
-"""The release before, started on what this one wrote: it refuses in words, and harms nothing."""
+"""A downgrade after the feature level was raised fails with a clear error and loses no data."""
 
 from __future__ import annotations
 
@@ -27,15 +27,15 @@ pytestmark = [pytest.mark.processes, pytest.mark.slow]
 
 
 START_WHAT_WROTE_IT = "start the version that wrote it"
-"""The words of the release before."""
+"""The older release's error text."""
 
 
 KEPT_OUT = f"but the cluster requires level {FEATURE}: upgrade it"
-"""What one of this release says to one before it."""
+"""The error that this release sends to an older peer."""
 
 
 def fingerprint(directory: Path) -> dict[str, str]:
-    """Return the digest of every file of a data directory that says anything."""
+    """Return the digest of each file in a data directory, except lock and temporary files."""
     return {
         path.name: hashlib.blake2b(path.read_bytes()).hexdigest()
         for path in sorted(directory.iterdir())
@@ -44,7 +44,7 @@ def fingerprint(directory: Path) -> dict[str, str]:
 
 
 async def start_release_before(rolling: Rolling, node: int) -> str:
-    """Stop a node, start the release before in its place, and return how it refuses."""
+    """Restart a node with the older release, and return its startup error."""
     assert await rolling.processes.stop(node) == 0
     directory = rolling.config.parent / f"node-{node}"
     before = fingerprint(directory)
@@ -58,14 +58,14 @@ async def start_release_before(rolling: Rolling, node: int) -> str:
 
 
 async def outlast(rolling: Rolling, node: int) -> None:
-    """Run the release before on a log from before the raise, and see it kept out of the cluster."""
+    """Run the older release on a log from before the upgrade, and check that peers reject it."""
     rolling.new.remove(node)
     await rolling.processes.start(node)
-    # The side that is dialled says so; the other passes it on.
+    # The accepting side rejects it; the dialing side logs the same reason.
     with trio.fail_after(WAIT_S):
         while not any(KEPT_OUT in rolling.log(each) for each in NODES):
             await rolling.step(10)
-    # A peer that dials it is there for a moment, until it has read who answers.
+    # A peer that dials it is connected briefly, until it has read the handshake response.
     with trio.fail_after(WAIT_S):
         while (seen := (await rolling.statuses())[node])["peers"]:
             await rolling.step(1)

@@ -1,4 +1,4 @@
-"""Released clients and edges beside what only etcd clients can write, and the reverse pairing."""
+"""Released clients and edges with keys that only etcd clients write, and the reverse pairing."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Every call and command line that the release took is still taken: its wheel says which."""
+"""Every call and command line that a released wheel accepts is still accepted."""
 
 from __future__ import annotations
 

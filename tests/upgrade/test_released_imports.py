@@ -1,4 +1,4 @@
-"""What programs written against the release import is there, wherever it has moved to since.
+"""Released import paths still work, wherever their names have moved.
 
 The names are those of the release's manual and examples, and what one needs to handle the errors
 that its manual names.

@@ -1,4 +1,4 @@
-"""The release before and this one side by side: rolled node by node, and raised at the end."""
+"""A rolling upgrade from 0.2.0 under load, followed by raising the feature level."""
 
 from __future__ import annotations
 
@@ -32,12 +32,12 @@ def test_cluster_rolled_from_the_release_before_serves_throughout_and_is_raised_
             await rolling.leader()
             await rolling.upgrade(3)
             await rolling.step()
-            # This one leads two of the release before.
+            # The upgraded node leads two nodes of the older release.
             await rolling.make_leader_new()
             await rolling.step()
             with pytest.raises(AdminRefused, match="feature version"):
                 await raise_feature(rolling)
-            # There and back again: nothing was written that the release before does not know.
+            # A rollback works: nothing was written that the older release cannot read.
             await rolling.go_back(3)
             await rolling.step()
             for node in (3, 1, 2):
