@@ -135,7 +135,7 @@ def _warn_of_unix_sockets(target: ClusterFile | Sequence[str]) -> None:
             logger().warning(
                 "NOT AUTHENTICATED: the gateway's port bypasses the file permissions of a socket",
                 url=url,
-                advice="every user who can reach the port can use the socket; see docs/security.md",
+                advice="every user who can reach the port can use the socket; see docs/etcd.md",
             )
 
 

@@ -47,7 +47,7 @@ READY = '{"event":"ready"...'
 
 
 class ShownOtherwise(AssertionError):
-    """A command did not do what the page says; the text has the line and both outputs."""
+    """A command's result differs from the page. The message has the line and both outputs."""
 
 
 class Console:
@@ -57,7 +57,7 @@ class Console:
         directory: The home directory of the session.
         state: A directory for what is carried over from command to command.
         start: Where the session begins.
-        variables: Added to the environment, or put in the place of what it has.
+        variables: Environment variables to add or override.
     """
 
     def __init__(
@@ -86,7 +86,7 @@ class Console:
         """Run commands in order.
 
         Raises:
-            ShownOtherwise: One failed, or its output is not the one that is shown.
+            ShownOtherwise: A command failed, or its output differs from the page.
         """
         for command, following in zip(commands, [*commands[1:], None], strict=True):
             if command.text.startswith("make "):
@@ -111,10 +111,10 @@ class Console:
         self._run(Command(line, f"python {program}", ()), may_fail=False)
 
     def close(self) -> None:
-        """Compare what is left of background output, and end every process.
+        """Compare the remaining background output, and stop every process.
 
         Raises:
-            ShownOtherwise: A background command did not show what it should.
+            ShownOtherwise: A background command's output differs from the page.
         """
         try:
             for command, process in self._owed:
@@ -215,9 +215,9 @@ def console(directory: Path, *, from_nothing: bool = False) -> Iterator[Console]
     """Open a session in ``directory``.
 
     Args:
-        directory: An empty one.
+        directory: An empty directory.
         from_nothing: Begin in a clone of this tree, with nothing installed. Otherwise ``paxos`` is
-            at hand, and the examples as in the tree.
+            installed, and ``examples`` links to the examples of this tree.
     """
     home, state = directory / "home", directory / "state"
     home.mkdir()
@@ -242,10 +242,10 @@ def _difference(command: Command, printed: str) -> str:
 
 
 def check_goals(command: Command) -> None:
-    """Check that the Makefile has each goal of a ``make`` line, which is not run: it runs us.
+    """Check that the targets of a ``make`` line exist. Running them would recurse into pytest.
 
     Raises:
-        ShownOtherwise: There is no such goal.
+        ShownOtherwise: A target does not exist.
     """
     makefile = (ROOT / "Makefile").read_text(encoding="utf-8")
     goals = [word for word in command.text.split("#")[0].split()[1:] if "=" not in word]
@@ -259,7 +259,7 @@ def _killed_after(process: subprocess.Popen[str], seconds: float) -> Iterator[No
     """Kill the process and its children if the block takes longer: its pipes then close."""
 
     def kill() -> None:
-        # Gone by itself a moment ago is as good.
+        # The process may have just exited.
         with suppress(ProcessLookupError):
             os.killpg(process.pid, signal.SIGKILL)
 

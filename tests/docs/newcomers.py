@@ -1,7 +1,7 @@
-"""The machine of somebody who has only Python, git, a package index and a clone of this tree.
+"""A new user's environment: only Python, git, a package index and a clone of this tree.
 
-The pages of ``FROM_NOTHING`` install the package by their own lines, so their session must not find
-it before: neither on PATH nor as a module of the directory that it works in.
+The pages in ``FROM_NOTHING`` install the package themselves, so their session must not find it
+earlier, either on PATH or in the working directory.
 """
 
 from __future__ import annotations
@@ -14,14 +14,14 @@ from pathlib import Path
 
 from tests.docs.pages import ROOT, Command
 
-FROM_NOTHING = ("README.md", "docs/quickstart.md", "docs/tutorial.md")
+FROM_NOTHING = ("README.md", "docs/install.md", "docs/tutorial.md")
 PACKAGE = "multipaxos"
 
 _REACHES_THE_INDEX = ("PIP_", "SSL_", "HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY", "ALL_PROXY")
 
 
 def clone_into(home: Path) -> Path:
-    """Return a clone of this tree in ``home``: committed as it stands, without what git ignores."""
+    """Return a clone of this tree in ``home``, with uncommitted changes but no ignored files."""
     clone = home / PACKAGE
     nobody = ["-c", "user.name=tests", "-c", "user.email=tests@example.org", "-c", "gc.auto=0"]
     for step in (
@@ -56,10 +56,10 @@ def environment(programs: Path) -> dict[str, str]:
     }
     return reach | {
         "PATH": os.pathsep.join([str(programs), *others]),
-        # Compile what is imported, when it is, and not all of matplotlib. False means: do not.
+        # Skip byte-compilation at install time. pip reads "false" here as "do not compile".
         "PIP_NO_COMPILE": "false",
         "PYTHONDONTWRITEBYTECODE": "",
-        # The session stands in the clone, and must use what it installed.
+        # The session runs in the clone, but must import the installed package.
         "PYTHONSAFEPATH": "1",
         # Where pip keeps its cache and its settings: the session has a home of its own.
         "XDG_CACHE_HOME": os.environ.get("XDG_CACHE_HOME") or str(Path.home() / ".cache"),
@@ -68,10 +68,10 @@ def environment(programs: Path) -> dict[str, str]:
 
 
 def each_installing(commands: list[Command]) -> list[Command]:
-    """Return the commands with each ``pip install`` made to install: it finds the package gone.
+    """Return the commands, with an uninstall before and a smoke test after each ``pip install``.
 
-    pip leaves a release alone that has the number of the one to install, so the second line of a
-    page would pass whatever it says. After each, ``paxos`` must answer.
+    pip skips a version that is already installed, so a page's second install command would
+    otherwise always pass.
     """
     proven: list[Command] = []
     for command in commands:
@@ -85,7 +85,7 @@ def each_installing(commands: list[Command]) -> list[Command]:
 
 
 def index_answers(directory: Path) -> bool:
-    """Whether pip can get a package here, asked with one that every installation needs."""
+    """Return whether pip can download the build back end from a package index."""
     pip = [sys.executable, "-m", "pip", "--retries", "0", "--timeout", "15"]
     asked = subprocess.run(
         [*pip, "download", "--quiet", "--no-deps", "--dest", str(directory), "hatchling"],

@@ -1,11 +1,11 @@
-"""Reads a documentation page: its fenced blocks, and what stands beside them for the tests.
+"""The parser for documentation pages: fenced blocks and their test directives.
 
-The convention (CONTRIBUTING.md, "Documentation that is run"): every block has a language. Commands
+The convention (CONTRIBUTING.md, "Documentation"): every block has a language. Commands
 are ``console`` blocks, programs ``python`` blocks, and all of them are run, in order, unless a
 comment in front of the block gives a reason not to. Comments are ``<!-- key: value -->``:
 
 - ``not run: REASON``: the block is shown only.
-- ``file: PATH``: the block is that file's content; what runs the file runs the block.
+- ``file: PATH``: the block is an excerpt of that file, which another test runs.
 - ``setup: COMMAND``: not shown to the reader, but run like a ``$ COMMAND`` at this place.
 """
 
@@ -23,7 +23,7 @@ _KEYS = frozenset({"file", "not run", "setup"})
 
 
 class PageInvalid(Exception):
-    """A page breaks the convention; the text has the place."""
+    """A page breaks the convention; the message has the line number."""
 
 
 @dataclass(frozen=True)
@@ -67,7 +67,7 @@ def blocks_of(text: str) -> list[Block]:
     """Return the blocks of one page in order.
 
     Raises:
-        PageInvalid: A fence that is not closed, no language, or a comment nobody understands.
+        PageInvalid: A block is unclosed or has no language, or a directive is invalid.
     """
     blocks: list[Block] = []
     comments: dict[str, str] = {}
@@ -126,7 +126,7 @@ def commands_of(block: Block) -> list[Command]:
 
 
 def shows(output: tuple[str, ...], actual: str) -> bool:
-    """Whether ``actual`` is what is shown: ``...`` in a line is any text, alone any lines."""
+    """Return whether ``actual`` matches. ``...`` matches any text, or any lines if it is alone."""
     pattern = ""
     for line in output:
         if line.strip() == "...":

@@ -1,4 +1,4 @@
-"""docs/configuration.md against the code: every key with its default, and no key that is gone."""
+"""docs/configuration.md lists exactly the keys and defaults that the code has."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Every file in ``examples`` is a program that runs to its end by itself, in an empty directory."""
+"""Every program in ``examples`` runs to completion in an empty directory."""
 
 from __future__ import annotations
 

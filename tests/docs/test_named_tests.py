@@ -1,8 +1,8 @@
-"""What the documentation says is tested, is: every test it names exists.
+"""Every test that the manual names exists, and every section of the guarantees has a test.
 
-A page names a test in backticks, as ``tests/area/file.py::test_name`` or by the name alone. In
-``docs/guarantees.md`` every section that makes a promise names at least one; only below a heading
-that says "not promised" may it be silent.
+A page names a test in backticks, as ``tests/area/file.py::test_name`` or by the name alone. Each
+section of ``docs/guarantees.md``, except those under "Not promised", needs a section with the same
+title in ``docs/verification.md`` that names a test.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ import pytest
 from tests.docs.pages import ROOT, pages
 
 GUARANTEES = ROOT / "docs" / "guarantees.md"
+VERIFICATION = ROOT / "docs" / "verification.md"
 _DEFINED = re.compile(r"^ *(?:async )?def (test_\w+)", re.MULTILINE)
 _NAMED = re.compile(r"`(?:(?P<file>[\w./-]+\.py)::)?(?P<test>test_\w+)(?:\[[^`]*\])?`")
 
@@ -32,7 +33,7 @@ def _tests_of(path: Path) -> set[str]:
 
 
 def missing_tests(text: str, existing: dict[str, set[str]]) -> list[str]:
-    """Return every test that ``text`` names and that is not there."""
+    """Return every test that ``text`` names but that does not exist."""
     everywhere = set().union(*existing.values())
     return [
         named[0]
@@ -42,17 +43,22 @@ def missing_tests(text: str, existing: dict[str, set[str]]) -> list[str]:
     ]
 
 
-def unheld_sections(text: str) -> list[str]:
-    """Return the headings of sections that promise something and name no test for it."""
-    sections = re.split(r"^(#+ .*)$", text, flags=re.MULTILINE)[1:]
+def _sections(text: str) -> list[tuple[str, str]]:
+    parts = re.split(r"^(#+ .*)$", text, flags=re.MULTILINE)[1:]
+    return list(zip(parts[::2], parts[1::2], strict=True))
+
+
+def unheld_sections(guarantees: str, verification: str) -> list[str]:
+    """Return the headings in ``guarantees`` for which ``verification`` names no test."""
+    tested = {title.lstrip("#") for title, body in _sections(verification) if _NAMED.search(body)}
     unheld = []
     promised_not_at = 7
-    for heading, body in zip(sections[::2], sections[1::2], strict=True):
+    for heading, body in _sections(guarantees):
         level = len(heading) - len(heading.lstrip("#"))
         if level <= promised_not_at:
             promised_not_at = level if "not promised" in heading.lower() else 7
         silent = level == 1 or promised_not_at < 7 or not body.strip()
-        if not silent and not _NAMED.search(body):
+        if not silent and heading.lstrip("#") not in tested:
             unheld.append(heading)
     return unheld
 
@@ -64,8 +70,8 @@ def test_pages_that_name_tests_name_ones_that_exist(page: Path) -> None:
 
 def test_guarantees_section_by_section_are_held_by_tests() -> None:
     text = GUARANTEES.read_text(encoding="utf-8")
-    assert _NAMED.search(text)
-    assert unheld_sections(text) == []
+    assert "## Durability" in unheld_sections(text, "")
+    assert unheld_sections(text, VERIFICATION.read_text(encoding="utf-8")) == []
 
 
 def test_names_of_tests_that_are_missing_are_found() -> None:
@@ -79,8 +85,7 @@ def test_names_of_tests_that_are_missing_are_found() -> None:
 
 
 def test_sections_that_promise_without_a_test_are_found() -> None:
-    text = (
-        "# All\nintro\n## Held\n`test_a_b_c`\n## Loose\nwords\n## Not promised\n### Speed\nwords\n"
-    )
-    assert unheld_sections(text) == ["## Loose"]
-    assert unheld_sections(text + "## Later\nwords\n") == ["## Loose", "## Later"]
+    text = "# All\nintro\n## Held\nwords\n## Loose\nwords\n## Not promised\n### Speed\nwords\n"
+    tests = "### Held\n`test_a_b_c`\n### Loose\nwords\n"
+    assert unheld_sections(text, tests) == ["## Loose"]
+    assert unheld_sections(text + "## Later\nwords\n", tests) == ["## Loose", "## Later"]

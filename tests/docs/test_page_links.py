@@ -1,4 +1,4 @@
-"""Every link between pages leads to a file that exists, and to a heading that it has."""
+"""Every link between pages points to an existing file and heading."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def headings(text: str) -> set[str]:
 
 
 def dead_links(text: str, page: Path) -> list[str]:
-    """Return every link of a page that leads nowhere."""
+    """Return the broken links of a page."""
     dead = []
     for link in LINK.finditer(FENCED.sub("", text)):
         target = page.parent / link["path"] if link["path"] else page

@@ -1,6 +1,6 @@
-"""Every command and program on a documentation page is run, and shows what the page says.
+"""Every command and program in the manual runs, and prints the documented output.
 
-How a page is written so that this works stands in CONTRIBUTING.md, "Documentation that is run".
+"Documentation" in CONTRIBUTING.md describes the conventions.
 """
 
 from __future__ import annotations
@@ -17,14 +17,14 @@ from tests.docs.newcomers import FROM_NOTHING, each_installing, index_answers
 from tests.docs.pages import ROOT, Block, PageInvalid, blocks_of, commands_of, pages, shows
 
 SHOWN_ONLY = frozenset({"text", "mermaid", "diff"})
-"""Languages of blocks that are pictures or listings, and claim nothing that could be run."""
+"""Languages of diagrams and listings, which are not run."""
 
 
 def run_page(text: str, directory: Path, *, from_nothing: bool = False) -> None:
-    """Run one page's blocks in order; ``from_nothing`` where its own lines install ``paxos``.
+    """Run one page's blocks in order. Set ``from_nothing`` if the page installs ``paxos``.
 
     Raises:
-        ShownOtherwise: Something does not do what the page says.
+        ShownOtherwise: A block's result differs from the page.
         PageInvalid: The page breaks the convention.
     """
     with console(directory, from_nothing=from_nothing) as session:
