@@ -1,7 +1,7 @@
 """The project's source files as syntax trees, for the rules in this directory.
 
-Every rule is a function from a ``Source`` to offences, one text each, so that a test can run it
-over the tree (and expect none) and over a bad snippet (and expect one).
+Each rule maps a ``Source`` to a list of violation messages. A test runs it on the project,
+expecting none, and on a bad snippet, expecting one.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ EVERYTHING = (*PRODUCT, "tests", "benchmarks", "examples")
 
 @dataclass(frozen=True)
 class Source:
-    """One file. ``module`` is its dotted name, ``place`` what an offence calls it."""
+    """One file. ``module`` is its dotted name, ``place`` its label in violation messages."""
 
     module: str
     place: str
@@ -63,7 +63,7 @@ def functions(tree: ast.AST) -> Iterator[ast.FunctionDef | ast.AsyncFunctionDef]
 
 
 def dotted(node: ast.expr) -> str:
-    """Return ``a.b.c`` for a chain of names, the empty text for anything else."""
+    """Return ``a.b.c`` for a chain of names, or an empty string for anything else."""
     if isinstance(node, ast.Name):
         return node.id
     if isinstance(node, ast.Attribute):

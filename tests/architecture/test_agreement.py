@@ -1,7 +1,7 @@
-"""The line around agreement: why no write is lost can be read without what lies outside it.
+"""The safety-critical consensus modules can be understood without the rest of the core.
 
-``paxos.core.agreement`` and all that it needs know nothing of who leads, of state machines, clients
-or the making of snapshots. That is true of what they import, and of what that imports in turn.
+The agreement module and its transitive imports do not depend on leader election, state machines,
+clients or snapshot creation.
 """
 
 from __future__ import annotations

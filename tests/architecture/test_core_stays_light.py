@@ -1,8 +1,8 @@
-"""What importing the core drags in, seen from a process that has loaded nothing else.
+"""Importing the core in a fresh process loads no I/O or concurrency modules.
 
-The import contracts read what is written; this sees what happens, through the standard library's
-own imports too. The child runs without site, environment or user directory, and gets this tree and
-the installed distributions as its only path, so that an import that *could* succeed would.
+Unlike the static import rules, this also sees the standard library's own imports. The child process
+ignores site, the environment and the user directory. Its path has this tree and the installed
+distributions, so an unwanted import would succeed and be noticed.
 """
 
 from __future__ import annotations

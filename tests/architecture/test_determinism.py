@@ -1,12 +1,12 @@
-"""What must give the same answer everywhere may not name what differs (invariant I15).
+"""Static checks that deterministic packages use no source of nondeterminism (invariant I15).
 
-That is the core, the simulator and the state machines: no clock, no global randomness, no identity
-of objects, no hash of a text (PYTHONHASHSEED changes it), and no walk over a bare set, whose order
-is that of hashes. A generator passed in (``random.Random``) and ``sorted(...)`` are the ways out.
+The core, the simulator and the state machines may not use clocks, global randomness, object
+identity or string hashes (which depend on PYTHONHASHSEED), and may not iterate over a set in hash
+order. Use an injected ``random.Random`` and ``sorted(...)`` instead.
 
-The set rule is a heuristic on syntax: a value is a set if it is written as one, if the name, the
-attribute or the function it comes from is annotated as one in these packages, or if it is an
-operation on such. Membership, size, comparison and order-free reductions are free.
+The set rule is a syntactic heuristic. A value is a set if it is written as one, if its variable,
+attribute or function is annotated as one in these packages, or if it results from a set operation.
+Membership, size, comparison and order-independent reductions are allowed.
 """
 
 from __future__ import annotations
@@ -98,7 +98,7 @@ def is_set_type(annotation: ast.expr | None) -> bool:
 
 
 def set_offences(source: Source, names: SetNames) -> list[str]:
-    """Return every place where ``source`` walks over a set in the set's own order."""
+    """Return every place where ``source`` iterates over a set in hash order."""
     walker = _SetWalker(source, names)
     walker.walk_scope(source.tree)
     return walker.offences
@@ -113,7 +113,7 @@ def _own_nodes(scope: ast.AST) -> Iterator[ast.AST]:
 
 
 def _local_sets(scope: ast.AST, names: SetNames, outer: set[str]) -> set[str]:
-    """Return the names in one scope that stand for sets; those of ``outer`` shine through."""
+    """Return the names of sets in one scope, including those inherited from ``outer``."""
     local = set(outer)
     if isinstance(scope, ast.FunctionDef | ast.AsyncFunctionDef):
         arguments = scope.args
@@ -153,7 +153,7 @@ def _is_set(node: ast.expr, names: SetNames, local: set[str]) -> bool:
 
 
 class _SetWalker(ast.NodeVisitor):
-    """Finds walks over sets; knows, in each scope, which names stand for one."""
+    """Finds iteration over sets by tracking which names are sets in each scope."""
 
     def __init__(self, source: Source, names: SetNames) -> None:
         self.offences: list[str] = []
@@ -199,7 +199,7 @@ class _SetWalker(ast.NodeVisitor):
         self._reject_generators(node)
 
     def visit_Call(self, node: ast.Call) -> None:
-        """Let order-free reductions be; reject ``list(a_set)``, ``a_set.pop()``, ``join``."""
+        """Allow order-independent reductions; reject ``list(a_set)``, ``pop`` and ``join``."""
         name = node.func.attr if isinstance(node.func, ast.Attribute) else dotted(node.func)
         keyed = name in {"max", "min"} and any(each.arg == "key" for each in node.keywords)
         if name in ORDER_FREE and not keyed and isinstance(node.func, ast.Name):

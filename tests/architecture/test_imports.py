@@ -1,8 +1,8 @@
-"""Three lines that no import crosses.
+"""Import boundaries of the core, the state machines and the simulator.
 
-Around the core: it sees no clock, socket, disk or chance, so that a run repeats itself to the byte.
-Around the state machines: what a replica runs gives the same result on each of them. Around the
-simulator: it runs the product, and never waits for the real world.
+The core has no clock, socket, disk or randomness, so runs are exactly reproducible. State machines
+must give the same result on every replica. The simulator runs production code without waiting for
+real time or I/O.
 """
 
 from __future__ import annotations
@@ -26,12 +26,12 @@ class Line:
     """What the modules of one package may import.
 
     Attributes:
-        inside: The package that the line is drawn around.
+        inside: The package that the boundary applies to.
         ours: Modules of this project, each with everything below it.
-        others: Modules of the standard library and of others, or None for all of them.
-        refused: Modules that are refused nevertheless.
+        others: Standard library and third-party modules, or None to allow all.
+        refused: Modules that are always forbidden.
         value_types: Classes that may be imported by name from a refused module.
-        apart: Modules of the package for which the line does not hold.
+        apart: Modules of the package that are exempt.
     """
 
     inside: str
@@ -97,7 +97,7 @@ LINES = (
             *(f"datetime.{name}" for name in ("date", "datetime", "time", "timedelta", "timezone")),
             "uuid.UUID",
         ),
-        # The client's side of the task log: workers run beside a cluster, not in it.
+        # Workers are clients of the task log and do not run on replicas.
         apart=("statemachines.worker",),
     ),
     Line(
@@ -109,7 +109,7 @@ LINES = (
             "paxos.input",
             "paxos.storage",
             "paxos.testing.disk",
-            # It groups writes and looks at the room on disk: what a simulated log must go through.
+            # The simulated log must use the real group commit and free-space checks.
             "paxos.runtime.log_writer",
             "statemachines",
         ),
@@ -139,7 +139,7 @@ def imports(tree: ast.AST, *, typing_only: bool = False) -> Iterator[Import]:
 
 
 def import_offences(source: Source, line: Line) -> list[str]:
-    """Return what ``source`` imports across the line when it runs."""
+    """Return the runtime imports of ``source`` that cross the boundary."""
     return [
         source.offence(each.node, f"{source.module} may not import {each.name}")
         for each in imports(source.tree)
@@ -148,7 +148,7 @@ def import_offences(source: Source, line: Line) -> list[str]:
 
 
 def may_import(name: str, line: Line) -> bool:
-    """Whether a module within the line may import ``name``."""
+    """Whether a module inside the boundary may import ``name``."""
     top = name.partition(".")[0]
     if top in PRODUCT:
         return any(f"{name}.".startswith(f"{each}.") for each in line.ours)

@@ -1,11 +1,11 @@
-"""Safety that the shape of the code carries.
+"""Static checks of the protocol's safety rules.
 
-Acceptor and learner take no time: agreement cannot depend on clocks if they never see one. And a
-Prepare, a Promise or an Accepted is made only for the ``then`` of a Persist: durable before
-visible. The second rule follows a message through local names and through the functions that
-return one, to the Persist that carries it; what it cannot follow, it rejects.
+The acceptor and learner take no time arguments, so agreement cannot depend on clocks. A Prepare,
+Promise or Accepted is created only for the ``then`` of a Persist, so it is sent only after a
+durable write. This rule traces each message through local variables and return values to its
+Persist, and rejects what it cannot trace.
 
-An assert is gone under ``python -O``: in the product it may narrow a type, and guard nothing.
+``python -O`` removes asserts, so production code may use them only to narrow types.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ TIME_TYPES = frozenset({"Instant"})
 
 VOTES = frozenset({"Prepare", "Promise", "Accepted"})
 MAKERS = ("paxos.codec", "paxos.testing", "jepsen_like", "tests")
-"""Outside the core only these make votes: decoded from bytes, or to test with."""
+"""Outside the core, only the decoder and test code may create votes."""
 
 
 def time_offences(source: Source) -> list[str]:
@@ -105,7 +105,7 @@ class VoteFlow:
                 carriers.add(dotted(parent.func).partition(".")[0])
                 return True
             if isinstance(parent, ast.Call) and parent.func is child:
-                return True  # then.append(...): judged by what is appended
+                return True  # then.append(...): its argument is checked
             child = parent
         return False
 

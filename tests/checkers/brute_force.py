@@ -1,7 +1,7 @@
-"""A naive twin of the checker: tries every order. Its models are written anew, result and all.
+"""A brute-force linearizability checker that tries every order, with independent models.
 
-It shares no line with the product: states are plain lists and dictionaries, an operation is run and
-its answer compared, and what is open is found by comparing positions.
+It shares no code with the real checker. States are plain lists and dictionaries, each operation is
+executed to compare its result, and concurrency is derived from positions in the history.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 from jepsen_like.history import Entry
 
 NO = object()
-"""The answer of an operation that did not happen: no order may hold it."""
+"""The result of an operation that is impossible in the given state."""
 
 
 class Asked(NamedTuple):
@@ -89,7 +89,7 @@ def same(left: Any, right: Any) -> bool:
 
 
 def operations(history: Sequence[Entry]) -> dict[str | None, list[Asked]]:
-    """Return what was asked, by key. A ``fail`` did not happen."""
+    """Return the operations by key, without those that failed."""
     by_key: dict[str | None, list[Asked]] = {}
     for position, entry in enumerate(history):
         if entry.type != "invoke" or entry.process == "nemesis":
@@ -114,13 +114,13 @@ def is_linearizable(history: Sequence[Entry], model: str) -> bool:
 def _extends(
     left: tuple[Asked, ...], state: Any, apply: Callable[..., tuple[Any, Any]], model: str
 ) -> bool:
-    """Tell whether the operations that are left can follow in some order."""
+    """Return whether the remaining operations can be linearized."""
     if all(each.end is None for each in left):
         return True
     first_end = min(each.end for each in left if each.end is not None)
     for each in left:
         if each.begin > first_end:
-            continue  # another one was answered before this was asked
+            continue  # another operation completed before this one was invoked
         rest = tuple(other for other in left if other is not each)
         for after in _answers(each, state, apply, model):
             if _extends(rest, after, apply, model):
@@ -131,7 +131,7 @@ def _extends(
 def _answers(
     asked: Asked, state: Any, apply: Callable[..., tuple[Any, Any]], model: str
 ) -> list[Any]:
-    """Return the state after the operation, if it can be answered so; else nothing."""
+    """Return the state after the operation, or no state if its result is impossible."""
     after, answer = apply(state, asked.f, asked.argument)
     if answer is NO:
         return []

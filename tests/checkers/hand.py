@@ -1,4 +1,4 @@
-"""Histories by hand, one word for each entry."""
+"""A builder for test histories, with one call per entry."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from jepsen_like.history import Entry, EntryType
 
 
 class Hand:
-    """Writes a history down: ``invoke``, ``ok``, ``fail`` and ``info`` of a process."""
+    """Records the ``invoke``, ``ok``, ``fail`` and ``info`` entries of processes."""
 
     def __init__(self) -> None:
         self.history: list[Entry] = []
@@ -30,7 +30,7 @@ class Hand:
     def done(
         self, process: int, f: str, value: Any = None, result: Any = None, key: str | None = None
     ) -> Hand:
-        """Ask and be answered at once."""
+        """Record an invocation and its successful completion."""
         return self.invoke(process, f, value, key).ok(process, result)
 
     def _add(self, process: int, type_: EntryType, value: Any, error: str | None = None) -> Hand:

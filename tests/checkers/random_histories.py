@@ -1,7 +1,7 @@
-"""Small histories of every model: clients that really overlap, with answers that may be spoiled.
+"""Small random concurrent histories for every model, with optionally corrupted results.
 
-An object is run at a random moment between invoke and answer, so an unspoiled history is
-linearizable by construction.
+Each operation takes effect at a random moment between invocation and response, so an uncorrupted
+history is linearizable by construction.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ class Recording:
         self._token = 0
 
     def run(self, operations: int) -> list[Entry]:
-        """Ask so many operations, and return what was recorded."""
+        """Run the given number of operations and return the history."""
         while (operations and self._processes) or self._waiting:
             doing = self._rng.randrange(3)
             ready = [each for each in self._waiting if each[3]]

@@ -1,11 +1,10 @@
-"""Histories of every model: one of a sound object, and one of each fault that it may have.
+"""Generates, for every model, one correct history and one history per injected fault.
 
-A cluster of three copies is played on virtual time: a command reaches the object after a random
-delay, is applied to it, and to the other copies later; its answer takes another delay, or is lost.
-Clients ask the next thing when they were answered, and a client that got no answer in time comes
-back as a new process. The faults are those of real systems: ``stale`` answers reads from a copy
-that lags, ``lost`` forgets some writes that it answered, ``twice`` applies a command again whose
-first answer was slow, ``shared`` grants a lock that is held.
+Three replicas are simulated on virtual time. A command is applied after a random delay and
+replicated later; its response is delayed or lost. Each client has one request in flight, and
+becomes a new process after a timeout. The faults occur in real systems: ``stale`` reads from a
+lagging replica, ``lost`` drops acknowledged writes, ``twice`` applies a retried command again, and
+``shared`` grants a lock that is already held.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ FAULTS = {
     "queue": ("twice",),
     "mutex": ("shared",),
 }
-"""By model: the faults of which there is a history each."""
+"""The faults to inject, by model."""
 READS = frozenset({"read", "get"})
 MILLISECOND = 1_000_000
 
@@ -52,7 +51,7 @@ class Play:
         self._tokens = dict.fromkeys(self._keys, 0)
 
     def run(self, clients: int, operations: int) -> list[Entry]:
-        """Play until so many operations were begun and nothing is under way."""
+        """Run until all operations have been invoked and none is in flight."""
         self._left = operations
         for _ in range(clients):
             self._later(self._ask, 0)

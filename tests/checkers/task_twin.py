@@ -1,8 +1,8 @@
-"""A naive twin of the checker of task logs, and random histories for both.
+"""A brute-force reference for the task history checker, and random histories for both.
 
-``explains`` tries every order of a small history on a task log written anew, in which leases end
-and tasks die whenever that helps. It shares no line with the product. ``random_log_history`` lets
-several processes ask such a log at once, and then perhaps changes an answer.
+The reference tries every order of a small history on an independent task log model, in which leases
+expire and tasks die at any time. It shares no code with the real checker. ``random_log_history``
+runs concurrent processes on such a log and may then corrupt a response.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ class Asked(NamedTuple):
 
 
 def explains(history: Sequence[Entry]) -> bool:
-    """Tell whether some order that keeps to real time gives every answer."""
+    """Return whether some order consistent with real time produces every response."""
     return _extends(frozenset(_operations(history)), Log(), {})
 
 
@@ -102,7 +102,7 @@ def _extends(left: frozenset[Asked], log: Log, known: dict[Any, bool]) -> bool:
 
 
 def _by_itself(log: Log) -> Iterator[Log]:
-    """What may become of it unasked: each task is as it was, let go of, or dead."""
+    """Yield the spontaneous transitions: each task is unchanged, released or dead."""
     firsts, seconds = (
         [task]
         + ([task._replace(phase="open")] if task.phase in ("held", "over") else [])
@@ -118,7 +118,7 @@ def _by_itself(log: Log) -> Iterator[Log]:
 
 
 def _answers(asked: Asked, log: Log) -> list[Log]:
-    """Return what the log may be after the operation was answered so; nothing if it cannot be."""
+    """Return the possible logs after the operation, or none if its response is impossible."""
     value = dict(asked.value)
     answer = None if asked.answer is None else dict(asked.answer)
     if asked.f == "submit":
@@ -191,7 +191,7 @@ def _show(id_: str, task: One, answer: Any, log: Log) -> list[Log]:
 
 
 def random_log_history(rng: Random, operations: int) -> list[Entry]:
-    """Ask a correct log, three operations at a time; then perhaps change what it answered."""
+    """Run up to three concurrent operations on a correct log, then maybe corrupt a response."""
     log, history = Log(), []
     waiting: list[tuple[int, str, Any, Any]] = []  # process, f, value, answer
     free, begun, next_process = [0, 1, 2], 0, 3
@@ -234,7 +234,7 @@ def _draw(rng: Random, log: Log, submitted: set[str]) -> tuple[str, Any]:
 
 
 def _run(rng: Random, log: Log, f: str, value: Any) -> tuple[Log, Any]:
-    """Run one operation at once; now and then a lease ends before."""
+    """Apply one operation, sometimes after expiring a lease."""
     for id_, task in zip(IDS, log.tasks, strict=True):
         if task.phase == "held" and rng.random() < 0.15:
             log = log.put(id_, task._replace(phase="open"), log.revision + 1)
@@ -271,7 +271,7 @@ def _run(rng: Random, log: Log, f: str, value: Any) -> tuple[Log, Any]:
 
 
 def _changed(rng: Random, history: list[Entry]) -> list[Entry]:
-    """Change one answer, or let one come at another time."""
+    """Change the value or the time of one response."""
     ends = [at for at, entry in enumerate(history) if entry.type == "ok"]
     if not ends:
         return history

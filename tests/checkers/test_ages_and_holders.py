@@ -1,4 +1,4 @@
-"""Ages, outboxes, leases and elections: each wrong history beside the nearest one that is right."""
+"""The staleness, outbox, lease and election checkers, on similar valid and invalid histories."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``python -m jepsen_like check``: one line of JSON for each file, and how it exits."""
+"""The JSON output and exit status of ``python -m jepsen_like check``."""
 
 from __future__ import annotations
 

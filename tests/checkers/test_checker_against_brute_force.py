@@ -1,4 +1,4 @@
-"""The checker beside a naive twin that tries every order, on thousands of small histories."""
+"""The linearizability checker compared with brute force on thousands of small histories."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def history_of(model: str, seed: int) -> list[Entry]:
 
 @cache
 def can_be_explained(model: str, seed: int) -> bool:
-    """Say it by trying every order: the same for each test that asks."""
+    """Return the brute-force verdict, cached across tests."""
     return is_linearizable(history_of(model, seed), model)
 
 
@@ -40,7 +40,7 @@ def first_refuted(model: str, seed: int) -> int | None:
 
 
 EXACT = ("cas-register", "kv")
-"""Models whose searches never look ahead: each finds by itself where a history goes wrong."""
+"""Models without lookahead, whose search alone locates the first violation."""
 
 
 def recorded(history: list[Entry], model: str) -> tuple[Recorded, Table, Meter]:
@@ -51,7 +51,7 @@ def recorded(history: list[Entry], model: str) -> tuple[Recorded, Table, Meter]:
 
 
 def searched(history: list[Entry], model: str) -> int | None:
-    """Return where one search alone refutes a history, None if it explains it."""
+    """Return where depth-first search finds a violation, or None."""
     operations, table, meter = recorded(history, model)
     refuted = []
     for each in operations.keys.values():
@@ -67,7 +67,7 @@ def searched(history: list[Entry], model: str) -> int | None:
 
 
 def decided(history: list[Entry], model: str) -> bool | None:
-    """Return what is said without a search."""
+    """Return the verdict of the fast path."""
     operations, table, _ = recorded(history, model)
     decide = DECIDERS[type(table.model)]
     answers = [decide(spans_of(each, table)) for each in operations.keys.values()]
@@ -75,9 +75,9 @@ def decided(history: list[Entry], model: str) -> bool | None:
 
 
 def first_impossible(history: list[Entry], model: str) -> int | None:
-    """Return the last entry of the shortest beginning that is refuted, if one is.
+    """Return the last entry of the shortest prefix that is not linearizable, if any.
 
-    What failed is known not to have happened, and left out from the start.
+    Failed operations had no effect, so they are omitted from every prefix.
     """
     asked: dict[int | str, int] = {}
     failed = set()

@@ -1,7 +1,7 @@
-"""The mistakes a checker makes: for each a history that it would judge wrong.
+"""Edge cases of the linearizability checker.
 
-A checker that always says yes passes every history that is linearizable, so each of these fails if
-the mistake is made.
+Each test has a history on which a typical checker bug gives the wrong verdict. Linearizable
+histories alone would not catch a checker that accepts everything.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ def test_intervals_that_touch_are_concurrent() -> None:
 
 
 def test_intervals_that_touch_are_concurrent_to_a_search_too() -> None:
-    """A value that is written twice keeps the answer from being given without a search."""
+    """Writing a value twice disables the fast path."""
     hand = Hand().done(1, "write", 1).done(1, "write", 2)
     hand.invoke(1, "write", 1).invoke(2, "read").ok(1).ok(2, 2)
     assert verdict(hand, "cas-register") == "yes"
@@ -104,7 +104,7 @@ def test_value_that_python_takes_for_equal_is_another_one() -> None:
 
 
 def hard_history() -> list[Entry]:
-    """Return a queue's history that takes very long to decide: every value is there thrice."""
+    """Return a queue history that is very slow to check: every value occurs three times."""
     hand = Hand()
     for process in range(60):
         hand.invoke(process, "enqueue", process % 20)

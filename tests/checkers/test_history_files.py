@@ -1,4 +1,4 @@
-"""Reading and writing histories: the three formats, and what is said of a file that is none."""
+"""Reading and writing the three history formats, and the errors for invalid files."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Lines that are not in the order of time: sorted where that is certain, else refused."""
+"""Out-of-order history lines are sorted if the order is unambiguous, and rejected otherwise."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def test_lines_of_clients_joined_one_after_another_are_sorted_by_time(tmp_path: 
     assert file.lines == [1, 2, 5, 6, 3, 4]
     assert file.unsorted_line == 5
     result = check(file.entries, "kv")
-    assert result.verdict == "no"  # a stale read, which the order of the file explains
+    assert result.verdict == "no"  # a stale read that file order would hide
     assert read_history(path) == file.entries
 
 

@@ -1,4 +1,4 @@
-"""What Jepsen writes of a run is read as it is, in each form in which it writes it."""
+"""Parsing each history format that Jepsen writes."""
 
 from __future__ import annotations
 

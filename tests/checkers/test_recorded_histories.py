@@ -1,4 +1,4 @@
-"""Known histories: the project's own, and those of others where the environment names a folder."""
+"""Histories with known verdicts: generated ones, and third-party ones in PAXOS_HISTORIES."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The model that is made from a state machine, beside the one that is written for it."""
+"""Linearizability models that are derived from a state machine."""
 
 from __future__ import annotations
 

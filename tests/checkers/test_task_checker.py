@@ -1,4 +1,4 @@
-"""The checker of task logs on histories by hand: each rule refutes what breaks it."""
+"""Each rule of the task history checker, on small valid and invalid histories."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ SECOND = 1_000_000
 
 
 class Log(Hand):
-    """A task log as its clients see it, one operation after another unless told otherwise."""
+    """Builds a task history. Operations are sequential by default."""
 
     def registered(self, token: int = 1, node: str = "n1", until: int | None = None) -> Log:
         answer = {"registration": token} | ({} if until is None else {"until": until})
@@ -58,7 +58,7 @@ REFUSED = {"refused": "token 2 is no longer valid: ..."}
 
 
 def refuted(history: list[Entry]) -> str:
-    """Return why, and see that the answer it names is there."""
+    """Assert a violation at a valid entry and return its reason."""
     found = check_tasks(history)
     assert found.verdict == "no", found
     assert found.entry is not None
@@ -66,7 +66,7 @@ def refuted(history: list[Entry]) -> str:
     return found.reason
 
 
-# --- histories that a correct task log gives ------------------------------------------------------
+# --- valid histories ------------------------------------------------------------------------------
 
 
 def test_history_of_a_whole_life_of_tasks_is_explained() -> None:

@@ -1,4 +1,4 @@
-"""The checker of task logs beside a naive twin that tries every order of small histories."""
+"""The task history checker compared with brute force on small histories."""
 
 from __future__ import annotations
 
@@ -13,8 +13,10 @@ from jepsen_like.history import Entry
 from tests.checkers.task_twin import explains, random_log_history
 
 FOUND_SHARE_MIN = 0.9
-"""Of what trying every order refutes. What is let pass needs a revision that no change is left for:
-the checker does not count changes that nobody asked for."""
+"""The fraction of brute-force violations that the checker must detect.
+
+It does not count spontaneous changes, so it misses histories with too few revisions for them.
+"""
 
 
 @pytest.mark.slow
@@ -43,7 +45,7 @@ def test_order_of_claims_on_random_queues_is_that_of_sorting_again() -> None:
 
 
 def random_queue_history(rng: Random) -> tuple[list[Entry], bool]:
-    """Submit and claim for one node; return whether each claim took what stands first."""
+    """Submit and claim for one node; also return whether each claim took the queue's head."""
     history: list[Entry] = []
     queue: list[tuple[int, int, str]] = []
     revision, kept = 1, True

@@ -1,4 +1,4 @@
-"""Transactions and watches: one story that is true, and each way in which it can be a lie."""
+"""The transaction and watch checkers, on a valid history and on each kind of anomaly."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def watched(hand: Hand, process: int, after: int, through: int, *events: list[An
 
 
 def story() -> Hand:
-    """Return a true story of two writes, seen whole by a read and a watch."""
+    """Return a valid history of two writes, a read and a watch."""
     hand = wrote(Hand(), 1, 1, a=1, b=1)
     wrote(hand, 2, 3, a=2, b=None)
     read(hand, 3, 3, a=2, b=None)
@@ -179,7 +179,7 @@ def test_watches_that_told_nothing_show_nothing() -> None:
 
 
 def simulated(rng: Random, stale: bool) -> list[Entry]:
-    """Return a history of a real store of several keys, asked by clients that overlap."""
+    """Return a history of concurrent clients on a store with several keys."""
     hand, state, past = Hand(), dict[str, int](), dict[int, dict[str, int]]()
     revision, free, waiting = 0, [1, 2, 3, 4], dict[int, Any]()
     for number in range(1, 60):
@@ -209,7 +209,7 @@ def simulated(rng: Random, stale: bool) -> list[Entry]:
 
 
 def test_simulated_store_is_never_refuted_and_one_that_lags_mostly() -> None:
-    """One that lags may have been lucky: then its history has an explanation."""
+    """A stale store may produce a valid history by chance."""
     sound = [check_transactions(simulated(Random(n), stale=False)).verdict for n in range(40)]
     stale = [check_transactions(simulated(Random(n), stale=True)).verdict for n in range(40)]
     assert sound.count("no") == 0

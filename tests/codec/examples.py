@@ -1,4 +1,4 @@
-"""Messages and records to try: one fixed example of each type, and strategies for any at all."""
+"""One fixed example of each message and record type, and Hypothesis strategies for them."""
 
 from __future__ import annotations
 
@@ -111,7 +111,7 @@ MESSAGES: tuple[Message, ...] = (
 
 
 def _configuration() -> Configuration:
-    """Return three members of all parts, of which one and two decide."""
+    """Return two voters, a witness and a learner, with explicit majority quorums."""
     first, second, third = Voter(1, 101), Voter(2, 102), Voter(3, 103)
     members = (
         Member(*first, Part.VOTER, "tcp://a:1", 2),
@@ -150,7 +150,7 @@ MESSAGES_2: tuple[Message, ...] = (
     TakeSnapshot(4),
     AdminAnswer(4, Status.REFUSED, 41, "node 3 is down"),
 )
-"""What the second feature added: new messages, and old ones with what only it says."""
+"""The messages and fields that feature level 2 added."""
 
 RECORDS: tuple[Record, ...] = (
     PromisedRecord(_BALLOT),
@@ -172,7 +172,7 @@ MESSAGES_3: tuple[Message, ...] = (
     Heartbeat(300, _BALLOT, True, 41, log_end=_LOG_END),
     Heartbeat(300, _BALLOT, True, 41, NO_DIGEST, StateDigest(41, b"results"), LogEnd(1, b"p")),
 )
-"""What the third feature added."""
+"""The fields that feature level 3 added."""
 
 MESSAGES_AGES: tuple[Message, ...] = (
     BarrierRequest(300, _BALLOT),
@@ -180,10 +180,10 @@ MESSAGES_AGES: tuple[Message, ...] = (
     FreshRead(4, Level.LINEARIZABLE, "config", b"key", 41, 500_000),
     FreshAnswer(4, Status.DONE, 42, b"value", 1_700),
 )
-"""What it added for reads that any replica answers."""
+"""The follower read messages of feature level 3."""
 
 MESSAGES_4: tuple[Message, ...] = (FindRequest(4, 17, 42), GaveResults(8, b"digests!", 3, b"x"))
-"""What the fourth added."""
+"""The messages of feature level 4."""
 
 MESSAGES_6: tuple[Message, ...] = (
     Supports(True, (Support("inv", 1, 2, b"{}"),)),
@@ -213,7 +213,7 @@ RECORDS_CHAINED: tuple[Record, ...] = (
 )
 """Records of format 4, whose value names the timestamp that it follows."""
 
-# Small numbers often, and the borders of every width that msgpack has.
+# Mostly small numbers, plus the boundaries of each msgpack integer width.
 numbers = st.one_of(
     st.integers(0, 300),
     st.integers(0, INTEGER_MAX),
@@ -231,7 +231,7 @@ urls = st.sampled_from(["", "tcp://h:1", "x" * 512, "\u00e9" * 256])
 
 @st.composite
 def configurations(draw: st.DrawFn) -> Configuration:
-    """Any configuration that keeps the law, of up to nine members."""
+    """Generate a valid configuration of up to nine members."""
     nodes = sorted(
         draw(st.sets(st.integers(1, 300) | st.integers(1, 2**62), min_size=1, max_size=9))
     )
@@ -262,7 +262,7 @@ def configurations(draw: st.DrawFn) -> Configuration:
 
 @st.composite
 def rows_of_governing(draw: st.DrawFn) -> tuple[Governing, ...]:
-    """Configurations that follow one another."""
+    """Generate consecutive configurations."""
     found = draw(st.lists(configurations(), min_size=1, max_size=3))
     version, first = draw(st.integers(1, 2**62)), draw(st.integers(1, 2**62))
     governing = []
@@ -279,7 +279,7 @@ values = st.one_of(
     configurations().map(lambda each: Value(None, b"", Change(each))),
 )
 dated_values = st.builds(Value, numbers, blobs, st.none(), numbers)
-"""Of the third feature."""
+"""Values of feature level 3."""
 reports = st.builds(Report, positives, st.none() | ballots, values)
 results = st.builds(Result, numbers, st.sampled_from([*map(int, Status)]), numbers, blobs)
 statuses = st.sampled_from([*map(int, Status)])
@@ -311,7 +311,7 @@ promises = st.builds(
     rows(reports),
     ranges,
 )
-firsts = st.integers(1, INTEGER_MAX - 100)  # room for the numbers that follow
+firsts = st.integers(1, INTEGER_MAX - 100)  # headroom for the following numbers
 
 messages_1: st.SearchStrategy[Message] = st.one_of(
     st.builds(Prepare, ballots, numbers),
@@ -350,7 +350,7 @@ messages_1: st.SearchStrategy[Message] = st.one_of(
     st.builds(ReadAnswer, numbers, statuses, numbers, blobs),
     st.builds(StatusAnswer, numbers, blobs),
 )
-"""Of the types that the first feature has."""
+"""The message types of feature level 1."""
 
 log_ends = st.builds(LogEnd, positives, st.binary(min_size=1, max_size=16))
 
@@ -387,7 +387,7 @@ records_2: st.SearchStrategy[Record] = st.one_of(
     st.builds(DecidedRecord, positives, values),
     st.builds(WatermarkRecord, ballots, numbers),
 )
-"""Of the types that the first two features have."""
+"""The record types of feature levels 1 and 2."""
 
 records: st.SearchStrategy[Record] = st.one_of(
     records_2,

@@ -1,4 +1,4 @@
-"""The codec's naive twin: is a value what its class's annotations say, all the way down?"""
+"""Recursively checks that a decoded value matches its type annotations."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Batches: every replica reads the same submissions out of the same bytes, sound or not."""
+"""Batch decoding is deterministic for both valid and malformed submissions."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Configurations as bytes: one form each, and hostile bytes are refused without harm."""
+"""Configurations have one canonical encoding, and invalid input is rejected safely."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def test_row_of_configurations_after_a_round_trip_is_equal(
 
 
 def _judge(packed: bytes) -> None:
-    """Unpack: ConfigurationInvalid and nothing else, or what is packed as the same bytes."""
+    """Assert that unpacking raises ConfigurationInvalid or round-trips to the same bytes."""
     try:
         configuration = configuration_codec.unpack(packed)
     except ConfigurationInvalid:

@@ -1,6 +1,6 @@
-"""Format 1, byte by byte. A red test here means that old logs or other versions are not understood.
+"""Golden bytes of format 1. A failure means incompatibility with old logs or releases.
 
-A new format gets a new number and a table of its own; nothing in this file is ever edited to fit.
+Never edit the bytes: a new format gets a new number and its own table.
 """
 
 from __future__ import annotations

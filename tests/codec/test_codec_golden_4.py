@@ -1,6 +1,6 @@
-"""What feature 4 has added, byte by byte. A red test: other nodes or clients misunderstand.
+"""Golden bytes of feature level 4. A failure means incompatibility with nodes or clients.
 
-Nothing in this file is ever edited to fit: what a later feature adds gets a table of its own.
+Never edit the bytes: a later feature level gets its own table.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Values with a calendar, byte by byte. A red test: old logs or nodes are not understood.
+"""Golden bytes of calendar time. A failure means incompatibility with old logs or nodes.
 
-Nothing in this file is ever edited to fit: what a later feature adds gets a table of its own.
+Never edit the bytes: a later feature level gets its own table.
 """
 
 from __future__ import annotations

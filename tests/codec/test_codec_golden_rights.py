@@ -1,6 +1,6 @@
-"""What rights add to a log, byte by byte. A red test: old logs or nodes are not understood.
+"""Golden bytes of ACL log entries. A failure means incompatibility with old logs or nodes.
 
-Nothing in this file is ever edited to fit: what a later feature adds gets a table of its own.
+Never edit the bytes: a later feature level gets its own table.
 """
 
 from __future__ import annotations

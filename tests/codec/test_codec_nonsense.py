@@ -1,4 +1,4 @@
-"""The gate: whatever bytes come in, only ProtocolError comes out, and memory stays put."""
+"""Decoding malformed input raises only ProtocolError and uses bounded memory."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ FRAMES = [
 ENTRIES = [codec.encode_record(record) for record in (*RECORDS, *RECORDS_2, *RECORDS_3)]
 TAGS = sorted(codec.messages._DECODE)
 
-# Anything that msgpack can say, and then some: what a hostile peer would put behind a tag.
+# Arbitrary msgpack values, as a hostile peer might send after a tag.
 wire_scalars = st.one_of(
     st.none(),
     st.booleans(),
@@ -117,7 +117,7 @@ def test_decode_given_a_message_cut_short_raises_or_finds_fewer_items(
         found = codec.decode(cut)
     except ProtocolError:
         return
-    # A list's items stand one behind another: a cut between two of them cannot be seen.
+    # List items are concatenated, so truncation between two items is undetectable.
     listed = next(n for n in ("reports", "values", "commands", "results") if hasattr(found, n))
     fewer = getattr(found, listed)
     assert len(fewer) < len(getattr(message, listed))
@@ -168,9 +168,9 @@ def test_decode_given_nothing_says_so(decode: Callable[[bytes], object]) -> None
         decode(b"")
 
 
-B, V = (1, 2), (3, b"x")  # a ballot and a value as they should be
-C, D = configuration_codec.pack(SMALL_CONFIGURATION), bytes(16)  # so are a change and a digest
-R = struct.Struct(">QQ").pack  # slots in doubt
+B, V = (1, 2), (3, b"x")  # a valid ballot and value
+C, D = configuration_codec.pack(SMALL_CONFIGURATION), bytes(16)  # a valid change and digest
+R = struct.Struct(">QQ").pack  # a range of corrupt slots
 
 WRONG: dict[str, tuple[int, list[Any]]] = {
     "fields that are no array": (0x11, [7]),

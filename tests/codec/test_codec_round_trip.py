@@ -1,4 +1,4 @@
-"""What is encoded is decoded again as an equal value, of exactly the same types."""
+"""Messages and records round-trip to equal values of exactly the same types."""
 
 from __future__ import annotations
 

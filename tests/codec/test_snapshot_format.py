@@ -1,4 +1,4 @@
-"""Snapshots as bytes: back to what they were, in bounded pieces, and no damage passes."""
+"""The snapshot format: round trips, bounded piece sizes and corruption detection."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def test_snapshot_comes_back_as_it_was_wherever_its_bytes_are_cut(
     data = b"".join(encode(snapshot))
     back = read(len(data), lambda offset, length: data[offset : offset + min(length, width)])
     assert back.head == snapshot.head
-    for _ in range(2):  # each reading is a new one
+    for _ in range(2):  # the parts can be iterated repeatedly
         assert list(back.parts()) == [SnapshotPart(*part) for part in parts]
     cut = (data[at : at + width] for at in range(0, len(data), width))
     assert verify(cut) == snapshot.head
@@ -159,7 +159,7 @@ GOLDEN = bytes.fromhex(
     "6e650200000001e7987655620400000003e4e9ba5b74776f05000000106926797300000000000000"
     "080000000000000068"
 )
-"""``SMALL`` in format 1. A new form needs a new number, and this one must still be read."""
+"""``SMALL`` in format 1, which must stay readable. A new format needs a new number."""
 
 
 def test_format_1_is_written_and_read_as_ever() -> None:

@@ -1,4 +1,4 @@
-"""What the tests of membership share: a started cluster, and an administrator that asks."""
+"""Helpers that start a stepped cluster and request membership changes."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def started(**options: Any) -> tuple[Stepped, NodeId]:
 
 
 def voting(nodes: Iterable[NodeId], learners: Iterable[NodeId] = ()) -> Parts:
-    """These nodes vote, those learn."""
+    """Return the member roles for the given voters and learners."""
     return dict.fromkeys(nodes, Part.VOTER) | dict.fromkeys(learners, Part.LEARNER)
 
 
@@ -49,7 +49,7 @@ def ask(cluster: Stepped, parts: Parts, number: int = 1) -> Configuration:
 
 
 def change(cluster: Stepped, parts: Parts, seconds: float = 3.0) -> AdminAnswer:
-    """Carry out one change; return the answer."""
+    """Request a membership change and return the response."""
     before = len(cluster.admin_answers())
     ask(cluster, parts)
     end = cluster.now.monotonic + seconds
@@ -60,7 +60,7 @@ def change(cluster: Stepped, parts: Parts, seconds: float = 3.0) -> AdminAnswer:
 
 
 def done(cluster: Stepped, parts: Parts) -> AdminAnswer:
-    """Carry out one change that works."""
+    """Request a membership change and assert that it succeeds."""
     answer = change(cluster, parts)
     assert answer.status == Status.DONE, answer.text
     return answer

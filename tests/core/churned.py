@@ -1,7 +1,7 @@
-"""A stepped cluster that is watched: what the invariants of a changing membership say, every step.
+"""A stepped cluster that checks the membership invariants after every step.
 
-It keeps its own ledger, outside the product: the first value that was known decided for a slot, the
-configurations that follow from those values, and who accepted what durably.
+It keeps an independent ledger: the first value decided for each slot, the resulting configurations,
+and each voter's durable acceptances.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ class Churned(Stepped):
         self.truth = Configurations(self.founding, alpha)
         self.next_node = self.founding.next_node
 
-    # --- what is checked ---
+    # --- invariant checks ---
 
     def handle(self, node: NodeId, event: Event) -> None:
         super().handle(node, event)
@@ -59,7 +59,7 @@ class Churned(Stepped):
             held = replica.acceptor.held(slot)
             if held is not None and held.decided:
                 self._note_decided(slot, held.value)
-            else:  # only a snapshot tells it
+            else:  # known only from a snapshot
                 assert slot <= self.snapshots[node][0].through
         self.seen[node] = through
 
@@ -103,7 +103,7 @@ class Churned(Stepped):
             assert quorums.is_phase1(replica.proposer.promised), (slot, quorums)
 
     def check_configurations(self) -> None:
-        """All nodes that know what governs a slot agree on it."""
+        """Assert that all nodes agree on the active configuration of each slot."""
         for node, replica in self.replicas.items():
             for governing in replica.status(self.now).governing:
                 first, configuration = governing
@@ -111,10 +111,10 @@ class Churned(Stepped):
                     expected = self.truth.at(max(first, 1))
                     assert configuration == expected, (node, governing)
 
-    # --- what happens ---
+    # --- actions and faults ---
 
     def mess(self, seconds: float, lost: float, late: float, cut: frozenset[NodeId]) -> None:
-        """Let time pass while messages are lost, late, doubled and cut off from ``cut``."""
+        """Run with lost, delayed and duplicated messages, with ``cut`` partitioned off."""
         end = self.now.monotonic + seconds
         while self.now.monotonic < end:
             self.advance(0.02)
@@ -141,14 +141,14 @@ class Churned(Stepped):
         self.deliver(lambda each: each is transit)
 
     def some_change(self) -> None:
-        """Ask whoever leads for a random change."""
+        """Ask each leader for a random change."""
         for leader in self.leaders():
             wanted = self.some_configuration(self.configuration(leader))
             if wanted is not None:
                 self.ask(leader, Reconfigure(self.random.randrange(1000), wanted), client=50)
 
     def some_configuration(self, latest: Configuration) -> Configuration | None:
-        """Draw a configuration that could follow: members come, go and change their part."""
+        """Generate a successor configuration that adds, removes or changes members."""
         members = list(latest.members)
         if self.random.random() < 0.6 and self.next_node < 12:
             witness = self.random.random() < 0.3
@@ -178,7 +178,7 @@ class Churned(Stepped):
             return None
 
     def wipe_removed(self) -> None:
-        """Wipe whom a change that is done has removed: "done" says that one may."""
+        """Wipe the nodes removed by a completed change, which must be safe by then."""
         for answer in self.admin_answers()[self.answered :]:
             self.answered += 1
             if answer.status == Status.DONE:
@@ -202,14 +202,14 @@ class Churned(Stepped):
             self.sync(node)
 
     def revive(self) -> None:
-        """Start again whatever is down."""
+        """Restart all stopped nodes."""
         for node in sorted(self.down):
             self.start(node)
             self._check_decided(node)
         self.down.clear()
 
     def heal(self, seconds: float) -> None:
-        """Bring everything back, connect all with all, and let time pass without faults."""
+        """Restart and reconnect all nodes, then run without faults."""
         self.messages.clear()
         self.revive()
         self.sync_all()
@@ -221,7 +221,7 @@ class Churned(Stepped):
         self.check_configurations()
 
     def is_whole(self) -> bool:
-        """Whether there is one leader, which decides, and all members it knows of are equal."""
+        """Whether a single leader makes progress and all its members have the same state."""
         leaders = self.leaders()
         if len(leaders) != 1:
             return False
@@ -235,7 +235,7 @@ class Churned(Stepped):
         return through == {max(through)} and max(through) > before and len(digests) == 1
 
     def step(self, what: str) -> None:
-        """Do one of ``STEPS``, and let some time pass in disorder."""
+        """Execute one of ``STEPS``, then run briefly with network faults."""
         nodes = sorted(self.replicas)
         if what == "change":
             self.some_change()

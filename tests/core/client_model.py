@@ -1,9 +1,9 @@
-"""A tiny cluster for the pure client to be wrong about, and everything it must never be.
+"""A Hypothesis model of a faulty cluster that checks the invariants of the sans-I/O client.
 
-Three fake replicas share one log; at most one leads. Frames wait in both directions, connections
-break at any point, a leader that is replaced loses what it held or has it decided much later, the
-session table is too small, replicas refuse, go silent, answer twice, and send the client in
-circles. Each command names its token, so that what became of it can be looked up.
+Three fake replicas share one log, and at most one leads. Frames are delayed in both directions and
+connections break at any point. A deposed leader's proposals are lost or decided much later. The
+session table overflows, and replicas reject requests, stall, respond twice and redirect in loops.
+Each command contains its token, so its outcome can be looked up.
 """
 
 from __future__ import annotations
@@ -138,7 +138,7 @@ class ClientMachine(RuleBasedStateMachine):
     def begin(self, seed: int) -> None:
         self.client = self.client_class(URLS, Random(seed), OPTIONS)
 
-    # --- the shell ---
+    # --- the I/O layer ---
 
     def handle(self, event: ClientEvent) -> None:
         self.carry_out(self.client.handle(event, self.now))
@@ -207,13 +207,13 @@ class ClientMachine(RuleBasedStateMachine):
             assert self.client.seen_through >= outcome.slot
 
     def hang_up(self) -> None:
-        """The connection goes; what was on its way to the replica may arrive all the same."""
+        """Close the connection. Requests in flight may still reach the replica."""
         self.limbo += [each for each in self.inbox if isinstance(each, Submit | OpenSession)]
         self.pending = [(False, each) for _, each in self.pending]
         self.inbox, self.outbox, self.questions = [], [], {}
         self.here, self.up, self.mute = None, False, False
 
-    # --- what a program does ---
+    # --- application calls ---
 
     def allot(self, tokens: range, machine: str, long: bool) -> list[bytes]:
         tail = b"." * 30 if long else b""
@@ -260,7 +260,7 @@ class ClientMachine(RuleBasedStateMachine):
         if not self.over(token):
             self.cancelled.add(token)
 
-    # A walk in which every step may be a fault goes nowhere: these rules let things get done.
+    # A run in which every step may be a fault makes no progress, so these rules add some.
 
     @rule(steps=st.integers(1, 30))
     def progress(self, steps: int) -> None:
@@ -450,7 +450,7 @@ class ClientMachine(RuleBasedStateMachine):
             self.check_at_the_end()
 
     def heal(self) -> None:
-        """One replica leads and all work: everything must end soon."""
+        """Remove all faults and assert that every request completes soon."""
         self.change_leader(1, False)
         if self.mute:
             self.hang_up_silently()
@@ -489,7 +489,7 @@ class ClientMachine(RuleBasedStateMachine):
             self.pass_time(min(due, self.now + idle_s))
 
     def check_at_the_end(self) -> None:
-        # What is still on its way somewhere may be decided years later.
+        # A request that is still in flight may be decided arbitrarily late.
         for message in [each for _, each in self.pending] + self.limbo:
             self.decide(False, message)
         for token, outcome in self.outcomes.items():

@@ -1,7 +1,7 @@
-"""A leader's proposer before a cluster that takes its time: who waits how long, on virtual time.
+"""A virtual-time model that measures each client's queueing latency at the proposer.
 
-The cluster is a pipe. A slot is through after the time of a round trip, and never before what the
-slots ahead of it and its own commands cost to apply. Nothing depends on how fast the machine is.
+The cluster is a pipeline. A slot is decided after a round trip, but not before the earlier slots
+and its own commands are applied. The results do not depend on the host's speed.
 """
 
 from __future__ import annotations
@@ -20,21 +20,21 @@ from paxos.core.quorum import Quorums
 
 COMMAND_BYTES = 100
 COST_S = 15e-6
-"""What it takes to apply one command on the way to its answer, everywhere together."""
+"""The total processing time of one command."""
 WRITE_S = 3e-4
-"""Until the leader's own write of a slot is durable."""
+"""The latency of the leader's own durable write."""
 
 ME = Voter(1, 101)
 VOTERS = (ME, Voter(2, 102), Voter(3, 103))
 
 
 class Pipe:
-    """Clients that keep so many commands under way, in submissions of so many at most.
+    """Clients that each keep a fixed number of commands in flight.
 
     Args:
-        outstanding: Commands of each client.
-        round_trip_s: Of an idle cluster.
-        submission_commands: The most in one submission.
+        outstanding: The number of commands in flight, by client.
+        round_trip_s: The round-trip time of an idle cluster.
+        submission_commands: The maximum number of commands per submission.
     """
 
     def __init__(
@@ -46,9 +46,9 @@ class Pipe:
         configurations = Configurations(Configuration(1, Quorums.majority(VOTERS)), 64)
         self.proposer = Proposer(ME, configurations, BALLOT_ZERO, Limits(), DEFAULT_TIMING)
         self.latencies: dict[ClientId, list[float]] = {client: [] for client in outstanding}
-        """Of each submission, in the order in which they ended."""
+        """The latency of each submission, in completion order."""
         self.applied = dict.fromkeys(outstanding, 0)
-        """Commands of each client."""
+        """The number of applied commands, by client."""
         self.slots = 0
         self._round_trip_s = round_trip_s
         self._submission_commands = submission_commands
@@ -119,5 +119,5 @@ class Pipe:
 
 
 def median(values: list[float]) -> float:
-    """Return the middle one."""
+    """Return the upper median."""
     return sorted(values)[len(values) // 2]

@@ -1,11 +1,11 @@
-"""Stories: one schedule each, with every message, write and answer, as a text that one can read.
+"""Runs scenario files, which record every message, write and response of one schedule.
 
-A story is a file in ``stories/``: directives, a line of dashes, then all that came of them. The
-test plays the directives and compares the text whole. After a change that is meant to change it::
+A file in ``scenarios/`` has directives, a line of dashes, and the resulting trace. The test runs
+the directives and compares the whole text. After an intended change::
 
     python -m tests.core.story
 
-writes all of them anew, and the diff says what the change does to the protocol.
+regenerates all files, and the diff shows the effect on the protocol.
 
 ======================  ==========================================================================
 ``voters 1 2 3``        begin with these nodes; ``alpha=2`` sets the window, ``kept=1`` how many
@@ -14,9 +14,9 @@ writes all of them anew, and the diff says what the change does to the protocol.
 ``campaign 2``          the node is asked to take over, and issues a ballot
 ``open 7 at 1``         client 7 opens a session at a node
 ``write x by 7 at 1``   the client writes it there
-``deliver``             deliver all that waits, and all that comes of it; ``deliver 1>2 Accept``
+``deliver``             deliver messages until none is pending; ``deliver 1>2 Accept`` delivers
                         only what goes from 1 to 2 and is an Accept (``1>``, ``>2``: one end)
-``lose``                lose what waits; picks messages in the same way
+``lose``                drop pending messages, selected in the same way
 ``wait 0.02``           seconds pass, and nothing is delivered
 ``crash 1``             the process ends; ``start 1`` starts it again from its disk
 ``snapshot 1``          an administrator asks a node for a snapshot
@@ -24,7 +24,7 @@ writes all of them anew, and the diff says what the change does to the protocol.
 ``members 1 2 4 at 1``  ask the leader for these voters
 ======================  ==========================================================================
 
-Heartbeats are so far apart here that only those leave that carry news.
+The heartbeat interval is so long that only heartbeats with new information are sent.
 """
 
 from __future__ import annotations
@@ -66,13 +66,13 @@ DOES = {
 
 
 class Told(Stepped):
-    """A cluster that tells what happens in it."""
+    """A cluster that records a trace."""
 
     def __init__(
         self, voters: list[NodeId], leader: NodeId = 0, alpha: int = 16, kept: int = 1000
     ) -> None:
         self.told: list[str] = []
-        self._values: dict[str, str] = {}  # by the checksum with which a batch is told
+        self._values: dict[str, str] = {}  # keyed by the checksum in a batch's text form
         self._sessions: dict[ClientId, SessionId] = {}
         self._requests: dict[ClientId, int] = {}
         self._known: dict[NodeId, tuple[Phase, Slot]] = {}
@@ -93,7 +93,7 @@ class Told(Stepped):
         wrapped = wrap_submission(encode_submission(submission))
         self._values[f"{zlib.crc32(wrapped):08x}"] = text
 
-    # --- what is told ---
+    # --- tracing ---
 
     def start(self, node: NodeId) -> Replica:
         replica = super().start(node)
@@ -131,7 +131,7 @@ class Told(Stepped):
     # --- directives ---
 
     def do_campaign(self, node: str) -> None:
-        """As the word of a leader that hands over: nobody has to wait for a timeout."""
+        """Simulate a leadership transfer, so that no election timeout is needed."""
         promised = self.replicas[int(node)].acceptor.promised
         other = next(each for each in self.voters if each.node != int(node))
         ballot = promised if promised.node else Ballot(0, other.node)
@@ -178,7 +178,7 @@ class Told(Stepped):
 
 
 def picked(words: tuple[str, ...]) -> Wanted:
-    """Return what picks the messages that a directive names."""
+    """Return a predicate for the messages that a directive selects."""
 
     def wanted(transit: Transit) -> bool:
         for word in words:
@@ -196,7 +196,7 @@ def picked(words: tuple[str, ...]) -> Wanted:
 
 
 def obey(cluster: Told | None, line: str) -> Told:
-    """Carry out one directive; ``voters`` makes the cluster."""
+    """Execute one directive; ``voters`` creates the cluster."""
     word, *words = line.split()
     if word == "voters":
         nodes = [int(each) for each in words if each.isdigit()]
@@ -208,7 +208,7 @@ def obey(cluster: Told | None, line: str) -> Told:
 
 
 def play(text: str) -> str:
-    """Play a story's directives; return the whole story as it comes out."""
+    """Run a scenario's directives and return them with the resulting trace."""
     cluster: Told | None = None
     blocks = []
     for block in text.strip().split("\n\n"):

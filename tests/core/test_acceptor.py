@@ -1,4 +1,4 @@
-"""The acceptor beyond the paper: watermarks, parts of a promise, contradictions."""
+"""The acceptor: watermarks, multipart promises, conflicting values, compaction and corruption."""
 
 from __future__ import annotations
 
@@ -110,7 +110,7 @@ def test_watermark_of_an_earlier_ballot_is_kept_until_it_is_written() -> None:
 def test_watermark_is_recorded_anew_for_an_accept_that_came_after_it() -> None:
     target = acceptor()
     accept(target, B1, 2, value(), decided=1)
-    accept(target, B1, 1, value())  # overtaken by the other, which told that it is decided
+    accept(target, B1, 1, value())  # arrives after the Accept that announced its decision
     assert target.under_watermark(B1, 1) == [(1, value())]
     target.mark_decided(1, value(), B1)
     target.note_watermark(B1, 1)
@@ -157,7 +157,7 @@ def test_promise_leaves_out_what_was_not_asked_for() -> None:
 def test_promise_parts_cover_every_slot_once_whatever_their_size(
     slots: set[int], after: int, bound: int
 ) -> None:
-    """No value may be lost because a promise is cut."""
+    """Splitting a promise must not lose a value."""
     target = acceptor(
         *(AcceptedRecord(B1, slot, value(slot)) for slot in sorted(slots)), bound=bound
     )
@@ -250,7 +250,7 @@ def test_change_of_the_configuration_counts_for_its_size_in_messages() -> None:
 
 
 def test_recovered_acceptor_marks_nothing_that_its_snapshot_covers() -> None:
-    """It is decided; which ballot it was accepted at says nothing any more."""
+    """Such a slot is decided, so its ballot no longer matters."""
     governing = (Governing(1, Configuration(1, Quorums.majority([Voter(1, 1)]))),)
     snapshot = Snapshot(SnapshotHead(2, 0, 0, b"", governing), tuple)
     records = [AcceptedRecord(B1, slot, value()) for slot in (1, 2, 3)]
@@ -275,7 +275,7 @@ def test_recovered_acceptor_marks_nothing_that_its_snapshot_covers() -> None:
 def test_slot_that_damage_hides_below_the_snapshot_is_compacted_and_never_empty(
     unknown: tuple[tuple[int, int], ...], compacted: int, left: tuple[tuple[int, int], ...]
 ) -> None:
-    """A promise that left it out would let a leader that lags propose there anew."""
+    """Omitting it from a promise would let a lagging leader propose another value there."""
     governing = (Governing(1, Configuration(1, Quorums.majority([Voter(1, 1)]))),)
     snapshot = SnapshotName(3, 1, bytes(16)), Snapshot(SnapshotHead(3, 0, 0, b"", governing), tuple)
     records = [AcceptedRecord(B1, 3, value()), AcceptedRecord(B1, 5, value())]
@@ -285,7 +285,7 @@ def test_slot_that_damage_hides_below_the_snapshot_is_compacted_and_never_empty(
     assert (promise.compacted_through, promise.unknown) == (compacted, left)
 
 
-# --- damage ---
+# --- corruption ---
 
 
 def doubtful(*unknown: tuple[int, int], records: tuple[Record, ...] = ()) -> Acceptor:
@@ -313,7 +313,7 @@ def test_doubt_ends_with_a_decision_an_acceptance_or_a_snapshot() -> None:
 
 
 def test_value_in_doubt_that_is_accepted_again_is_written_again() -> None:
-    """Its record stands before the damage: after a restart it would be in doubt once more."""
+    """Its record precedes the corruption, so a restart would mark it as corrupt again."""
     target = doubtful((2, 4), records=(AcceptedRecord(B1, 2, value()),))
     effects = accept(target, B1, 2, value())
     assert effects == [Persist((AcceptedRecord(B1, 2, value()),), (Send(1, Accepted(B1, 2, 0)),))]
@@ -358,7 +358,7 @@ def test_ranges_without_some_slots_hold_exactly_the_others(
     assert list(left) == sorted(left)
 
 
-# --- any order of anything ---
+# --- random operation sequences ---
 
 
 OPERATIONS = st.lists(
@@ -376,11 +376,11 @@ OPERATIONS = st.lists(
 def test_acceptor_says_the_same_as_one_that_never_forgets_above_what_is_compacted(
     operations: list[tuple[str, int, int]], kept: int
 ) -> None:
-    """Compaction, snapshots and restarts at any point change nothing but what is below.
+    """Compaction, snapshots and restarts affect only the compacted slots.
 
-    The twin keeps everything. What it was decided is a value per slot; what was accepted, one per
-    ballot and slot. Records at or below what is compacted may or may not be on disk still; what was
-    promised with them is, for a log repeats that before it lets go of anything.
+    The reference acceptor keeps everything. There is one decided value per slot, and one accepted
+    value per ballot and slot. Compacted records may or may not remain on disk. Their promise
+    remains, because the log rewrites it before deleting anything.
     """
     target, twin = acceptor(), acceptor()
     log: list[Record] = []
@@ -417,7 +417,7 @@ def test_acceptor_says_the_same_as_one_that_never_forgets_above_what_is_compacte
 
 
 def assert_alike(target: Acceptor, twin: Acceptor) -> None:
-    """Both say the same, but for what the first has forgotten."""
+    """Assert that both acceptors agree, except on the slots that the first has compacted."""
     through = target.compacted_through
     assert target.promised == twin.promised
     for slot in range(1, 14):

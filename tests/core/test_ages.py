@@ -1,4 +1,4 @@
-"""Reads that say how old they are: what a replica may answer from its own state, and when."""
+"""Follower reads and bounded staleness: when a replica may answer from its own state."""
 
 from __future__ import annotations
 
@@ -118,13 +118,13 @@ def test_node_that_does_not_lead_gives_no_barrier() -> None:
 
 
 def test_read_that_comes_after_a_question_left_waits_for_the_next() -> None:
-    """What was acknowledged in between may be missing in the answer."""
+    """The earlier barrier may miss writes that were acknowledged in between."""
     cluster, leader, follower, session = written()
     cluster.handle(follower, ReadsRequested([(5, fresh(1))]))
     cluster.deliver(lambda t: isinstance(t.message, BarrierRequest))  # the leader has answered
     cluster.submit(leader, 7, put(session, 2, b"y"))
     third = next(node for node in others(cluster, leader) if node != follower)
-    cluster.settle(lambda t: {t.source, t.target} == {leader, third})  # and now this is done
+    cluster.settle(lambda t: {t.source, t.target} == {leader, third})  # the write is decided
     cluster.handle(follower, ReadsRequested([(6, fresh(2))]))
     cluster.settle()
     told = {m.number: m.data for _, _, m in answers(cluster, FreshAnswer)}
@@ -147,7 +147,7 @@ def lonely() -> tuple[Stepped, NodeId]:
     return cluster, 1
 
 
-# --- ages ---
+# --- bounded staleness ---
 
 
 def test_state_of_a_proven_age_answers_at_once_and_says_the_age() -> None:
@@ -242,7 +242,7 @@ def test_witness_sends_such_reads_to_the_leader() -> None:
     assert [type(m) for _, client, m in cluster.replies if client == 5] == [Redirect]
 
 
-# --- before the feature ---
+# --- below the feature level ---
 
 
 def test_follower_below_the_feature_redirects_and_asks_nothing() -> None:
@@ -266,7 +266,7 @@ def test_read_that_waits_at_a_leader_below_the_feature_goes_with_the_lead() -> N
     assert [m for _, c, m in cluster.replies if c == 6] == [Redirect(follower)]
 
 
-# --- the notes ---
+# --- the staleness tracker ---
 
 
 def taken(number: int, max_age: int = 0, at: int = 0) -> TakenRead:
@@ -274,7 +274,7 @@ def taken(number: int, max_age: int = 0, at: int = 0) -> TakenRead:
 
 
 def asked(ages: Staleness, seconds: float, leader: NodeId = 1, slept: int = 0) -> int | None:
-    """Let a question leave; return its number, None if an answer may still come."""
+    """Send a barrier request and return its number, or None if one is still pending."""
     for send in ages.ask(leader, B, Instant(seconds, 0, slept)):
         assert isinstance(send.message, BarrierRequest)
         assert (send.to, send.message.promised) == (leader, B)
@@ -355,7 +355,7 @@ def test_text_of_what_travels_about_ages_is_short(message: object, text: str) ->
 
 
 def test_barrier_answers_only_the_last_question_of_each_replica() -> None:
-    """One that is answered late serves all reads that waited for an earlier one as well."""
+    """The response to the latest request also serves the reads that waited for earlier ones."""
     voter, barrier = Voter(1, 101), ReadBarrier()
     for question in (RemoteRequest(2, 7), RemoteRequest(3, 7), RemoteRequest(2, 8)):
         barrier.ask(question)

@@ -1,4 +1,4 @@
-"""What a state machine is told of time: as every release told it, and the calendar beside it."""
+"""The timestamps that a state machine receives: monotonic time and calendar time."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ def test_calendar_goes_back_and_time_does_not() -> None:
         (100, 100),
         (101, 51),
     ]
-    at = log.told(90, 40)  # of an earlier leader: its calendar leads by as much
+    at = log.told(90, 40)  # from an earlier leader; the calendar offset is kept
     assert (at.time, at.calendar, at.has_calendar) == (101, 51, True)
 
 

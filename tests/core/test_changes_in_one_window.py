@@ -1,9 +1,9 @@
-"""Two changes of members decided within one window: both govern, one after the other.
+"""Two membership changes that are decided within one window take effect in order.
 
-One slot of the log belongs to voters that the next change removes again. It takes bad luck to come
-here. All voters are replaced, and the new ones fall silent. The way back is asked for before the
-leader notices, whose timers are late; and its disk is slow, so that no no-op has filled the window.
-``Churned`` checks at every step by which quorum each slot was chosen.
+One slot belongs to voters that the next change removes again, which needs an unlikely schedule. All
+voters are replaced, and the new ones become unreachable. The reverse change is requested before the
+leader notices, because its timers are late. Its disk is slow, so no-ops have not filled the window.
+The cluster checks at every step which quorum chose each slot.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from tests.core.churned import Churned
 ALPHA = 16
 OLD, NEW = (1, 2, 3), (4, 5, 6)
 LATE_S = 0.003
-"""How late a timer of the leader is: late enough to be asked something before it gives way."""
+"""The leader's timer delay: long enough to receive a request before it steps down."""
 
 
 def among_old(transit: Transit) -> bool:
@@ -41,7 +41,7 @@ def among_old(transit: Transit) -> bool:
 
 
 def changed_twice() -> tuple[Churned, NodeId]:
-    """Replace all voters, and ask for the way back while the new ones are silent."""
+    """Replace all voters, then request the reverse change while the new ones are unreachable."""
     cluster = Churned(0, ALPHA, entries=1000)
     cluster.run(2.0)
     (leader,) = cluster.leaders()
@@ -72,13 +72,13 @@ def changed_twice() -> tuple[Churned, NodeId]:
 
 
 def versions(cluster: Churned, node: NodeId) -> list[tuple[Slot, int]]:
-    """What governs, as a node knows it: first slots and versions."""
+    """Return the first slot and version of each active configuration on a node."""
     governing = cluster.replicas[node].status(cluster.now).governing
     return [(first, configuration.version) for first, configuration in governing]
 
 
 def through(cluster: Churned) -> set[Slot]:
-    """How far the nodes know the log decided."""
+    """Return the decided watermarks of the nodes."""
     return {replica.learner.decided_through for replica in cluster.replicas.values()}
 
 
@@ -88,7 +88,7 @@ def test_two_changes_within_one_window_govern_one_after_the_other() -> None:
     cluster.sync(leader)
     cluster.settle(among_old)
     cluster.run(5.0, among_old)
-    # What the old voters govern is decided. Slot 34 is the new ones' alone, and nobody stands in.
+    # The old voters' slots are decided. Only the new voters can decide slot 34.
     assert {max(through(cluster))} == {33}
     assert cluster.leaders() == []
     cluster.heal(3.0)
@@ -118,7 +118,7 @@ def test_restart_between_two_changes_within_one_window_forgets_neither(snapshot:
 
 
 def test_leader_that_learns_of_two_changes_at_once_refuses_who_asked_for_a_third() -> None:
-    """Told "done", an administrator would wipe a machine that is still a member."""
+    """After a success response, an administrator would wipe a node that is still a member."""
     cluster, leader = started()
     first = next_configuration(cluster.configuration(leader), voting(OLD, (4,)))
     second = next_configuration(first, voting(OLD, (4, 5)))

@@ -1,4 +1,4 @@
-"""The pure client, situation by situation: what it sends, where it turns, and how tokens end."""
+"""The sans-I/O client: batching, retries, failover, timeouts and request outcomes."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ BACKOFF = (OPTIONS.backoff_min_s / 2, OPTIONS.backoff_min_s)
 
 
 class Session:
-    """A client, a clock, and the words for what tests do all the time."""
+    """A client with a virtual clock and shortcuts for common test steps."""
 
     def __init__(self, *endpoints: str, options: ClientOptions = OPTIONS) -> None:
         self.client = Client(endpoints or (A, B, C), Random(7), options)
@@ -84,7 +84,7 @@ class Session:
         return self.handle(DeadlinePassed())
 
     def open(self, session: int = 5) -> None:
-        """Connect to where the client wants to be, and open the session it asks for."""
+        """Complete the client's connection attempt and open its session."""
         [connect] = self.client.flush(self.now)
         assert isinstance(connect, Connect)
         [wish] = self.handle(Connected(connect.endpoint))
@@ -342,7 +342,7 @@ def test_deadlines_of_ended_requests_do_not_pile_up() -> None:
     assert s.client.next_deadline() <= 150.0
 
 
-# --- attempts: definite, or in doubt ------------------------------------------------------------
+# --- retries and unknown outcomes -----------------------------------------------------------------
 
 
 def test_request_unanswered_when_the_connection_breaks_is_sent_again_as_it_was() -> None:
@@ -500,7 +500,7 @@ def test_wish_for_a_session_is_repeated_on_a_new_connection() -> None:
     assert s.handle(Connected(B)) == wish
 
 
-# --- where to turn ------------------------------------------------------------------------------
+# --- redirects and failover -----------------------------------------------------------------------
 
 
 def test_redirect_with_a_hint_is_followed_at_once_the_first_time() -> None:
@@ -639,7 +639,7 @@ def test_disconnect_while_waiting_to_dial_is_ignored() -> None:
     assert s.wake() == [Connect(B)]
 
 
-# --- silence ------------------------------------------------------------------------------------
+# --- idle timeouts --------------------------------------------------------------------------------
 
 
 def test_silence_while_an_answer_is_due_means_the_connection_is_dead() -> None:
@@ -719,7 +719,7 @@ CALL_S = OPTIONS.watch_silence_timeout_s / 2
 
 
 def watching(options: ClientOptions = OPTIONS) -> Session:
-    """A session in which only a watch waits, and has been asked."""
+    """Return a client with one watch in flight and nothing else."""
     s = Session(options=options)
     s.client.watch("m", b"", math.inf)
     s.flush()
@@ -776,7 +776,7 @@ def test_silence_of_a_watch_is_not_hidden_by_what_the_program_does() -> None:
 
 
 def silent_for(s: Session) -> float:
-    """Connect to where the client dials, say nothing, and return how long it bears that."""
+    """Accept the connection without responding, and return the client's idle timeout."""
     s.handle(Connected(s.client._here))
     pause = s.pause
     if not s.wake():
@@ -785,19 +785,19 @@ def silent_for(s: Session) -> float:
 
 
 def test_silence_of_one_replica_after_another_is_borne_ever_longer_up_to_a_bound() -> None:
-    """Seed 2290 of the simulator, of November 2026: what was sent again took all the slots."""
+    """Without backoff, retries can fill every slot of a slow cluster."""
     s = opened()
     s.submit(b"a", deadline=math.inf)
     s.flush()
     assert s.pause == pytest.approx(OPTIONS.silence_timeout_s)
-    assert s.wake() == [Connect(B)]  # a replica that died is left as soon as ever
+    assert s.wake() == [Connect(B)]  # the first failover is not delayed
     borne = [silent_for(s) for _ in range(12)]
     assert all(each >= OPTIONS.silence_timeout_s for each in borne)
     assert borne[0] <= 2 * OPTIONS.silence_timeout_s
     assert all(after <= 2 * before for before, after in pairwise(borne))
     longest = OPTIONS.silence_timeout_max_s
     assert all(longest / 2 <= each <= longest for each in borne[-3:])
-    assert len(set(borne)) == len(borne)  # spread, so that clients do not come back together
+    assert len(set(borne)) == len(borne)  # jitter keeps clients from retrying together
 
 
 def test_silence_is_borne_longer_though_replicas_send_the_client_back_to_the_leader() -> None:
@@ -946,7 +946,7 @@ def numbers_sent(effects: list[ClientEffect]) -> list[int]:
 
 @pytest.mark.parametrize("response", [ReadAnswer, partial(FreshAnswer, age=0)])
 def test_reads_beyond_the_limit_of_a_slow_replica_all_complete_on_one_connection(response) -> None:
-    """Found by the simulator, seed 5855: each failover discarded the reads that were admitted."""
+    """A failover would discard the reads that were already admitted."""
     s = opened()
     waiting = [s.client.read(Level.LINEARIZABLE, "m", b"", FAR) for _ in range(10)]
     s.flush()
@@ -986,7 +986,7 @@ def test_replica_at_its_read_limit_that_completes_no_read_is_left(gives_up: bool
 
 
 def test_linearizable_read_refused_on_a_new_connection_is_asked_again_there_first() -> None:
-    """Found by the simulator, seed 73: leaving a busy leader at once went in circles."""
+    """Leaving a busy leader immediately would cause a redirect loop."""
     s = opened()
     s.handle(Disconnected(A))
     token = s.client.read(Level.LINEARIZABLE, "m", b"", FAR)
@@ -1043,7 +1043,7 @@ def test_watch_and_read_cancelled_before_they_left_are_never_asked() -> None:
     assert s.flush() == []
 
 
-# --- words --------------------------------------------------------------------------------------
+# --- dispatch and string forms --------------------------------------------------------------------
 
 
 def test_answers_as_dispatched_cover_every_type() -> None:

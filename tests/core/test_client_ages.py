@@ -1,4 +1,4 @@
-"""The pure client's half of reads that say how old they are."""
+"""Bounded-staleness reads in the sans-I/O client."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ FAR = 1e9
 def asking(
     max_age: int, feature: int = FEATURE_AGES, level: Level = Level.LINEARIZABLE
 ) -> tuple[Client, object]:
-    """Return a client that asked one read at second 10, after an hour of sleep, and the message."""
+    """Return a client and the read that it sent at second 10, after an hour of suspend."""
     client = Client(["a", "b"], random.Random(1))
     client.read(level, "m", b"q", FAR, max_age=max_age)
     assert client.flush(9.0) == [Connect("a")]

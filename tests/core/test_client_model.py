@@ -1,4 +1,4 @@
-"""The pure client against a small, hostile cluster; and known mistakes, which it must expose."""
+"""The sans-I/O client against a faulty model cluster, and mutants that the model must detect."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ def test_client_whatever_the_cluster_does_keeps_its_promises() -> None:
     )
 
 
-# --- mistakes: if one of these passes, the model has gone blind ----------------------------------
+# --- mutants that the model must detect -----------------------------------------------------------
 
 
 class AnswersWithAnothersReply(Client):
-    """A duplicate's answer, or a neighbour's, is taken for one's own."""
+    """Results are matched to the wrong requests."""
 
     def _handle_results(self, message: Results, now: float, out: list[ClientEffect]) -> None:
         datas = [result.data for result in message.results]
@@ -59,7 +59,7 @@ class NumbersFromOneInEachPass(Client):
 
 
 class AcknowledgesTooMuch(Client):
-    """What was sent counts as ended: its result is thrown away by the replicas."""
+    """Sent requests are acknowledged too early, so the replicas discard their results."""
 
     def _transmit(
         self, session: _Session, requests: list[_Request], out: list[ClientEffect]
@@ -70,7 +70,7 @@ class AcknowledgesTooMuch(Client):
 
 
 class IgnoresTheWindow(Client):
-    """More numbers are under way than the replicas keep results for."""
+    """More requests are in flight than the replicas keep results for."""
 
     def _number(self, session: _Session, below: int) -> list[_Request]:
         options, self._options = self._options, type(self._options)()

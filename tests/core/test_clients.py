@@ -1,4 +1,4 @@
-"""What a replica owes its clients, and the bounds on it."""
+"""A replica's per-connection result routes, pending reads and watches, and their limits."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Compaction: where snapshots stand, which are had, and what holds forgetting up."""
+"""Compaction: when snapshots are taken, which are retained, and what delays log truncation."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def test_snapshot_that_is_fetched_does_not_end_the_one_under_way() -> None:
     compaction.began(10)
     compaction.saved(name(20), 20, 20)
     assert compaction.saving == 10
-    compaction.saved(name(10), 20, 20)  # of the same slot: the writing goes on all the same
+    compaction.saved(name(10), 20, 20)  # same slot, but the write continues
     assert (compaction.saving, compaction.latest) == (10, name(20))
     compaction.ended()
     assert compaction.saving == 0
@@ -80,7 +80,7 @@ def test_snapshot_that_is_fetched_does_not_end_the_one_under_way() -> None:
 def test_interval_grows_with_the_snapshot_and_gives_the_same_slots_everywhere(
     size: int, start: int
 ) -> None:
-    """Whoever joins late has its snapshots where the others have theirs, if they are as large."""
+    """A node that joins late snapshots at the same slots, given the same snapshot size."""
     early = Compaction(LIMITS, name(1, size), 100)
     late = Compaction(LIMITS, name(start, size), 100 * start)
     slots = due(early, 1000, slot_bytes=100, first=2)

@@ -1,4 +1,4 @@
-"""Configurations: which one governs a slot, against a naive twin; and what is no configuration."""
+"""The active configuration of a slot, compared with a reference, and configuration validation."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ FOUNDING = Configuration(1, Quorums.majority(VOTERS))
 
 
 def version(number: int) -> Configuration:
-    """A configuration of its own voters, so that one is told from another."""
+    """Return a configuration with its own voters, so that versions are distinguishable."""
     voters = [Voter(node, 100 + node) for node in range(number, number + 3)]
     return Configuration(number, Quorums.majority(voters), next_node=99)
 
@@ -102,7 +102,7 @@ def test_snapshot_of_nodes_whose_files_have_other_addresses_holds_the_same() -> 
     assert [each.configuration.version for each in here.recorded(6)] == [1, 2]
     restored = Configurations(mine, 3)
     restored.install(there.recorded(6))
-    # What was decided, addresses too; and at founding what this node's own file says.
+    # Decided addresses are restored. Bootstrap addresses come from this node's own file.
     assert restored.governing(6) == (Governing(1, mine), Governing(8, change))
 
 
@@ -164,7 +164,7 @@ def test_configuration_that_makes_no_sense_is_refused(
         make()
 
 
-# --- quorums by naming them -----------------------------------------------------------------------
+# --- explicit quorum sets -------------------------------------------------------------------------
 
 
 def sets(*quorums: tuple[Voter, ...]) -> frozenset[frozenset[Voter]]:

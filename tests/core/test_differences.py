@@ -1,4 +1,4 @@
-"""Which command gave two nodes different results: both learn it, whatever is lost or forgotten."""
+"""Two diverged nodes identify the command whose results differ, despite missing data."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def node(*results: bytes, submissions: Iterable[object] = SUBMISSIONS) -> Differ
 
 
 def talk(one: Differences, other: Differences, times: int = 10) -> int:
-    """Let each tell the other as long as it has something to say; return how often it had."""
+    """Exchange pending messages in both directions and return how many were sent."""
     said = 0
     for _ in range(times):
         for speaker, listener, me, to in ((one, other, A, B), (other, one, B, A)):

@@ -1,4 +1,4 @@
-"""Divergence: who is wrong is found by counting, and since when by halving."""
+"""Divergence detection: a quorum identifies the faulty node, and bisection finds the slot."""
 
 from __future__ import annotations
 
@@ -189,7 +189,7 @@ def test_results_are_told_of_all_that_was_applied_in_peace_and_of_nothing_before
 
 
 def test_one_other_that_differs_stops_a_node_once_a_third_forgot_its_votes() -> None:
-    """Either may know what was truly decided: with the forgetful one's help the other decided."""
+    """Either may hold the true value, because the rolled-back node helped the other to decide."""
     target = Divergence(A, name(10))
     target.went_back(C)
     assert target.contradiction(THREE) == ""

@@ -1,4 +1,4 @@
-"""Nodes that lose a leader together do not campaign in step."""
+"""Election timeouts have jitter, so that followers do not campaign simultaneously."""
 
 from __future__ import annotations
 

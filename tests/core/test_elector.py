@@ -1,4 +1,4 @@
-"""The elector's rules one by one. Whole elections stand in test_partial_connectivity.py."""
+"""Individual elector rules. See test_partial_connectivity.py for complete elections."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def test_heartbeat_goes_to_every_other_voter_with_a_new_number() -> None:
 
 
 def test_heartbeat_numbers_of_two_lives_do_not_meet() -> None:
-    """An answer to a heartbeat of an earlier life must not confirm a read barrier of this one."""
+    """A response to a heartbeat from before a restart must not confirm a read barrier."""
     assert abs(beat(new(1), 0.0) - beat(new(2), 0.0)) > 1000
 
 
@@ -95,7 +95,7 @@ def test_late_answer_does_not_replace_a_later_one() -> None:
 
 
 def test_clock_in_an_answer_counts_only_if_the_answer_did_not_wait() -> None:
-    """A process that was paused finds answers that are as old as its pause was long."""
+    """After a pause, queued responses are as stale as the pause was long."""
     elector = new()
     first, second = beat(elector, 1.0), beat(elector, 1.1)
     assert elector.handle_answer(SECOND, answer(first), at(1.0 + TIMEOUT * 0.9))
@@ -104,7 +104,7 @@ def test_clock_in_an_answer_counts_only_if_the_answer_did_not_wait() -> None:
 
 
 def test_clock_in_an_answer_that_lay_there_while_the_machine_slept_does_not_count() -> None:
-    """The clock that deadlines are on stood still meanwhile."""
+    """The monotonic clock does not advance during suspend."""
     elector = new()
     number = beat(elector, 1.0)
     assert not elector.handle_answer(SECOND, answer(number), Instant(1.1, 0, 60_000_000))
@@ -168,7 +168,7 @@ def test_question_goes_to_nobody_whose_connection_broke_before_it_while_others_a
     answered_in_order(elector, 0.0, SECOND, THIRD)
     elector.handle_disconnected(SECOND, at(0.04))
     assert asked(elector, 0.05) == [3]
-    elector.handle_disconnected(Voter(9, 109), at(0.05))  # of whom nothing was heard
+    elector.handle_disconnected(Voter(9, 109), at(0.05))  # an unknown peer
     answered_in_order(elector, 0.1, SECOND, THIRD)
     assert asked(elector, 0.15) == [2]
 

@@ -1,4 +1,4 @@
-"""Errors arrive whole in another process, as a pool of workers hands them on."""
+"""Exceptions survive copying and pickling, as process pools require."""
 
 from __future__ import annotations
 

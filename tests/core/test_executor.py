@@ -1,4 +1,4 @@
-"""The executor's snapshots: of one moment, whole, and all that a node needs to go on alike."""
+"""The executor: consistent snapshots, restore, batched apply, digests and the session table."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ Batch = list[Submit | OpenSession | Malformed]
 
 
 class Tally:
-    """Adds up; its snapshot is of the moment it was asked for, however late it is read."""
+    """A counter whose snapshot is unaffected by later commands."""
 
     def __init__(self) -> None:
         self.total = 0
@@ -46,7 +46,7 @@ class Tally:
 
 
 class Together(Tally):
-    """The same, with several commands in one call."""
+    """A counter that implements ``apply_all``."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -254,7 +254,7 @@ def test_snapshot_of_other_machines_stops_the_node(
 
 
 class Wary(Tally):
-    """Its state is never no chunks at all."""
+    """A counter whose snapshot always has exactly one chunk."""
 
     def snapshot(self) -> Iterable[bytes]:
         return iter((b"%d" % self.total,))
@@ -273,7 +273,7 @@ def test_snapshot_without_a_machine_that_this_node_runs_stops_it() -> None:
 
 
 class Hungry(Tally):
-    """There is no memory for its state."""
+    """A counter that runs out of memory in ``restore``."""
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         raise MemoryError
@@ -444,7 +444,7 @@ def test_capture_lets_go_of_the_table_once_it_is_read_and_only_of_its_own() -> N
     table.restore([b"".join(table.chunks())])
     expected = list(table.chunks())
     second = table.capture()
-    assert next(first, None) is None  # read to its end, behind the restore
+    assert next(first, None) is None  # exhausted after the restore
     used = table.use(1)
     assert used is not None
     used.acknowledge(5)

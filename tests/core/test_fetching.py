@@ -1,4 +1,4 @@
-"""Fetching: a snapshot comes whole, in order and once, whatever its helpers and links do."""
+"""The snapshot fetcher stores each byte once and in order, despite peer and network failures."""
 
 from __future__ import annotations
 
@@ -94,7 +94,7 @@ def test_broken_connection_of_the_helper_moves_the_fetch_and_of_another_does_not
 
 def test_fetch_without_helper_takes_whoever_shows_up_and_another_offer_if_all_lack_it() -> None:
     fetcher = begun()
-    assert fetcher.handle_alive(B, at(0.1)) == []  # somebody helps
+    assert fetcher.handle_alive(B, at(0.1)) == []  # it already has a source
     fetcher.handle_chunk(A, chunk(0, b""), [], at(0.2))
     assert fetcher.handle_alive(A, at(0.3)) == []  # it said that it lacks it
     assert fetcher.handle_alive(B, at(0.3)) == [request(B, 0)]
@@ -129,7 +129,7 @@ def test_fetch_that_stalls_gives_way_to_a_newer_offer_and_one_that_goes_on_does_
 
 
 def trickle(fetcher: Fetcher, since: float, offset: int) -> None:
-    """Let the one helper, A, keep silent for as long as the patience, and give one piece then."""
+    """Let the only source, A, stall for one timeout and then send one chunk."""
     now = since + PATIENCE_S
     fetcher.repeat([A], at(now))
     fetcher.handle_alive(A, at(now))
@@ -179,9 +179,9 @@ def test_fetch_that_goes_on_at_another_helper_after_a_break_is_not_given_up_mean
 def test_fetch_whose_pieces_come_a_third_of_the_time_is_kept() -> None:
     fetcher, now = begun(), 0.0
     for number in range(9):
-        now += 2.0  # on its way
+        now += 2.0  # in transit
         assert fetcher.handle_chunk(A, chunk(number, b"0"), [A], at(now)) != []
-        now += 4.0  # in vain
+        now += 4.0  # no progress
         assert fetcher.handle_disconnected(A, [], at(now)) == []
         assert fetcher.handle_alive(A, at(now)) == [request(A, number + 1)]
         assert fetcher.handle_offer(B, OTHER, 0, at(now)) == []
@@ -241,12 +241,12 @@ def test_whole_snapshot_waits_for_its_check_whatever_happens_to_the_helper() -> 
     assert fetcher.name == NAME
 
 
-# --- any order of anything ---
+# --- random event sequences ---
 
 
 @dataclass
 class Helpers:
-    """Three helpers of one snapshot over links that lose, repeat and reorder."""
+    """Three sources of one snapshot, on a network that drops, duplicates and reorders."""
 
     data: bytes
     has: set[int]
@@ -278,7 +278,7 @@ VOTERS = [A, B, C]
 def act(
     world: Helpers, fetcher: Fetcher, action: str, index: int, length: int, now: Instant
 ) -> list[Effect]:
-    """Let one thing happen; return what the fetcher does about it."""
+    """Apply one action and return the fetcher's effects."""
     voter = VOTERS[index % 3]
     if action == "serve" and world.on_way:
         world.serve(index, length)

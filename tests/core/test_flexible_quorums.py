@@ -58,7 +58,7 @@ def test_six_nodes_elect_with_five_and_not_with_four() -> None:
 
 
 def test_six_nodes_in_rows_and_columns_decide_with_a_row() -> None:
-    """Quorums by naming them: phase 2 is a row of two, phase 1 is a column of three."""
+    """Explicit quorums: phase 2 is a row of two, phase 1 is a column of three."""
     rows = [frozenset(SIX[2 * row : 2 * row + 2]) for row in range(3)]
     columns = [frozenset(SIX[column::2]) for column in range(2)]
     system = QuorumSets(frozenset(SIX), frozenset(columns), frozenset(rows))
@@ -110,12 +110,12 @@ def slots_kept(cluster: Stepped, node: NodeId) -> set[int]:
 def test_full_voter_that_died_is_replaced_though_it_was_needed_to_confirm_the_latest_change() -> (
     None
 ):
-    """Only a change without it can be settled; what waits for it meanwhile is settled with that."""
+    """Only a change that removes the dead voter can settle, and it settles earlier ones too."""
     cluster, leader = with_witness()
     dead = 3 - leader
     parts = {1: Part.VOTER, 2: Part.VOTER, 3: Part.WITNESS}
     done(cluster, parts)
-    for node in parts:  # so that nobody knows any more that this is settled
+    for node in parts:  # a restart discards the knowledge that the change is settled
         cluster.start(node)
     cluster.stop(dead)
     cluster.run(3.0)

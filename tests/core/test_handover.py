@@ -1,4 +1,4 @@
-"""Handing over the lead: on request, to a higher priority, and whom nobody may hand it to."""
+"""Leadership transfer: on request, by priority, and to ineligible targets."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def test_lead_is_handed_over_to_whom_one_names_or_to_the_best(named: bool) -> No
 
 
 def test_lead_that_is_handed_over_pauses_no_write() -> None:
-    """The old leader goes on until it is outbid; what it had in flight the new one proposes."""
+    """The old leader serves until preempted, and the new one proposes what was in flight."""
     cluster, leader = started()
     target = others(cluster, leader)[0]
     cluster.ask(leader, TransferLeader(1, target))
@@ -168,10 +168,10 @@ def test_node_of_the_highest_priority_is_elected_first(seed: int) -> None:
 
 @pytest.mark.parametrize("seed", range(4))
 def test_node_of_lower_priority_campaigns_when_the_higher_one_does_not(seed: int) -> None:
-    """It answers, it is sound, and it does not campaign: the others wait for one timeout only."""
+    """The preferred node is healthy but never campaigns, so the others wait for one timeout."""
     cluster, leader = started(founding=preferring(0, 0, 2), seed=seed)
     assert leader == 3
-    cluster.handle(3, DiskFull(True))  # it gives way, and will wait; then it has room again
+    cluster.handle(3, DiskFull(True))  # it steps down, and then its disk recovers
     cluster.handle(3, DiskFull(False))
     cluster.replicas[3].elector._may_campaign = False
     cluster.run(2.5)

@@ -1,4 +1,4 @@
-"""No value that a hook returns, and no exception that it raises, leaves the executor."""
+"""The executor contains invalid return values and exceptions from state machine hooks."""
 
 from __future__ import annotations
 

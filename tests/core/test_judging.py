@@ -1,4 +1,4 @@
-"""Rights in the log: what is judged, by what, when, and whose sessions and results are whose."""
+"""Authorization in the executor: ACL checks at apply time, and session ownership."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ class Shelf:
 
 
 class Plain:
-    """Says nothing of what its commands touch."""
+    """A state machine without permission hooks."""
 
     apply, query = Shelf.apply, Shelf.query
     snapshot, restore = Shelf.snapshot, Shelf.restore
@@ -93,7 +93,7 @@ class Log:
     def send(
         self, name: str, session: int, first: int, command: bytes, machine: str = "shelf"
     ) -> Result:
-        """Let a name submit one command; return its result."""
+        """Submit one command as ``name`` and return its result."""
         submit = Submit(session, first, 0, machine, (command,))
         if not name:
             return self.apply(submit).results[session][0]
@@ -102,7 +102,7 @@ class Log:
         return applied.of_names[session, name][0]
 
     def begin(self, *grants: Grant) -> int:
-        """Let anna administer from now on, and others do this; return her session."""
+        """Make anna the administrator, add ``grants``, and return her session."""
         session = self.open()
         first = self.send(
             "anna", session, 1, change("grant", [Grant("anna", ADMINISTER), *grants]), ACCESS
@@ -178,7 +178,7 @@ def test_session_from_before_the_first_right_is_its_authors_and_no_others() -> N
     assert log.send("anna", annas, 1, again, ACCESS).status == Status.DONE
     assert log.send("bob", old, 1, b"bobs=1").status == Status.EXPIRED
     assert log.send("anna", old, 1, b"a=1").status == Status.EXPIRED
-    # What was under way to the log when the right came has no name: it is asked for again.
+    # A request in flight when the ACL was enabled has no identity, so it must be retried.
     assert log.send("", old, 1, b"a=1").status == Status.EXPIRED
 
 

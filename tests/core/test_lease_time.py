@@ -118,7 +118,7 @@ def test_only_a_pipelined_batch_at_the_new_feature_level_names_its_predecessor(
 
 
 class Alarm(EdgeConfig):
-    """Rings at a date, from which it derives its timer."""
+    """Fires at a calendar date, from which it derives its timer."""
 
     has_calendar_timers = True
     date, offset, rang_at = 10**15 + 3660 * S, 0, 0

@@ -1,4 +1,4 @@
-"""What a state machine's own code raises is told of and ends no node; lack of memory does."""
+"""State machine exceptions are reported and do not stop the node, except for MemoryError."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ GOVERNING = (Governing(1, Configuration(1, Quorums.majority([Voter(1, 1)]))),)
 
 
 class Alarm:
-    """Rings at 10. One of its calls raises something instead, if so asked."""
+    """Fires at time 10. One of its methods can be made to raise."""
 
     def __init__(self, broken: str = "", error: type[BaseException] = RuntimeError) -> None:
         self.at: int | None = 10
@@ -54,7 +54,7 @@ class Alarm:
 
 
 def executor(machine: Alarm) -> tuple[Executor, list[str]]:
-    """One that hosts the machine and has applied a slot, and what it told of."""
+    """Return an executor that has applied one slot, and the errors that it reports."""
     made = Executor({"a": machine}, lambda _: [], 10, 10)
     told: list[str] = []
     made.note = lambda name, slot, error: told.append(f"{name} {slot} {error}")
@@ -78,7 +78,7 @@ def test_snapshot_that_a_machine_refuses_fails_only_where_it_is_read() -> None:
 
 @pytest.mark.parametrize("call", ["digest", "snapshot", "due", "pass_time"])
 def test_lack_of_memory_is_of_this_node_alone_and_ends_it(call: str) -> None:
-    """Others have it, and go on: its state would no longer be theirs."""
+    """Other nodes may succeed, so continuing would make this node diverge."""
     made, told = executor(Alarm())
     made._machines["a"]._broken = "snapshot" if call == "digest" else call  # type: ignore[attr-defined]
     made._machines["a"]._error = MemoryError  # type: ignore[attr-defined]

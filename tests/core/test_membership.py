@@ -1,4 +1,4 @@
-"""Changes of membership, end to end on a cluster stepped by hand."""
+"""Membership changes, end to end on a stepped cluster."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ from tests.core.changes import (
 )
 from tests.core.test_replica import put
 
-# --- what one can do ------------------------------------------------------------------------------
+# --- supported changes ----------------------------------------------------------------------------
 
 
 def test_member_is_added_as_learner_and_promoted_and_another_removed() -> None:
@@ -64,7 +64,7 @@ def test_member_is_added_as_learner_and_promoted_and_another_removed() -> None:
 
 @pytest.mark.parametrize("alpha", [1, 2, 16])
 def test_all_members_at_once_are_replaced_and_the_old_ones_wiped(alpha: int) -> None:
-    """Any set to any set: nothing of the old quorums is left, nothing is lost."""
+    """The old and new voters may be disjoint, and no data is lost."""
     cluster, leader = started(alpha=alpha)
     session = cluster.open_session(leader, 7)
     cluster.submit(leader, 7, put(session, 1, b"x"))
@@ -95,7 +95,7 @@ def test_leader_that_is_removed_hands_over_and_only_then_stops() -> None:
     assert status.removed
     assert status.role == "follower"
     before = cluster.replicas[new].proposer.ballot
-    cluster.run(4.0)  # the removed node is not wiped, and is no nuisance
+    cluster.run(4.0)  # the removed node keeps running without disrupting the leader
     assert cluster.leaders() == [new]
     assert cluster.replicas[new].proposer.ballot == before
 
@@ -266,7 +266,7 @@ def test_new_voter_that_is_far_behind_is_named_and_waited_for() -> None:
 
 
 def test_quorum_of_the_new_set_that_does_not_answer_refuses_the_change() -> None:
-    """A set to which nobody new belongs can be out of reach as well."""
+    """A quorum can be unreachable even if the change adds no member."""
     cluster, leader = started(voters=(1, 2, 3, 4, 5))
     down = [node for node in (1, 2, 3, 4, 5) if node != leader][:2]
     for node in down:
@@ -345,7 +345,7 @@ def test_node_that_no_configuration_names_yet_waits_and_is_no_nuisance() -> None
 
 
 def old_cluster() -> tuple[Stepped, NodeId]:
-    """A cluster founded by a release that knows feature 1 only."""
+    """Return a cluster that was bootstrapped at feature level 1."""
     voters = [Voter(node, 100 + node) for node in (1, 2, 3)]
     return started(founding=Configuration(1, Quorums.majority(voters), feature=1))
 

@@ -1,9 +1,9 @@
-"""Chains of random changes under random schedules: safe at every step, and whole once it is calm.
+"""Random membership changes under faults are always safe, and the cluster recovers afterward.
 
-``Churned`` checks after every event that a slot gets one value only, chosen by a phase-2 quorum of
-the configuration that governs that slot; that nothing is proposed above the window or without a
-phase-1 quorum of promises; and that all nodes agree on what governs. Whom a change removed is wiped
-the moment it is done.
+After every event, the cluster checks that each slot has one value, chosen by a phase-2 quorum of
+its configuration; that nothing is proposed above the window or without a phase-1 quorum; and that
+all nodes agree on the active configurations. Removed nodes are wiped as soon as the change
+completes.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ def test_chain_of_changes_under_any_schedule_is_safe_and_ends_whole(
 
 @pytest.mark.uncounted
 def test_random_changes_do_change_the_members() -> None:
-    """A test that cannot fail is none: the schedules above carry out changes, and wipe nodes."""
+    """Guards against a vacuous test: the random schedules must complete changes and wipe nodes."""
     versions, wiped = 0, 0
     for seed in range(6):
         cluster = Churned(seed, alpha=3)

@@ -1,4 +1,4 @@
-"""Changes of membership while leaders are lost, compete, come back and must catch up."""
+"""Membership changes with leaders that fail, compete, return or must catch up."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ from tests.core.test_replica import put
 
 
 def lost_leader(cluster: Stepped, leader: NodeId) -> NodeId:
-    """Stop the leader for good; return the next one."""
+    """Stop the leader permanently and return its successor."""
     cluster.stop(leader)
     cluster.messages.clear()
     cluster.run(3.0)
@@ -57,7 +57,7 @@ def lost_leader(cluster: Stepped, leader: NodeId) -> NodeId:
 
 
 def finish(cluster: Stepped, leader: NodeId, wanted: Configuration) -> None:
-    """The administrator asks again, and it is done."""
+    """Retry the change and assert that it succeeds."""
     cluster.replies.clear()
     cluster.ask(leader, Reconfigure(2, wanted))
     cluster.run(1.0)
@@ -79,7 +79,7 @@ def test_leader_lost_while_it_gathers_promises_leaves_nothing_behind() -> None:
 def test_leader_lost_with_a_change_in_flight_is_followed_by_one_that_knows_or_not(
     seen: int,
 ) -> None:
-    """Its Accept reached ``seen`` of the two others; whatever became of it, asking again helps."""
+    """The Accept reached ``seen`` of the two followers. A retry succeeds in every case."""
     cluster, leader = started()
     others = [node for node in (1, 2, 3) if node != leader][:seen]
     wanted = ask(cluster, voting((1, 2, 3), (4,)))
@@ -178,12 +178,12 @@ def test_second_change_of_one_version_in_the_log_is_void_on_every_node() -> None
     cluster, first = started()
     cluster.submit(first, 7, OpenSession(1))
     ask(cluster, voting((1, 2, 3), (4,)))
-    cluster.stop(first)  # alone it has: 1 a batch, 2 a change
+    cluster.stop(first)  # only it has a batch in slot 1 and a change in slot 2
     cluster.messages.clear()
     cluster.run(3.0)
     (second,) = cluster.leaders()
     ask(cluster, voting((1, 2, 3), (5,)))
-    cluster.stop(second)  # alone it has: 1 another change
+    cluster.stop(second)  # only it has another change in slot 1
     cluster.messages.clear()
     for node in (first, second):
         cluster.start(node)
@@ -235,7 +235,7 @@ def test_leader_of_an_old_configuration_that_comes_back_decides_nothing_and_lear
     assert not [a for *_, a in cluster.replies if isinstance(a, SessionOpened)]
     (leader,) = cluster.leaders()
     assert leader in (4, 5, 6)
-    # Nobody sends it anything any more; what it hears, it hears from its own heartbeats.
+    # It now receives only the responses to its own heartbeats.
     assert cluster.replicas[old].status(cluster.now).role == "follower"
 
 
@@ -269,7 +269,7 @@ def unprepared(transit: Transit) -> bool:
 
 
 def led_without_the_new_voters() -> tuple[Stepped, NodeId]:
-    """A leader that learned only after its election which configuration governs now.
+    """Return a leader that learned of the active configuration only after its election.
 
     The old leader decided a change, and then a command by the new voters alone, and told its client
     so. A new leader is elected by the old voters, who have accepted the change and know nothing of
@@ -291,7 +291,7 @@ def led_without_the_new_voters() -> tuple[Stepped, NodeId]:
         return transit.target == old or isinstance(message, Accept) or not told
 
     cluster.settle(lambda t: not isinstance(t.message, Accept))
-    cluster.submit(old, 7, put(session, 1, b"soon"))  # in flight beside the change
+    cluster.submit(old, 7, put(session, 1, b"soon"))  # in flight together with the change
     for command in (b"", b"late"):
         if command:
             cluster.submit(old, 7, put(session, 2, command))
@@ -335,7 +335,7 @@ def test_new_leader_proposes_nothing_where_voters_govern_that_have_not_promised(
 
 
 def winner_behind() -> tuple[Stepped, NodeId, list[Value]]:
-    """A node that has won a ballot, and lacks slots that all others have forgotten."""
+    """Return an election winner that lacks slots that all other nodes have compacted."""
     cluster, leader = started(limits=Limits(snapshot_entries=8, kept_entries=0))
     away = next(node for node in (1, 2, 3) if node != leader)
     cluster.stop(away)
@@ -382,7 +382,7 @@ def test_winner_that_catches_up_with_nothing_drops_its_ballot() -> None:
 
 
 def test_campaign_of_a_node_that_learns_of_its_removal_is_given_up() -> None:
-    """Left open, its Prepares would go on and disturb those that lead without it."""
+    """Otherwise its Prepares would keep disrupting the remaining members."""
     cluster, leader = started()
     away = next(node for node in (1, 2, 3) if node != leader)
     rest = [node for node in (1, 2, 3) if node != away]

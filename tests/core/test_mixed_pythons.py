@@ -1,4 +1,4 @@
-"""Replicas on different releases of Python: only one of those that most run may lead."""
+"""With mixed Python versions, only a replica on the most common version may lead."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ MAJORITY = "3.13"
 
 
 def tell(cluster: Stepped, pythons: dict[NodeId, str]) -> None:
-    """Let nodes hear what the others run, as handshakes say it: nothing where it is the same."""
+    """Announce Python versions as the handshake does: empty if both peers run the same one."""
     for node, mine in pythons.items():
         for other, theirs in pythons.items():
             if other != node:

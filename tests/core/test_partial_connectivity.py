@@ -117,7 +117,7 @@ def test_returning_node_does_not_depose_a_leader_that_works(seed: int) -> None:
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_minority_keeps_no_leader_and_majority_gets_one(seed: int) -> None:
-    """The leader stays with one other: it gives way, and the three others elect."""
+    """The leader steps down in a minority of two, and the other three elect a new one."""
     cluster, leader = with_leader(seed)
     friend = next(node for node in FIVE if node != leader)
     minority = {leader, friend}
@@ -131,7 +131,7 @@ def test_minority_keeps_no_leader_and_majority_gets_one(seed: int) -> None:
 
 
 def test_leader_refused_for_a_ballot_nobody_leads_takes_the_lead_back() -> None:
-    """A voter promised a campaigner that can never win: the leader goes above it, once."""
+    """Voters promised a candidate that cannot win, so a higher ballot is needed."""
     cluster, leader = with_leader(1)
     ghost = next(node for node in FIVE if node != leader)
     for target in FIVE:

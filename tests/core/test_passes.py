@@ -1,4 +1,4 @@
-"""A pass: the order in which a node takes what arrived, and lets leave what comes of it."""
+"""The order of handling, writing, sending and applying in one event loop iteration."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ ASK, VOTE = CatchUp(7), TakeOver(Ballot(1, 1))
 
 
 class Noted(StepOrder):
-    """A node that notes what it does, around a replica that does as it is told."""
+    """Records each step, with a fake replica that returns scripted effects."""
 
     def __init__(self, wants: dict[type, list[Effect]], durable: bool = True) -> None:
         super().__init__(ME, Instant(0.0, 0))

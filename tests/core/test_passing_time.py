@@ -1,4 +1,4 @@
-"""What happens in a state machine by time alone: in the log, at one slot, whoever writes."""
+"""State machine timers fire at the same slot on every replica, even without writes."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ SECOND = 1_000_000
 
 
 class Alarm:
-    """Rings so many microseconds after it was set, and keeps when it was told."""
+    """Fires after the delay in its command, in microseconds, and records when it fired."""
 
     def __init__(self) -> None:
         self.at: int | None = None
@@ -62,7 +62,7 @@ def cluster(feature: int = 3) -> tuple[Stepped, dict[int, Alarm]]:
 
 
 def set_alarm(stepped: Stepped, after: int) -> int:
-    """Set it at the leader; return that."""
+    """Set the alarm through the leader and return the leader."""
     (leader,) = stepped.leaders()
     session = stepped.open_session(leader, 7)
     stepped.submit(leader, 7, Submit(session, 1, 0, "alarm", (b"%d" % after,)))
@@ -152,7 +152,7 @@ def test_the_first_of_several_state_machines_is_due() -> None:
 
 
 class Broken(Alarm):
-    """Whose code fails, once its alarm is set."""
+    """An alarm that raises when it fires."""
 
     def pass_time(self, at: Stamp) -> None:
         raise RuntimeError("cannot ring")

@@ -1,4 +1,4 @@
-"""What a node remembers of how far the others' logs reached, and when it writes that down."""
+"""How a node tracks the log positions of its peers, and when it persists them."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ NEAR, FAR = LogEnd(4, b"a" * 16), LogEnd(9, b"a" * 16)
 
 
 def tell(cluster: Stepped, node: NodeId, of: NodeId, end: LogEnd) -> list[Persist]:
-    """A heartbeat says how far its sender's log reaches; return what is written for it."""
+    """Deliver a heartbeat with a log position and return the resulting writes."""
     beat = Heartbeat(1, BALLOT_ZERO, False, 0, log_end=end)
     effects = cluster.react(node, Received(cluster.identity[of], beat))
     return [effect for effect in effects if isinstance(effect, Persist)]

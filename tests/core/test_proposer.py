@@ -1,4 +1,4 @@
-"""The proposer beyond the paper: windows, batches, repeats, late and cut promises."""
+"""The proposer: windows, batching, retransmission, and late or multipart promises."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def propose(proposer: Proposer, decided: int = 0, stamp: int = 0) -> list[tuple[
 
 
 def sent(effects: list[Effect]) -> list[tuple[int, type, bool]]:
-    """Who is sent what, and whether behind a write."""
+    """Return each message's recipient and type, and whether it waits for a durable write."""
     out = []
     for effect in effects:
         sends = effect.then if isinstance(effect, Persist) else (effect,)
@@ -194,7 +194,7 @@ def test_submissions_over_the_bound_are_not_taken() -> None:
 
 
 def test_submission_larger_than_the_bound_is_taken_when_nothing_waits() -> None:
-    """Found by the simulator, seed 1147: it was told to ask later, for ever."""
+    """Otherwise it would be rejected as overload forever."""
     proposer = leading(new(limits=Limits(pending_bytes_max=3)))
     assert proposer.submit(7, b"abcd")
     assert not proposer.submit(7, b"e")
@@ -202,7 +202,7 @@ def test_submission_larger_than_the_bound_is_taken_when_nothing_waits() -> None:
 
 
 def test_submissions_of_a_client_that_is_gone_get_no_slot_and_the_others_keep_their_order() -> None:
-    """Seed 2290 of the simulator, of November 2026: what nobody waited for took all the slots."""
+    """Otherwise abandoned requests can fill every slot."""
     proposer = leading(new())
     proposer.submit(7, b"a")
     assert propose(proposer) == [(1, b"a")]
@@ -327,7 +327,7 @@ def test_decided_value_that_differs_from_the_proposed_one_is_told() -> None:
 
 
 def test_slot_without_a_quorum_of_promises_is_not_proposed_and_they_are_asked_for() -> None:
-    """Invariant 8: whatever else goes wrong, no Accept leaves without promises."""
+    """Invariant 8: no Accept is ever sent without a quorum of promises."""
     proposer = leading(new())
     proposer._attempt.promised.clear()
     proposer.submit(7, b"x")
@@ -350,7 +350,7 @@ def test_reports_at_or_below_what_is_decided_meanwhile_are_not_proposed() -> Non
 
 
 def test_prepare_is_sent_again_to_who_has_not_promised_and_only_behind_writes() -> None:
-    """A ballot must be durable as issued before any Prepare of it leaves, a repeat too."""
+    """A ballot must be durable before any of its Prepares is sent, including retries."""
     proposer = new()
     proposer.campaign(BALLOT_ZERO, 0, {}, at(0.0))
     proposer.handle_promise(ME, promise(proposer), 0, at(0.0))
@@ -371,7 +371,7 @@ def test_prepare_is_sent_again_to_who_has_not_promised_and_only_behind_writes() 
 
 
 def test_accept_is_sent_again_to_who_has_not_answered() -> None:
-    """One lost Accept must not be lost for good."""
+    """A lost Accept must be retransmitted."""
     proposer = leading(new(), Report(1, OLD, V))
     propose(proposer)
     votes = {1: {ME, SECOND}}
@@ -412,11 +412,11 @@ def test_stopped_proposer_keeps_nothing_of_its_ballot() -> None:
     assert propose(proposer) == []
 
 
-# --- damage, compaction and changes --------------------------------------------------------------
+# --- corruption, compaction and membership changes ------------------------------------------------
 
 
 def test_promise_of_a_voter_that_cannot_tell_does_not_count_for_that_slot_alone() -> None:
-    """Slot 2 may hold a chosen value there, which damage hides; slots 1 and 3 are certain."""
+    """Corruption may hide a chosen value in slot 2. Slots 1 and 3 are intact."""
     proposer = new()
     proposer.campaign(BALLOT_ZERO, 0, {}, at(0.0))
     hidden = dataclasses.replace(promise(proposer, Report(1, OLD, V)), unknown=((2, 2), (5, 9)))
@@ -443,7 +443,7 @@ def test_read_waits_while_damage_hides_what_a_slot_of_the_window_holds() -> None
     proposer.handle_promise(SECOND, hidden, 0, at(0.0))
     assert proposer.start_leading(0)
     assert not proposer.may_read(0)
-    assert proposer.may_read(2)  # mended: it is decided
+    assert proposer.may_read(2)  # repaired by the decision
     proposer.handle_promise(THIRD, promise(proposer), 0, at(0.0))
     assert proposer.may_read(0)
 
@@ -487,7 +487,7 @@ def test_promise_of_a_late_voter_need_only_cover_what_is_not_decided() -> None:
     proposer = leading(new())
     proposer.handle_decided(1, V)
     ask = proposer.resend_to(THIRD, {}, 1)
-    assert ask == []  # nothing is lacking
+    assert ask == []  # no promise is missing
     late = Promise(proposer.ballot, 1, None, 1, 0, 0, ())
     assert proposer.handle_promise(THIRD, late, 1, at(0.0)) == []
     assert THIRD in proposer.promised
@@ -548,7 +548,7 @@ def test_noops_and_batches_fill_the_slots_before_a_decided_change_governs() -> N
     proposer.submit(7, b"a")
     assert propose(proposer, decided=1) == [(2, b"a"), (3, b""), (4, b"")]
     proposer.submit(7, b"b")
-    assert propose(proposer, decided=1) == []  # slot 5 is governed by four, of which two promised
+    assert propose(proposer, decided=1) == []  # slot 5 has four voters, of which two promised
 
 
 def test_new_voters_are_asked_for_promises_and_slots_of_theirs_wait_for_them() -> None:

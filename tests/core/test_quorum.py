@@ -1,4 +1,4 @@
-"""Quorums: the intersection law, and the arithmetic against a naive twin."""
+"""Quorum intersection and size validation, compared with brute force."""
 
 from __future__ import annotations
 

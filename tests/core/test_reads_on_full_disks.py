@@ -1,4 +1,4 @@
-"""Linearizable reads write nothing: they go on where disks are full, and are never stale for it."""
+"""Linearizable reads need no writes, so they remain available and correct on full disks."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def test_leader_answers_reads_while_too_many_disks_are_full_to_decide(
         assert ask(cluster, leader, read(number)) == [number]
         cluster.run(1.0)
     assert {node: len(log) for node, log in cluster.log.items()} == written
-    # For writes nobody leads: not one is begun, and who asks is told.
+    # There is no leader for writes: none is proposed, and the client is redirected.
     assert cluster.replicas[leader].status(cluster.now).role == "follower"
     assert {cluster.replicas[node].leader(cluster.now) for node in cluster.identity} == {0}
     cluster.replies.clear()
@@ -115,7 +115,7 @@ def test_leader_that_only_reads_answers_nothing_once_others_may_have_decided() -
 
 
 def test_full_leader_records_nothing_of_what_was_in_flight_until_it_has_room() -> None:
-    """Found by the simulator, seed 200: a slot decided above a hole was recorded."""
+    """This includes a slot that is decided above a gap."""
     cluster, leader = started()
     session = cluster.open_session(leader, 8)
     for request in (1, 2):

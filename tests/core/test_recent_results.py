@@ -1,4 +1,4 @@
-"""What the latest slots gave: found again whole, and no more of it than is allowed."""
+"""The size-limited buffer of recent command results."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Replay: a node's memory from its records, rule by rule."""
+"""Rebuilding a node's state by replaying its log records."""
 
 from __future__ import annotations
 
@@ -83,7 +83,7 @@ records = st.lists(
 
 @given(records)
 def test_replay_of_a_longer_log_forgets_no_promise_and_no_decision(log: list[Record]) -> None:
-    """Invariant 2 and "once believed stays believed", over every prefix."""
+    """For every prefix, invariant 2 holds and decided slots stay decided."""
     before = replay([])
     for end in range(1, len(log) + 1):
         after = replay(log[:end])

@@ -1,4 +1,4 @@
-"""What a leader refuses of a change, one reason after the other, and what it tells to do."""
+"""Each reason for which a leader rejects or delays a membership change, and its message."""
 
 from __future__ import annotations
 

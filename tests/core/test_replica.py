@@ -1,4 +1,4 @@
-"""The replica: what passes between roles and to clients, on a cluster stepped by hand."""
+"""The replica on a stepped cluster: durability, catch-up, leadership, reads and watches."""
 
 from __future__ import annotations
 
@@ -216,7 +216,7 @@ def test_leader_whose_disk_hangs_gives_way_though_reads_go_on() -> None:
 
 
 def test_campaign_cut_off_in_the_middle_is_given_up() -> None:
-    """Kept, it would depose a leader elected meanwhile, once the link heals."""
+    """Otherwise it would depose a newly elected leader once the partition heals."""
     cluster, old = started()
     cluster.stop(old)
     cut: NodeId | None = None
@@ -295,7 +295,7 @@ def test_catch_up_asks_again_only_after_patience_or_a_broken_connection() -> Non
     for _ in range(CATCH_UP_SWITCH_AFTER):
         hear(other)
     assert asked() == []
-    hear(leader)  # whoever is the next to know more
+    hear(leader)  # the next peer that is ahead
     assert asked() == [leader]
     for _ in range(CATCH_UP_SWITCH_AFTER):
         hear(leader)
@@ -304,7 +304,7 @@ def test_catch_up_asks_again_only_after_patience_or_a_broken_connection() -> Non
     for _ in range(CATCH_UP_SWITCH_AFTER + CATCH_UP_REPEAT - 1):
         hear(other)
     assert asked() == []
-    hear(other)  # nobody else does
+    hear(other)  # no other peer is ahead
     assert asked() == [other]
     cluster.handle(node, PeerDisconnected(cluster.identity[leader]))
     hear(other)
@@ -438,7 +438,7 @@ def test_decided_by_marks_in_a_promise_are_learned_and_recorded() -> None:
     assert proposed == {2: NOOP}
 
 
-# --- losing the lead ---
+# --- losing leadership ---
 
 
 def test_leader_that_hears_a_connected_leader_above_it_stops_and_redirects_its_clients() -> None:
@@ -486,7 +486,7 @@ def test_nack_of_an_old_ballot_changes_nothing_but_what_to_go_above() -> None:
 
 
 def test_own_request_that_comes_after_a_higher_promise_is_not_refused_to_oneself() -> None:
-    """It was sent again, and waited behind the other's Prepare: this ballot has ended already."""
+    """The retry was queued behind a peer's Prepare, so its ballot has already ended."""
     cluster, leader = started()
     ballot = cluster.replicas[leader].proposer.ballot
     other = cluster.identity[others(cluster, leader)[0]]
@@ -496,7 +496,7 @@ def test_own_request_that_comes_after_a_higher_promise_is_not_refused_to_oneself
     for message in (Prepare(ballot, 0), late):
         assert cluster.react(leader, Received(cluster.identity[leader], message)) == []
     refused = cluster.react(other.node, Received(cluster.identity[leader], late))
-    assert [type(each) for each in refused] == [Persist]  # who promised nobody else accepts
+    assert [type(each) for each in refused] == [Persist]  # the peer has made no higher promise
 
 
 def test_nack_of_the_present_ballot_ends_it() -> None:
@@ -595,7 +595,7 @@ def test_results_for_a_client_that_left_are_not_sent() -> None:
 
 
 def test_submission_of_a_client_that_left_before_it_had_a_slot_is_never_proposed() -> None:
-    """Nobody waits for it, and the client asks again where it turns to."""
+    """The client retries on its next connection."""
     cluster, leader = started()
     session = cluster.open_session(leader, 7)
     cluster.hold_writes(leader)
@@ -652,7 +652,7 @@ def test_linearizable_read_is_answered_after_a_quorum_confirms_and_writes_nothin
 
 
 def asked_by(cluster: Stepped, leader: NodeId) -> list[NodeId]:
-    """Return whom the leader has sent a heartbeat that is on its way."""
+    """Return the recipients of the leader's in-flight heartbeats."""
     heartbeats = [t for t in cluster.messages if isinstance(t.message, Heartbeat)]
     return [t.target for t in heartbeats if t.source == leader]
 
@@ -717,7 +717,7 @@ def test_linearizable_read_after_a_connection_broke_asks_another_at_once() -> No
 
 
 def test_linearizable_read_tells_whom_it_asks_of_this_nodes_state_as_a_heartbeat_does() -> None:
-    """A node that is told nothing counts it as a comparison all the same, and gives up too soon."""
+    """A heartbeat without a digest still counts as a comparison and ends bisection too early."""
     cluster, leader = started()
     session = cluster.open_session(leader, 7)
     cluster.submit(leader, 7, put(session, 1, b"x"))
@@ -737,7 +737,7 @@ def decided(cluster: Stepped) -> dict[NodeId, Slot]:
 
 
 def test_linearizable_read_after_a_decision_leaves_the_notice_to_all() -> None:
-    """Whom it does not ask hears of the decision no later for it."""
+    """Followers outside the read quorum still learn of the decision on time."""
     cluster, leader = started()
     session = cluster.open_session(leader, 7)
     while sorted(asked_by(cluster, leader)) != others(cluster, leader):
@@ -773,9 +773,9 @@ def test_linearizable_read_at_a_cut_off_leader_is_never_answered() -> None:
 
 
 def test_answer_to_a_heartbeat_of_an_earlier_life_confirms_no_read() -> None:
-    """It left before the read came, and its number may be above any of this life.
+    """It was sent before the read arrived, and its number may exceed any of this incarnation.
 
-    Seeds 330 and 515 of the simulator, of November 2026: a frame replayed after a restart.
+    This happens when a frame is replayed after a restart.
     """
     cluster, leader = started()
     cluster.handle(leader, ReadsRequested([(7, read(1))]))
@@ -1011,7 +1011,7 @@ def test_full_disk_no_vote_no_write_no_campaign_but_reads_and_then_on_again() ->
 
 
 def test_full_disk_a_watermark_above_a_hole_writes_nothing() -> None:
-    """Found by the simulator, seed 29: what a watermark covers above a hole was recorded."""
+    """Slots that a watermark covers above a gap must not be logged."""
     cluster, leader = started()
     follower = others(cluster, leader)[0]
     ballot = cluster.replicas[leader].proposer.ballot
@@ -1066,7 +1066,7 @@ def test_deadlines_never_stand_still() -> None:
 
 
 def test_leader_kept_busy_by_reads_still_notices_that_it_is_alone() -> None:
-    """Barrier rounds send heartbeats too; they must not put off the leader's own judgement."""
+    """Barrier rounds also send heartbeats, but must not delay the leader's quorum check."""
     cluster, leader = started()
     for number in range(200):
         cluster.handle(leader, ReadsRequested([(7, read(number))]))
@@ -1108,7 +1108,7 @@ def test_new_leader_records_the_old_ones_watermark_before_its_own() -> None:
 
 
 def test_recorded_watermark_says_no_more_than_its_leader_did() -> None:
-    """Else it would vouch for what was accepted where a decision is hidden by damage."""
+    """Otherwise it would mark an accepted value as decided if corruption hid the real decision."""
     cluster = Stepped()
     ballot, lost, chosen = Ballot(1, 2), Value(2, b""), Value(3, b"")
     two, three = cluster.identity[2], cluster.identity[3]

@@ -1,4 +1,4 @@
-"""What a node finds of one request: applied, in a slot, waiting for one, or forgotten."""
+"""Looking up the stage of a request on a node: queued, proposed, applied or expired."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def test_request_that_was_applied_is_found_with_its_slot_by_every_replica() -> N
 def test_request_whose_result_is_forgotten_is_found_in_the_log_as_long_as_that_is_kept() -> None:
     cluster, leader, session = started(Limits(kept_entries=0))
     cluster.submit(leader, 7, put(session, 1))
-    cluster.submit(leader, 7, put(session, 3, acked=5))  # its client gave up on 3 to 5 before
+    cluster.submit(leader, 7, put(session, 3, acked=5))  # the client already canceled 3 to 5
     cluster.run(1.0)
     assert stage(cluster, leader, session, 1) == ("applied", 2, None)
     assert stage(cluster, leader, session, 3) == ("ended", None, None)

@@ -1,4 +1,4 @@
-"""The rights table: who may do what, who may change that, and what a snapshot says of it."""
+"""The access control list (ACL): permission checks, grants, revocations and snapshots."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Rights where clients meet a node: who the log names, who is answered, who may administer."""
+"""ACL enforcement in a cluster: identities in the log, reads, watches and admin requests."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def submissions(value: Value | None) -> list[object]:
 
 
 class World:
-    """A cluster with a leader, and clients that have proved their names to all nodes."""
+    """A cluster with a leader, and clients that are authenticated to all nodes."""
 
     def __init__(self, **options: Any) -> None:
         self.cluster, self.leader = started(**options)
@@ -54,18 +54,18 @@ class World:
         self._requests = 0
 
     def grant(self, *grants: Grant, verb: str = "grant") -> None:
-        """Let anna change the rights."""
+        """Change the ACL as anna."""
         self._requests += 1
         command = change(verb, grants)
         submit = Submit(self.annas, self._requests, 0, ACCESS, (command,))
         assert self.submit(ANNA, submit)[0].status == Status.DONE
 
     def begin(self, *grants: Grant) -> None:
-        """Let there be rights."""
+        """Enable the ACL, with anna as the administrator."""
         self.grant(Grant("anna", ADMINISTER), *grants)
 
     def submit(self, client: int, message: Submit) -> list[Result]:
-        """Submit and return what that client is told."""
+        """Submit a message and return the client's results."""
         before = len(self.cluster.replies)
         self.cluster.submit(self.leader, client, message)
         self.cluster.run(0.05)
@@ -77,7 +77,7 @@ class World:
         ]
 
     def answers(self, client: int, node: NodeId | None = None) -> list[Any]:
-        """Return all that a client was told, by this node."""
+        """Return all responses to a client, optionally from one node only."""
         return [m for n, to, m in self.cluster.replies if to == client and node in (None, n)]
 
     def value(self, slot: int) -> Value | None:
@@ -190,7 +190,7 @@ def test_only_administrators_change_members_hand_over_and_take_snapshots() -> No
 
 
 def test_change_of_members_is_judged_when_all_below_its_slot_is_applied() -> None:
-    """It is asked for while the right to it is being revoked, in a slot that is not decided yet."""
+    """The change is requested while the permission's revocation is still undecided."""
     world = World()
     world.begin(Grant("bob", ADMINISTER))
     cluster, leader = world.cluster, world.leader

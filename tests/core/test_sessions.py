@@ -1,4 +1,4 @@
-"""Sessions and the executor: exactly once, the same everywhere."""
+"""Sessions and the executor: commands are applied exactly once and deterministically."""
 
 from __future__ import annotations
 
@@ -162,7 +162,7 @@ def test_least_recently_used_session_is_evicted_and_its_retry_is_never_applied()
 
 
 def test_command_that_raises_fails_alike_everywhere_and_stops_nothing() -> None:
-    """Only CommandFailed's text is told, because only it promises to be the same."""
+    """Only the text of CommandFailed is returned, because only it must be deterministic."""
     log = Log()
     session = log.open()
     results = log.apply(submit(session, 1, b"refuse", b"crash", b"wrong type", b"fine"))
@@ -175,7 +175,7 @@ def test_command_that_raises_fails_alike_everywhere_and_stops_nothing() -> None:
 
 
 def test_command_out_of_memory_stops_the_node() -> None:
-    """Not the command's doing and not alike on every replica: no result may come of it."""
+    """MemoryError is not deterministic, so it must not become a result."""
     log = Log()
     session = log.open()
     with pytest.raises(MemoryError):
@@ -194,7 +194,7 @@ class Nested(Journal):
 
 @pytest.fixture
 def _untraced() -> Iterator[None]:
-    """Stop what looks at every call, as a measurement of coverage: it takes a frame of its own."""
+    """Disable tracers such as coverage, which use a stack frame of their own."""
     trace = sys.gettrace()
     sys.settrace(None)
     yield
@@ -212,7 +212,7 @@ def test_command_may_recurse_exactly_as_deep_as_in_every_release() -> None:
 
 @pytest.mark.parametrize("above", [0, 40, 200])
 def test_command_may_recurse_as_deep_whatever_called_it(above: int) -> None:
-    """A leader, a follower and a start have different stacks; the result must be the same."""
+    """Stack depths differ on leaders, on followers and in replay, but the result must not."""
 
     def deeper(frames: int) -> list[Result]:
         if frames:

@@ -1,4 +1,4 @@
-"""Snapshots in a cluster stepped by hand: taken, compacted by, fetched, installed, compared."""
+"""Snapshots on a stepped cluster: saving, compaction, transfer, installation and comparison."""
 
 from __future__ import annotations
 
@@ -90,7 +90,7 @@ AnEffect = TypeVar("AnEffect", bound=Effect)
 
 
 class Ledger:
-    """Keeps all it was told; its snapshot shows the moment at which it was asked for."""
+    """Records all commands. Its snapshot is unaffected by later ones."""
 
     def __init__(self) -> None:
         self.entries: tuple[bytes, ...] = ()
@@ -125,7 +125,7 @@ class World(Stepped):
 
     @property
     def leader(self) -> NodeId:
-        """Who leads at the highest ballot; waits for somebody to."""
+        """The leader with the highest ballot, after waiting for an election if necessary."""
         while not self.leaders():
             self.run(0.5)
         return max(self.leaders(), key=lambda node: self.replicas[node].proposer.ballot)
@@ -135,13 +135,13 @@ class World(Stepped):
         return next(node for node in sorted(self.replicas) if node != self.leader)
 
     def put(self, count: int, without: NodeId = 0) -> None:
-        """Decide so many slots with a command each; ``without`` hears nothing of them."""
+        """Decide ``count`` slots with one command each, while ``without`` is partitioned."""
         for _ in range(count):
             self.ask_for_one()
             self.run(0.03, lambda t: without not in (t.source, t.target))
 
     def put_at_once(self, count: int) -> None:
-        """The same while no time passes: no heartbeat tells of them."""
+        """Decide ``count`` slots without advancing time, so that no heartbeat is sent."""
         for _ in range(count):
             self.ask_for_one()
             self.settle()
@@ -170,7 +170,7 @@ def admin(client: int) -> AdminRequested:
 
 
 def fetching(world: World, node: NodeId) -> NodeId:
-    """Go on until ``node`` has fetched a part of a snapshot; return who helps it."""
+    """Run until ``node`` has fetched part of a snapshot, and return the source node."""
     fetcher = world.replicas[node].snapshots.fetcher
     while not fetcher.offset:
         world.advance(0.01)
@@ -179,7 +179,7 @@ def fetching(world: World, node: NodeId) -> NodeId:
     return fetcher.helper.node
 
 
-# --- taking, and compacting by it ---
+# --- saving and compaction ---
 
 
 def test_snapshots_stand_at_the_same_slots_on_all_nodes_and_the_log_goes_after() -> None:
@@ -517,7 +517,7 @@ def test_snapshot_older_than_the_state_is_never_installed() -> None:
 
 
 def test_snapshot_of_the_slot_of_one_that_is_being_saved_begins_no_second_one() -> None:
-    """It came whole while the log brought this node to the same slot by itself."""
+    """The fetch completed while the node reached the same slot through the log."""
     world = World()
     world.put(12)
     node = world.follower
@@ -590,7 +590,7 @@ def test_leader_to_be_that_lost_its_state_catches_up_before_it_leads() -> None:
 
 
 def test_proposer_that_is_told_of_compacted_slots_leads_once_it_has_caught_up() -> None:
-    """What acceptors have forgotten is decided: it must never look empty."""
+    """Compacted slots are decided, so they must never appear empty."""
     world = World()
     node = world.follower
     world.put(40, without=node)
@@ -652,7 +652,7 @@ def test_node_that_regains_from_values_what_its_lost_snapshot_held_takes_another
 
 
 def test_node_whose_snapshot_is_spoilt_is_not_settled_before_the_next_is_durable() -> None:
-    """Whom a change removes may be wiped then: what is only in memory here does not count."""
+    """Removed members may be wiped after that, so state that is only in memory does not count."""
     world = World()
     node = world.follower
     world.put(40)
@@ -747,7 +747,7 @@ def brought(world: World, through: int, version: int = 1) -> SnapshotFetched:
 
 
 def test_leader_with_proposals_that_a_snapshot_covers_gives_way() -> None:
-    """What came of them is not told: some other ballot may have decided something else."""
+    """Their outcome is unknown: another ballot may have decided different values."""
     world = World()
     world.put(12)
     leader = world.replicas[world.leader]
@@ -883,7 +883,7 @@ def test_witness_restarts_from_its_head_and_goes_on_voting() -> None:
 
 
 def test_witness_far_behind_fetches_a_snapshot_and_still_forgets_by_its_own_rule() -> None:
-    """Were that full voter lost, nobody might have what the witness forgot."""
+    """If the source were lost, no node might have the slots that the witness compacted."""
     world = with_witness()
     world.put(12)
     compacted = world.replicas[3].acceptor.compacted_through
@@ -906,7 +906,7 @@ def test_witness_far_behind_fetches_a_snapshot_and_still_forgets_by_its_own_rule
 
 
 def test_node_that_is_behind_and_hears_a_witness_first_turns_to_a_full_voter() -> None:
-    """The witness knows that all is decided, has forgotten it, and has no snapshot to offer."""
+    """The witness has compacted the decided slots and has no snapshot to offer."""
     world = with_witness()
     world.put(5)
     behind = world.follower
@@ -942,7 +942,7 @@ def spoil(world: World, node: NodeId) -> None:
 
 
 def answer_wrongly(world: World, node: NodeId) -> Slot:
-    """Let a node give other results from the next slot on; return that, once it is decided."""
+    """Make a node's results diverge from the next slot on, and return that slot."""
     ledger = world.replicas[node].executor._machines["l"]
     assert isinstance(ledger, Ledger)
     ledger.entries = ledger.entries[:-1]
@@ -975,7 +975,7 @@ def test_all_nodes_learn_which_command_gave_other_results_before_the_wrong_one_s
         assert (here.here, here.there) == (there.there, there.here) == (b"7", b"6")
         replica = world.replicas[node]
         assert replica.status(world.now).differences == {wrong: here}
-        # Whoever asks for a status need not have the right to read what stands in a command.
+        # A client that requests the status may lack permission to read commands.
         replica.executor.rights.grants = {Grant("anna", ADMINISTER): None}
         assert replica.status(world.now).differences == {}
 
@@ -1017,7 +1017,7 @@ def test_node_whose_state_alone_differs_stops_at_the_next_snapshot() -> None:
 
 
 def test_node_stops_that_differs_from_one_other_after_a_third_went_back() -> None:
-    """With the votes that the third forgot, the other may have decided again."""
+    """The other node may have decided again, using the votes that the rollback erased."""
     world = World()
     world.put(4)
     node, leader = world.follower, world.leader
@@ -1039,7 +1039,7 @@ def test_leader_whose_state_differs_stops_too() -> None:
 
 
 def asked_for_a_read(world: World) -> list[tuple[NodeId, Heartbeat]]:
-    """Let the leader be asked for a read; return whom it asks, and what it tells them."""
+    """Send a read to the leader and return its heartbeats with their recipients."""
     world.handle(world.leader, ReadsRequested([(9, Read(1, Level.LINEARIZABLE, "l", b"", 0))]))
     sent = [(t.target, t.message) for t in world.messages if t.source == world.leader]
     world.settle()
@@ -1047,7 +1047,7 @@ def asked_for_a_read(world: World) -> list[tuple[NodeId, Heartbeat]]:
 
 
 def test_leader_that_differs_from_two_tells_whom_a_read_asks_what_that_one_must_hear() -> None:
-    """Told of the other's slots, the two would never find the slot since when they differ."""
+    """With the digests meant for the other peer, bisection would never find the first slot."""
     world = World(Limits())
     world.put(4)
     world.run(0.3)
@@ -1082,7 +1082,7 @@ def test_nodes_that_agree_say_that_another_differs_and_go_on() -> None:
         replica.handle(Received(world.identity[other], beat), world.now)
 
 
-# --- any order of anything ---
+# --- random event sequences ---
 
 
 @pytest.mark.costly
@@ -1116,7 +1116,7 @@ def test_nodes_end_alike_wherever_they_restart_fetch_and_lose_snapshots(
             world.run(0.1 * number, lambda t: node not in (t.source, t.target))  # noqa: B023
         elif step == "take":
             world.ask(node, TakeSnapshot(1))
-        else:  # stop in the middle of whatever is under way
+        else:  # deliver only part of what is in flight
             world.deliver(lambda t: t.target == node)  # noqa: B023
     world.run(5.0)
     answered = {

@@ -67,7 +67,7 @@ def test_stamp_one_wrong_clock_of_three_stays_within_the_others(
     assert clock.stamp(voters(3), 0, at(0.0)) >= min(walls[:2])
 
 
-# --- in two parts -------------------------------------------------------------------------------
+# --- elapsed time and calendar time ---------------------------------------------------------------
 
 S = 1_000_000
 HOUR = 3600 * S
@@ -166,7 +166,7 @@ def test_time_goes_on_from_what_an_earlier_leader_proposed_last() -> None:
 
 def test_log_that_gets_a_calendar_goes_on_from_its_latest_stamp() -> None:
     clock = led(ReplicatedClock(), [NOON] * 3, at(0.0))
-    stuck = NOON + YEAR  # stamps of one part stand still until clocks that were ahead are met
+    stuck = NOON + YEAR  # without calendar time, stamps stall until the clocks catch up
     assert clock.stamp(voters(3), stuck, at(3600.0)) == NOON + HOUR
     after = clock.moment(voters(3), stuck, at(3601.0))
     assert after == Moment(stuck + S, NOON + HOUR + S)

@@ -1,4 +1,4 @@
-"""What the stories tell is what happens, to the letter."""
+"""Each scenario file matches the trace that its directives produce."""
 
 from __future__ import annotations
 

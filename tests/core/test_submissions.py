@@ -1,4 +1,4 @@
-"""Whose submissions go into the next slot: who writes a little does not wait for much of others."""
+"""Fairness of the proposal queue: light writers do not wait behind heavy writers."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def test_one_write_beside_ten_thousand_waits_a_few_times_as_long_as_alone(
     for each in (alone, beside):
         each.run(3.0)
     assert median(beside.latencies[SMALL]) < 4 * median(alone.latencies[SMALL])
-    # And who writes much is not starved for it.
+    # The heavy writer is not starved either.
     busy = Pipe({BIG: 10_000}, round_trip_s)
     busy.run(3.0)
     assert beside.applied[BIG] > busy.applied[BIG] / 3
@@ -44,7 +44,7 @@ def test_connections_that_write_alike_share_slots_as_large_as_ever() -> None:
     for outstanding in (64, 2_000):
         alike = Pipe(dict.fromkeys(range(1, 9), outstanding), 0.001)
         alike.run(1.0)
-        # Whatever is under way stands in as few slots as it takes to write it.
+        # The commands in flight are packed into as few slots as possible.
         rounds = sum(alike.applied.values()) / (8 * outstanding)
         assert alike.slots < 4 * rounds + 10
         assert max(alike.applied.values()) < 1.5 * min(alike.applied.values())

@@ -1,4 +1,4 @@
-"""How messages, events and effects read: traces and bug reports speak it."""
+"""The string forms of messages, events and effects, as used in traces and bug reports."""
 
 from __future__ import annotations
 

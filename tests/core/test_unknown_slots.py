@@ -1,4 +1,4 @@
-"""Damage hides what a voter accepted: nothing chosen is lost, and the voter is mended by itself."""
+"""Corrupt slots in a voter's log lose no chosen value, and are repaired automatically."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.core.test_replica import put
 
 
 def chosen_and_hidden() -> tuple[Stepped, NodeId, NodeId, NodeId]:
-    """A leader and one other chose slot 2; the leader stops, and damage hides it at the other."""
+    """Choose slot 2 on the leader and one follower, stop the leader, and corrupt the other copy."""
     cluster, leader = started()
     damaged, third = (node for node in (1, 2, 3) if node != leader)
     session = cluster.open_session(leader, 7)
@@ -58,7 +58,7 @@ def test_slot_that_damage_hides_at_one_of_two_voters_is_neither_filled_nor_read_
 
 
 def test_slot_that_damage_hides_is_free_once_enough_others_know_nothing_of_it() -> None:
-    """The two sound voters never accepted it, so nobody chose it."""
+    """The two healthy voters never accepted it, so it was not chosen."""
     cluster, leader = started()
     damaged = next(node for node in (1, 2, 3) if node != leader)
     cluster.open_session(leader, 7)

@@ -1,6 +1,6 @@
-"""A sound counter, and one machine for each bug that the harness is to find.
+"""A correct counter, and one state machine for each bug that the harness must find.
 
-They stand at the top of a module, because other processes must be able to load them.
+They are defined at module level so that other processes can import them.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from paxos.core.state_machine import CommandFailed, Stamp
 
 
 class Counter:
-    """Sound. ``add`` counts, ``fail`` is refused; the count is the answer to any question."""
+    """Correct: ``add`` increments, ``fail`` is rejected, and every query returns the count."""
 
     def __init__(self) -> None:
         self.total = 0
@@ -36,7 +36,7 @@ class Counter:
 
 
 class Watched(Counter):
-    """Sound, and tells when the count has reached a number."""
+    """Correct, with a watch that fires when the count reaches a number."""
 
     def watch(self, query: bytes) -> bytes | None:
         return b"%d" % self.total if self.total >= int(query) else None
@@ -112,7 +112,7 @@ class SnapshotsLate(Counter):
 
 
 class Turns(Counter):
-    """Sound. It also keeps who was counted in which of three turns: a chunk for each."""
+    """Correct. It also sorts the counts into three buckets, with one snapshot chunk each."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -157,7 +157,7 @@ class EmptiesItsChunks(Counter):
 
 
 class Names:
-    """Answers in the order of hashes, as a set would, but whatever its history."""
+    """Returns names in hash order, like a set, but independently of insertion order."""
 
     def __init__(self) -> None:
         self.names: set[str] = set()

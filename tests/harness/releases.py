@@ -1,4 +1,4 @@
-"""Pairs of releases of a typed and a hand-written state machine, with sound and careless edits."""
+"""Pairs of releases of a typed and a hand-written state machine, with safe and unsafe edits."""
 
 import itertools
 import json

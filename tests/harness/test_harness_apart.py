@@ -1,4 +1,4 @@
-"""What is asked of a state machine before any cluster: one state, one command, one outcome."""
+"""The harness detects nondeterminism and shared state before it starts a cluster."""
 
 from __future__ import annotations
 

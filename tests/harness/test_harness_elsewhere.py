@@ -1,4 +1,4 @@
-"""Other processes: what differs there is found and named, and what cannot run there says so."""
+"""The cross-process check finds environment dependence and reports machines that cannot load."""
 
 from __future__ import annotations
 

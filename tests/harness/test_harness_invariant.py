@@ -1,4 +1,4 @@
-"""What a user says must always hold, and how commands are told in the story of a failure."""
+"""User-defined invariants, and how commands are displayed in a failure report."""
 
 from __future__ import annotations
 
@@ -110,7 +110,7 @@ test_counter_whose_invariant_holds_keeps_every_promise = pytest.mark.slow(
 def test_command_that_cannot_be_described_is_told_as_bytes() -> None:
     with described_by(json.loads):
         assert str(Asked(b"\xff")) == r"b'\xff' (not described: UnicodeDecodeError)"
-        assert str(Asked(b'"a\\nb"')) == r"'a\nb'"  # and nothing of it moves a terminal's cursor
+        assert str(Asked(b'"a\\nb"')) == r"'a\nb'"  # control characters are escaped
     assert str(Asked(b"1")) == "b'1'"
 
 

@@ -1,4 +1,4 @@
-"""The judges of a run: each says no to what it is there for, which no sound product will show."""
+"""Each check of the harness detects its violation, which a correct cluster never produces."""
 
 from __future__ import annotations
 
@@ -186,7 +186,7 @@ class DeepRecursion(planted.Counter):
 
 @pytest.mark.parametrize("depth", range(885, 905, 2))
 def test_command_near_the_recursion_bound_gives_the_same_everywhere(depth: int) -> None:
-    """Every caller stands at another depth of the stack; each leaves a command the same room."""
+    """Callers have different stack depths, but each gives a command the same stack budget."""
     run = run_scenario(Scenario(3, 1, (Ask(1, b"%d" % depth), Restart(1))), Subject(DeepRecursion))
     assert run.promise == ""
 
@@ -227,7 +227,7 @@ def test_run_counts_faults_that_struck_and_those_under_load() -> None:
     assert tally.told == 1
     assert tally.effects["kill"] == 2
     assert tally.effects["partition"] == 1
-    assert tally.in_flight["kill"] == 1  # when the second struck, everything was answered
+    assert tally.in_flight["kill"] == 1  # nothing was in flight at the second kill
     assert "clock jump" in tally.effects
 
 
@@ -296,7 +296,7 @@ def test_links_of_a_partition_are_those_between_its_sides(
     assert set(links_of(shape, node, nodes)) == links
 
 
-# --- whether anything was proved ------------------------------------------------------------------
+# --- coverage requirements ------------------------------------------------------------------------
 
 
 def test_tally_of_nothing_falls_short_in_everything() -> None:

@@ -1,4 +1,4 @@
-"""Every planted bug is found, told in a short story that replays, and sound machines pass."""
+"""Every planted bug is found with a short, replayable report, and correct machines pass."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The pytest plugin: each option, what a failure shows, and that other tests are left alone."""
+"""The pytest plugin: its options, its failure output, and its isolation from other tests."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Shrinking a scenario ends at the bug it began with, though a smaller one shows another."""
+"""Shrinking preserves the original bug, even if a smaller scenario triggers another one."""
 
 from __future__ import annotations
 

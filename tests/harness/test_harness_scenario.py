@@ -1,4 +1,4 @@
-"""Scenarios as text: what was saved is what is run again, and nonsense is refused by name."""
+"""Scenarios round-trip through tokens and JSON, and invalid ones are rejected."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The search: what a seed and a budget decide, when nothing is proved, and what is made small."""
+"""The scenario search: seeds, budgets, insufficient coverage and shrinking."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def test_search_with_a_budget_of_time_ends_in_time() -> None:
     try:
         test.run()
     except ProvedNothing:
-        pass  # on a slow machine that is right, and what is asked here is only that it ends
+        pass  # expected on a slow machine; only termination is tested
     assert test.tally.runs < 400
 
 
@@ -146,7 +146,7 @@ def test_failure_outside_pytest_is_an_assertion_error_with_the_story() -> None:
     assert [line.wrong for line in failed.value.run.lines] == [False, True]
 
 
-# --- making small ---------------------------------------------------------------------------------
+# --- shrinking ------------------------------------------------------------------------------------
 
 LARGE = Scenario(
     5,

@@ -1,4 +1,4 @@
-"""Hosted in a cluster, a state machine's snapshots are read between its commands."""
+"""The harness reads snapshots between commands to check that they are point-in-time."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The task log on simulated clusters under drawn faults: it keeps what a state machine promises."""
+"""The task log satisfies the state machine properties under random simulated faults."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ pytestmark = pytest.mark.slow
 IDS = st.sampled_from(["a", "b", "c"])
 NODES = st.sampled_from(["n1", "n2"])
 TOKENS = st.integers(1, 12)
-"""Tokens are revisions, and short runs have few: so that many a drawn one is valid."""
+"""Tokens are revisions, and short runs have few, so small values are often valid."""
 
 LEASES = st.sampled_from([1, 1_000, 5_000_000])
 

@@ -1,4 +1,4 @@
-"""Upgrade tests: sound edits of a state machine pass, and careless ones are reported."""
+"""Upgrade tests: safe edits of a state machine pass, and unsafe ones are reported."""
 
 from __future__ import annotations
 

@@ -203,7 +203,7 @@ def test_p2c_value_marked_decided_beats_every_ballot() -> None:
 
 
 class OneDecision:
-    """Three nodes, each a proposer and an acceptor of slot 1, and everything on its way."""
+    """Three nodes, each a proposer and an acceptor of slot 1, and the messages in flight."""
 
     def __init__(self) -> None:
         self.logs: dict[Voter, list[Record]] = {voter: [] for voter in VOTERS}
@@ -587,7 +587,7 @@ def test_reconfiguration_servers_of_slot_i_plus_alpha_follow_from_the_state_afte
 
 
 def test_reconfiguration_a_leader_proposes_only_slots_whose_servers_it_knows() -> None:
-    """3: a leader can get alpha commands ahead, no further: what governs beyond is not decided."""
+    """3: a leader can get only alpha commands ahead: later configurations are not yet decided."""
     configurations = Configurations(Configuration(1, Quorums.majority(VOTERS)), alpha=2)
     proposer = Proposer(Voter(9, 1), configurations, BALLOT_ZERO, DEFAULT_LIMITS, DEFAULT_TIMING)
     led(proposer, {VOTERS[0]: {}, VOTERS[1]: {}})

@@ -1,4 +1,4 @@
-"""Facts as real runs hand them in: a cluster of registers that never was, asked by clients.
+"""Synthetic report data that resembles real runs of a register workload.
 
 Histories are linearizable by construction (each operation takes effect at one moment between its
 ends), until a test asks for a stale read.
@@ -20,7 +20,7 @@ KINDS = ("kill", "pause", "partition", "delay", "clock")
 
 
 class Registers:
-    """Clients of registers, on a clock that is only counted."""
+    """Clients of registers, on a virtual clock."""
 
     def __init__(self, seed: int, clients: int, keys: int, seconds: float) -> None:
         self.rng = random.Random(seed)
@@ -44,7 +44,7 @@ class Registers:
         return bands
 
     def run(self, operations: int, seconds: float) -> None:
-        """Ask that much, spread over that time."""
+        """Run ``operations`` operations, spread over ``seconds``."""
         pause = seconds / operations * self._clients
         for client in range(self._clients):
             self._at(self.rng.random() * pause, "ask", {"client": client})
@@ -129,7 +129,7 @@ def struck_history(
 
 
 def good_run(operations: int = 1_000, keys: int = 20, seconds: float = 60.0) -> Facts:
-    """Return the facts of a live run in which all went well."""
+    """Return the report data of a live run without violations."""
     registers = Registers(operations, clients=10, keys=keys, seconds=seconds)
     registers.run(operations, seconds)
     phases = [
@@ -192,7 +192,7 @@ def failing_run(operations: int = 1_000, keys: int = 20, seconds: float = 60.0) 
 
 
 def long_run(operations: int, keys: int) -> Facts:
-    """Return a failing run of many operations: a short one, over and over, and then the failing."""
+    """Return a long failing run, built by repeating a short one."""
     short = failing_run(2_500, keys, seconds=15.0)
     times = operations // 2_500
     length, processes = 15 * NANOSECONDS, 1_000

@@ -1,6 +1,6 @@
-"""The page as a browser sees it: its script runs, draws and searches, and the network stays silent.
+"""The report in a browser: its script draws and searches, and it makes no network requests.
 
-Debian's chromium, without a window. What a page did is read from its document afterwards.
+The tests use Debian's headless Chromium and inspect the resulting DOM.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ pytestmark = needs_browser
 
 
 class Listener:
-    """Counts who connects."""
+    """Counts incoming connections."""
 
     def __init__(self, listening: socket.socket) -> None:
         self.address: tuple[str, int] = listening.getsockname()
@@ -46,7 +46,7 @@ def browser(tmp_path: Path) -> Browser:
 
 @pytest.fixture
 def listener() -> Iterator[Listener]:
-    """A server that hangs up on whoever asks it, and counts them."""
+    """A server that counts connections and closes them immediately."""
     with socket.create_server(("127.0.0.1", 0)) as listening:
         server = Listener(listening)
         thread = threading.Thread(target=server.hang_up)
@@ -134,8 +134,8 @@ def test_page_of_a_hundred_thousand_operations_in_a_browser_is_small_and_quick(
         for name in ("elements", "milliseconds")
         if (found := re.search(rf'data-{name}="(\d+)"', said)) is not None
     )
-    assert elements < 15_000  # a page scrolls as smoothly as it has few of them
-    assert milliseconds < 30_000  # it takes one or two: this is a page that stalls
+    assert elements < 15_000  # a large DOM makes scrolling slow
+    assert milliseconds < 30_000  # normally 1 to 2 s; this only detects a stall
 
 
 @pytest.mark.slow

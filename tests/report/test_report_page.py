@@ -1,4 +1,4 @@
-"""What a page says, and what a run's texts may never do to it: act, load, or make it endless."""
+"""The HTML report: its content, its escaping of untrusted text, and its size limits."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ ROOT = Path(__file__).resolve().parents[2]
 
 
 def evil_facts() -> Facts:
-    """Return facts whose every text wants to be markup."""
+    """Return report data with injected markup in every string."""
     history = [
         Entry(0, "invoke", EVIL, EVIL, [EVIL], 1_000),
         Entry(0, "ok", EVIL, EVIL, {EVIL: EVIL}, 2_000),
@@ -148,7 +148,7 @@ def test_history_without_times_gives_a_page_without_times() -> None:
     assert not embedded_data(html)["timed"]
 
 
-# --- nothing from outside ------------------------------------------------------------------------
+# --- escaping and external resources --------------------------------------------------------------
 
 
 def test_texts_of_a_run_reach_the_page_only_as_text() -> None:

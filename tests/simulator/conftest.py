@@ -1,4 +1,4 @@
-"""What several tests of the checkers begin with."""
+"""Fixtures for the tests of the simulator's invariant checkers."""
 
 from __future__ import annotations
 
@@ -9,5 +9,5 @@ from tests.simulator.stage import Stage
 
 @pytest.fixture
 def stage() -> Stage:
-    """Return three nodes of which nothing is known yet."""
+    """Return three nodes in their initial state."""
     return Stage()

@@ -1,4 +1,4 @@
-"""Three nodes as the checkers see them, and no simulation: for the tests of the checkers."""
+"""Feeds scripted events to the invariant checkers, without running a simulation."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ LOW, HIGH = Ballot(1, 1), Ballot(2, 2)
 
 
 class Stage:
-    """Three nodes as the checkers see them, and no simulation."""
+    """Three nodes whose events are passed directly to the invariant checkers."""
 
     def __init__(self, limits: Limits = DEFAULT_LIMITS, alpha: int = 4) -> None:
         configurations = Configurations(Configuration(1, Quorums.majority(VOTERS)), alpha)
@@ -75,7 +75,7 @@ class Stage:
         self.arrives(1, VOTERS[1], answer)
 
     def all_are_willing(self, node: int) -> None:
-        """Let every other voter tell a node that it hears no leader, so that it may campaign."""
+        """Let a node win the pre-vote: every other voter reports that it has no leader."""
         self.leaves(node, Heartbeat(1, BALLOT_ZERO, False, 0))
         for voter in VOTERS:
             if voter.node != node:

@@ -1,4 +1,4 @@
-"""What state machines make of the same commands: ``python -m tests.simulator.state_machines``.
+"""Runs fixed commands on the state machines: ``python -m tests.simulator.state_machines``.
 
 A line for each result, event, snapshot and digest, which must be equal in every process.
 """
@@ -30,7 +30,7 @@ KEYS = 4
 
 
 def lines() -> Iterator[str]:
-    """Run commands drawn at random, and say what comes of them."""
+    """Run seeded random commands and yield their output."""
     rng = random.Random(1)
     machines = {name: EdgeConfig() for name in (EDGE_CONFIG, "other", "third")}
     executor = Executor({**machines, REGISTERS: Registers()}, codec.unpack_batch, 100, 10_000)
@@ -49,7 +49,7 @@ def lines() -> Iterator[str]:
 
 
 def command(rng: random.Random, machine: str, number: int) -> bytes:
-    """Draw a command; transactions change several keys."""
+    """Generate a command; transactions change several keys."""
     key, other, third = (f"site/{name}-{rng.randrange(KEYS)}" for name in ("a", "b", "c"))
     value = b"%d" % number
     if machine == REGISTERS:

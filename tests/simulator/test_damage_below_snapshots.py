@@ -1,4 +1,4 @@
-"""Schedules in which a damaged node finds that its peers have compacted what it lost."""
+"""Simulations in which a corrupt node's peers have compacted the slots that it lost."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ SEEDS = (48, 568, 657)
 
 
 def compacting(seed: int) -> Case:
-    """Rot in a log, and peers that keep no entry longer than they must."""
+    """Return a case with log corruption and aggressive compaction."""
     plan = draw_plan(seed)
     limits = replace(plan.limits, snapshot_entries=4, kept_entries=0)
     plan = replace(plan, limits=limits, codec=False)

@@ -1,4 +1,4 @@
-"""The simulated disks keep the storage port's law, and are no kinder than a real disk."""
+"""The simulated disks follow the storage contract and lose as much as a real disk can."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def records_of(*writes: Persist) -> list[Record]:
 
 
 class Chooses(random.Random):
-    """Chance that always takes the last choice, and the highest number."""
+    """A random generator that always picks the last choice and the highest number."""
 
     def choice(self, seq: Any) -> Any:
         return seq[-1]

@@ -1,4 +1,4 @@
-"""Every fault changes something, damage leaves a quorum, and what is outside it stays broken."""
+"""Simulated faults: their effects, the fault budget, permanent faults and corrupt frames."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ VOTERS = tuple(Voter(node, node * 11) for node in (1, 2, 3))
 
 
 def small_plan(seed: int, **changes: Any) -> Plan:
-    """Three nodes on the log that ships, and nothing in the background."""
+    """Return a plan with three nodes on the production log and no background faults."""
     settings: dict[str, Any] = dict.fromkeys(
         ("loss", "duplication", "spikes", "overtaking", "replays", "corruption", "drift"), 0.0
     )
@@ -60,7 +60,7 @@ def test_kinds_of_spells_are_those_that_plans_draw() -> None:
 
 
 def fault_budget_of(count: int, beyond: bool = False) -> tuple[FaultBudget, list[SimNode]]:
-    """Return an atlas of so many nodes, of which a majority is a quorum."""
+    """Return a fault budget for ``count`` nodes with majority quorums, and the nodes."""
     majority = count // 2 + 1
     plan = small_plan(0, nodes=count, phase1=majority, phase2=majority, real_log=False)
     cluster = Cluster(World(0, plan, None), Replica, lambda: make_machines(False))

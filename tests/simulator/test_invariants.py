@@ -1,4 +1,4 @@
-"""A checker that always says yes passes everything: each is shown what it must not let pass."""
+"""Each invariant checker detects a scripted violation."""
 
 from __future__ import annotations
 
@@ -143,7 +143,7 @@ def test_accept_with_half_a_promise_violates_eight(stage: Stage) -> None:
 
 
 def test_first_part_of_a_promise_after_the_whole_of_it_takes_nothing_back(stage: Stage) -> None:
-    # An answer to a retry is made anew, and comes in parts if more has been accepted meanwhile.
+    # The response to a retry is rebuilt, and has several parts if more was accepted meanwhile.
     stage.writes(1, IssuedRecord(LOW))
     stage.leaves(1, Prepare(LOW, 0))
     for voter in VOTERS[:2]:
@@ -211,7 +211,7 @@ def test_command_with_a_result_unlike_the_model_violates_six(stage: Stage) -> No
 
 
 def put_in_slot_one(stage: Stage) -> None:
-    """Let one command run in slot 1, and a client hear of it."""
+    """Apply one command in slot 1 and acknowledge it to a client."""
     stage.wins(LOW)
     stage.chooses(LOW, 1, ONE)
     stage.runs(1, 1, b"a", b"k", b"x", result=b"1")
@@ -219,7 +219,7 @@ def put_in_slot_one(stage: Stage) -> None:
 
 
 def read(query: bytes, floor: int, slot: int, data: bytes) -> Callable[[Stage], None]:
-    """Return what tells the checkers of a linearizable read."""
+    """Return a function that reports a linearizable read to the checkers."""
     return lambda stage: stage.checks.histories.read(query, floor, slot, data, True)
 
 
@@ -270,7 +270,7 @@ def test_disks_that_lost_a_chosen_value_violate_ten(stage: Stage) -> None:
     stage.facts[1].held.clear()
     with violates(10):
         stage.checks.recoverable()
-    stage.facts[1].doubt[1] = None  # it knows that it may have lost something: others must tell
+    stage.facts[1].doubt[1] = None  # the slot is known to be corrupt, so peers must supply it
     stage.checks.recoverable()
     stage.facts[2].held.clear()
     with violates(10):

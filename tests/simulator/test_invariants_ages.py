@@ -1,4 +1,4 @@
-"""What the checker of ages finds: answers that are older than they say, or than was asked for."""
+"""The staleness checker detects reads that are staler than reported or requested."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def slot_five_was_run_at(stage: Stage, second: float) -> None:
 
 
 def answered(stage: Stage, at: float, max_age: int, age: int, slot: int, sender: int = 1) -> None:
-    """Let node 1 take a read at a second, and answer it after hearing ``sender``."""
+    """Let node 1 receive a read at time ``at`` and answer it on a message from ``sender``."""
     stage.clocks[1].read(at)
     read = FreshRead(1, Level.LINEARIZABLE, REGISTERS, b"", 0, max_age)
     stage.checks.before(stage.facts[1], ReadsRequested([(CLIENT, read)]), stage.replica)

@@ -1,4 +1,4 @@
-"""No node says that it knows more of the log than it does; nobody votes who has yet to catch up."""
+"""Checks that no node overstates its decided slots, and that new voters have caught up."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def test_message_that_claims_a_slot_its_sender_lacks_violates_five(
 
 
 def propose_new_voter(stage: Stage, known: int, part: Part = Part.VOTER) -> None:
-    """Let node 1 propose node 4, which answered its last heartbeat with what it knows decided."""
+    """Let node 1 propose adding node 4, which has reported ``known`` decided slots."""
     facts, elections = stage.facts[1], stage.checks._elections
     for number in range(1, 9):  # the leader has known 20 slots for long
         facts.now = 0.1 * number

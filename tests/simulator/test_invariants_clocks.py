@@ -1,4 +1,4 @@
-"""What the checker of replicated time finds, stamp by stamp."""
+"""The checker of the replicated clock, on scripted timestamps."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ YEAR = 365 * 24 * 3600 * S
 
 
 class Stage:
-    """Nodes with right clocks, whose stamps are made by hand."""
+    """Nodes with correct clocks and scripted timestamps."""
 
     def __init__(self, nodes: int = 3) -> None:
         self.clocks = {node: Clock(1.0, 0.0) for node in range(1, nodes + 1)}

@@ -1,4 +1,4 @@
-"""A linearizable read is answered only by a node whose lead was confirmed after the read came."""
+"""Checks that a linearizable read waits for a leadership confirmation after its arrival."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Nobody campaigns against a leader that others hear, and nobody leads on without a quorum."""
+"""Checks that campaigns need a pre-vote, and that a leader without a quorum steps down."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ LONG_S = 10 * DEFAULT_TIMING.election_timeout_s
 
 
 def asks(stage: Stage, number: int, ballot: Ballot = BALLOT_ZERO, at: float = 0.0) -> None:
-    """Let node 1 handle a deadline, and its heartbeat leave."""
+    """Let node 1 handle a deadline and send a heartbeat."""
     stage.facts[1].now = at
     stage.checks.before(stage.facts[1], DeadlinePassed(), stage.replica)
     stage.leaves(1, Heartbeat(number, ballot, ballot != BALLOT_ZERO, 0))

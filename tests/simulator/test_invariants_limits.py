@@ -1,4 +1,4 @@
-"""The checkers of bounds, of restarts, of leaders that last and of time that moves on can fail."""
+"""The checkers of resource limits, restarts, quorums, leader stability and livelock."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def stage() -> Stage:
 
 
 def recovered(stage: Stage, state: Recovered) -> Replica:
-    """Return what node 1 makes of the state it recovered."""
+    """Return a replica for node 1 with the given recovered state."""
     configurations = Configurations(Configuration(1, Quorums.majority(VOTERS)), alpha=4)
     now = Instant(0.0, 0)
     return Replica(VOTERS[0], configurations, state, {}, random.Random(1), lambda _: (), now)
@@ -112,10 +112,10 @@ def test_vote_of_a_condemned_node_violates_fourteen(stage: Stage) -> None:
 
 
 class Disjoint(Quorums):
-    """Sizes that nobody checked."""
+    """Quorums with unvalidated sizes."""
 
     def __post_init__(self) -> None:
-        """Say nothing."""
+        """Skip the validation."""
 
 
 @pytest.mark.parametrize(("phase1", "phase2"), [(1, 2), (2, 1), (1, 1)])

@@ -1,4 +1,4 @@
-"""The checkers of snapshots, changes and removals see what is wrong, and let pass what is not."""
+"""The checkers of snapshots, membership changes and node removal."""
 
 from __future__ import annotations
 
@@ -106,7 +106,7 @@ def test_witness_that_forgets_what_no_quorum_of_full_voters_has_breaks_i5(stage:
 
 
 def test_witness_may_forget_what_it_might_when_it_took_its_head(stage: Stage) -> None:
-    """A configuration that came since asks for more; what it asks for comes before it is done."""
+    """A later configuration may require more, but that is satisfied before its change completes."""
     stage.replica.learner.install(3)
     stage.facts[3].executes = False
     for facts in (stage.facts[1], stage.facts[2]):

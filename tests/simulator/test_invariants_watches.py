@@ -1,4 +1,4 @@
-"""What a watch of the edge configuration tells is held against an account of our own."""
+"""Watch events of the configuration store are checked against an independent model."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def test_watch_that_tells_all_in_whole_revisions_is_let_pass(written: Stage) -> 
     [
         (0, 2, EVENTS[:2]),  # half of a transaction
         (0, 3, (EVENTS[0], *EVENTS[2:])),
-        (1, 2, EVENTS[:3]),  # told again
+        (1, 2, EVENTS[:3]),  # a duplicate
         (0, 2, (EVENTS[0], EVENTS[2], EVENTS[1])),
         (0, 4, EVENTS),  # there is no revision 4
         (2, 2, ()),  # no progress

@@ -1,4 +1,4 @@
-"""Simulated clients of a lock: what its tokens fence off, and a broken fence is found."""
+"""The simulated lock workload, and its detection of broken fencing tokens."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def test_simulated_lock_is_never_written_behind_by_who_had_it_before() -> None:
 
 
 class Unfenced(NumberedEdgeConfig):
-    """Lets whoever does not hold the lock write, and no other, on every replica alike."""
+    """Inverts the fencing check on every replica, so that only non-holders can write."""
 
     def apply(self, command: bytes, at: Stamp) -> bytes:
         return super().apply(command.replace(b"lock\x02\x00", b"lock\x02\x01"), at)

@@ -1,4 +1,4 @@
-"""Marks count rare states: a closed list, each reached by what passes the checkers."""
+"""Coverage points count rare states. Each is reachable without violating an invariant."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ READ = Read(7, Level.LINEARIZABLE, "m", b"", 0)
 
 
 class Scene(Stage):
-    """The three nodes in their first life, with a small window and one read at a time."""
+    """Three nodes in their first incarnation, with a small window and a limit of one read."""
 
     def __init__(self) -> None:
         super().__init__(Limits(reads_max=1), alpha=2)

@@ -1,4 +1,4 @@
-"""Schedules in which a piece of one snapshot comes to a node that fetches another."""
+"""Simulations in which a node receives a chunk of one snapshot while fetching another."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ SEEDS = (5, 8, 9, 10)
 
 
 def mixing(seed: int) -> Case:
-    """Snapshots all the time, in many small pieces, and every tenth message comes again late.
+    """Return a case with frequent snapshots, small chunks and 10% replayed messages.
 
-    Among five nodes that lag one after another, what one has forgotten another still has.
+    With five nodes that lag in turn, one still has what another has compacted.
     """
     plan = draw_plan(seed)
     timeout = plan.timing.election_timeout_s

@@ -1,4 +1,4 @@
-"""Nodes are processes of their own, in which texts hash differently: no state machine may care."""
+"""State machines must not depend on string hashes, which differ between processes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Simulated clients with rights do what the log allows, and a right that is too wide shows."""
+"""The simulated ACL workload, and its detection of excess permissions."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def test_simulated_clients_do_what_the_log_allows_them_and_no_more() -> None:
 
 
 class Stale(AccessControlList):
-    """Forgets no right that was ever given."""
+    """An ACL that ignores the revocation of any permission that was used."""
 
     def why(self, name: str, machine: str, need: Need) -> Grant | None:
         found = super().why(name, machine, need)

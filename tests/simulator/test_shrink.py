@@ -1,4 +1,4 @@
-"""Shrinking: what is left violates the same invariant, is small, and is the same every time."""
+"""A shrunk run is small, deterministic, and violates the same invariant."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ from tests.simulator.variants import (
 )
 
 STEPS = 20
-"""None of these bugs needs more than so many faults and operations, of well over a hundred."""
+"""The most faults and operations that these bugs need, out of well over a hundred."""
 
 BROKEN = [(AcceptsBelowPromise, 2), (PromisesBeforeSync, 7), (IgnoresReports, 4)]
 
@@ -53,8 +53,8 @@ def test_shrunk_run_of_a_broken_replica_is_small_and_violates_the_same_invariant
     assert shrunk.story[-1].wrong
     assert 1 < len(shrunk.story) <= STEPS_MAX + 1
     if shrunk.runs == RUNS_DEFAULT:
-        return  # it might go on
-    # No single spell and no background fault is there in vain.
+        return  # the budget ran out before a minimum was reached
+    # Every remaining scheduled fault and background fault is necessary.
     least = shrunk.case
     for spell in least.schedule.spells:
         rest = tuple(each for each in least.schedule.spells if each is not spell)

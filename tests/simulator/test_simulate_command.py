@@ -1,4 +1,4 @@
-"""``python -m jepsen_like simulate``: what scripts rely on."""
+"""The output and exit status of ``python -m jepsen_like simulate``."""
 
 from __future__ import annotations
 
@@ -15,11 +15,13 @@ ROOT = Path(__file__).parents[2]
 MUTANT = "tests.simulator.variants:AcceptsBelowPromise"
 
 PROVING = "6:12"
-"""Few seeds that prove enough together, and more than one process takes at once. What ships is
-judged over many more in test_simulation.py."""
+"""A few seeds with sufficient coverage, and more than one worker takes at a time.
+
+test_simulation.py runs the production replica on many more.
+"""
 
 BREAKING = "0:4"
-"""One of these shows what is wrong with the mutant."""
+"""At least one of these seeds detects the mutant."""
 
 
 def run_simulate(*arguments: str) -> subprocess.CompletedProcess[str]:

@@ -1,4 +1,4 @@
-"""The simulator finds nothing wrong with what ships, does much, and repeats itself exactly."""
+"""Simulations of the production replica pass, have enough coverage, and are deterministic."""
 
 from __future__ import annotations
 
@@ -33,8 +33,7 @@ FEW_SEEDS = 12
 SEEDS = 600
 
 RARE_SEEDS = (600, 639, 657, 705, 756, 781, 942)
-"""Each is in a state that few others are in. A change of the protocol's course may lead them
-elsewhere: then it takes more seeds to see everything."""
+"""Seeds that reach rare states. After a protocol change, full coverage may need more seeds."""
 
 DIGEST_OF_TRACE = """
 import hashlib
@@ -96,7 +95,7 @@ def test_simulate_production_replica_over_a_few_seeds_finds_nothing() -> None:
 def test_simulate_production_replica_finds_nothing_and_proves_enough() -> None:
     last = in_processes(range(SEEDS))
     assert (last["status"], last["shortfalls"], last["seeds"]) == (0, [], SEEDS)
-    # Each fault had effect and each mark was reached: in so many seeds none may stay at zero.
+    # With this many seeds, every fault must take effect and every coverage point must be reached.
     rare = [range(seed, seed + 1) for seed in RARE_SEEDS]
     further = [range(first, first + 100) for first in range(SEEDS, LONG_SEEDS, 100)]
     seen = Counter(last["effects"]) + Counter(last["marks"])

@@ -1,4 +1,4 @@
-"""Simulated clusters in this process, so that coverage sees which rules of the core they need."""
+"""In-process simulations, so that code coverage includes the parts of the core that they run."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A story names the step in which the rule broke, and the fact that it broke with."""
+"""A failure report identifies the violating step and the facts that explain it."""
 
 from __future__ import annotations
 

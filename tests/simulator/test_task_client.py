@@ -1,4 +1,4 @@
-"""Simulated clients of the task log: what they ask is judged, and a broken task log is found."""
+"""The simulated task workload, and its detection of a broken task log."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def test_simulated_task_log_of_the_same_seed_leaves_the_same_trace() -> None:
 
 
 class Unfenced(NumberedTaskLog):
-    """Takes any token for the present one, on every replica alike."""
+    """Accepts any token as the current one, on every replica."""
 
     def apply(self, command: bytes, at: Stamp) -> bytes:
         fields = unpack_fields(command[8:], FORMAT)

@@ -1,4 +1,4 @@
-"""Broken replicas that tests hand to the simulator; known bugs stand in tests/mutants."""
+"""Buggy replicas for the simulator's tests. The mutants are in tests/mutants."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class AcceptsBelowPromise(Replica):
 
 
 def hastily(effects: list[Effect]) -> list[Effect]:
-    """Let what waits for a write leave without waiting."""
+    """Send messages without waiting for their durable write."""
     hasty: list[Effect] = []
     for effect in effects:
         if isinstance(effect, Persist):
@@ -53,7 +53,7 @@ class _HastyPromiser(Acceptor):
 
 
 class PromisesBeforeSync(Replica):
-    """The promise leaves before it is durable: I7."""
+    """Sends a promise before it is durable: I7."""
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
@@ -75,7 +75,7 @@ class _TwiceHasty(Acceptor):
 
 
 class HastyInTwoWays(Replica):
-    """Two bugs that break I7: votes leave too early in late slots, promises in later rounds."""
+    """Two I7 bugs: it sends votes too early in late slots, and promises in later rounds."""
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
@@ -92,7 +92,7 @@ class _CarelessFetcher(Fetcher):
 
 
 class MixesSnapshots(Replica):
-    """Takes any piece of a snapshot for the next one of that which it fetches: I6."""
+    """Treats a chunk of any snapshot as the next chunk of the current fetch: I6."""
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
@@ -114,4 +114,4 @@ class IgnoresReports(Replica):
 
 
 def no_replica() -> None:
-    """Take none of the arguments that a replica is made with: the harness itself fails."""
+    """Accept no constructor arguments, so that the harness itself fails."""

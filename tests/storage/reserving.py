@@ -1,4 +1,4 @@
-"""A log that has room reserved in a thread of its own, as a node does it beside its writes."""
+"""Reserves log space in a background thread, as a node does while it writes."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from paxos.storage.base import Storage, StorageError
 
 @contextmanager
 def reserving(storage: Storage) -> Iterator[None]:
-    """Reserve again and again inside the context; at its end nothing may have failed."""
+    """Reserve space continuously inside the context, and assert that no call failed."""
     done = threading.Event()
     failures: list[StorageError] = []
 

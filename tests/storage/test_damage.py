@@ -1,7 +1,7 @@
-"""Any bit and any bytes of a data directory may change: what is told of it, and how it ends.
+"""How arbitrary corruption of a data directory is reported and repaired.
 
-The bytes of a sound directory say which batch stands where; from that these tests work out for
-themselves which slots are in doubt when some of them are hit, and hold the log to it.
+The tests locate each batch in an intact directory, derive independently which slots a corruption
+affects, and compare that with the log's report.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ SEGMENT_BYTES = 6 * BLOCK
 
 
 class Place(NamedTuple):
-    """Where a batch stands, and what it holds."""
+    """The location and records of a batch."""
 
     name: str
     start: int
@@ -109,9 +109,9 @@ def worn(seed: int, size: int) -> ModelDisk:
 
 @lru_cache
 def places(disk: ModelDisk) -> list[Place]:
-    """Return all batches of a sound directory, in order, each where recovery reads it.
+    """Return all batches of an intact directory, in order, at the locations that recovery reads.
 
-    What stands in a segment that the last of them says may be gone is not among them.
+    Segments that the last batch marks as removable are excluded.
     """
     oldest = ""
     names = [name for name in disk.names(DIRECTORY) if name.startswith("segment-")]
@@ -146,7 +146,7 @@ def sound(disk: ModelDisk) -> Loaded:
 
 
 def in_doubt(disk: ModelDisk, hit: Place, loaded: Loaded) -> tuple[tuple[Slot, Slot], ...]:
-    """Work out which slots nobody knows any more when one batch is lost."""
+    """Return the slots whose contents become unknown when one batch is lost."""
     if not hit.slots:
         return ()
     all_of_them = places(disk)
@@ -206,7 +206,7 @@ def test_changed_bit_anywhere_is_told_with_exactly_the_slots_in_doubt(
     hit = [each for each in all_of_them if each.name == name and each.start <= offset < each.stop]
     past = name == all_of_them[-1].name and offset >= all_of_them[-1].stop
     if hit == all_of_them[-1:] or (past and loaded.damage is not None):
-        # Behind the last batch may have stood another one, as far as anyone can tell.
+        # Recovery cannot rule out that another batch followed the last one.
         assert loaded.damage is not None
         assert loaded.damage.hides_promise
     elif hit:
@@ -236,7 +236,7 @@ def check_spoilt_snapshot(whole: Loaded, found: Loaded, spoilt: SnapshotName, of
             whole.compacted_through,
         )
     else:
-        # Slots that nobody holds any more lie between the older one and the log.
+        # There is a gap between the older snapshot and the log.
         assert found.snapshot is None
         assert found.compacted_through == whole.compacted_through
 
@@ -247,10 +247,10 @@ def memory(loaded: Loaded) -> dict[Slot, Held]:
 
 
 def same(known: Held | None, told: Held | None) -> bool:
-    """Whether two memories of a slot agree in what counts: the decided value, or what was accepted.
+    """Whether two states of a slot agree on the decided value, or else on the accepted one.
 
-    That it is decided may be forgotten, not what was accepted; which ballot it was that is decided
-    no longer counts.
+    The decided flag may be lost, but an acceptance may not. The ballot of a decided slot is
+    irrelevant.
     """
     if known is None or told is None:
         return known is told
@@ -306,15 +306,15 @@ def test_overwritten_bytes_leave_every_slot_either_known_or_in_doubt(
 
 
 def check_log_goes_on_and_heals(disk: ModelDisk, unknown: tuple[tuple[Slot, Slot], ...]) -> None:
-    """Mend each slot by a decided value; compact; and there is no damage any more."""
+    """Repair each slot with a decided value, compact, and assert that no corruption remains."""
     disk.kill()
     storage, _ = opened(disk)
     mended = [slot for first, end in unknown for slot in range(first, end + 1)]
     for slot in mended:
         storage.append([DecidedRecord(slot, Value(1, b"from a peer"))])
     storage.sync()
-    # No power cut: one may bring back what was cut off behind a segment's end, and where the next
-    # one's header is damaged that end is not named. Then more is in doubt, and rightly.
+    # No power cut: it could undo a segment's truncation. If the next segment's header is corrupt,
+    # the true end is unknown, and more slots would correctly be reported as corrupt.
     disk.kill()
     storage, loaded = opened(disk)
     if loaded.damage is not None:  # or it was in a segment that has just become the oldest
@@ -356,7 +356,7 @@ def test_lost_segment_in_the_middle_is_told_with_the_slots_that_stood_in_it() ->
 
 
 def check_compaction_keeps_what_is_above(disk: ModelDisk, before: Loaded) -> None:
-    """Compact each slot in turn: whatever is damaged, nothing above it goes."""
+    """Compact step by step, and assert that no later slot is lost despite the corruption."""
     disk.kill()
     storage, _ = opened(disk)
     known = memory(before)

@@ -1,4 +1,4 @@
-"""A data directory has one process: on this machine, on another, and after a fork."""
+"""The data directory lock excludes other processes: locally, across machines and after a fork."""
 
 from __future__ import annotations
 
@@ -45,16 +45,16 @@ def test_directory_is_free_once_released_although_a_forked_child_has_the_descrip
 def test_machine_that_keeps_the_directory_lock_to_itself_is_kept_out_by_the_file(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """So a network file system does it: each machine gets its own lock of a directory."""
+    """On a network file system, a directory lock is local to each machine."""
     monkeypatch.setattr(fcntl, "flock", lambda *_: None)
     lock = hold(tmp_path)
     assert holder(tmp_path) == os.getpid()
     with pytest.raises(DirectoryInUse, match=f"process {os.getpid()} is using"):
         hold(tmp_path)
-    (tmp_path / LOCK_NAME).read_bytes()  # to close the file elsewhere in the process takes nothing
+    (tmp_path / LOCK_NAME).read_bytes()  # closing another descriptor does not release the lock
     with pytest.raises(DirectoryInUse):
         hold(tmp_path)
-    (tmp_path / LOCK_NAME).write_text("")  # a process of another machine says nothing here
+    (tmp_path / LOCK_NAME).write_text("")  # a process on another machine has no local PID
     with pytest.raises(DirectoryInUse, match="on this machine or another"):
         hold(tmp_path)
     lock.release()

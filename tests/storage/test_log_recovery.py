@@ -1,4 +1,4 @@
-"""What recovery makes of every way in which the bytes of a log can be wrong."""
+"""Log recovery after torn writes and each kind of corruption."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ def at(index: int) -> int:
 
 
 def load(disk: ModelDisk) -> Loaded:
-    """Return what a new process finds; it goes on to its end by SIGKILL."""
+    """Load the log in a new process, which is then killed."""
     loaded = open_segments(DIRECTORY, segment_bytes=16 * BLOCK, disk=disk).load()
     disk.kill()
     return loaded
@@ -97,7 +97,7 @@ def zero(disk: ModelDisk, path: Path, offset: int, size: int = SECTOR) -> None:
 THREE: tuple[list[Record], ...] = ([accepted(1)], [accepted(2), accepted(3)], [accepted(4)])
 
 
-# --- the last batch: torn, or damaged -----------------------------------------------------------
+# --- the last batch: torn or corrupt --------------------------------------------------------------
 
 
 LAST_BATCH: list[Record] = [accepted(9, 700), accepted(10, 0), accepted(11, 900)]
@@ -209,7 +209,7 @@ def test_log_whose_end_is_damaged_takes_no_more_and_tells_it_each_time() -> None
     assert damage(disk) == first
 
 
-# --- damage in the middle -----------------------------------------------------------------------
+# --- corruption in the middle ---------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("offset", [*range(0, SECTOR, 7), *range(SECTOR, SECTOR + 200, 13)])
@@ -242,7 +242,7 @@ def test_several_batches_lost_leave_every_slot_up_to_the_next_highest_unknown() 
     disk = log([accepted(1)], [accepted(8)], [accepted(3)], [accepted(5)])
     disk.flip(LAST, at(1))
     disk.flip(LAST, at(2))
-    # Slot 5 stands behind the loss; slot 1 might have been accepted anew in what is lost.
+    # Slot 5 follows the loss. Slot 1 might have been accepted again in the lost batches.
     assert damage(disk).unknown == ((1, 4), (6, 8))
 
 
@@ -322,14 +322,14 @@ def twice_repeated() -> tuple[ModelDisk, Path, Path]:
     disk = log(*THREE)
     for _ in range(2):
         load(disk)
-        disk.power_cut()  # it takes back that the end of each segment before was given back
+        disk.power_cut()  # undoes the truncation of the previous segments
     older, newest = (DIRECTORY / name for name in disk.names(DIRECTORY)[-2:])
     return disk, older, newest
 
 
 def test_repeated_batch_that_is_bad_loses_nothing_where_its_first_place_is_read() -> None:
     disk, older, newest = twice_repeated()
-    disk.flip(older, 0)  # so that nobody names the end of the segment before
+    disk.flip(older, 0)  # the end of the previous segment is now unknown
     disk.flip(newest, BLOCK + SECTOR)
     for slot in (5, 6):
         loaded = load(disk)
@@ -399,7 +399,7 @@ def test_changed_bit_in_a_segment_header_is_damage_that_the_next_segment_makes_g
     newest.flip(path, offset, offset % 8)
     assert load(newest.copy()).records == loaded.records
     assert not damage(newest.copy()).hides_promise
-    # One that is shorter than the segment before was made may have lost what it ended with.
+    # A segment shorter than its predecessor's original size may have lost its tail.
     newest.truncate(path, 15 * BLOCK)
     assert damage(newest).hides_promise
 
@@ -443,7 +443,7 @@ def test_segment_of_another_log_is_damage() -> None:
 def test_nothing_past_a_named_end_is_judged() -> None:
     disk = log(*THREE)
     write(disk, [accepted(5)])
-    # The third batch stands again in the next segment.
+    # The next segment has a copy of the third batch.
     for offset in (at(2), at(2) + 1, at(2) + SECTOR, at(3)):
         disk.overwrite(LAST, offset, b"\xff" * 9)
     assert load(disk) == Loaded([*chain(*THREE), accepted(5)], None)
@@ -452,7 +452,7 @@ def test_nothing_past_a_named_end_is_judged() -> None:
 def replaced(
     disk: ModelDisk, index: int, records: list[Record], sequence: int, path: Path = LAST
 ) -> None:
-    """Put another batch, sound in itself, where ``batches[index]`` stands."""
+    """Overwrite ``batches[index]`` with another well-formed batch."""
     header = decode_segment_header(disk.read(path))
     assert header is not None
     old = decode_batch_header(disk.read(path)[at(index) : at(index) + SECTOR], header.id)

@@ -1,4 +1,4 @@
-"""On macOS only ``F_FULLFSYNC`` empties the drive's cache: for files, and for names too."""
+"""On macOS, files and directories need ``F_FULLFSYNC`` to flush the drive's cache."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ from paxos.storage.segments import create, open_segments
 from paxos.testing.snapshot_checks import save
 
 FULL_SYNC = 51
-"""What the command is on macOS."""
+"""The value of ``F_FULLFSYNC`` on macOS."""
 
 real_fcntl = fcntl.fcntl
 
 
 class Recording(RealDisk):
-    """A disk of macOS that notes which names are not yet safe from a loss of power."""
+    """A macOS disk that records which renames are not yet durable."""
 
     def __init__(self, unsafe: set[Path]) -> None:
         super().__init__()

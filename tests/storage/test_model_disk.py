@@ -1,4 +1,4 @@
-"""The disk that the other tests trust: it loses what a real one may lose, and no less."""
+"""The disk model that other tests rely on can lose everything that a real disk can."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""A write that finds no room, where room was reserved: file systems that copy on write, thin disks.
+"""ENOSPC despite reserved space, as on copy-on-write file systems and thin-provisioned disks.
 
-It must never count as durable, never end the process, and leave nothing that is read in its place.
+The failed write must not count as durable, stop the process, or leave data that is read later.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ def opened(disk: ModelDisk) -> SegmentStorage:
 
 
 def found(disk: ModelDisk) -> list[Record]:
-    """Return what a start finds, once there is room for one."""
+    """Free disk space, then return the records that a restart recovers."""
     disk.capacity = None
     log = open_segments(HERE, segment_bytes=SEGMENT_BYTES, disk=disk)
     loaded = log.load()
@@ -62,7 +62,7 @@ def disk() -> ModelDisk:
 
 
 def fill(disk: ModelDisk) -> None:
-    """Leave no room, as somebody else's file does it."""
+    """Fill the disk, as another program might."""
     disk.capacity = 0
 
 
@@ -111,7 +111,7 @@ def test_log_that_met_a_full_disk_asks_for_room_to_spare(disk: ModelDisk) -> Non
 def test_what_a_write_without_room_leaves_is_never_read_in_place_of_what_came_after(
     error: int, taken: tuple[int, ...], slot: int
 ) -> None:
-    """Part of it may be there; the batch after it is written elsewhere, and is another."""
+    """Part of the write may be on disk, while a different batch is written elsewhere."""
     disk = ModelDisk()
     create(HERE, Identity("c0ffee", 3, 99), disk=disk)
     log = opened(disk)
@@ -120,8 +120,8 @@ def test_what_a_write_without_room_leaves_is_never_read_in_place_of_what_came_af
     log.append([accepted(slot)])
     disk.script_writes([*taken, -error])
     try:
-        log.sync()  # there is room for another segment
-    except StorageFull:  # it was to begin another one
+        log.sync()  # another segment fits
+    except StorageFull:  # the failed write was creating a segment
         log.sync()
     write(log, slot + 1)
     disk.power_cut()
@@ -129,7 +129,7 @@ def test_what_a_write_without_room_leaves_is_never_read_in_place_of_what_came_af
 
 
 def test_sync_that_found_no_room_is_not_believed_the_second_time(disk: ModelDisk) -> None:
-    """A thin disk says so when the bytes are on their way; what they were is forgotten."""
+    """A thin-provisioned disk reports ENOSPC during writeback and drops the dirty pages."""
     disk.copies_on_write = False
     log = opened(disk)
     write(log, 1)
@@ -154,7 +154,7 @@ def test_name_that_may_not_be_durable_is_fatal_whatever_the_reason() -> None:
 
 
 def live(disk: ModelDisk, synced: list[int]) -> None:
-    """Write, with somebody who fills the disk and makes room again."""
+    """Write while the disk is repeatedly filled and freed."""
     log = opened(disk)
     for slot in range(1, 12):
         if slot % 3 == 0:
@@ -195,7 +195,7 @@ def test_crash_anywhere_around_a_full_disk_loses_nothing_that_was_synced(disk: M
 
 
 class NoTruncation(ModelDisk):
-    """One on which not even the size of a file can be changed when it is full."""
+    """A disk on which even truncation fails with ENOSPC."""
 
     def truncate(self, path: Path, size: int) -> None:
         """Refuse."""

@@ -1,4 +1,4 @@
-"""A log knows what it once held: over restarts, compaction and damage; an older copy does not."""
+"""A log recognizes its earlier positions, but a rolled-back copy lacks the later ones."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def opened(disk: ModelDisk) -> SegmentStorage:
 
 
 class Life:
-    """A log that is written, compacted and restarted, and what it said of itself meanwhile."""
+    """A log that is written, compacted and restarted, with the positions that it reported."""
 
     def __init__(self, disk: ModelDisk, rng: Random, slot: int = 0) -> None:
         self.disk, self.rng, self.slot = disk, rng, slot
@@ -91,7 +91,7 @@ def test_log_lacks_nothing_that_it_ever_told_and_a_copy_lacks_what_came_later(se
     assert not [end for end in copy.told if copy.log.lacks(end)]
     later = [end for end in life.told if end.batch > held]
     assert later
-    first = copy.log._past.places[0].first  # what was compacted before its last start says nothing
+    first = copy.log._past.places[0].first  # positions compacted before its last start are unknown
     assert all(copy.log.lacks(end) for end in later if end.batch > first)
 
 
@@ -169,7 +169,7 @@ def test_sqlite_log_lacks_what_its_older_copy_never_held(tmp_path: Path) -> None
     copy = sqlite.open_sqlite(tmp_path / "copy-6")
     assert records_of_peers(list(copy.load().records)) == {PEER: LogEnd(2, b"place")}
     assert [copy.lacks(end) for end in told] == [False] * 7 + [True] * 2
-    for _ in range(5):  # it goes on with the same numbers
+    for _ in range(5):  # the copy reuses the same batch numbers
         copy.append([AcceptedRecord(Ballot(3, 1), 9, Value(9, b"y"))])
         copy.sync()
     assert [copy.lacks(end) for end in told] == [False] * 7 + [True] * 2

@@ -1,4 +1,4 @@
-"""Scrubbing and reading a data directory, at rest and beside a node that writes to it."""
+"""Scrubbing and reading a data directory, both offline and while a node writes to it."""
 
 from __future__ import annotations
 
@@ -157,10 +157,10 @@ def test_scrub_beside_a_log_that_is_written_and_compacted_finds_nothing(tmp_path
 
 
 class _DiskOfARunningNode(RealDisk):
-    """Lists a file that is gone at the next look, as a segment that was just given its name."""
+    """Lists a file that then disappears, like a temporary segment that is renamed."""
 
     def names(self, directory: Path) -> list[str]:
-        """See the port."""
+        """Return the real names and one that does not exist."""
         return [*super().names(directory), "segment-0000000059.tmp"]
 
 
@@ -225,6 +225,6 @@ def test_write_in_flight_is_read_again_before_it_is_called_bad() -> None:
     assert scrub(directory, disk=disk).sound
     disk.times = reads * READ_AGAIN
     assert not scrub(directory, disk=disk).sound
-    storage.close()  # nobody writes: what looks bad is bad
+    storage.close()  # without a writer, a bad read is not retried
     disk.times = reads
     assert not scrub(directory, disk=disk).sound

@@ -1,4 +1,4 @@
-"""The files of the default log: making them, rolling over, running out of room, failing."""
+"""The segment log: creation, appends, rollover, full disks, I/O failures and inspection."""
 
 from __future__ import annotations
 
@@ -225,7 +225,7 @@ def test_segment_of_an_earlier_run_is_cut_to_its_named_end() -> None:
         storage.sync()
     storage.close()
     second = opened(disk, 16 * BLOCK)
-    # Header, batch 1 and slot 1; slot 2 stands in the new segment again.
+    # The header, batch 1 and slot 1. Slot 2 was rewritten to the new segment.
     assert len(disk.read(DIRECTORY / "segment-0000000002.log")) == 3 * BLOCK
     sizes = [len(disk.read(DIRECTORY / name)) for name in disk.names(DIRECTORY) if "seg" in name]
     assert second.disk_bytes == sum(sizes) == (1 + 3 + 16) * BLOCK
@@ -239,7 +239,7 @@ def test_segment_size_must_hold_a_batch() -> None:
             open_segments(DIRECTORY, segment_bytes=size, disk=disk)
 
 
-# --- room ---------------------------------------------------------------------------------------
+# --- disk space -----------------------------------------------------------------------------------
 
 
 def test_full_disk_leaves_no_temporary_file_and_what_is_staged_staged() -> None:
@@ -332,7 +332,7 @@ def test_record_larger_than_a_segment_survives_a_crash_at_every_step_or_is_gone(
             disk.kill()
         found = records(disk)
         assert found == accepted(1) + large or (found == accepted(1) and not finished)
-        # What is left of it does not stick to what is written next.
+        # Leftover fragments are not joined to the next record.
         storage = opened(disk)
         storage.append(accepted(3))
         storage.sync()
@@ -382,7 +382,7 @@ def test_segment_whose_name_was_never_synced_may_go_once_the_next_run_has_repeat
     disk.fail_sync(3)  # of the directory, after its zeros and its batch
     with pytest.raises(StorageFailed):
         storage.sync()
-    disk.kill()  # the process ends, and the machine goes on
+    disk.kill()  # the process dies without a power cut
     assert records(disk) == written + accepted(len(written) + 1)
     disk.power_cut()
     assert records(disk) == written + accepted(len(written) + 1)
@@ -555,7 +555,7 @@ def test_process_killed_while_writing_loses_nothing_it_had_acknowledged(tmp_path
         assert loaded.records[-1] == PromisedRecord(Ballot(len(loaded.records), 1))
 
 
-# --- looking at it ------------------------------------------------------------------------------
+# --- inspection -----------------------------------------------------------------------------------
 
 
 def test_inspection_counts_what_is_there_and_changes_nothing(tmp_path: Path) -> None:
@@ -588,7 +588,7 @@ def test_inspection_counts_what_is_there_and_changes_nothing(tmp_path: Path) -> 
     ]
     assert [each.batches for each in found.segments] == [0, 3, 1]
     assert (found.segments[1].first_sequence, found.segments[1].last_sequence) == (1, 3)
-    assert found.disk_bytes == BLOCK + 8 * BLOCK + 1  # a full segment that others follow says so
+    assert found.disk_bytes == BLOCK + 8 * BLOCK + 1  # one extra byte marks a completed segment
     storage.close()
 
 

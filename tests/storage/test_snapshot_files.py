@@ -309,7 +309,7 @@ def test_log_that_was_never_compacted_names_no_segment_as_gone() -> None:
 
 
 def test_slots_that_the_log_lost_below_the_snapshot_count_as_compacted() -> None:
-    """They are decided, and nobody can tell their values: they must never look empty."""
+    """They are decided but their values are lost, so they must never appear empty."""
     disk = made()
     storage = written(disk, 8)
     save(storage, 6)
@@ -324,7 +324,7 @@ def test_slots_that_the_log_lost_below_the_snapshot_count_as_compacted() -> None
         place = disk.read(path).find(lost.value.commands)
         if place >= 0:
             disk.flip(path, place, 0)
-    for run in range(2):  # by the second the damaged segment is gone
+    for run in range(2):  # the first run removes the corrupt segment
         storage = open_segments(DIRECTORY, IDENTITY, segment_bytes=4 * BLOCK, disk=disk)
         loaded = storage.load()
         assert (loaded.damage is None) == bool(run)
@@ -432,7 +432,7 @@ def test_compaction_beside_writes_on_a_real_disk_loses_nothing(tmp_path: Path) -
     storage.close()
 
 
-# --- from which snapshot a log goes on ----------------------------------------------------------
+# --- choosing the snapshot to recover from --------------------------------------------------------
 
 
 def decided(*slots: int) -> list[Record]:
@@ -447,7 +447,7 @@ OLD, NEW = SnapshotName(3, 1, bytes(16)), SnapshotName(9, 1, bytes(16))
     [
         (decided(), (), False, 0, 0, (None, 0)),
         (decided(10), (OLD, NEW), False, 8, 5, (NEW, 8)),
-        # The latest is spoilt: the log holds all from the older one on, or from the beginning.
+        # The latest is corrupt, but the log is complete from the older one or from the start.
         (decided(*range(4, 9)), (OLD,), True, 8, 3, (OLD, 3)),
         (decided(*range(1, 9)), (), True, 8, 0, (None, 0)),
         # One slot is missing, or not known decided, or a segment is gone that reached further.

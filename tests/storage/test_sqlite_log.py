@@ -1,4 +1,4 @@
-"""What is particular about the SQLite back end."""
+"""The SQLite backend, and its equivalence with the segment and memory backends."""
 
 from __future__ import annotations
 
@@ -183,7 +183,7 @@ def test_inspection_reads_a_copy(directory: Path) -> None:
     assert found.disk_bytes == (directory / DATABASE_NAME).stat().st_size
 
 
-# --- the oracle: three back ends, one memory ----------------------------------------------------
+# --- all three backends recover the same state ----------------------------------------------------
 
 ballots = st.builds(Ballot, st.integers(1, 9), st.integers(1, 3))
 slots = st.integers(1, 12)

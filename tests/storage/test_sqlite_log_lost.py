@@ -1,4 +1,4 @@
-"""A database whose write-ahead log is gone says so, and is refused: votes went with it."""
+"""A SQLite database whose write-ahead log (WAL) is missing is rejected, as votes may be lost."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def write(log: SqliteStorage, *records: Record) -> None:
 
 
 def killed(directory: Path) -> Path:
-    """Return the directory as a process leaves it that is killed now."""
+    """Return a copy of the directory as it would be if the process were killed now."""
     copy = directory.with_name(f"{directory.name}-killed")
     shutil.copytree(directory, copy, ignore=shutil.ignore_patterns("lock"))
     return copy

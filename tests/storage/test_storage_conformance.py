@@ -1,4 +1,4 @@
-"""All three back ends keep the port's promises, by the suite that is shipped."""
+"""All three storage backends pass the shipped conformance suite."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ real_sync, real_reopen = MemoryStorage.sync, MemoryStorage.reopen
 
 
 def sync_retried(storage: MemoryStorage) -> None:
-    """Believe the second try of a sync that failed."""
+    """Wrongly allow a failed sync to be retried."""
     fails, storage.fails_next_sync = storage.fails_next_sync, False
     if fails:
         raise StorageFailed("failed")
@@ -58,7 +58,7 @@ def sync_retried(storage: MemoryStorage) -> None:
 
 
 def reopen_shared(storage: MemoryStorage, expected: Identity | None = None) -> MemoryStorage:
-    """Let anybody in."""
+    """Wrongly allow a second process to open the log."""
     storage.kill()
     return real_reopen(storage, expected)
 
