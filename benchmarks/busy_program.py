@@ -52,7 +52,7 @@ async def _late(seconds: float) -> list[float]:
 async def measure(seconds: float) -> None:
     """Block the loop in each way while the node's thread measures how late it is."""
     with tempfile.TemporaryDirectory() as directory:
-        file = cluster_file.found(
+        file = cluster_file.bootstrap_cluster(
             Path(directory) / "c", replicas=1, machines=MACHINES, base_port=free_base_port(1)
         )
         async with paxos.open_node(file, 1) as node:

@@ -166,12 +166,12 @@ def follower(edge: Host, cluster: Host, relay: Host | None, rng: random.Random) 
         name="edge",
         local=local,
         rate=256 * 1024,
-        ages=CopyStaleness(""),
+        staleness=CopyStaleness(""),
         uplink=Uplink(log_setup.logger(node="edge")),
         log=log_setup.logger(node="edge"),
         rng=rng,
         rules=Rules({}),
-        tell=lambda judged: None,
+        on_result=lambda judged: None,
     )
 
 

@@ -37,7 +37,7 @@ DURABILITY = (
 
 async def _ask(processes: ReplicaProcesses, node: int, **question: float) -> dict[str, float]:
     with trio.fail_after(TIMEOUT_S + question.get("seconds", 0)):
-        answer = await processes.ask(node, question)
+        answer = await processes.enqueue(node, question)
     if answer is None:
         raise ClusterFailed(f"node {node} exited: {processes.log_tail(node)}")
     return answer
@@ -57,14 +57,14 @@ async def measure(system: str, directory: Path, seconds: float) -> Results:
     port = free_base_port(len(NODES))
     if system == OURS:
         machines = {"inventory": "examples.inventory.inventory:machine"}
-        cluster.found(directory, replicas=len(NODES), machines=machines, base_port=port)
+        cluster.bootstrap_cluster(directory, replicas=len(NODES), machines=machines, base_port=port)
 
     def command(node: int) -> list[str]:
         worker = [sys.executable, "-m", "benchmarks.embedded_worker"]
         return [*worker, system, str(directory), str(port), str(node)]
 
     rates = {}
-    async with replica_processes(command, directory, asked=True) as processes:
+    async with replica_processes(command, directory, accepts_requests=True) as processes:
         await processes.start_all(NODES)
         for count in EMBEDDED_LEVELS:
             load = partial(_ask, processes, await _leader(processes), in_flight=count)

@@ -23,7 +23,7 @@ import trio
 
 import paxos
 from jepsen_like.live.cluster import LiveCluster, open_cluster
-from jepsen_like.live.network import Link, Weather, node_party
+from jepsen_like.live.network import Link, LinkConditions, node_endpoint
 
 KEY = "site-7/fps"
 MAX_AGE_S = 0.5
@@ -69,11 +69,13 @@ async def _measure(
 ) -> None:
     async with open_cluster(directory, machines=MACHINES) as cluster, trio.open_nursery() as beside:
         beside.start_soon(_write, cluster)
-        links = [Link(*pair) for pair in itertools.permutations(map(node_party, cluster.nodes), 2)]
+        links = [
+            Link(*pair) for pair in itertools.permutations(map(node_endpoint, cluster.nodes), 2)
+        ]
         print("| ms one way | tasks | linearizable | `max_age=0.5` | times |")
         print("|---:|---:|---:|---:|---:|")
         for delay_ms, tasks in itertools.product(options.delays_ms, options.tasks):
-            cluster.network.set_weather(links, Weather(delay_s=delay_ms / 1e3))
+            cluster.network.set_conditions(links, LinkConditions(delay_s=delay_ms / 1e3))
             leader = await cluster.wait_leader(30)
             url = next(url for node, url in cluster.urls.items() if node != leader)
             work = reader.submit(trio.run, _in_turns, url, tasks, options.turns, options.seconds)

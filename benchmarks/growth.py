@@ -152,7 +152,7 @@ class WorkerProcess:
             shape = self.shape
             say(f"{shape.part} {shape.size:,}, {shape.machine}: {answer['written']:.0%} filled")
 
-    def ask(self, what: str) -> dict[str, Any]:
+    def enqueue(self, what: str) -> dict[str, Any]:
         """Let it do something, and wait for it."""
         assert self._process.stdin is not None
         self._process.stdin.write(f"{what}\n")
@@ -180,10 +180,10 @@ def in_one_process(
         for number in range(0 if counters else rounds):
             say(f"{shapes[0].part}, {shapes[0].machine}: round {number + 1} of {rounds}")
             for at, worker in enumerate(workers):
-                answer = worker.ask("round")
+                answer = worker.enqueue("round")
                 times[at].append(round(answer["us"], 3))
                 snapshots[at] = answer["snapshots"]
-        counts = [worker.ask("count") for worker in workers]
+        counts = [worker.enqueue("count") for worker in workers]
     costs = [
         Cost(
             shape.part,

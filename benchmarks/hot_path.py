@@ -32,11 +32,18 @@ from paxos.core.replica import Replica
 from paxos.core.snapshot import Snapshot
 from paxos.core.state_machine import StateMachine
 from paxos.net.poller import Poller
-from paxos.runtime.connections import ClientUp, ConnectionEvent, Connections, Member, PeerUp, Taken
+from paxos.runtime.connections import (
+    ClientUp,
+    ConnectionEvent,
+    Connections,
+    Member,
+    PeerUp,
+    ReceivedFrames,
+)
 from paxos.runtime.disk_space import RESERVE_EVERY_BYTES
 from paxos.runtime.node import Node, NodeSetup
 from paxos.runtime.recovery import recover
-from paxos.runtime.snapshots.store import Tell
+from paxos.runtime.snapshots.store import EmitEvent
 from paxos.runtime.snapshots.tasks import SnapshotTasks
 from paxos.storage.base import Identity, Storage
 from paxos.storage.memory import MemoryStorage
@@ -79,12 +86,12 @@ class _Wires(Connections):
         self.to_peers: dict[NodeId, list[bytes]] = {}
         self.to_clients: dict[ClientId, list[bytes]] = {}
 
-    def follow(self, *_: object, **__: object) -> None:
+    def update_members(self, *_: object, **__: object) -> None:
         """Whoever is to be talked to is there."""
 
-    def take(self, channels: Iterable[Channel]) -> list[Taken]:
+    def receive(self, channels: Iterable[Channel]) -> list[ReceivedFrames]:
         """Take each for what has arrived, not for where."""
-        return list(cast("Iterable[Taken]", channels))
+        return list(cast("Iterable[ReceivedFrames]", channels))
 
     def take_events(self) -> list[ConnectionEvent]:
         events, self.events = self.events, []
@@ -103,11 +110,18 @@ class _Snapshots(SnapshotTasks):
     """Snapshots that are saved a piece at a time by whoever calls ``step``, not by a task."""
 
     def __init__(
-        self, setup: NodeSetup, links: Connections, tell: Tell, ring: Callable[[], None]
+        self, setup: NodeSetup, links: Connections, tell: EmitEvent, ring: Callable[[], None]
     ) -> None:
         node = setup.identity.node
         super().__init__(
-            setup.storage, setup.options, setup.limits, node, links, tell, ring, blank=lambda: None
+            setup.storage,
+            setup.options,
+            setup.limits,
+            node,
+            links,
+            tell,
+            ring,
+            new_executor=lambda: None,
         )
         self._storage = setup.storage
         self._tell = tell
@@ -143,7 +157,7 @@ class _Silent(Poller):
     def __init__(self) -> None:
         """Open nothing."""
 
-    def ring(self, channel: Channel | None = None) -> None:
+    def wake(self, channel: Channel | None = None) -> None:
         """Nobody listens."""
 
 
@@ -198,7 +212,7 @@ class PassingNode(Node):
         )
 
     def _make_snapshots(self) -> _Snapshots:
-        return _Snapshots(self._setup, self._connections, self._tell, self._poller.ring)
+        return _Snapshots(self._setup, self._connections, self._queue_event, self._poller.wake)
 
     def _read_clocks(self) -> Instant:
         return self.now
@@ -236,9 +250,9 @@ class PassingNode(Node):
         """Make a pass with frames that arrived together, each on a connection of its own."""
         links = self._connections
         links.to_peers, links.to_clients = {}, {}
-        arrived = [Taken(_NOWHERE, peer, [frame]) for peer, frame in peers]
+        arrived = [ReceivedFrames(_NOWHERE, peer, [frame]) for peer, frame in peers]
         for client, frame in clients:
-            arrived.append(Taken(_NOWHERE, client, [frame]))
+            arrived.append(ReceivedFrames(_NOWHERE, client, [frame]))
             if client not in self._known_clients:
                 self._known_clients.add(client)
                 links.events.append(ClientUp(client))

@@ -23,11 +23,11 @@ TOKEN: Final = re.compile(
     re.VERBOSE | re.DOTALL,
 )
 Token = re.Match[str]
-BLANK: Final = re.compile(r"[\s,]*(?:;[^\n]*[\s,]*)*")
+WHITESPACE: Final = re.compile(r"[\s,]*(?:;[^\n]*[\s,]*)*")
 NUMBER: Final = re.compile(r"([+-]?\d+)N?|[+-]?\d+(?:\.\d*)?(?:[eE][+-]?\d+)?M?", re.ASCII)
 CLOSING: Final = {"[": "]", "(": ")", "{": "}", "#{": "}"}
-WORDS: Final = {"nil": None, "true": True, "false": False}
-LETTERS: Final = {
+LITERALS: Final = {"nil": None, "true": True, "false": False}
+NAMED_CHARACTERS: Final = {
     "newline": "\n",
     "space": " ",
     "tab": "\t",
@@ -39,7 +39,7 @@ DEPTH_MAX: Final = 100
 """Maximum nesting depth. Real histories nest only a few vectors inside a map."""
 
 
-class Unclosed(ValueError):
+class UnterminatedValue(ValueError):
     """The input ends in the middle of a value."""
 
 
@@ -50,14 +50,14 @@ def parse_edn(text: str) -> Any:
         ValueError: If the string contains no value, several values, or invalid syntax.
     """
     value, end = read_value(text, 0)
-    if blank_end(text, end) < len(text):
+    if skip_whitespace(text, end) < len(text):
         raise ValueError(f"more than one value: {text[end:].strip()[:40]!r}")
     return value
 
 
-def blank_end(text: str, start: int) -> int:
+def skip_whitespace(text: str, start: int) -> int:
     """Skip whitespace and comments; return the offset of the next value, or ``len(text)``."""
-    blank = BLANK.match(text, start)
+    blank = WHITESPACE.match(text, start)
     return start if blank is None else blank.end()
 
 
@@ -65,36 +65,36 @@ def read_value(text: str, start: int) -> tuple[Any, int]:
     """Parse the value at offset ``start``, and return it with its end offset.
 
     Raises:
-        Unclosed: If the input ends in the middle of the value.
+        UnterminatedValue: If the input ends in the middle of the value.
         ValueError: If there is no value at ``start``, or its syntax is invalid.
     """
-    return _value(text, TOKEN.match(text, start), 0)
+    return _parse_value(text, TOKEN.match(text, start), 0)
 
 
-def _value(text: str, token: Token | None, depth: int) -> tuple[Any, int]:
+def _parse_value(text: str, token: Token | None, depth: int) -> tuple[Any, int]:
     if token is None:
-        raise Unclosed("missing or unterminated value")
+        raise UnterminatedValue("missing or unterminated value")
     kind, word, end = token.lastgroup, token[token.lastindex or 0], token.end()
     if kind == "word":
-        return _word(word, depth), end
+        return _parse_word(word, depth), end
     if kind == "text":
         return json.loads(word, strict=False), end
     if kind == "letter":
-        return _letter(word[1:]), end
+        return _parse_character(word[1:]), end
     if kind == "close":
         raise ValueError(f"unexpected closing bracket at column {end}")
     if word.startswith("##"):  # ##NaN and ##Inf: JSON has no such numbers
         return word, end
     if depth == DEPTH_MAX:
         raise ValueError("nested too deeply")
-    return (_tagged if kind == "tag" else _collection)(text, word, end, depth + 1)
+    return (_parse_tagged if kind == "tag" else _parse_collection)(text, word, end, depth + 1)
 
 
-def _word(word: str, depth: int) -> Any:
+def _parse_word(word: str, depth: int) -> Any:
     if word[0] == ":" and len(word) > 1:
         return word
-    if word in WORDS:
-        return WORDS[word]
+    if word in LITERALS:
+        return LITERALS[word]
     number = NUMBER.fullmatch(word)
     if number is None:
         if depth == 0:
@@ -107,40 +107,43 @@ def _word(word: str, depth: int) -> Any:
     return value if word[-1] != "M" or Decimal(repr(value)) == Decimal(word[:-1]) else word
 
 
-def _letter(name: str) -> str:
+def _parse_character(name: str) -> str:
     if len(name) == 5 and name[0] == "u":
         return chr(int(name[1:], 16))
-    letter = LETTERS.get(name, name)
-    if len(letter) != 1:
+    character = NAMED_CHARACTERS.get(name, name)
+    if len(character) != 1:
         raise ValueError(f"unknown character literal \\{name}")
-    return letter
+    return character
 
 
-def _tagged(text: str, tag: str, start: int, depth: int) -> tuple[Any, int]:
-    value, end = _value(text, TOKEN.match(text, start), depth)
+def _parse_tagged(text: str, tag: str, start: int, depth: int) -> tuple[Any, int]:
+    value, end = _parse_value(text, TOKEN.match(text, start), depth)
     if tag.startswith("#:") and isinstance(value, dict):  # a namespaced map
-        value = {f"{tag[1:]}/{name[1:]}" if _bare(name) else name: value[name] for name in value}
+        value = {
+            f"{tag[1:]}/{name[1:]}" if _is_unqualified(name) else name: value[name]
+            for name in value
+        }
     return value, end
 
 
-def _bare(name: Any) -> bool:
+def _is_unqualified(name: Any) -> bool:
     return isinstance(name, str) and name.startswith(":") and "/" not in name
 
 
-def _collection(text: str, opening: str, start: int, depth: int) -> tuple[Any, int]:
+def _parse_collection(text: str, opening: str, start: int, depth: int) -> tuple[Any, int]:
     values = []
     while True:
         token = TOKEN.match(text, start)
         if token is None:
-            raise Unclosed(f"{opening!r} is not closed")
+            raise UnterminatedValue(f"{opening!r} is not closed")
         kind = token.lastgroup
         if kind == "word":  # fast path: most tokens are words
-            values.append(_word(token[1], depth))
+            values.append(_parse_word(token[1], depth))
             start = token.end()
             continue
         if kind == "close":
             break
-        value, start = _value(text, token, depth)
+        value, start = _parse_value(text, token, depth)
         values.append(value)
     if token["close"] != CLOSING[opening]:
         raise ValueError(f"{opening!r} is closed by {token['close']!r}")

@@ -27,7 +27,7 @@ from jepsen_like.jepsen_files import column_entries, edn_entries, log_entries, m
 from paxos.input.text import InputInvalid, read_lines
 
 STANDARD_INPUT: Final = Path("-")
-COMPRESSED: Final = ".gz"
+GZIP_SUFFIX: Final = ".gz"
 
 
 class Format(NamedTuple):
@@ -36,13 +36,13 @@ class Format(NamedTuple):
     Attributes:
         entries: Parses numbered lines into entries.
         suffix: The file name extension.
-        begins: Matches the first non-blank line.
+        first_line: Matches the first non-blank line.
         process_reused: Whether a process may invoke another operation after ``info``.
     """
 
     entries: Callable[[Lines], Iterator[tuple[int, Entry]]]
     suffix: str
-    begins: re.Pattern[str]
+    first_line: re.Pattern[str]
     process_reused: bool = True
 
 
@@ -71,7 +71,7 @@ def read_file(path: Path, format_name: str | None = None) -> HistoryFile:
         OSError: If the file cannot be read.
     """
     name = "standard input" if path == STANDARD_INPUT else str(path)
-    candidates = [format_name] if format_name is not None else _named(path)
+    candidates = [format_name] if format_name is not None else _formats_for_suffix(path)
     lines = read_lines(sys.stdin.buffer if path == STANDARD_INPUT else path)
     try:
         first = next((line for line in lines if line[1].strip()), None)
@@ -80,18 +80,18 @@ def read_file(path: Path, format_name: str | None = None) -> HistoryFile:
     if first is None:
         return HistoryFile([], [])
     text = first[1].strip()
-    fits = (each for each in candidates if FORMATS[each].begins.match(text))
-    chosen = FORMATS[candidates[0] if len(candidates) == 1 else next(fits, candidates[-1])]
+    matches = (each for each in candidates if FORMATS[each].first_line.match(text))
+    chosen = FORMATS[candidates[0] if len(candidates) == 1 else next(matches, candidates[-1])]
     return collect(
         name, chosen.entries(chain([first], lines)), process_reused=chosen.process_reused
     )
 
 
-def _named(path: Path) -> list[str]:
+def _formats_for_suffix(path: Path) -> list[str]:
     """Return the names of the formats that match the file name extension."""
     if path == STANDARD_INPUT:
         return list(FORMATS)
-    plain = path.with_suffix("") if path.suffix.lower() == COMPRESSED else path
+    plain = path.with_suffix("") if path.suffix.lower() == GZIP_SUFFIX else path
     suffix = plain.suffix.lower()
     found = [name for name, each in FORMATS.items() if each.suffix == suffix]
     if not found:

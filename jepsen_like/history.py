@@ -126,7 +126,7 @@ def read_history(path: Path) -> list[Entry]:
 
 def read_lines(path: Path, parse: Parse, *, process_reused: bool) -> HistoryFile:
     """Read a file with one entry per line, using ``parse``. See ``collect`` for the errors."""
-    entries = _parsed(text_input.read_lines(path), parse)
+    entries = _parse_lines(text_input.read_lines(path), parse)
     return collect(str(path), entries, process_reused=process_reused)
 
 
@@ -136,10 +136,10 @@ def json_entries(lines: Lines) -> Iterator[tuple[int, Entry]]:
     Raises:
         InputInvalid: If a line is not a valid entry.
     """
-    return _parsed(lines, parse_line)
+    return _parse_lines(lines, parse_line)
 
 
-def _parsed(lines: Lines, parse: Parse) -> Iterator[tuple[int, Entry]]:
+def _parse_lines(lines: Lines, parse: Parse) -> Iterator[tuple[int, Entry]]:
     for number, line in lines:
         text = line.strip()
         try:
@@ -165,7 +165,7 @@ def collect(name: str, entries: Entries, *, process_reused: bool) -> HistoryFile
     """
     read: list[Entry] = []
     lines: list[int] = []
-    order = _Order(process_reused)
+    order = _OrderValidator(process_reused)
     try:
         for number, entry in entries:
             try:
@@ -174,10 +174,10 @@ def collect(name: str, entries: Entries, *, process_reused: bool) -> HistoryFile
                 raise InputInvalid(str(error), number) from None
             read.append(entry)
             lines.append(number)
-        return _in_order_of_time(HistoryFile(read, lines))
+        return _sort_by_time(HistoryFile(read, lines))
     except InputInvalid as error:
-        place = name if error.line is None else f"{name}:{error.line}"
-        raise HistoryError(f"{place}: {error.reason}", len(read)) from None
+        location = name if error.line is None else f"{name}:{error.line}"
+        raise HistoryError(f"{location}: {error.reason}", len(read)) from None
 
 
 def parse_line(text: str) -> Entry:
@@ -201,9 +201,9 @@ def parse_line(text: str) -> Entry:
             raise ValueError(f"field {name!r} is missing")
     process, type_, f, key, value, time = map(fields.__getitem__, FIELDS)
     entry = Entry(process, type_, f, key, value, time, fields.get("error"))
-    wrong = next((name for name, good in _goodness(entry) if not good), None)
-    if wrong is not None:
-        raise ValueError(f"{wrong} is {fields[wrong]!r}, not {MEANING[wrong]}")
+    invalid = next((name for name, is_valid in _field_validity(entry) if not is_valid), None)
+    if invalid is not None:
+        raise ValueError(f"{invalid} is {fields[invalid]!r}, not {MEANING[invalid]}")
     return entry
 
 
@@ -217,7 +217,7 @@ MEANING: Final = {
 }
 
 
-def _goodness(entry: Entry) -> Iterator[tuple[str, bool]]:
+def _field_validity(entry: Entry) -> Iterator[tuple[str, bool]]:
     yield "process", type(entry.process) is int
     yield "type", entry.type in get_args(EntryType)
     yield "f", isinstance(entry.f, str)
@@ -232,28 +232,32 @@ def _nemesis_entry(fields: dict[str, Any]) -> Entry:
     A field with an unexpected type or value is replaced by its default.
     """
     entry = Entry(NEMESIS, "info", str(fields.get("f")), None, fields.get("value"), 0)
-    told = entry._replace(**{name: fields[name] for name in TOLD_BY_NEMESIS if name in fields})
-    wrong = {name for name, good in _goodness(told) if not good}.intersection(TOLD_BY_NEMESIS)
-    return told._replace(**{name: getattr(entry, name) for name in wrong})
+    parsed = entry._replace(**{name: fields[name] for name in TOLD_BY_NEMESIS if name in fields})
+    invalid = {name for name, is_valid in _field_validity(parsed) if not is_valid}.intersection(
+        TOLD_BY_NEMESIS
+    )
+    return parsed._replace(**{name: getattr(entry, name) for name in invalid})
 
 
 def _refuse_constant(name: str) -> Any:
     raise ValueError(f"{name} is not a valid JSON number")
 
 
-def _members(members: list[tuple[str, Any]]) -> dict[str, Any]:
+def _reject_duplicate_keys(members: list[tuple[str, Any]]) -> dict[str, Any]:
     fields = dict(members)
     if len(fields) < len(members):
         names = [name for name, _ in members]
-        twice = next(name for name in names if names.count(name) > 1)
-        raise ValueError(f"duplicate key {twice!r} in an object")
+        duplicate = next(name for name in names if names.count(name) > 1)
+        raise ValueError(f"duplicate key {duplicate!r} in an object")
     return fields
 
 
-_DECODER: Final = json.JSONDecoder(object_pairs_hook=_members, parse_constant=_refuse_constant)
+_DECODER: Final = json.JSONDecoder(
+    object_pairs_hook=_reject_duplicate_keys, parse_constant=_refuse_constant
+)
 
 
-def _in_order_of_time(file: HistoryFile) -> HistoryFile:
+def _sort_by_time(file: HistoryFile) -> HistoryFile:
     """Sort a history that was concatenated from the logs of several clients.
 
     The result is reliable as long as each client's own lines are in order. At equal timestamps,
@@ -264,29 +268,29 @@ def _in_order_of_time(file: HistoryFile) -> HistoryFile:
         InputInvalid: If there are several clients and the timestamps of one of them decrease.
     """
     entries, lines, _ = file
-    now, back = 0, None
+    now, first_unsorted = 0, None
     for position, entry in enumerate(entries):
         if entry[5] < now and entry[0] != NEMESIS:
-            back = position
+            first_unsorted = position
             break
         if entry[0] != NEMESIS:
             now = entry[5]
-    if back is None:
+    if first_unsorted is None:
         return file
     if len({entry.process for entry in entries} - {NEMESIS}) == 1:
         return file
     by_process: dict[int | str, list[int]] = {}
     for position, entry in enumerate(entries):
-        own = by_process.setdefault(entry.process, [])
-        if own and entry.time < entries[own[-1]].time and entry.process != NEMESIS:
-            before = entries[own[-1]].time
+        positions = by_process.setdefault(entry.process, [])
+        if positions and entry.time < entries[positions[-1]].time and entry.process != NEMESIS:
+            before = entries[positions[-1]].time
             raise InputInvalid(
                 f"time goes back from {before} to {entry.time} for process {entry.process}, so the"
                 " order of events is unknown; write each entry when it happens, with timestamps"
                 " from one monotonic clock",
                 lines[position],
             )
-        own.append(position)
+        positions.append(position)
     by_process.get(NEMESIS, []).sort(key=lambda position: entries[position].time)
     order = list(
         heapq.merge(
@@ -294,15 +298,17 @@ def _in_order_of_time(file: HistoryFile) -> HistoryFile:
             key=lambda position: (entries[position].time, entries[position].type != "invoke"),
         )
     )
-    return HistoryFile([entries[at] for at in order], [lines[at] for at in order], lines[back])
+    return HistoryFile(
+        [entries[at] for at in order], [lines[at] for at in order], lines[first_unsorted]
+    )
 
 
-class _Order:
+class _OrderValidator:
     """Validates that each process alternates between invocations and matching completions."""
 
     def __init__(self, process_reused: bool) -> None:
-        self._asking: dict[int | str, tuple[str, str | None]] = {}
-        self._gone: set[int | str] = set()
+        self._pending: dict[int | str, tuple[str, str | None]] = {}
+        self._retired: set[int | str] = set()
         self._process_reused = process_reused
 
     def add(self, entry: Entry) -> None:
@@ -311,26 +317,26 @@ class _Order:
         if process == NEMESIS:
             return
         if type_ == "invoke":
-            if process in self._asking:
+            if process in self._pending:
                 raise ValueError(f"process {process} invokes while it has a pending operation")
-            if process in self._gone:
+            if process in self._retired:
                 raise ValueError(f"process {process} invokes after info; use a new process ID")
-            self._asking[process] = (f, key)
+            self._pending[process] = (f, key)
             return
-        asked = self._asking.pop(process, None)
-        if asked is None:
+        invocation = self._pending.pop(process, None)
+        if invocation is None:
             raise ValueError(f"{type_} of process {process} has no matching invoke")
-        if asked != (f, key):
-            raise ValueError(f"{type_} of process {process} is for {(f, key)}, not {asked}")
+        if invocation != (f, key):
+            raise ValueError(f"{type_} of process {process} is for {(f, key)}, not {invocation}")
         if type_ == "info" and not self._process_reused:
-            self._gone.add(process)
+            self._retired.add(process)
 
 
 def answers(history: Sequence[Entry], *names: str) -> Iterator[tuple[int, Entry, Entry]]:
     """Yield (position, invocation, completion) for each ``ok`` operation with one of ``names``."""
-    begun: dict[int | str, Entry] = {}
+    invocations: dict[int | str, Entry] = {}
     for position, entry in enumerate(history):
         if entry.type == "invoke":
-            begun[entry.process] = entry
+            invocations[entry.process] = entry
         elif entry.type == "ok" and entry.f in names:
-            yield position, begun[entry.process], entry
+            yield position, invocations[entry.process], entry

@@ -12,7 +12,7 @@ import re
 from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
-from jepsen_like.edn import Unclosed, blank_end, parse_edn, read_value
+from jepsen_like.edn import UnterminatedValue, parse_edn, read_value, skip_whitespace
 from jepsen_like.history import NEMESIS, TYPES, Entry
 from paxos.input.text import InputInvalid
 
@@ -41,7 +41,7 @@ def edn_entries(lines: Lines) -> Entries:
 
 
 def _edn_entries(lines: Lines) -> Entries:
-    operations = _Operations()
+    operations = _OperationParser()
     for number, line in lines:
         if operations.add(number, line):
             yield from operations.read()
@@ -49,15 +49,15 @@ def _edn_entries(lines: Lines) -> Entries:
     operations.end()
 
 
-class _Operations:
+class _OperationParser:
     """An incremental parser for operations that may span line boundaries."""
 
     def __init__(self) -> None:
-        self._clock = _Clock()
+        self._clock = _EntryConverter()
         self._lines: list[str] = []
         self._first = 1  # line number of the first buffered line
         self._characters = 0
-        self._enough = 0  # retry an incomplete parse at this buffer size
+        self._retry_size = 0  # retry an incomplete parse at this buffer size
         self._in_vector = False
 
     def add(self, number: int, line: str) -> bool:
@@ -66,13 +66,13 @@ class _Operations:
             self._first = number
         self._lines.append(line)
         self._characters += len(line)
-        return self._characters >= self._enough
+        return self._characters >= self._retry_size
 
     def read(self) -> Entries:
         """Yield the complete operations, and keep the remainder in the buffer."""
         text, at, start = "\n".join(self._lines), self._first, 0
         while True:
-            begin = blank_end(text, start)
+            begin = skip_whitespace(text, start)
             at, start = at + text.count("\n", start, begin), begin
             if start == len(text):
                 break
@@ -82,7 +82,7 @@ class _Operations:
             try:
                 fields, end = read_value(text, start)
                 entry = self._clock.read(fields)
-            except Unclosed:
+            except UnterminatedValue:
                 if len(text) - start > OPERATION_CHARACTERS_MAX:
                     raise InputInvalid("unterminated operation starts here", at) from None
                 break
@@ -92,7 +92,7 @@ class _Operations:
             at, start = at + text.count("\n", start, end), end
         self._first, self._characters = at, len(text) - start
         self._lines = [text[start:]] if self._characters else []
-        self._enough = self._characters * 5 // 4
+        self._retry_size = self._characters * 5 // 4
 
     def end(self) -> None:
         """Raise ``InputInvalid`` if the input ended in the middle of a value."""
@@ -101,7 +101,7 @@ class _Operations:
             raise InputInvalid(text, self._first)
 
 
-class _Clock:
+class _EntryConverter:
     """Converts maps to entries, keeping timestamps monotonic while ``:index`` increases."""
 
     def __init__(self) -> None:
@@ -110,7 +110,7 @@ class _Clock:
 
     def read(self, fields: Any) -> Entry:
         """Convert one map to an entry. Raises ValueError if the map is invalid."""
-        entry = entry_of(fields)
+        entry = parse_entry(fields)
         index, time = fields.get(":index"), fields.get(":time")
         if type(index) is not int:
             return entry._replace(time=time if type(time) is int else 0)
@@ -133,7 +133,7 @@ def map_entries(lines: Lines) -> Entries:
             continue
         try:
             fields = parse_edn(line)
-            entry = entry_of(fields)
+            entry = parse_entry(fields)
             if ":key" not in fields and entry.process != NEMESIS:
                 raise ValueError("field :key is missing")
         except ValueError as error:
@@ -166,16 +166,18 @@ def log_entries(lines: Lines) -> Entries:
 
 
 def _log_entries(lines: Lines) -> Entries:
-    dated = False
+    has_timestamps = False
     for number, text in lines:
         line = LOG_LINE.fullmatch(text)
         if line is None:
             # Only logs with timestamps contain multi-line messages.
-            if dated or not text or text.isspace():
+            if has_timestamps or not text or text.isspace():
                 continue
             raise InputInvalid(f"not a log line: {text[:40]!r}", number)
-        dated = dated or line["date"] is not None
-        if line["logger"] == JEPSEN_LOGGER and (not dated or COLUMNS_BEGIN.match(line["text"])):
+        has_timestamps = has_timestamps or line["date"] is not None
+        if line["logger"] == JEPSEN_LOGGER and (
+            not has_timestamps or COLUMNS_BEGIN.match(line["text"])
+        ):
             yield number, _columns(line["text"], number)
 
 
@@ -184,14 +186,14 @@ def _columns(text: str, number: int) -> Entry:
     end = 0
     try:
         for name in COLUMNS:
-            if blank_end(text, end) == len(text):
-                wanted = "process, type, f, value"
-                raise ValueError(f"expected columns {wanted}; found {len(fields)}: {text[:40]!r}")
+            if skip_whitespace(text, end) == len(text):
+                expected = "process, type, f, value"
+                raise ValueError(f"expected columns {expected}; found {len(fields)}: {text[:40]!r}")
             fields[name], end = read_value(text, end)
     except ValueError as error:
         raise InputInvalid(str(error), number) from None
     try:
-        return entry_of(fields | {":error": text[end:].strip() or None})
+        return parse_entry(fields | {":error": text[end:].strip() or None})
     except ValueError as error:
         raise InputInvalid(str(error), number) from None
 
@@ -199,7 +201,7 @@ def _columns(text: str, number: int) -> Entry:
 # --- entries --------------------------------------------------------------------------------------
 
 
-def entry_of(fields: Any) -> Entry:
+def parse_entry(fields: Any) -> Entry:
     """Convert an operation map to an entry.
 
     Raises:

@@ -14,10 +14,10 @@ class Outcome:
         seed: The seed.
         name: The violated property, or "" if there was no violation.
         text: A description of the violation.
-        marks: How often each event occurred.
+        hits: How often each event occurred.
     """
 
     seed: int
     name: str
     text: str
-    marks: Mapping[str, int]
+    hits: Mapping[str, int]

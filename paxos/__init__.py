@@ -38,6 +38,7 @@ if TYPE_CHECKING:
         Need,
         Numbered,
         Ownership,
+        RequiredPermission,
         Stamp,
         StateMachine,
         Timed,
@@ -68,7 +69,7 @@ if TYPE_CHECKING:
     from statemachines.common.errors import LeaseLost
     from statemachines.common.requests import RequestInvalid
 
-_HOME = {
+_SOURCE_MODULES = {
     "AdminRefused": "paxos.client.admin.requests",
     "Answer": "paxos.client.client",
     "Batched": "paxos.core.state_machine",
@@ -101,6 +102,7 @@ _HOME = {
     "RequestForbidden": "paxos.errors",
     "RequestInvalid": "statemachines.common.requests",
     "RequestRefused": "paxos.errors",
+    "RequiredPermission": "paxos.core.state_machine",
     "ResultTooLarge": "paxos.errors",
     "Stamp": "paxos.core.state_machine",
     "TlsOptions": "paxos.security.options",
@@ -141,7 +143,6 @@ __all__ = [
     "LeaseLost",
     "MachineIncompatible",
     "MachineInvalid",
-    "Need",
     "NoQuorum",
     "NoReplicaReachable",
     "Node",
@@ -156,6 +157,7 @@ __all__ = [
     "RequestForbidden",
     "RequestInvalid",
     "RequestRefused",
+    "RequiredPermission",
     "ResultTooLarge",
     "Stamp",
     "StateMachine",
@@ -176,15 +178,17 @@ __all__ = [
     "tasks",
     "typed",
 ]
+# Names from earlier releases.
+__all__ += ["Need"]
 
 
 def _load(name: str) -> Any:
     if name in _MODULES:
         return importlib.import_module(_MODULES[name])
-    home = _HOME.get(name)
-    if home is None:
+    module_name = _SOURCE_MODULES.get(name)
+    if module_name is None:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    value = getattr(importlib.import_module(home), name)
+    value = getattr(importlib.import_module(module_name), name)
     globals()[name] = value
     return value
 

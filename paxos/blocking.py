@@ -54,7 +54,7 @@ def open_client(
         ConfigurationInvalid: The cluster file is invalid.
         TransportError: A URL is invalid.
     """
-    opening = partial(
+    client_factory = partial(
         service.open_client,
         service.for_threads(target),
         cluster=cluster,
@@ -63,7 +63,7 @@ def open_client(
         near=near,
         **tls,
     )
-    return Client(opening)
+    return Client(client_factory)
 
 
 def open_local(

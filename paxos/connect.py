@@ -21,7 +21,7 @@ from paxos.client.admin.methods import ADMIN_TIMEOUT_S
 from paxos.client.entry_points import async_entry_point
 from paxos.client.event_loops import in_any_loop
 from paxos.client.event_loops import in_trio as in_trio
-from paxos.client.follower_reads import running_near
+from paxos.client.follower_reads import open_with_follower_reads
 from paxos.cluster import ClusterFile
 from paxos.core.config import Configuration
 from paxos.core.errors import ConfigurationInvalid
@@ -33,7 +33,7 @@ from statemachines.common.requests import check_seconds
 from transports.tls_only import is_encrypted, tls_only
 
 if TYPE_CHECKING:
-    from paxos.client.bridge.thread import Opening
+    from paxos.client.bridge.thread import ClientFactory
     from paxos.core.client import ClientOptions
 
 
@@ -90,7 +90,7 @@ async def open_client(
     """
     check_seconds(timeout, "timeout")
     if not in_trio():
-        opening = partial(
+        client_factory = partial(
             open_client,
             for_threads(target),
             cluster=cluster,
@@ -101,28 +101,28 @@ async def open_client(
             rng=rng,
             **tls,
         )
-        async with in_asyncio(opening, alone=True) as client:
+        async with open_in_asyncio(client_factory, standalone=True) as client:
             yield client
         return
     target = read_target(target)
-    if tls and (found := _transports_of_options(target, tls)):
+    if tls and (tls_factory := _transports_from_options(target, tls)):
         if transport_for is not transports.transport_for:
             raise ConfigurationInvalid("pass either transport_for or the TLS options, not both")
-        transport_for = found
+        transport_for = tls_factory
     transport_for = transports_for(target, transport_for)
-    endpoints, known, options = _resolve(target)
+    endpoints, cluster_id, options = _resolve(target)
     if watch_silence is not None:
         options = replace(options, watch_silence_timeout_s=watch_silence)
     near_url = _url_of(near, target)
     for url in (near_url, *endpoints):
         if url is not None:
             transport_for(url)
-    run = trio_client.running if near_url is None else partial(running_near, near_url)
+    run = trio_client.running if near_url is None else partial(open_with_follower_reads, near_url)
     async with run(
         endpoints,
         transport_for,
         rng or Random(secrets.randbits(128)),
-        cluster=cluster or known,
+        cluster=cluster or cluster_id,
         timeout_s=timeout,
         options=options,
     ) as client:
@@ -130,7 +130,7 @@ async def open_client(
 
 
 def transports_for(
-    target: ClusterFile | Sequence[str], given: TransportFor, node: NodeId | None = None
+    target: ClusterFile | Sequence[str], factory: TransportFor, node: NodeId | None = None
 ) -> TransportFor:
     """Return a transport factory that uses the cluster file's TLS certificate and proxy.
 
@@ -139,17 +139,17 @@ def transports_for(
 
     Args:
         target: The cluster file, or URLs.
-        given: The caller's factory. A custom factory takes precedence over the file's settings, and
-            so does a certificate that was set with ``transports.show``.
+        factory: The caller's factory. A custom factory takes precedence over the file's settings,
+            and so does a certificate that was set with ``transports.show``.
         node: The node whose certificate is presented. None selects the client certificate.
     """
-    is_default = given is transports.transport_for
+    is_default = factory is transports.transport_for
     if not isinstance(target, ClusterFile):
-        if is_default and (found := _transports_of_options(target, {})):
-            return found
-        return tls_only(given) if is_default and all(map(is_encrypted, target)) else given
-    of_file = _transports_of_file(target, node) if is_default else given
-    return tls_only(of_file) if target.requires_tls else of_file
+        if is_default and (tls_factory := _transports_from_options(target, {})):
+            return tls_factory
+        return tls_only(factory) if is_default and all(map(is_encrypted, target)) else factory
+    file_factory = _transports_from_file(target, node) if is_default else factory
+    return tls_only(file_factory) if target.requires_tls else file_factory
 
 
 def with_tls_options(target: ClusterFile | Sequence[str], tls: TlsOptions) -> ClusterFile | None:
@@ -162,7 +162,7 @@ def with_tls_options(target: ClusterFile | Sequence[str], tls: TlsOptions) -> Cl
     return ClusterFile(Path(cluster_file.FILE_NAME), "", (), {}, tls=settings)
 
 
-def _transports_of_options(
+def _transports_from_options(
     target: ClusterFile | Sequence[str], tls: TlsOptions
 ) -> TransportFor | None:
     if (file := with_tls_options(target, tls)) is None:
@@ -172,9 +172,9 @@ def _transports_of_options(
     return transports_of(file)
 
 
-def _transports_of_file(target: ClusterFile, node: NodeId | None) -> TransportFor:
+def _transports_from_file(target: ClusterFile, node: NodeId | None) -> TransportFor:
     credentials = None
-    if target.tls is not None and not transports.shows():
+    if target.tls is not None and not transports.has_default_credentials():
         from paxos.cluster.credentials import credentials_of
 
         credentials = credentials_of(target, node)
@@ -198,15 +198,15 @@ def _url_of(near: str | NodeId | None, target: Target) -> str | None:
     return target.node(near).url
 
 
-def in_asyncio(
-    opening: Opening, *, alone: bool = False
+def open_in_asyncio(
+    client_factory: ClientFactory, *, standalone: bool = False
 ) -> AbstractAsyncContextManager[trio_client.Client]:
     """Run a trio client in its own thread, behind the asyncio facade."""
     from paxos.client.aio import (
         client as asyncio_client,
     )
 
-    return asyncio_client.opened(opening, alone=alone)
+    return asyncio_client.open_asyncio_client(client_factory, standalone=standalone)
 
 
 def for_threads(target: Target) -> Target:
@@ -269,13 +269,13 @@ def _resolve(
     if not isinstance(target, ClusterFile):
         return tuple(target), "", trio_client.DEFAULT_OPTIONS
     limits = target.limits
-    bounds = trio_client.DEFAULT_OPTIONS
+    defaults = trio_client.DEFAULT_OPTIONS
     options = replace(
-        bounds,
+        defaults,
         command_bytes_max=limits.command_bytes_max,
-        submission_bytes_max=min(bounds.submission_bytes_max, limits.submission_bytes_max // 2),
+        submission_bytes_max=min(defaults.submission_bytes_max, limits.submission_bytes_max // 2),
         # Stay below the replicas' limit, so that they never have to refuse a request.
-        window_max=min(bounds.window_max, max(1, limits.session_requests_max * 4 // 5)),
+        window_max=min(defaults.window_max, max(1, limits.session_requests_max * 4 // 5)),
     )
     return tuple(target.urls.values()), target.cluster, options
 

@@ -14,24 +14,28 @@ from paxos.core.errors import ConfigurationInvalid
 
 
 @contextmanager
-def plain_errors() -> Iterator[None]:
+def unwrap_groups() -> Iterator[None]:
     """Replace a group of one distinct error, however deeply nested, by that error."""
     try:
         yield
     except BaseExceptionGroup as group:
         error, *others = _leaves(group)
-        if not all(_repeats(other, error) for other in others):
+        if not all(_is_duplicate(other, error) for other in others):
             raise
-        cause, context, hidden = error.__cause__, error.__context__, error.__suppress_context__
+        cause, context, suppress_context = (
+            error.__cause__,
+            error.__context__,
+            error.__suppress_context__,
+        )
         try:
             raise error
         finally:
             # Re-raising must not make the group appear as the exception's context.
             error.__cause__, error.__context__ = cause, context
-            error.__suppress_context__ = hidden
+            error.__suppress_context__ = suppress_context
 
 
-def _repeats(other: BaseException, error: BaseException) -> bool:
+def _is_duplicate(other: BaseException, error: BaseException) -> bool:
     return isinstance(error, ConfigurationInvalid) and repr(other) == repr(error)
 
 

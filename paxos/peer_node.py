@@ -21,7 +21,7 @@ from paxos.cluster import FILE_NAME, ClusterFile
 from paxos.cluster.machines import DEFAULT_MACHINES, MachineInvalid, check_machine, load_machines
 from paxos.connect import TransportFor, transports_for
 from paxos.core.state_machine import StateMachine
-from paxos.exception_groups import plain_errors
+from paxos.exception_groups import unwrap_groups
 from paxos.formation import probes
 from paxos.formation.directory import NodeDirectory
 from paxos.formation.driver import Driver
@@ -33,7 +33,7 @@ from paxos.runtime.node import Node
 from paxos.runtime.removal import Removal
 from paxos.storage.base import DataDamaged, StorageError
 from paxos.storage.rollback_detection import WentBack
-from transports.tls_only import encrypted
+from transports.tls_only import to_tls_url
 
 CHECK_INTERVAL_S = 1.0
 """How often a running node checks its own view for a reason to probe its peers."""
@@ -43,7 +43,7 @@ class RestartNeeded(StorageError):
     """The running node has given up its log. At its next start, it joins as a new member."""
 
 
-class Opened(NamedTuple):
+class RunningNode(NamedTuple):
     """A running node, its effective cluster file, and an event that is set if it stays removed."""
 
     node: Node
@@ -59,7 +59,7 @@ async def open_node(
     transport_for: TransportFor = transports.transport_for,
     rng: Random | None = None,
     wall_clock_us: Callable[[], int] | None = None,
-) -> AsyncIterator[Opened]:
+) -> AsyncIterator[RunningNode]:
     """Run a node for the duration of the context. A new node is yielded once it votes.
 
     Raises:
@@ -71,7 +71,7 @@ async def open_node(
     for name, machine in (machines or {}).items():
         check_machine(name, machine)
     defaults = ClusterFile(settings.data / FILE_NAME, "", (), DEFAULT_MACHINES, tls=settings.tls)
-    with locked_files(settings.data) as files, plain_errors():
+    with locked_files(settings.data) as files, unwrap_groups():
         # Never the caller's generator: with a fixed seed, a wiped node would repeat its
         # incarnation, and vote again without its promises.
         directory = NodeDirectory(files, settings.placement, defaults, SystemRandom())
@@ -79,8 +79,8 @@ async def open_node(
             classes = {**directory.file.machines, **settings.classes}
             machines = load_machines(classes)
         else:
-            known = directory.file.machines if directory.file.nodes else {}
-            classes = {name: known.get(name, "") for name in machines}
+            recorded = directory.file.machines if directory.file.nodes else {}
+            classes = {name: recorded.get(name, "") for name in machines}
         if directory.node is None:
             directory.file = replace(directory.file, machines=classes)
         rng = rng or Random(secrets.randbits(128))
@@ -90,14 +90,16 @@ async def open_node(
             async with AsyncExitStack() as stack:
                 node = await member.start(stack, machines, rng, wall_clock_us)
                 async with trio.open_nursery() as nursery:
-                    await nursery.start(node.lifecycle.guard, member.keep_place, node, classes)
-                    yield Opened(node, member.file, member.removed)
+                    await nursery.start(
+                        node.lifecycle.guard, member.maintain_membership, node, classes
+                    )
+                    yield RunningNode(node, member.file, member.removed)
                     nursery.cancel_scope.cancel()
         except WentBack as error:
             # The caller's block may raise the error of another node.
             if not member.has_started or (node is not None and node.failure is not error):
                 raise
-            member.give_up_log(error)
+            member.abandon_log(error)
 
 
 class _Member:
@@ -108,7 +110,7 @@ class _Member:
     ) -> None:
         self._settings = settings
         self._directory = directory
-        self._given_transport = transport_for
+        self._base_transport = transport_for
         self._driver: Driver
         self._log = logger()
         self.has_started = False
@@ -124,7 +126,7 @@ class _Member:
 
     def _transports(self) -> TransportFor:
         """Return the transports, with the node's certificate. A candidate has the node ID 0."""
-        return transports_for(self.file, self._given_transport, self._directory.node or 0)
+        return transports_for(self.file, self._base_transport, self._directory.node or 0)
 
     async def start(
         self,
@@ -140,11 +142,11 @@ class _Member:
                 await self._wait_for_log()
             assert directory.node is not None
             self._driver = Driver(self._transports())
-            opening = service.open_node(
+            node_context = service.open_node(
                 self.file,
                 directory.node,
                 machines=machines,
-                transport_for=self._given_transport,
+                transport_for=self._base_transport,
                 rng=rng,
                 wall_clock_us=wall_clock_us,
                 url=self._settings.listen,
@@ -152,7 +154,7 @@ class _Member:
                 why_waiting=lambda: self._driver.reason if directory.is_joining else "",
             )
             try:
-                return await stack.enter_async_context(opening)
+                return await stack.enter_async_context(node_context)
             except DataDamaged as error:
                 # Only corruption leads here. A release that cannot read or replay a sound log must
                 # not replace every node in turn.
@@ -165,17 +167,19 @@ class _Member:
         directory, file, transport_for = self._directory, self.file, self._transports()
         driver, formation = Driver(transport_for), directory.formation()
         async with AsyncExitStack() as stack:
-            stack.enter_context(plain_errors())
+            stack.enter_context(unwrap_groups())
             if file.serving.http:
                 from paxos.monitoring import endpoints  # lazy: most nodes do not serve HTTP
 
-                waiting = endpoints.waiting(file.serving.http, lambda: driver.reason)
-                await stack.enter_async_context(waiting)
+                startup_endpoints = endpoints.serve_startup_endpoints(
+                    file.serving.http, lambda: driver.reason
+                )
+                await stack.enter_async_context(startup_endpoints)
             nursery = await stack.enter_async_context(trio.open_nursery())
             driver.reason = "looking for its peers"
             await nursery.start(
                 probes.listen,
-                encrypted(self._settings.listen) if file.tls else self._settings.listen,
+                to_tls_url(self._settings.listen) if file.tls else self._settings.listen,
                 transport_for,
                 lambda may_form: formation.answer(may_form=may_form),
                 lambda: driver.reason,
@@ -194,7 +198,7 @@ class _Member:
             await trio.to_thread.run_sync(directory.install, step)
             nursery.cancel_scope.cancel()
 
-    async def keep_place(
+    async def maintain_membership(
         self,
         node: Node,
         classes: Mapping[str, str],
@@ -204,7 +208,7 @@ class _Member:
         """Get the node's vote, report that it has started, and then react if it loses its URL."""
         directory = self._directory
         if directory.is_joining:
-            await self._settle(node)
+            await self._resolve_membership(node)
             directory.finish_joining()
         self._warn_if_moved(node)
         self._record_machines(node, classes)
@@ -213,37 +217,39 @@ class _Member:
             await trio.sleep(CHECK_INTERVAL_S)
             self._record_machines(node, classes)
             view = probes.view_of(node)
-            me = view.configuration.member(node.id)
-            if not (view.leader and me and me.url):
-                await self._settle(node)
+            member = view.configuration.member(node.id)
+            if not (view.leader and member and member.url):
+                await self._resolve_membership(node)
 
     def _record_machines(self, node: Node, classes: Mapping[str, str]) -> None:
         """Record a new state machine only once it is added, so that it can be rolled back."""
-        listed = self._directory.file.machines
-        if listed != classes:
-            pending = {n for n, m in node.figures().replica.machines.items() if m.version == 0}
-            kept = {n: where for n, where in classes.items() if n in listed or n not in pending}
-            self._directory.record_machines(kept)
+        recorded = self._directory.file.machines
+        if recorded != classes:
+            pending = {n for n, m in node.metrics().replica.machines.items() if m.version == 0}
+            active = {
+                n: location for n, location in classes.items() if n in recorded or n not in pending
+            }
+            self._directory.record_machines(active)
 
     def _warn_if_moved(self, node: Node) -> None:
         url = self._settings.placement.url
-        me = probes.view_of(node).configuration.member(node.id)
-        if me is not None and me.url and address(me.url) != address(url):
+        member = probes.view_of(node).configuration.member(node.id)
+        if member is not None and member.url and address(member.url) != address(url):
             self._log.warning(
                 "the cluster may know this node under another URL",
-                known=me.url,
+                known=member.url,
                 advice=f"if it has moved, run `paxos member update {node.id} --url {url}`",
             )
 
-    async def _settle(self, node: Node) -> None:
+    async def _resolve_membership(self, node: Node) -> None:
         formation, cluster = self._directory.formation(), self._directory.file.cluster
         step = await self._driver.next_step(formation, cluster, lambda: probes.view_of(node))
         if isinstance(step, Replaced):
-            self.give_up_log(StorageError(f"node {node.id} was replaced while its disk was away"))
+            self.abandon_log(StorageError(f"node {node.id} was replaced while its disk was away"))
         if not isinstance(step, Done):
             self.removed.set()
 
-    def give_up_log(self, cause: StorageError) -> NoReturn:
+    def abandon_log(self, cause: StorageError) -> NoReturn:
         """Make the next start join anew. The state machines of this one cannot be used again."""
         self._directory.abandon_log(cause)
         raise RestartNeeded(f"{cause}. Restart it, and it joins as a new member") from cause
@@ -258,9 +264,9 @@ async def serve(settings: NodeSettings, ready: Callable[[Node], None]) -> tuple[
     while True:
         service.prepare_process()
         try:
-            async with open_node(settings) as opened:
-                with service.as_main_task(opened.node, ready):
-                    await opened.removed.wait()
-                    return opened.node.id, await opened.node.released()
+            async with open_node(settings) as handle:
+                with service.as_main_task(handle.node, ready):
+                    await handle.removed.wait()
+                    return handle.node.id, await handle.node.released()
         except RestartNeeded as error:
             logger().warning("this node replaces itself", why=str(error.__cause__))

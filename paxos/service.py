@@ -30,10 +30,10 @@ from paxos.connect import (
     TransportFor,
     fetch_snapshot,
     for_threads,
-    in_asyncio,
     in_trio,
     node_status,
     open_client,
+    open_in_asyncio,
     read_target,
     reconfigure,
     take_snapshot,
@@ -43,7 +43,7 @@ from paxos.connect import (
 from paxos.core.config import Part
 from paxos.core.ids import NodeId
 from paxos.core.state_machine import StateMachine
-from paxos.monitoring.systemd import tell_service_manager
+from paxos.monitoring.systemd import sd_notify
 from transports.tls_only import is_encrypted
 
 if TYPE_CHECKING:
@@ -130,7 +130,7 @@ async def open_node(
     """
     # Imported lazily, because most CLI commands need only a client.
     from paxos.cluster.replay_check import record_schemas
-    from paxos.cluster.startup import open_checked
+    from paxos.cluster.startup import open_validated_storage
     from paxos.formation import probes
     from paxos.formation.records import record_of
     from paxos.logging.flight_recorder import FlightRecorder
@@ -139,26 +139,26 @@ async def open_node(
 
     if not isinstance(cluster, ClusterFile):
         cluster = cluster_file.load(cluster)
-    part = Part[cluster.node(node).part.upper()]
+    role = Part[cluster.node(node).part.upper()]
     url = cluster.listens(node, url)
     if machines is None:
         # A witness runs no state machines, so their code need not be installed on its host.
-        machines = {} if part is Part.WITNESS else load_machines(cluster.machines)
+        machines = {} if role is Part.WITNESS else load_machines(cluster.machines)
     for name, machine in machines.items():
         check_machine(name, machine)
     recording = None
     if storage is None:
-        storage, recording = await open_checked(cluster, node, machines)
+        storage, recording = await open_validated_storage(cluster, node, machines)
     transport_for = transports_for(cluster, transport_for, node)
     directory = cluster.data_directory(node)
     members = {entry.id: Member(entry.url, entry.incarnation) for entry in cluster.entries}
-    answer_probe = partial(probes.answer_of, record_of(cluster), *members[node])
+    answer_probe = partial(probes.probe_response, record_of(cluster), *members[node])
     members[node] = members[node]._replace(url=url)
 
-    def after_replay(running: node_runtime.Node) -> None:
+    def after_replay(replica: node_runtime.Node) -> None:
         if recording is not None and recording.observed:
             record_schemas(directory, machines)
-        prepare(running)
+        prepare(replica)
 
     setup = node_runtime.NodeSetup(
         identity=cluster.identity(node),
@@ -171,7 +171,7 @@ async def open_node(
         limits=cluster.limits,
         timing=cluster.timing,
         options=cluster.serving,
-        part=part,
+        part=role,
         wall_clock_us=wall_clock_us or node_runtime.read_wall_clock_us,
         recorder=FlightRecorder(directory) if directory.is_dir() else None,
         recording=recording,
@@ -181,23 +181,23 @@ async def open_node(
         node_status=discovery.node_status,
     )
     async with (
-        node_runtime.running(setup) as running,
-        _monitored(running, cluster, machines, transport_for, why_waiting),
+        node_runtime.running(setup) as replica,
+        _serve_monitoring(replica, cluster, machines, transport_for, why_waiting),
     ):
-        yield running
+        yield replica
 
 
 @asynccontextmanager
-async def _monitored(
-    running: node_runtime.Node,
+async def _serve_monitoring(
+    replica: node_runtime.Node,
     cluster: ClusterFile,
     machines: Mapping[str, StateMachine],
     transport_for: TransportFor,
-    why_waiting: Callable[[], str],
+    wait_reason: Callable[[], str],
 ) -> AsyncIterator[None]:
     """Serve the monitoring endpoints and the dashboard, if an HTTP address is configured."""
-    where = cluster.http(running.id)
-    if not where:
+    address = cluster.http(replica.id)
+    if not address:
         yield
         return
     from paxos.monitoring import (
@@ -205,15 +205,20 @@ async def _monitored(
         endpoints,  # lazy: most nodes do not serve HTTP
     )
 
-    directory = cluster.data_directory(running.id)
+    directory = cluster.data_directory(replica.id)
     is_on_disk = directory.is_dir()
     values = cluster.serving.http_values
-    if values == "auto" and (cluster.tls is not None or is_encrypted(running.url)):
+    if values == "auto" and (cluster.tls is not None or is_encrypted(replica.url)):
         values = "hide"
     async with (
-        dashboard.looking(running, machines, transport_for, values) as page,
-        endpoints.serving(
-            where, running.figures, directory if is_on_disk else None, running.id, page, why_waiting
+        dashboard.open_dashboard(replica, machines, transport_for, values) as page,
+        endpoints.serve_endpoints(
+            address,
+            replica.metrics,
+            directory if is_on_disk else None,
+            replica.id,
+            page,
+            wait_reason,
         ),
     ):
         yield
@@ -241,9 +246,9 @@ async def serve(
         InvariantBroken: The node detected a violation of its own invariants and stopped.
     """
     prepare_process()
-    async with open_node(cluster, node, url=url) as running:
-        with as_main_task(running, ready):
-            return await running.released()
+    async with open_node(cluster, node, url=url) as replica:
+        with as_main_task(replica, ready):
+            return await replica.released()
 
 
 def prepare_process() -> None:
@@ -254,19 +259,19 @@ def prepare_process() -> None:
 
 @contextmanager
 def as_main_task(
-    running: node_runtime.Node, ready: Callable[[node_runtime.Node], None]
+    replica: node_runtime.Node, ready: Callable[[node_runtime.Node], None]
 ) -> Iterator[None]:
     """Tune this process for one node, and report the node's start and stop to systemd."""
     # Objects created during startup are long-lived, so exclude them from garbage collection.
     # Running a collection now would pause this node while the other nodes wait for it.
     gc.freeze()
-    running.has_process()
-    ready(running)
-    tell_service_manager("READY=1", f"STATUS=listens on {running.url}")
+    replica.set_dedicated_process()
+    ready(replica)
+    sd_notify("READY=1", f"STATUS=listens on {replica.url}")
     try:
         yield
     finally:
-        tell_service_manager("STOPPING=1")
+        sd_notify("STOPPING=1")
 
 
 # --- in-memory clusters -------------------------------------------------------------------------
@@ -309,32 +314,34 @@ async def open_local(
             same instance twice.
     """
     if not in_trio():
-        async with in_asyncio(partial(open_local, machines, replicas, timeout=timeout)) as client:
+        async with open_in_asyncio(
+            partial(open_local, machines, replicas, timeout=timeout)
+        ) as client:
             yield client
         return
     cluster = memory_cluster(replicas)
-    made = [_make_machines(machines) for _ in cluster.urls]
-    for name, machine in made[0].items():
-        if any(machine is others[name] for others in made[1:]):
+    instances = [_make_machines(machines) for _ in cluster.urls]
+    for name, machine in instances[0].items():
+        if any(machine is others[name] for others in instances[1:]):
             raise MachineInvalid(
                 f"state machine {name!r}: its factory returns the same instance each time, and"
                 " every replica needs its own"
             )
     async with AsyncExitStack() as stack:
-        for node, fresh in zip(cluster.urls, made, strict=True):
-            await stack.enter_async_context(open_node(cluster, node, machines=fresh))
+        for node, node_machines in zip(cluster.urls, instances, strict=True):
+            await stack.enter_async_context(open_node(cluster, node, machines=node_machines))
         yield await stack.enter_async_context(open_client(cluster, timeout=timeout))
 
 
 def _make_machines(machines: Mapping[str, Any]) -> dict[str, StateMachine]:
-    for name, make in machines.items():
-        if not callable(make):
-            kind = type(make).__name__
+    for name, factory in machines.items():
+        if not callable(factory):
+            kind = type(factory).__name__
             raise MachineInvalid(
                 f"state machine {name!r} is an instance of {kind}, but a factory is required,"
                 f" because each replica needs its own: pass {kind} or lambda: {kind}(...)"
             )
-    fresh = {name: make() for name, make in machines.items()}
-    for name, machine in fresh.items():
+    node_machines = {name: factory() for name, factory in machines.items()}
+    for name, machine in node_machines.items():
         check_machine(name, machine)
-    return fresh
+    return node_machines

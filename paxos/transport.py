@@ -38,7 +38,7 @@ class FrameInvalid(ChannelClosed):
     """The remote side sent a malformed or oversized frame. The channel is closed."""
 
 
-class Unproven(ChannelClosed):
+class AuthenticationFailed(ChannelClosed):
     """Authentication of the remote side failed. The message gives the reason."""
 
 
@@ -88,7 +88,7 @@ class Channel(Protocol):
 
 
 @runtime_checkable
-class Gathering(Protocol):
+class BufferingChannel(Protocol):
     """An optional interface for channels that buffer partially received frames.
 
     The node uses this interface to limit the total memory that its clients' partial frames occupy.
@@ -105,7 +105,7 @@ class Gathering(Protocol):
 
 
 @runtime_checkable
-class Proven(Protocol):
+class Authenticated(Protocol):
     """An optional interface for channels that authenticate both sides before the first frame."""
 
     @property
@@ -138,3 +138,9 @@ class Transport(Protocol):
         Raises:
             TransportError: The address is invalid or in use.
         """
+
+
+# Names from earlier releases.
+Proven = Authenticated
+Unproven = AuthenticationFailed
+Gathering = BufferingChannel

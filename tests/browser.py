@@ -14,7 +14,7 @@ import pytest
 
 CHROMIUM = shutil.which("chromium")
 TIMEOUT_S = 60
-STARTS = 2
+ATTEMPTS = 2
 """Attempts per page: headless Chromium occasionally hangs, regardless of the page."""
 
 needs_browser = pytest.mark.skipif(
@@ -53,7 +53,7 @@ class Browser:
             " --disable-dev-shm-usage"
         )
         command = [CHROMIUM, *flags.split(), f"--user-data-dir={profile}", *arguments]
-        for left in reversed(range(STARTS)):
+        for left in reversed(range(ATTEMPTS)):
             try:
                 done = subprocess.run(
                     [*command, url], capture_output=True, timeout=TIMEOUT_S, check=False

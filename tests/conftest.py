@@ -47,7 +47,7 @@ COVERED_AREAS = frozenset({"codec", "core", "paper"})
 """Directories whose tests are to reach every branch of the core and the codec."""
 
 
-PORTS_OF_A_WORKER = 1000
+PORTS_PER_WORKER = 1000
 
 
 @pytest.fixture(scope="session", autouse=True)
@@ -56,8 +56,8 @@ def other_workers_take_other_ports() -> None:
     from paxos.testing import processes  # not before coverage starts
 
     worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
-    first = processes.PORTS[worker * PORTS_OF_A_WORKER % len(processes.PORTS)]
-    processes.PORTS = range(first, first + PORTS_OF_A_WORKER)
+    first = processes.PORTS[worker * PORTS_PER_WORKER % len(processes.PORTS)]
+    processes.PORTS = range(first, first + PORTS_PER_WORKER)
 
 
 @pytest.fixture(autouse=True)
@@ -77,8 +77,8 @@ def no_default_certificate_or_proxy() -> Iterator[None]:
     import transports  # not before coverage starts
 
     def clear() -> None:
-        transports.show(None)
-        transports.dial_through("")
+        transports.set_default_credentials(None)
+        transports.set_default_proxy("")
 
     clear()  # a fixture with a wider scope may have run a command
     yield

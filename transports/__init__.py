@@ -21,52 +21,54 @@ if TYPE_CHECKING:
 __all__ = [
     "ENCRYPTED",
     "ENCRYPTED_AS",
-    "dial_through",
+    "default_credentials",
     "dialler_for",
+    "has_default_credentials",
     "register",
     "schemes",
-    "show",
-    "shown",
-    "shows",
+    "set_default_credentials",
+    "set_default_proxy",
     "transport_for",
 ]
+# Names from earlier releases.
+__all__ += ["dial_through", "show", "shown", "shows"]
 
 ENCRYPTED_AS = {"tcp": "tls", "ws": "wss"}
 """The TLS scheme that corresponds to each plaintext scheme."""
 
 ENCRYPTED = tuple(ENCRYPTED_AS.values())
 
-_makers: dict[str, Callable[[], Transport]] = {}
-_shown: Callable[[], Credentials] | None = None
+_factories: dict[str, Callable[[], Transport]] = {}
+_default_credentials: Callable[[], Credentials] | None = None
 _proxy = ""
 
 
 def register(make: Callable[[], Transport], *schemes: str) -> None:
     """Make ``transport_for`` return ``make()`` for URLs with these schemes."""
     for scheme in schemes:
-        _makers[scheme] = make
+        _factories[scheme] = make
 
 
-def show(credentials: Callable[[], Credentials] | None) -> None:
+def set_default_credentials(credentials: Callable[[], Credentials] | None) -> None:
     """Set the default TLS credentials of this process.
 
     Use this only in a process that is a single node or a single client.
     """
-    global _shown
-    _shown = credentials
+    global _default_credentials
+    _default_credentials = credentials
 
 
-def shows() -> bool:
-    """Return whether ``show`` has set default credentials."""
-    return _shown is not None
+def has_default_credentials() -> bool:
+    """Return whether ``set_default_credentials`` has set default credentials."""
+    return _default_credentials is not None
 
 
-def shown() -> Credentials | None:
-    """Return the default credentials set by ``show``, or None."""
-    return None if _shown is None else _shown()
+def default_credentials() -> Credentials | None:
+    """Return the default credentials set by ``set_default_credentials``, or None."""
+    return None if _default_credentials is None else _default_credentials()
 
 
-def dial_through(proxy: str) -> None:
+def set_default_proxy(proxy: str) -> None:
     """Set the default HTTP proxy for outbound connections. An empty string clears it."""
     global _proxy
     _proxy = proxy
@@ -74,7 +76,7 @@ def dial_through(proxy: str) -> None:
 
 def schemes() -> tuple[str, ...]:
     """Return all schemes that ``transport_for`` supports: sorted, with the TLS schemes last."""
-    return tuple(dict.fromkeys([*sorted({*_makers, *ENCRYPTED_AS}), *ENCRYPTED]))
+    return tuple(dict.fromkeys([*sorted({*_factories, *ENCRYPTED_AS}), *ENCRYPTED]))
 
 
 def transport_for(
@@ -92,10 +94,10 @@ def transport_for(
         url: The URL to listen on or connect to.
         origins: The web origins that may connect to a WebSocket listener.
         credentials: Returns the TLS credentials. Called only for TLS schemes. Defaults to the value
-            set by ``show``.
+            set by ``set_default_credentials``.
         forwarders: Addresses of reverse proxies whose ``X-Forwarded-For`` a listener trusts.
         proxy: URL of an HTTP proxy for outbound connections. Defaults to the value set by
-            ``dial_through``.
+            ``set_default_proxy``.
         dial: A function that opens connections. It overrides all proxy settings.
 
     Raises:
@@ -106,19 +108,19 @@ def transport_for(
         scheme = urlsplit(url).scheme
     except ValueError as error:
         raise TransportError(f"{url!r} is not a valid URL: {error}") from error
-    make = _makers.get(scheme)
-    if make is not None:
-        return make()
+    factory = _factories.get(scheme)
+    if factory is not None:
+        return factory()
     if scheme not in (*ENCRYPTED_AS, *ENCRYPTED):
-        known = ", ".join(f"{name}://" for name in schemes())
+        supported = ", ".join(f"{name}://" for name in schemes())
         raise TransportError(
-            f"{url!r}: no transport for {scheme!r}; a url starts with one of {known}"
+            f"{url!r}: no transport for {scheme!r}; a url starts with one of {supported}"
         )
     # The imports below are lazy, because most processes use only TCP.
     dial = dial or dialler_for(scheme, proxy)
     if scheme == "tcp":
         return TcpTransport(dial=dial)
-    credentials = credentials or _shown
+    credentials = credentials or _default_credentials
     if scheme == "tls":
         if credentials is None:
             raise TransportError(
@@ -133,11 +135,14 @@ def transport_for(
     from transports.forwarded_for import Forwarders
     from transports.websocket import WebSocketTransport
 
-    shown = None
+    default_credentials = None
     if scheme == "wss":
-        shown = AnonymousCredentials() if credentials is None else credentials()
+        default_credentials = AnonymousCredentials() if credentials is None else credentials()
     return WebSocketTransport(
-        origins=origins, credentials=shown, forwarders=Forwarders(forwarders), dial=dial
+        origins=origins,
+        credentials=default_credentials,
+        forwarders=Forwarders(forwarders),
+        dial=dial,
     )
 
 
@@ -153,10 +158,17 @@ def dialler_for(scheme: str, proxy: str = "") -> address.Dial:
     """
     if not (proxy or _proxy or scheme in ENCRYPTED):
         return address.dial
-    from transports.http_proxy import dialler  # most processes dial directly
+    from transports.http_proxy import make_dialer  # most processes dial directly
 
-    return dialler(proxy or _proxy)
+    return make_dialer(proxy or _proxy)
 
 
 register(MemoryTransport, *MemoryTransport.schemes)
 register(UnixTransport, *UnixTransport.schemes)
+
+
+# Names from earlier releases.
+show = set_default_credentials
+shows = has_default_credentials
+shown = default_credentials
+dial_through = set_default_proxy

@@ -17,7 +17,7 @@ import trio
 
 from paxos.transport import TransportError
 
-_PROBES = (
+_KEEPALIVE_OPTIONS = (
     # TCP keepalive: idle seconds (named differently on macOS), probe interval, and probe count.
     ("TCP_KEEPIDLE" if hasattr(socket, "TCP_KEEPIDLE") else "TCP_KEEPALIVE", 30),
     ("TCP_KEEPINTVL", 10),
@@ -32,7 +32,7 @@ _OPTIONS = (
     (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1),
     *(
         (socket.IPPROTO_TCP, getattr(socket, name), value)
-        for name, value in _PROBES
+        for name, value in _KEEPALIVE_OPTIONS
         if hasattr(socket, name)  # not every platform has every option
     ),
 )
@@ -58,21 +58,21 @@ def parse(url: str, *schemes: str) -> Address:
     Raises:
         TransportError: The URL has another scheme, lacks a host or port, or has extra parts.
     """
-    form = f"a url like {schemes[0]}://host:7001"
+    expected = f"a url like {schemes[0]}://host:7001"
     is_web = schemes[0] in WEB_PORTS
     try:
         parts = urlsplit(url)
         host, port = parts.hostname, parts.port
     except ValueError as error:
-        raise TransportError(f"{url!r} is not {form}: {error}") from error
+        raise TransportError(f"{url!r} is not {expected}: {error}") from error
     if port is None and is_web and not parts.netloc.endswith(":"):
         port = WEB_PORTS[schemes[0]]
     if parts.scheme not in schemes or not host or port is None:
-        raise TransportError(f"{url!r} is not {form}")
+        raise TransportError(f"{url!r} is not {expected}")
     has_path = parts.path not in ("", "/") and not is_web
     if has_path or parts.query or parts.fragment or parts.username:
-        more = "a host, a port and a path" if is_web else "a host and a port"
-        raise TransportError(f"{url!r} has more than {more}; it must be {form}")
+        allowed = "a host, a port and a path" if is_web else "a host and a port"
+        raise TransportError(f"{url!r} has more than {allowed}; it must be {expected}")
     return Address(host, port)
 
 
@@ -88,32 +88,32 @@ def path_of(url: str) -> str:
     return path
 
 
-def host_header(url: str, where: Address) -> str:
+def host_header(url: str, target: Address) -> str:
     """Return the HTTP Host header for ``url``, which omits a default port."""
-    if where.port != WEB_PORTS[urlsplit(url).scheme]:
-        return str(where)
-    return f"[{where.host}]" if ":" in where.host else where.host
+    if target.port != WEB_PORTS[urlsplit(url).scheme]:
+        return str(target)
+    return f"[{target.host}]" if ":" in target.host else target.host
 
 
 Dial = Callable[[str, Address, float], Awaitable[trio.SocketStream]]
 """A function that opens connections, with the signature of ``dial``."""
 
 
-async def dial(url: str, where: Address, timeout_s: float) -> trio.SocketStream:
-    """Connect to the host and port in ``where``, using the first IP address that accepts.
+async def dial(url: str, target: Address, timeout_s: float) -> trio.SocketStream:
+    """Connect to the host and port in ``target``, using the first IP address that accepts.
 
     Raises:
         TransportError: All attempts failed or timed out.
     """
     try:
         with trio.fail_after(timeout_s):
-            return await trio.open_tcp_stream(where.host, where.port)
+            return await trio.open_tcp_stream(target.host, target.port)
     except trio.TooSlowError:
         raise TransportError(f"{url}: no answer within {timeout_s:g} s") from None
     except OSError as error:
         raise TransportError(f"{url}: cannot connect: {_first_cause(error)}") from error
     except ValueError as error:  # from IDNA encoding, before any lookup
-        raise TransportError(f"{url}: {where.host!r} is not a valid host name") from error
+        raise TransportError(f"{url}: {target.host!r} is not a valid host name") from error
 
 
 async def bind(url: str, address: Address, backlog: int) -> socket.socket:
@@ -123,14 +123,14 @@ async def bind(url: str, address: Address, backlog: int) -> socket.socket:
         TransportError: The address is in use, or is not local.
     """
     try:
-        found = await trio.socket.getaddrinfo(
+        addresses = await trio.socket.getaddrinfo(
             address.host, address.port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
         )
     except OSError as error:
         raise TransportError(f"{url}: cannot find {address.host!r}: {error.strerror}") from error
     except ValueError as error:
         raise TransportError(f"{url}: {address.host!r} is not a valid host name") from error
-    family, kind, protocol, _, bound = found[0]
+    family, kind, protocol, _, sockaddr = addresses[0]
     sock = socket.socket(family, kind, protocol)
     try:
         sock.setblocking(False)
@@ -138,11 +138,11 @@ async def bind(url: str, address: Address, backlog: int) -> socket.socket:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         if family == socket.AF_INET6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-        sock.bind(bound)
+        sock.bind(sockaddr)
         sock.listen(backlog)
     except OSError as error:
         sock.close()
-        raise TransportError(f"{url}: {_reason(error, address.port)}") from error
+        raise TransportError(f"{url}: {_describe_bind_error(error, address.port)}") from error
     return sock
 
 
@@ -152,7 +152,7 @@ def bound_url(scheme: str, sock: socket.socket) -> str:
     return f"{scheme}://{Address(host, port)}"
 
 
-def remote_of(sock: socket.socket | trio.socket.SocketType) -> str:
+def remote_address(sock: socket.socket | trio.socket.SocketType) -> str:
     """Return the remote address of ``sock``, for logging."""
     if sock.family == socket.AF_UNIX:
         return f"unix:{sock.fileno()}"  # Unix socket clients have no address
@@ -163,7 +163,7 @@ def remote_of(sock: socket.socket | trio.socket.SocketType) -> str:
     return str(Address(host, port))
 
 
-def tune(sock: socket.socket | trio.socket.SocketType) -> None:
+def configure_socket(sock: socket.socket | trio.socket.SocketType) -> None:
     """Set TCP_NODELAY, and keepalives that detect a dead peer after about a minute."""
     if sock.family == socket.AF_UNIX:
         return
@@ -180,13 +180,13 @@ def _first_cause(error: OSError) -> str:
     cause: BaseException | None = error.__cause__
     while isinstance(cause, BaseExceptionGroup):
         cause = cause.exceptions[0]
-    found = cause if isinstance(cause, OSError) else error
-    if isinstance(found, socket.gaierror) or not found.errno:
-        return found.strerror or str(found)
-    return os.strerror(found.errno)  # trio's message would repeat the address
+    root = cause if isinstance(cause, OSError) else error
+    if isinstance(root, socket.gaierror) or not root.errno:
+        return root.strerror or str(root)
+    return os.strerror(root.errno)  # trio's message would repeat the address
 
 
-def _reason(error: OSError, port: int) -> str:
+def _describe_bind_error(error: OSError, port: int) -> str:
     if error.errno == errno.EADDRINUSE:
         return (
             f"port {port} is in use: another process listens there (perhaps this node is already "

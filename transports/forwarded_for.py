@@ -19,14 +19,14 @@ class Forwarders:
     """The set of trusted reverse proxies.
 
     Args:
-        named: Their addresses or networks, such as ``"10.0.0.5"`` or ``"10.0.1.0/24"``.
+        networks: Their addresses or networks, such as ``"10.0.0.5"`` or ``"10.0.1.0/24"``.
 
     Raises:
         ValueError: An entry is neither an address nor a network.
     """
 
-    def __init__(self, named: Iterable[str] = ()) -> None:
-        self._networks: list[_Network] = [ipaddress.ip_network(each) for each in named]
+    def __init__(self, networks: Iterable[str] = ()) -> None:
+        self._networks: list[_Network] = [ipaddress.ip_network(each) for each in networks]
 
     def origin(self, remote: str, forwarded: Sequence[str]) -> str:
         """Return the address of the client behind a connection.
@@ -39,17 +39,17 @@ class Forwarders:
             ``remote``, or the forwarded client address with the port of ``remote``. The port
                 identifies the connection in the proxy's log.
         """
-        near, _, port = remote.rpartition(":")
-        last = _parse(near.strip("[]"))
+        peer, _, port = remote.rpartition(":")
+        last = _parse(peer.strip("[]"))
         if last is None:
             return remote
         for text in reversed([each for header in forwarded for each in header.split(",")]):
             # Each proxy appends the address that connected to it, so an entry is reliable only if
             # the proxy that appended it is trusted.
-            before = _parse(text.strip())
-            if before is None or not any(last in each for each in self._networks):
+            previous = _parse(text.strip())
+            if previous is None or not any(last in each for each in self._networks):
                 break
-            last = before
+            last = previous
         return str(Address(str(last), int(port)))
 
 

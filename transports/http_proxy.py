@@ -27,11 +27,11 @@ _BYPASS_ENVIRONMENT = ("no_proxy", "NO_PROXY")
 _WITH_PORT = re.compile(r"(\[.*\]|[^:]*):([0-9]+)").fullmatch
 _LOOPBACK = re.compile(r"(.*\.)?localhost|127(\.[0-9]+){1,3}").fullmatch
 
-ANSWER_BYTES_MAX = 16 * 1024
+RESPONSE_BYTES_MAX = 16 * 1024
 """Maximum size of the response to a CONNECT request."""
 
-_PORT = 3128
-_WANTED = "write it like http://user:password@proxy.example:3128"
+_DEFAULT_PORT = 3128
+_URL_HINT = "write it like http://user:password@proxy.example:3128"
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,11 +39,11 @@ class Proxy:
     """An HTTP proxy.
 
     Attributes:
-        where: Its host and port.
+        endpoint: Its host and port.
         login: The Base64 credentials for Basic authentication, or empty.
     """
 
-    where: Address
+    endpoint: Address
     login: str = field(default="", repr=False)
 
 
@@ -57,28 +57,28 @@ def parse_proxy(text: str) -> Proxy:
         parts = urlsplit(text if "://" in text else f"http://{text}")
         host, port = parts.hostname, parts.port
     except ValueError:
-        raise ValueError(_WANTED) from None
+        raise ValueError(_URL_HINT) from None
     if parts.scheme != "http" or not host or parts.path not in ("", "/") or parts.query:
-        raise ValueError(_WANTED)
+        raise ValueError(_URL_HINT)
     login = ""
     if parts.username is not None:
         plain = f"{unquote(parts.username)}:{unquote(parts.password or '')}"
         login = base64.b64encode(plain.encode()).decode()
-    return Proxy(Address(host, port or _PORT), login)
+    return Proxy(Address(host, port or _DEFAULT_PORT), login)
 
 
-def dialler(named: str) -> address.Dial:
+def make_dialer(proxy_url: str) -> address.Dial:
     """Return a function that opens connections, through a proxy if one is configured.
 
     Args:
-        named: The proxy URL. If empty, the environment is checked.
+        proxy_url: The proxy URL. If empty, the environment is checked.
 
     Raises:
-        TransportError: ``named`` is invalid.
+        TransportError: ``proxy_url`` is invalid.
     """
-    if named:
+    if proxy_url:
         try:
-            return partial(_dial, parse_proxy(named))
+            return partial(_dial, parse_proxy(proxy_url))
         except ValueError as error:
             raise TransportError(
                 f"connect_proxy is not the URL of an HTTP proxy: {error}"
@@ -93,29 +93,29 @@ def dialler(named: str) -> address.Dial:
         return partial(_dial_if_bypassed, f"{variable} is not the URL of an HTTP proxy: {error}")
 
 
-async def _dial(proxy: Proxy, url: str, where: Address, timeout_s: float) -> trio.SocketStream:
-    if _is_bypassed(where):
-        return await address.dial(url, where, timeout_s)
-    return await dial_by(proxy, url, where, timeout_s)
+async def _dial(proxy: Proxy, url: str, target: Address, timeout_s: float) -> trio.SocketStream:
+    if _is_bypassed(target):
+        return await address.dial(url, target, timeout_s)
+    return await dial_via_proxy(proxy, url, target, timeout_s)
 
 
 async def _dial_if_bypassed(
-    problem: str, url: str, where: Address, timeout_s: float
+    problem: str, url: str, target: Address, timeout_s: float
 ) -> trio.SocketStream:
-    if _is_bypassed(where):
-        return await address.dial(url, where, timeout_s)
-    raise TransportError(f"{url}: {problem}, or add {where.host} to NO_PROXY to connect directly")
+    if _is_bypassed(target):
+        return await address.dial(url, target, timeout_s)
+    raise TransportError(f"{url}: {problem}, or add {target.host} to NO_PROXY to connect directly")
 
 
-def _is_bypassed(where: Address) -> bool:
+def _is_bypassed(target: Address) -> bool:
     """Return whether to dial directly. NO_PROXY is read as curl reads it, plus ``host:port``."""
-    host = where.host.lower().removesuffix(".")
-    listed = next(filter(None, map(os.environ.get, _BYPASS_ENVIRONMENT)), "")
-    if _LOOPBACK(host) or listed.strip() == "*":
+    host = target.host.lower().removesuffix(".")
+    no_proxy = next(filter(None, map(os.environ.get, _BYPASS_ENVIRONMENT)), "")
+    if _LOOPBACK(host) or no_proxy.strip() == "*":
         return True
-    for entry in ("::1", *listed.lower().replace(",", " ").split()):
-        pattern, port = found.groups() if (found := _WITH_PORT(entry)) else (entry, None)
-        if port in (None, str(where.port)) and _matches(pattern, host):
+    for entry in ("::1", *no_proxy.lower().replace(",", " ").split()):
+        pattern, port = match.groups() if (match := _WITH_PORT(entry)) else (entry, None)
+        if port in (None, str(target.port)) and _matches(pattern, host):
             return True
     return False
 
@@ -133,66 +133,70 @@ def _matches(pattern: str, host: str) -> bool:
         return False  # the entry is a host name
 
 
-async def dial_by(proxy: Proxy, url: str, where: Address, timeout_s: float) -> trio.SocketStream:
-    """Connect to ``where`` through a proxy, without applying the bypass rules.
+async def dial_via_proxy(
+    proxy: Proxy, url: str, target: Address, timeout_s: float
+) -> trio.SocketStream:
+    """Connect to ``target`` through a proxy, without applying the bypass rules.
 
     Raises:
         TransportError: The tunnel could not be opened.
     """
-    named = f"{url}: through the proxy {proxy.where}"
-    stream = await address.dial(named, proxy.where, timeout_s)
+    label = f"{url}: through the proxy {proxy.endpoint}"
+    stream = await address.dial(label, proxy.endpoint, timeout_s)
     try:
         with trio.fail_after(timeout_s):
-            await _open_tunnel(stream, proxy, where)
+            await _open_tunnel(stream, proxy, target)
     except trio.TooSlowError:
-        why = f"no tunnel within {timeout_s:g} s"
+        detail = f"no tunnel within {timeout_s:g} s"
     except trio.BrokenResourceError:
-        why = "connection reset by the proxy"
-    except _NoTunnel as error:
-        why = str(error)
+        detail = "connection reset by the proxy"
+    except _TunnelError as error:
+        detail = str(error)
     except BaseException:
         await trio.aclose_forcefully(stream)
         raise
     else:
         return stream
     await trio.aclose_forcefully(stream)
-    raise TransportError(f"{named}: {why}")
+    raise TransportError(f"{label}: {detail}")
 
 
-class _NoTunnel(Exception):
+class _TunnelError(Exception):
     """The proxy did not open a tunnel. The message gives the reason."""
 
 
-async def _open_tunnel(stream: trio.SocketStream, proxy: Proxy, where: Address) -> None:
+async def _open_tunnel(stream: trio.SocketStream, proxy: Proxy, target: Address) -> None:
     import h11  # lazy, because most processes do not use HTTP
 
-    connection = h11.Connection(h11.CLIENT, max_incomplete_event_size=ANSWER_BYTES_MAX)
-    headers = [("Host", str(where))]
+    connection = h11.Connection(h11.CLIENT, max_incomplete_event_size=RESPONSE_BYTES_MAX)
+    headers = [("Host", str(target))]
     if proxy.login:
         headers.append(("Proxy-Authorization", f"Basic {proxy.login}"))
     try:
-        request = h11.Request(method="CONNECT", target=str(where), headers=headers)
+        request = h11.Request(method="CONNECT", target=str(target), headers=headers)
     except (h11.LocalProtocolError, UnicodeEncodeError):
-        raise _NoTunnel("invalid host name; write non-ASCII names as xn--...") from None
+        raise _TunnelError("invalid host name; write non-ASCII names as xn--...") from None
     await stream.send_all(connection.send(request) or b"")
     while True:
         try:
             event = connection.next_event()
         except h11.RemoteProtocolError as error:
-            raise _NoTunnel(f"invalid HTTP response: {error}") from None
+            raise _TunnelError(f"invalid HTTP response: {error}") from None
         if event is h11.NEED_DATA:
-            came = await stream.receive_some(ANSWER_BYTES_MAX)
-            if not came:
-                raise _NoTunnel("connection closed by the proxy")
-            connection.receive_data(came)
+            data = await stream.receive_some(RESPONSE_BYTES_MAX)
+            if not data:
+                raise _TunnelError("connection closed by the proxy")
+            connection.receive_data(data)
         elif isinstance(event, h11.Response):
             break
     if event.status_code == 407:
-        why = "credentials were rejected" if proxy.login else "no credentials are configured"
-        raise _NoTunnel(f"proxy authentication failed: {why} (HTTP status 407)")
+        detail = "credentials were rejected" if proxy.login else "no credentials are configured"
+        raise _TunnelError(f"proxy authentication failed: {detail} (HTTP status 407)")
     if not 200 <= event.status_code < 300:
         reason = ascii(event.reason.decode("latin-1"))[1:-1]
-        raise _NoTunnel(f"CONNECT refused with HTTP status {event.status_code} {reason}".rstrip())
+        raise _TunnelError(
+            f"CONNECT refused with HTTP status {event.status_code} {reason}".rstrip()
+        )
     if connection.trailing_data[0]:
         # The client speaks first in a tunnel, so this data came from the proxy itself.
-        raise _NoTunnel("unexpected data after the CONNECT response")
+        raise _TunnelError("unexpected data after the CONNECT response")

@@ -15,12 +15,12 @@ from typing import NoReturn
 
 import trio
 
-from transports.address import remote_of
+from transports.address import remote_address
 from transports.forks import owned_listener
 
 
 @contextmanager
-def isolated(remote: str) -> Iterator[None]:
+def isolate_errors(remote: str) -> Iterator[None]:
     """Suppress the exceptions of one connection, and log all but an ordinary disconnect."""
     try:
         yield
@@ -39,7 +39,7 @@ async def serve_isolated(
     """Run ``handle`` for each connection to a listening socket. Close ``sock`` when canceled."""
 
     async def serve(stream: trio.SocketStream) -> None:
-        with stream.socket, isolated(remote_of(stream.socket)):
+        with stream.socket, isolate_errors(remote_address(stream.socket)):
             await handle(stream)
 
     async with trio.SocketListener(trio.socket.from_stdlib_socket(sock)) as listener:

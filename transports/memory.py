@@ -48,8 +48,8 @@ class MemoryNetwork:
         self._listeners: dict[str, Listener] = {}
         self._open: dict[MemoryChannel, frozenset[str]] = {}
         """The dialing end of each open connection, and the names of both ends."""
-        self._cuts: set[frozenset[str]] = set()
-        self._unnamed = 0
+        self._partitions: set[frozenset[str]] = set()
+        self._unnamed_count = 0
 
     def transport(self, name: str, frame_bytes_max: int = FRAME_BYTES_MAX) -> MemoryTransport:
         """Return a transport whose connections come from ``name``, for use with ``cut``."""
@@ -58,14 +58,14 @@ class MemoryNetwork:
     def cut(self, one: str, other: str) -> None:
         """Close every channel between two names, and refuse new ones until ``heal``."""
         pair = frozenset((one, other))
-        self._cuts.add(pair)
+        self._partitions.add(pair)
         for channel, names in list(self._open.items()):
             if names == pair:
                 channel.sever("the link was cut")
 
     def heal(self, one: str, other: str) -> None:
         """Remove the partition between two names."""
-        self._cuts.discard(frozenset((one, other)))
+        self._partitions.discard(frozenset((one, other)))
 
     def connect(
         self, name: str, dialler: str, doorbell: Poller, frame_bytes_max: int
@@ -77,17 +77,17 @@ class MemoryNetwork:
         """
         pair = frozenset((name, dialler))
         listener = self._listeners.get(name)
-        if listener is None or pair in self._cuts:
-            why = "nobody listens there" if listener is None else "the link is cut"
-            raise TransportError(f"memory://{name}: cannot connect: {why}")
-        there = Direction(listener.doorbell.ring, listener.frame_bytes_max)
-        back = Direction(doorbell.ring, frame_bytes_max)
-        near = MemoryChannel(f"memory://{name}", there, back, frame_bytes_max)
-        far = MemoryChannel(f"memory://{dialler}", back, there, listener.frame_bytes_max)
+        if listener is None or pair in self._partitions:
+            reason = "nobody listens there" if listener is None else "the link is cut"
+            raise TransportError(f"memory://{name}: cannot connect: {reason}")
+        outgoing = Direction(listener.doorbell.wake, listener.frame_bytes_max)
+        incoming = Direction(doorbell.wake, frame_bytes_max)
+        client = MemoryChannel(f"memory://{name}", outgoing, incoming, frame_bytes_max)
+        server = MemoryChannel(f"memory://{dialler}", incoming, outgoing, listener.frame_bytes_max)
         self._open = {end: names for end, names in self._open.items() if not end.closed}
-        self._open[near] = pair
-        listener.accept(far)
-        return near
+        self._open[client] = pair
+        listener.accept(server)
+        return client
 
     def bind(self, name: str, listener: Listener) -> str:
         """Bind a listener to ``name``, or to a generated name if it is "0". Return the name.
@@ -96,8 +96,8 @@ class MemoryNetwork:
             TransportError: The name is in use.
         """
         if name == "0":
-            self._unnamed += 1
-            name = f"unnamed-{self._unnamed}"
+            self._unnamed_count += 1
+            name = f"unnamed-{self._unnamed_count}"
         if name in self._listeners:
             raise TransportError(
                 f"memory://{name} is in use: something in this process listens there already; "
@@ -124,59 +124,59 @@ class Direction:
     """
 
     def __init__(self, wake: Callable[[Channel | None], None], frame_bytes_max: int) -> None:
-        self.taker: MemoryChannel | None = None
+        self.receiver: MemoryChannel | None = None
         """The receiving channel, which sets this when it is created."""
         self._wake = wake
         self._frame_bytes_max = frame_bytes_max
-        self._arrived: list[bytes] = []
-        self._arrived_bytes = 0
-        self._waiting: deque[bytes] = deque()
+        self._received: list[bytes] = []
+        self._received_bytes = 0
+        self._unsent: deque[bytes] = deque()
         """Frames that were sent but do not fit in the receive window yet."""
-        self.waiting_bytes = 0
+        self.unsent_bytes = 0
         self.invalid = False
         """Whether an oversized frame was sent. No later frame is delivered."""
 
     def put(self, frames: list[bytes]) -> None:
         """Send frames."""
-        self._waiting.extend(frames)
-        self.waiting_bytes += sum(map(len, frames))
-        self._move()
+        self._unsent.extend(frames)
+        self.unsent_bytes += sum(map(len, frames))
+        self._deliver()
 
     def take(self) -> list[bytes]:
         """Return the delivered frames."""
-        frames = self._arrived
-        self._arrived = []
-        self._arrived_bytes = 0
-        self._move()
+        frames = self._received
+        self._received = []
+        self._received_bytes = 0
+        self._deliver()
         return frames
 
     def stop(self) -> None:
         """Drop the undelivered frames. Delivered frames can still be read."""
-        self._waiting.clear()
-        self.waiting_bytes = 0
+        self._unsent.clear()
+        self.unsent_bytes = 0
 
     def discard(self) -> None:
         """Drop all frames, because the receiver has closed."""
-        self._arrived.clear()
+        self._received.clear()
         self.stop()
 
-    def ring(self) -> None:
+    def wake_receiver(self) -> None:
         """Wake the receiver."""
-        self._wake(self.taker)
+        self._wake(self.receiver)
 
-    def _move(self) -> None:
-        while self._waiting and self._arrived_bytes < WINDOW_BYTES:
-            frame = self._waiting.popleft()
-            self.waiting_bytes -= len(frame)
+    def _deliver(self) -> None:
+        while self._unsent and self._received_bytes < WINDOW_BYTES:
+            frame = self._unsent.popleft()
+            self.unsent_bytes -= len(frame)
             if len(frame) > self._frame_bytes_max:
                 self.invalid = True
                 self.stop()
-                self.ring()
+                self.wake_receiver()
                 return
-            if not self._arrived:
-                self.ring()
-            self._arrived.append(frame)
-            self._arrived_bytes += len(frame)
+            if not self._received:
+                self.wake_receiver()
+            self._received.append(frame)
+            self._received_bytes += len(frame)
 
 
 class MemoryChannel:
@@ -195,9 +195,9 @@ class MemoryChannel:
         self._remote = remote
         self._outgoing = outgoing
         self._incoming = incoming
-        incoming.taker = self
+        incoming.receiver = self
         self._frame_bytes_max = frame_bytes_max
-        self._why = ""
+        self._close_reason = ""
         """Why the channel was closed, or empty while it is open."""
 
     @property
@@ -208,17 +208,17 @@ class MemoryChannel:
     @property
     def unsent_bytes(self) -> int:
         """Bytes that do not fit in the receiver's window yet."""
-        return self._outgoing.waiting_bytes
+        return self._outgoing.unsent_bytes
 
     @property
     def closed(self) -> bool:
         """Whether the channel is closed for sending."""
-        return bool(self._why)
+        return bool(self._close_reason)
 
     def send_nowait(self, frames: Iterable[bytes]) -> None:
         """See ``Channel.send_nowait``."""
-        if self._why:
-            raise ChannelClosed(f"{self._remote}: {self._why}")
+        if self._close_reason:
+            raise ChannelClosed(f"{self._remote}: {self._close_reason}")
         frames = list(frames)
         for frame in frames:
             if len(frame) > self._frame_bytes_max:
@@ -230,37 +230,37 @@ class MemoryChannel:
     def receive_nowait(self) -> list[bytes]:
         """See ``Channel.receive_nowait``."""
         frames = self._incoming.take()
-        if self._incoming.invalid or self._why:
+        if self._incoming.invalid or self._close_reason:
             if not frames:
                 raise self._closed_error()
-            self._incoming.ring()
+            self._incoming.wake_receiver()
         return frames
 
     def close(self) -> None:
         """See ``Channel.close``. Frames outside the receiver's window are lost."""
-        if not self._why:
-            self._why = "closed by this side"
+        if not self._close_reason:
+            self._close_reason = "closed by this side"
             self._outgoing.stop()
-            if self._outgoing.taker is not None:
-                self._outgoing.taker.end("closed by the other side")
+            if self._outgoing.receiver is not None:
+                self._outgoing.receiver.end("closed by the other side")
         self._incoming.discard()
 
     def sever(self, why: str) -> None:
         """Close both ends, as a network failure would. Delivered frames can still be read."""
         for direction in (self._outgoing, self._incoming):
-            if direction.taker is not None:
-                direction.taker.end(why)
+            if direction.receiver is not None:
+                direction.receiver.end(why)
 
     def end(self, why: str) -> None:
         """Mark this end as closed."""
-        if not self._why:
-            self._why = why
+        if not self._close_reason:
+            self._close_reason = why
             self._outgoing.stop()
-            self._incoming.ring()
+            self._incoming.wake_receiver()
 
     def _closed_error(self) -> ChannelClosed:
         if not self._incoming.invalid:
-            return ChannelClosed(f"{self._remote}: {self._why}")
+            return ChannelClosed(f"{self._remote}: {self._close_reason}")
         self.sever("the other side was sent a frame over its limit")
         return FrameInvalid(f"{self._remote}: a frame over the limit")
 
@@ -300,11 +300,11 @@ class MemoryTransport:
 
     @contextlib.asynccontextmanager
     async def _listen(
-        self, url: str, doorbell: Poller, accept: Callable[[Channel], None]
+        self, url: str, poller: Poller, accept: Callable[[Channel], None]
     ) -> AsyncGenerator[str, None]:
-        wanted = _name(url)
+        requested = _name(url)
         await trio.lowlevel.checkpoint()
-        name = self._network.bind(wanted, Listener(doorbell, accept, self._frame_bytes_max))
+        name = self._network.bind(requested, Listener(poller, accept, self._frame_bytes_max))
         try:
             yield f"memory://{name}"
         finally:

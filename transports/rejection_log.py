@@ -8,18 +8,18 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from paxos.logging.rate_limit import LogRateLimiter
 
-_repeats: LogRateLimiter | None = None
+_rate_limiter: LogRateLimiter | None = None
 
 
-def note_refusal(remote: str, why: str) -> None:
+def log_rejection(remote: str, reason: str) -> None:
     """Log that the connection from ``remote`` was refused, and why."""
-    global _repeats
-    if _repeats is None:
+    global _rate_limiter
+    if _rate_limiter is None:
         # Import lazily, for faster client startup.
         from paxos.logging.rate_limit import LogRateLimiter
         from paxos.logging.setup import logger
 
-        _repeats = LogRateLimiter(logger())
+        _rate_limiter = LogRateLimiter(logger())
     now = time.monotonic()
-    _repeats.tell(now)
-    _repeats.warn("connection refused", why, now, remote=remote)
+    _rate_limiter.flush(now)
+    _rate_limiter.warn("connection refused", reason, now, remote=remote)

@@ -18,8 +18,8 @@ from typing import TYPE_CHECKING
 from paxos.transport import FRAME_BYTES_MAX, Channel, ChannelClosed, FrameInvalid
 from transports import address
 from transports.forks import drop_in_children, owned_listener
-from transports.framing import READ_BYTES, SPEAKS_TLS, FrameCutter, wrap
-from transports.rejection_log import note_refusal
+from transports.framing import READ_BYTES, UNEXPECTED_TLS, FrameDecoder, encode_frames
+from transports.rejection_log import log_rejection
 
 if TYPE_CHECKING:
     import trio
@@ -35,7 +35,7 @@ BACKLOG = 1024
 ACCEPTS_MAX = 64
 """Maximum number of connections accepted per event loop iteration, so frames are not delayed."""
 
-PIECES_MAX = 64
+BUFFERS_MAX = 64
 """Maximum number of buffers per ``sendmsg`` call, well below the kernel's limit."""
 
 _OUT_OF_DESCRIPTORS = (errno.EMFILE, errno.ENFILE)
@@ -55,15 +55,15 @@ class TcpChannel:
         self, sock: socket.socket, doorbell: Poller, buffer: bytearray, frame_bytes_max: int
     ) -> None:
         sock.setblocking(False)
-        address.tune(sock)
+        address.configure_socket(sock)
         self._sock = drop_in_children(sock)
         self._poller = doorbell
         self._buffer = memoryview(buffer)
         self._frame_bytes_max = frame_bytes_max
-        self._cutter = FrameCutter(frame_bytes_max, len(buffer))
-        self._wrap: Callable[[Iterable[bytes], int], bytes] = wrap
-        self._remote = address.remote_of(sock)
-        self._remainder: deque[memoryview] = deque()
+        self._decoder = FrameDecoder(frame_bytes_max, len(buffer))
+        self._encode: Callable[[Iterable[bytes], int], bytes] = encode_frames
+        self._remote = address.remote_address(sock)
+        self._send_buffer: deque[memoryview] = deque()
         """The send buffer. Its total length is ``_unsent``."""
         self._unsent = 0
         self._close_reason = ""
@@ -89,21 +89,21 @@ class TcpChannel:
 
     @property
     def held_bytes(self) -> int:
-        """Bytes buffered for a partial frame; see ``paxos.transport.Gathering``."""
-        return self._cutter.held_bytes
+        """Bytes buffered for a partial frame; see ``paxos.transport.BufferingChannel``."""
+        return self._decoder.held_bytes
 
     @property
     def is_amid_frame(self) -> bool:
         """Whether a frame is partially received."""
-        return self._cutter.is_amid_frame
+        return self._decoder.is_amid_frame
 
     def send_nowait(self, frames: Iterable[bytes]) -> None:
         """See ``Channel.send_nowait``."""
         if self._close_reason:
             raise ChannelClosed(f"{self._remote}: {self._close_reason}")
-        data = self._wrap(frames, self._frame_bytes_max)
+        data = self._encode(frames, self._frame_bytes_max)
         if self._unsent:
-            self._remainder.append(memoryview(data))
+            self._send_buffer.append(memoryview(data))
             self._unsent += len(data)
             return
         try:
@@ -114,7 +114,7 @@ class TcpChannel:
             self._stop_sending(error)
             raise ChannelClosed(f"{self._remote}: {self._close_reason}") from error
         if sent < len(data):
-            self._remainder.append(memoryview(data)[sent:])
+            self._send_buffer.append(memoryview(data)[sent:])
             self._unsent = len(data) - sent
             self._poller.want_writable(self._sock, True)
 
@@ -122,69 +122,69 @@ class TcpChannel:
         """See ``Channel.receive_nowait``. Reads once; remaining data wakes the poller again."""
         if not self._open:
             raise ChannelClosed(f"{self._remote}: {self._close_reason}")
-        if self._cutter.fault:
-            self._raise_fault()
+        if self._decoder.error:
+            self._raise_if_invalid()
         try:
             length = self._sock.recv_into(self._buffer)
         except BlockingIOError:
             return []
         except OSError as error:
-            self._end(_text(error))
+            self._close(_describe_error(error))
             raise ChannelClosed(f"{self._remote}: {self._close_reason}") from error
         if not length:
-            self._end("closed by the other side")
+            self._close("closed by the other side")
             raise ChannelClosed(f"{self._remote}: {self._close_reason}")
-        frames = self._cutter.cut(self._buffer[:length])
+        frames = self._decoder.feed(self._buffer[:length])
         if not frames:
-            self._raise_fault()
-        elif self._cutter.fault:
+            self._raise_if_invalid()
+        elif self._decoder.error:
             # Return the valid frames now, and raise the error in the next iteration.
-            self._poller.ring(self)
+            self._poller.wake(self)
         return frames
 
     def close(self) -> None:
         """See ``Channel.close``. Unsent data is lost."""
-        self._end("closed by this side")
+        self._close("closed by this side")
 
-    def _raise_fault(self) -> None:
-        fault = self._cutter.fault
-        if fault:
-            if fault == SPEAKS_TLS:
-                note_refusal(self._remote, fault)
-            self._end(fault)
-            raise FrameInvalid(f"{self._remote}: {fault}")
+    def _raise_if_invalid(self) -> None:
+        error = self._decoder.error
+        if error:
+            if error == UNEXPECTED_TLS:
+                log_rejection(self._remote, error)
+            self._close(error)
+            raise FrameInvalid(f"{self._remote}: {error}")
 
     def _flush(self) -> None:
         """Send more of the send buffer. The poller calls this when the socket is writable."""
         try:
-            sent = self._sock.sendmsg(list(islice(self._remainder, PIECES_MAX)))
+            sent = self._sock.sendmsg(list(islice(self._send_buffer, BUFFERS_MAX)))
         except BlockingIOError:
             return
         except OSError as error:
             self._stop_sending(error)
             return
         self._unsent -= sent
-        while self._remainder and sent >= len(self._remainder[0]):
-            sent -= len(self._remainder.popleft())
+        while self._send_buffer and sent >= len(self._send_buffer[0]):
+            sent -= len(self._send_buffer.popleft())
         if sent:
-            self._remainder[0] = self._remainder[0][sent:]
+            self._send_buffer[0] = self._send_buffer[0][sent:]
         if not self._unsent:
             self._poller.want_writable(self._sock, False)
 
     def _stop_sending(self, error: OSError) -> None:
         """Close the channel for sending after an error. Received data can still be read."""
-        self._close_reason = _text(error)
-        self._remainder.clear()
+        self._close_reason = _describe_error(error)
+        self._send_buffer.clear()
         self._unsent = 0
         self._poller.want_writable(self._sock, False)
-        self._poller.ring(self)
+        self._poller.wake(self)
 
-    def _end(self, why: str) -> None:
+    def _close(self, reason: str) -> None:
         if not self._open:
             return
         self._open = False
-        self._close_reason = why
-        self._remainder.clear()
+        self._close_reason = reason
+        self._send_buffer.clear()
         self._unsent = 0
         self._poller.forget(self._sock)
         self._sock.close()
@@ -209,8 +209,8 @@ class TcpTransport:
 
     async def connect(self, url: str, doorbell: Poller, nursery: trio.Nursery) -> Channel:
         """See ``Transport.connect``."""
-        where = address.parse(url, *self.schemes)
-        stream = await self._dial(url, where, CONNECT_TIMEOUT_S)
+        target = address.parse(url, *self.schemes)
+        stream = await self._dial(url, target, CONNECT_TIMEOUT_S)
         sock = socket.socket(fileno=stream.socket.detach())
         return TcpChannel(sock, doorbell, self._buffer, self._frame_bytes_max)
 
@@ -222,22 +222,22 @@ class TcpTransport:
 
     @contextlib.asynccontextmanager
     async def _listen(
-        self, url: str, doorbell: Poller, accept: Callable[[Channel], None]
+        self, url: str, poller: Poller, accept: Callable[[Channel], None]
     ) -> AsyncGenerator[str, None]:
         listener = await address.bind(url, address.parse(url, *self.schemes), BACKLOG)
 
-        def take(sock: socket.socket) -> None:
-            accept(TcpChannel(sock, doorbell, self._buffer, self._frame_bytes_max))
+        def on_accept(sock: socket.socket) -> None:
+            accept(TcpChannel(sock, poller, self._buffer, self._frame_bytes_max))
 
-        with listener, Accepting(listener, take) as accepting:
-            doorbell.watch_readable(listener, accepting.take_all)
+        with listener, SocketAcceptor(listener, on_accept) as acceptor:
+            poller.watch_readable(listener, acceptor.accept_pending)
             try:
                 yield address.bound_url("tcp", listener)
             finally:
-                doorbell.forget(listener)
+                poller.forget(listener)
 
 
-class Accepting:
+class SocketAcceptor:
     """Accepts connections from a listening socket, and survives running out of file descriptors.
 
     It keeps a spare descriptor. On EMFILE or ENFILE, it releases the spare, accepts one pending
@@ -245,13 +245,13 @@ class Accepting:
     forever.
     """
 
-    def __init__(self, listener: socket.socket, take: Callable[[socket.socket], None]) -> None:
+    def __init__(self, listener: socket.socket, on_accept: Callable[[socket.socket], None]) -> None:
         self._listener = listener
-        self._take = take
+        self._on_accept = on_accept
         self._spare = drop_in_children(listener.dup())
         self._exit = contextlib.ExitStack()
 
-    def take_all(self) -> None:
+    def accept_pending(self) -> None:
         """Accept the pending connections. Call this when the listening socket is readable."""
         for _ in range(ACCEPTS_MAX):
             try:
@@ -262,11 +262,11 @@ class Accepting:
                 if error.errno not in _OUT_OF_DESCRIPTORS:
                     # This connection failed while queued, which does not affect the next one.
                     continue
-                self._turn_away()
+                self._reject_one()
                 return
-            self._take(drop_in_children(sock))
+            self._on_accept(drop_in_children(sock))
 
-    def _turn_away(self) -> None:
+    def _reject_one(self) -> None:
         self._spare.close()
         with contextlib.suppress(OSError):
             self._listener.accept()[0].close()
@@ -274,7 +274,7 @@ class Accepting:
             # If another thread took the descriptor, there is no spare until the next attempt.
             self._spare = drop_in_children(self._listener.dup())
 
-    def __enter__(self) -> Accepting:
+    def __enter__(self) -> SocketAcceptor:
         self._exit.enter_context(owned_listener(self._listener))
         return self
 
@@ -283,5 +283,5 @@ class Accepting:
         self._exit.close()
 
 
-def _text(error: OSError) -> str:
+def _describe_error(error: OSError) -> str:
     return error.strerror or str(error)

@@ -20,33 +20,33 @@ if TYPE_CHECKING:
     from paxos.net.poller import Poller
 
 
-def encrypted(url: str) -> str:
+def to_tls_url(url: str) -> str:
     """Return the TLS URL for a ``tcp://`` or ``ws://`` URL. Other URLs are returned unchanged."""
     scheme, separator, rest = url.partition("://")
-    return f"{ENCRYPTED_AS.get(_normalized(scheme), scheme)}{separator}{rest}"
+    return f"{ENCRYPTED_AS.get(_normalize_scheme(scheme), scheme)}{separator}{rest}"
 
 
 def is_encrypted(url: str) -> bool:
     """Whether the scheme of ``url`` is one that uses TLS."""
-    return _normalized(url.partition("://")[0]) in ENCRYPTED
+    return _normalize_scheme(url.partition("://")[0]) in ENCRYPTED
 
 
 def tls_only(transport_for: Callable[..., Transport]) -> Callable[..., Transport]:
     """Wrap ``transport_for`` so that its transports dial and listen with TLS."""
 
-    def find(url: str, **options: Any) -> Transport:
-        transport = transport_for(encrypted(url), **options)
-        return transport if encrypted(url) == url else _Upgrading(transport)
+    def tls_transport_for(url: str, **options: Any) -> Transport:
+        transport = transport_for(to_tls_url(url), **options)
+        return transport if to_tls_url(url) == url else _UpgradingTransport(transport)
 
-    return find
+    return tls_transport_for
 
 
-def _normalized(scheme: str) -> str:
+def _normalize_scheme(scheme: str) -> str:
     """Normalize a scheme as ``urlsplit`` does: drop spaces and control characters, lowercase it."""
     return "".join(each for each in scheme if each > " ").lower()
 
 
-class _Upgrading:
+class _UpgradingTransport:
     """A TLS transport that accepts plaintext URLs."""
 
     def __init__(self, transport: Transport) -> None:
@@ -54,9 +54,9 @@ class _Upgrading:
         self.schemes = transport.schemes
 
     async def connect(self, url: str, doorbell: Poller, nursery: trio.Nursery) -> Channel:
-        return await self._transport.connect(encrypted(url), doorbell, nursery)
+        return await self._transport.connect(to_tls_url(url), doorbell, nursery)
 
     def listen(
         self, url: str, doorbell: Poller, accept: Callable[[Channel], None]
     ) -> AbstractAsyncContextManager[str]:
-        return self._transport.listen(encrypted(url), doorbell, accept)
+        return self._transport.listen(to_tls_url(url), doorbell, accept)

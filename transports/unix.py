@@ -18,7 +18,7 @@ import trio
 from paxos.net.poller import Poller
 from paxos.transport import FRAME_BYTES_MAX, Channel, TransportError
 from transports.framing import READ_BYTES
-from transports.tcp import BACKLOG, Accepting, TcpChannel
+from transports.tcp import BACKLOG, SocketAcceptor, TcpChannel
 
 
 class UnixTransport:
@@ -38,7 +38,7 @@ class UnixTransport:
         """See ``Transport.connect``."""
         await trio.lowlevel.checkpoint()
         try:
-            sock = _connected(path_of(url))
+            sock = _connect_socket(path_of(url))
         except OSError as error:
             raise TransportError(f"{url}: cannot connect: {error.strerror or error}") from error
         return TcpChannel(sock, doorbell, self._buffer, self._frame_bytes_max)
@@ -51,17 +51,17 @@ class UnixTransport:
 
     @contextlib.asynccontextmanager
     async def _listen(
-        self, url: str, doorbell: Poller, accept: Callable[[Channel], None]
+        self, url: str, poller: Poller, accept: Callable[[Channel], None]
     ) -> AsyncGenerator[str, None]:
-        def take(sock: socket.socket) -> None:
-            accept(TcpChannel(sock, doorbell, self._buffer, self._frame_bytes_max))
+        def on_accept(sock: socket.socket) -> None:
+            accept(TcpChannel(sock, poller, self._buffer, self._frame_bytes_max))
 
-        with _listening(url) as listener, Accepting(listener, take) as accepting:
-            doorbell.watch_readable(listener, accepting.take_all)
+        with _open_listener(url) as listener, SocketAcceptor(listener, on_accept) as acceptor:
+            poller.watch_readable(listener, acceptor.accept_pending)
             try:
                 yield url
             finally:
-                doorbell.forget(listener)
+                poller.forget(listener)
 
 
 def path_of(url: str) -> Path:
@@ -77,7 +77,7 @@ def path_of(url: str) -> Path:
     return Path(url.removeprefix("unix://"))
 
 
-def _connected(path: Path) -> socket.socket:
+def _connect_socket(path: Path) -> socket.socket:
     """Connect without blocking. The kernel accepts or refuses a Unix connection immediately."""
     sock = socket.socket(socket.AF_UNIX)
     try:
@@ -90,14 +90,14 @@ def _connected(path: Path) -> socket.socket:
 
 
 @contextlib.contextmanager
-def _listening(url: str) -> Iterator[socket.socket]:
+def _open_listener(url: str) -> Iterator[socket.socket]:
     path = path_of(url)
     with socket.socket(socket.AF_UNIX) as listener:
         try:
-            _remove_if_left_behind(path)
+            _remove_stale_socket(path)
             listener.bind(str(path))
         except OSError as error:
-            raise TransportError(f"{url}: {_reason(error, path)}") from error
+            raise TransportError(f"{url}: {_describe_bind_error(error, path)}") from error
         try:
             listener.setblocking(False)
             listener.listen(BACKLOG)
@@ -106,15 +106,15 @@ def _listening(url: str) -> Iterator[socket.socket]:
             path.unlink(missing_ok=True)
 
 
-def _remove_if_left_behind(path: Path) -> None:
+def _remove_stale_socket(path: Path) -> None:
     if path.is_socket():
         try:
-            _connected(path).close()
+            _connect_socket(path).close()
         except ConnectionRefusedError:
             path.unlink()
 
 
-def _reason(error: OSError, path: Path) -> str:
+def _describe_bind_error(error: OSError, path: Path) -> str:
     if error.errno == errno.EADDRINUSE and path.is_socket():
         return (
             "the socket is in use: another process listens there; stop it, or choose another path"

@@ -24,15 +24,15 @@ import trio_websocket
 from paxos.security.anonymous_credentials import NO_CERTIFICATES, AnonymousCredentials
 from paxos.transport import (
     FRAME_BYTES_MAX,
+    AuthenticationFailed,
     Channel,
     ChannelClosed,
     FrameInvalid,
     TransportError,
-    Unproven,
 )
 from transports import address
 from transports.forwarded_for import Forwarders
-from transports.framing import HEADER_BYTES_MAX, FrameCutter, wrap
+from transports.framing import HEADER_BYTES_MAX, FrameDecoder, encode_frames
 from transports.tls.accept_queue import AcceptQueue
 from transports.tls.session import Session
 from transports.tls.stream import TlsStream, client_handshake, watch_certificates
@@ -65,7 +65,7 @@ _FORBIDDEN = 403
 _FORBIDDEN_TEXT = b"this node lets in no page of that Origin; [serving] origins names those it does"
 _UPGRADE_REQUIRED = 426
 _BAD_REQUEST = b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\nContent-Length: 0\r\n\r\n"
-_WANTS_TLS = (
+_TLS_REQUIRED_RESPONSE = (
     b"HTTP/1.1 426 Upgrade Required\r\nUpgrade: TLS/1.3\r\nConnection: Upgrade, close\r\n"
     b"Content-Length: 0\r\n\r\n"
 )
@@ -87,21 +87,21 @@ class WebSocketChannel:
         """The remote address, or the client address reported by a trusted proxy."""
         self._poller = doorbell
         self._frame_bytes_max = frame_bytes_max
-        self._cutter = FrameCutter(frame_bytes_max, message_bytes_max(frame_bytes_max))
-        self._arrived: list[bytes] = []
-        self._arrived_bytes = 0
-        self._waiting: deque[bytes] = deque()
+        self._decoder = FrameDecoder(frame_bytes_max, message_bytes_max(frame_bytes_max))
+        self._received: list[bytes] = []
+        self._received_bytes = 0
+        self._send_queue: deque[bytes] = deque()
         """Frames accepted by ``send_nowait`` and not yet put into a message."""
         self._unsent = 0
-        self._gathered = 0
+        self._partial_bytes = 0
         """Bytes received since the last complete message."""
-        self._why = ""
+        self._close_reason = ""
         """Why the channel was closed, or empty while it is open."""
         self._invalid = False
         """Whether the channel was closed because of an invalid frame."""
-        self._changed = trio.Event()
+        self._send_ready = trio.Event()
         """Wakes the sender task when there are frames to send or the channel closes."""
-        self._taken = trio.Event()
+        self._consumed = trio.Event()
         """Wakes the receiver task when the received frames have been consumed."""
         self._scope = trio.CancelScope()
         """The cancel scope of both tasks. ``close`` sets its deadline."""
@@ -114,60 +114,60 @@ class WebSocketChannel:
     @property
     def closed(self) -> bool:
         """Whether the channel is closed for sending."""
-        return bool(self._why)
+        return bool(self._close_reason)
 
     @property
     def held_bytes(self) -> int:
-        """Bytes buffered for a partial message; see ``paxos.transport.Gathering``."""
-        return max(self._gathered, self._cutter.held_bytes) if self.is_amid_frame else 0
+        """Bytes buffered for a partial message; see ``paxos.transport.BufferingChannel``."""
+        return max(self._partial_bytes, self._decoder.held_bytes) if self.is_amid_frame else 0
 
     @property
     def is_amid_frame(self) -> bool:
         """Whether a partial message is larger than one read."""
-        return self._gathered > READ_BYTES
+        return self._partial_bytes > READ_BYTES
 
     def gather(self, count: int) -> None:
         """Count received bytes, which the library buffers until their message is complete."""
-        self._gathered += count
+        self._partial_bytes += count
         if self.is_amid_frame:
-            self._poller.ring(self)
+            self._poller.wake(self)
 
     def send_nowait(self, frames: Iterable[bytes]) -> None:
         """See ``Channel.send_nowait``. The frames are queued for the sender task."""
-        if self._why:
-            raise ChannelClosed(f"{self.remote}: {self._why}")
+        if self._close_reason:
+            raise ChannelClosed(f"{self.remote}: {self._close_reason}")
         frames = list(frames)
         for frame in frames:
             if len(frame) > self._frame_bytes_max:
                 raise ValueError(
                     f"a frame of {len(frame)} bytes; the limit is {self._frame_bytes_max}"
                 )
-        self._waiting.extend(frames)
+        self._send_queue.extend(frames)
         self._unsent += sum(map(len, frames))
-        self._changed.set()
+        self._send_ready.set()
 
     def receive_nowait(self) -> list[bytes]:
         """See ``Channel.receive_nowait``."""
-        frames = self._arrived
-        if not self._why:
-            self._arrived = []
-            self._arrived_bytes = 0
-            self._taken.set()
+        frames = self._received
+        if not self._close_reason:
+            self._received = []
+            self._received_bytes = 0
+            self._consumed.set()
             return frames
         if not frames:
             kind = FrameInvalid if self._invalid else ChannelClosed
-            raise kind(f"{self.remote}: {self._why}")
-        self._arrived = []
-        self._poller.ring(self)
+            raise kind(f"{self.remote}: {self._close_reason}")
+        self._received = []
+        self._poller.wake(self)
         return frames
 
     def close(self) -> None:
         """See ``Channel.close``. Pending frames are flushed for up to ``CLOSE_TIMEOUT_S``."""
-        self._arrived = []
-        if not self._why:
-            self._why = "closed by this side"
+        self._received = []
+        if not self._close_reason:
+            self._close_reason = "closed by this side"
             self._scope.deadline = trio.current_time() + CLOSE_TIMEOUT_S
-            self._changed.set()
+            self._send_ready.set()
 
     async def run(self, connection: trio_websocket.WebSocketConnection) -> None:
         """Send and receive frames until either side closes. The transport calls this once."""
@@ -178,43 +178,43 @@ class WebSocketChannel:
                     await self._send(connection)
                     nursery.cancel_scope.cancel()
         finally:
-            self._end("this side stops")
+            self._close("this side stops")
             with trio.move_on_after(CLOSE_TIMEOUT_S, shield=True):
                 await connection.aclose()
 
     async def _send(self, connection: trio_websocket.WebSocketConnection) -> None:
         """Send pending frames until the channel is closed and none are left."""
         while True:
-            if not self._waiting:
-                if self._why:
+            if not self._send_queue:
+                if self._close_reason:
                     return
-                self._changed = trio.Event()
-                await self._changed.wait()
+                self._send_ready = trio.Event()
+                await self._send_ready.wait()
                 continue
             frames = self._next_message()
             try:
-                await connection.send_message(wrap(frames, self._frame_bytes_max))
+                await connection.send_message(encode_frames(frames, self._frame_bytes_max))
             except trio_websocket.ConnectionClosed as error:
-                self._end(_text(error))
+                self._close(_describe_error(error))
                 return
             self._unsent -= sum(map(len, frames))
 
     def _next_message(self) -> list[bytes]:
-        frames = [self._waiting.popleft()]
+        frames = [self._send_queue.popleft()]
         size = len(frames[0]) + HEADER_BYTES_MAX
-        while self._waiting:
-            size += len(self._waiting[0]) + HEADER_BYTES_MAX
+        while self._send_queue:
+            size += len(self._send_queue[0]) + HEADER_BYTES_MAX
             if size > MESSAGE_BYTES:
                 break
-            frames.append(self._waiting.popleft())
+            frames.append(self._send_queue.popleft())
         return frames
 
     async def _receive(
-        self, connection: trio_websocket.WebSocketConnection, both: trio.CancelScope
+        self, connection: trio_websocket.WebSocketConnection, scope: trio.CancelScope
     ) -> None:
         """Receive messages as fast as their frames are consumed.
 
-        When the connection ends, cancel ``both``, the scope of the sender and receiver tasks.
+        When the connection ends, cancel ``scope``, the scope of the sender and receiver tasks.
         """
         while not self._invalid:
             try:
@@ -223,54 +223,52 @@ class WebSocketChannel:
                 # trio-websocket reports close code 1009 (message too big) on both sides of the
                 # connection. Only the side that received the oversized message closes its own
                 # message queue, so ClosedResourceError identifies that side.
-                ours = isinstance(error.__context__, trio.ClosedResourceError)
+                is_local = isinstance(error.__context__, trio.ClosedResourceError)
                 reason = error.reason
-                self._invalid = ours and reason is not None and reason.code == _TOO_BIG
-                self._end(_text(error))
-                both.cancel()
+                self._invalid = is_local and reason is not None and reason.code == _TOO_BIG
+                self._close(_describe_error(error))
+                scope.cancel()
                 return
-            self._gathered = 0
-            self._cut(message)
-            while self._arrived_bytes >= WINDOW_BYTES:
-                self._taken = trio.Event()
-                await self._taken.wait()
-        both.cancel()
+            self._partial_bytes = 0
+            self._decode_message(message)
+            while self._received_bytes >= WINDOW_BYTES:
+                self._consumed = trio.Event()
+                await self._consumed.wait()
+        scope.cancel()
 
-    def _cut(self, message: str | bytes) -> None:
-        fault = "expected a binary message, got text"
+    def _decode_message(self, message: str | bytes) -> None:
+        problem = "expected a binary message, got text"
         if isinstance(message, bytes):
-            frames = self._cutter.cut(message)
-            fault = self._cutter.fault
-            if frames and not self._why:
-                self._arrived.extend(frames)
-                self._arrived_bytes += sum(map(len, frames))
-                self._poller.ring(self)
-        if fault:
+            frames = self._decoder.feed(message)
+            problem = self._decoder.error
+            if frames and not self._close_reason:
+                self._received.extend(frames)
+                self._received_bytes += sum(map(len, frames))
+                self._poller.wake(self)
+        if problem:
             self._invalid = True
-            self._end(fault)
+            self._close(problem)
 
-    def _end(self, why: str) -> None:
-        self._waiting.clear()
+    def _close(self, reason: str) -> None:
+        self._send_queue.clear()
         self._unsent = 0
-        if not self._why:
-            self._why = why
-            self._poller.ring(self)
+        if not self._close_reason:
+            self._close_reason = reason
+            self._poller.wake(self)
 
 
-class ProvenWebSocketChannel(WebSocketChannel):
+class TlsWebSocketChannel(WebSocketChannel):
     """One WebSocket connection over TLS.
 
     Args:
         remote: The remote address.
-        doorbell: The poller to wake.
+        poller: The poller to wake.
         frame_bytes_max: The maximum size of a sent or received frame.
         session: A session whose handshake is complete.
     """
 
-    def __init__(
-        self, remote: str, doorbell: Poller, frame_bytes_max: int, session: Session
-    ) -> None:
-        super().__init__(remote, doorbell, frame_bytes_max)
+    def __init__(self, remote: str, poller: Poller, frame_bytes_max: int, session: Session) -> None:
+        super().__init__(remote, poller, frame_bytes_max)
         self._session = session
         session.watch(self)
 
@@ -278,14 +276,14 @@ class ProvenWebSocketChannel(WebSocketChannel):
         """See ``Channel.receive_nowait``."""
         return self._session.authenticate(self, super().receive_nowait())
 
-    def expel(self, why: str) -> None:
+    def revoke(self, reason: str) -> None:
         """Close the channel because the peer's credentials are invalid, and wake the poller."""
-        self._end(why)
-        self._changed.set()
+        self._close(reason)
+        self._send_ready.set()
 
     @property
     def who(self) -> Identity:
-        """See ``paxos.transport.Proven``."""
+        """See ``paxos.transport.Authenticated``."""
         return self._session.who
 
 
@@ -320,33 +318,37 @@ class WebSocketTransport:
         if credentials is not None:
             self.schemes = ("wss",)
         allowed = frozenset(_origin(each) for each in origins)
-        rules = _Rules(message_bytes_max(frame_bytes_max), allowed, forwarders or Forwarders())
+        rules = _ListenerPolicy(
+            message_bytes_max(frame_bytes_max), allowed, forwarders or Forwarders()
+        )
         self._accept_upgrade = partial(_accept, rules)
 
     async def connect(self, url: str, doorbell: Poller, nursery: trio.Nursery) -> Channel:
         """See ``Transport.connect``. The channel's tasks run in ``nursery``."""
-        where, path = address.parse(url, *self.schemes), address.path_of(url)
-        plain = await self._dial(url, where, CONNECT_TIMEOUT_S)
-        stream: trio.abc.Stream = plain
+        target, path = address.parse(url, *self.schemes), address.path_of(url)
+        tcp_stream = await self._dial(url, target, CONNECT_TIMEOUT_S)
+        stream: trio.abc.Stream = tcp_stream
         session = None
         if self._credentials is not None:
-            session = Session(self._credentials, listening=False, host=where.host)
+            session = Session(self._credentials, server_side=False, host=target.host)
             try:
-                await client_handshake(url, plain, session)
+                await client_handshake(url, tcp_stream, session)
             except BaseException as error:
-                await trio.aclose_forcefully(plain)
+                await trio.aclose_forcefully(tcp_stream)
                 if isinstance(self._credentials, AnonymousCredentials) and isinstance(
                     error, TransportError
                 ):
                     raise TransportError(f"{error}; {NO_CERTIFICATES}") from error
                 raise
-            stream = TlsStream(plain, session)
-        channel = self._channel(plain, doorbell, session)
-        host = address.host_header(url, where)
+            stream = TlsStream(tcp_stream, session)
+        channel = self._channel(tcp_stream, doorbell, session)
+        host = address.host_header(url, target)
         upgrade = partial(_dial, host, path, message_bytes_max(self._frame_bytes_max))
-        fault: str = await nursery.start(_carry, channel, stream, upgrade, trio.CancelScope())
-        if fault:
-            raise TransportError(f"{url}: cannot connect: {fault}")
+        problem: str = await nursery.start(
+            _run_connection, channel, stream, upgrade, trio.CancelScope()
+        )
+        if problem:
+            raise TransportError(f"{url}: cannot connect: {problem}")
         return channel
 
     def listen(
@@ -357,68 +359,70 @@ class WebSocketTransport:
 
     @contextlib.asynccontextmanager
     async def _listen(
-        self, url: str, doorbell: Poller, accept: Callable[[Channel], None]
+        self, url: str, poller: Poller, accept: Callable[[Channel], None]
     ) -> AsyncGenerator[str, None]:
         if isinstance(self._credentials, AnonymousCredentials):
             raise TransportError(f"{url}: cannot listen: {NO_CERTIFICATES}")
         path = address.path_of(url)
         listener = await address.bind(url, address.parse(url, *self.schemes), BACKLOG)
-        bound = address.bound_url(self.schemes[0], listener) + path.removesuffix("/")
+        bound_url = address.bound_url(self.schemes[0], listener) + path.removesuffix("/")
 
-        async def welcome(
-            plain: trio.SocketStream, session: Session | None, leave: Callable[[], None]
+        async def on_accept(
+            tcp_stream: trio.SocketStream, session: Session | None, release: Callable[[], None]
         ) -> None:
-            stream = plain if session is None else TlsStream(plain, session)
+            stream = tcp_stream if session is None else TlsStream(tcp_stream, session)
             async with trio.open_nursery() as nursery:
-                channel = self._channel(plain, doorbell, session)
+                channel = self._channel(tcp_stream, poller, session)
                 # Cancel the upgrade at EOF. Otherwise trio-websocket would keep waiting for the
                 # HTTP request of a client that has disconnected.
-                upgrading = trio.CancelScope()
-                counted = _Counted(stream, channel.gather, upgrading.cancel)
+                upgrade_scope = trio.CancelScope()
+                counting_stream = _CountingStream(stream, channel.gather, upgrade_scope.cancel)
                 upgrade = partial(self._accept_upgrade, channel)
-                fault = await nursery.start(_carry, channel, counted, upgrade, upgrading)
-                leave()
-                if not fault:
+                problem = await nursery.start(
+                    _run_connection, channel, counting_stream, upgrade, upgrade_scope
+                )
+                release()
+                if not problem:
                     accept(channel)
 
-        answer = _BAD_REQUEST if self._credentials is None else _WANTS_TLS
-        reception = AcceptQueue(self._credentials, answer, welcome)
-        async with reception.open(listener), trio.open_nursery() as nursery:
+        rejection = _BAD_REQUEST if self._credentials is None else _TLS_REQUIRED_RESPONSE
+        accept_queue = AcceptQueue(self._credentials, rejection, on_accept)
+        async with accept_queue.open(listener), trio.open_nursery() as nursery:
             if self._credentials is not None:
-                nursery.start_soon(watch_certificates, self._credentials, bound)
-            yield bound
+                nursery.start_soon(watch_certificates, self._credentials, bound_url)
+            yield bound_url
             nursery.cancel_scope.cancel()
 
     def _channel(
-        self, stream: trio.SocketStream, doorbell: Poller, session: Session | None = None
+        self, stream: trio.SocketStream, poller: Poller, session: Session | None = None
     ) -> WebSocketChannel:
-        address.tune(stream.socket)
-        remote = address.remote_of(stream.socket)
+        address.configure_socket(stream.socket)
+        remote = address.remote_address(stream.socket)
         if session is None:
-            return WebSocketChannel(remote, doorbell, self._frame_bytes_max)
-        return ProvenWebSocketChannel(remote, doorbell, self._frame_bytes_max, session)
+            return WebSocketChannel(remote, poller, self._frame_bytes_max)
+        return TlsWebSocketChannel(remote, poller, self._frame_bytes_max, session)
 
 
-class _Counted(trio.abc.Stream):
+class _CountingStream(trio.abc.Stream):
     """A stream that reports received bytes, because the library reports only whole messages.
 
     Args:
         stream: The underlying stream.
-        note: Called with the size of each read.
+        on_read: Called with the size of each read.
         on_eof: Called when the remote side has stopped sending.
     """
 
     def __init__(
-        self, stream: trio.abc.Stream, note: Callable[[int], None], on_eof: Callable[[], None]
+        self, stream: trio.abc.Stream, on_read: Callable[[int], None], on_eof: Callable[[], None]
     ) -> None:
         self._stream = stream
         self._on_eof = on_eof
-        self._note = note
+        self._on_read = on_read
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes | bytearray:
         """See ``trio.abc.ReceiveStream``."""
         data = await self._stream.receive_some(max_bytes)
-        self._note(len(data))
+        self._on_read(len(data))
         if not data:
             self._on_eof()
         return data
@@ -441,11 +445,11 @@ def message_bytes_max(frame_bytes_max: int) -> int:
     return max(frame_bytes_max + HEADER_BYTES_MAX, MESSAGE_BYTES)
 
 
-async def _carry(
+async def _run_connection(
     channel: WebSocketChannel,
     stream: trio.abc.Stream,
     upgrade: _Upgrade,
-    upgrading: trio.CancelScope,
+    upgrade_scope: trio.CancelScope,
     *,
     task_status: trio.TaskStatus[str],
 ) -> None:
@@ -453,26 +457,33 @@ async def _carry(
 
     The value passed to ``task_status.started`` is the upgrade error, or "" on success.
     """
-    faults: list[str] = []
+    errors: list[str] = []
     try:
         async with trio.open_nursery() as nursery:
-            library: trio.Nursery = await nursery.start(_contain, faults, upgrading)
+            reader_nursery: trio.Nursery = await nursery.start(
+                _isolate_reader, errors, upgrade_scope
+            )
             # The closing handshake needs the library's reader task, even after cancellation.
-            library.cancel_scope.shield = True
+            reader_nursery.cancel_scope.shield = True
             try:
-                connection = await _upgraded(library, stream, upgrade, faults, upgrading)
-                task_status.started("; ".join(faults))
+                connection = await _try_upgrade(
+                    reader_nursery, stream, upgrade, errors, upgrade_scope
+                )
+                task_status.started("; ".join(errors))
                 if connection is not None:
                     await channel.run(connection)
             finally:
-                library.cancel_scope.cancel()
+                reader_nursery.cancel_scope.cancel()
                 nursery.cancel_scope.cancel()
     finally:
         await trio.aclose_forcefully(stream)
 
 
-async def _contain(
-    faults: list[str], upgrading: trio.CancelScope, *, task_status: trio.TaskStatus[trio.Nursery]
+async def _isolate_reader(
+    errors: list[str],
+    upgrade_scope: trio.CancelScope,
+    *,
+    task_status: trio.TaskStatus[trio.Nursery],
 ) -> None:
     """Provide a nursery that catches any exception from trio-websocket's reader task.
 
@@ -486,34 +497,34 @@ async def _contain(
             await trio.sleep_forever()
     except Exception as error:  # noqa: BLE001 - recorded as the reason for closing
         causes = error.exceptions if isinstance(error, ExceptionGroup) else [error]
-        faults.extend(_text(cause) for cause in causes)
-        upgrading.cancel()
+        errors.extend(_describe_error(cause) for cause in causes)
+        upgrade_scope.cancel()
 
 
-async def _upgraded(
-    library: trio.Nursery,
+async def _try_upgrade(
+    reader_nursery: trio.Nursery,
     stream: trio.abc.Stream,
     upgrade: _Upgrade,
-    faults: list[str],
+    errors: list[str],
     scope: trio.CancelScope,
 ) -> trio_websocket.WebSocketConnection | None:
-    """Return the upgraded connection, or None after appending the reason to ``faults``."""
+    """Return the upgraded connection, or None after appending the reason to ``errors``."""
     scope.deadline = trio.current_time() + CONNECT_TIMEOUT_S
     try:
         with scope:
-            return await upgrade(library, stream)
+            return await upgrade(reader_nursery, stream)
     except (trio_websocket.HandshakeError, trio_websocket.ConnectionClosed) as error:
-        faults.append(_text(error))
-    if not faults:
-        faults.append(f"no WebSocket handshake within {CONNECT_TIMEOUT_S:g} s")
+        errors.append(_describe_error(error))
+    if not errors:
+        errors.append(f"no WebSocket handshake within {CONNECT_TIMEOUT_S:g} s")
     return None
 
 
 async def _dial(
-    host: str, path: str, bytes_max: int, library: trio.Nursery, stream: trio.SocketStream
+    host: str, path: str, bytes_max: int, reader_nursery: trio.Nursery, stream: trio.SocketStream
 ) -> trio_websocket.WebSocketConnection:
     return await trio_websocket.wrap_client_stream(
-        library,
+        reader_nursery,
         stream,
         host,
         path,
@@ -523,19 +534,22 @@ async def _dial(
     )
 
 
-class _Rules(NamedTuple):
+class _ListenerPolicy(NamedTuple):
     """The rules that a listener applies to inbound connections."""
 
     message_bytes_max: int
     origins: frozenset[str]
-    forwarders: Forwarders
+    trusted_proxies: Forwarders
 
 
 async def _accept(
-    rules: _Rules, channel: WebSocketChannel, library: trio.Nursery, stream: trio.abc.Stream
+    rules: _ListenerPolicy,
+    channel: WebSocketChannel,
+    reader_nursery: trio.Nursery,
+    stream: trio.abc.Stream,
 ) -> trio_websocket.WebSocketConnection:
     request = await trio_websocket.wrap_server_stream(
-        library,
+        reader_nursery,
         stream,
         message_queue_size=1,
         max_message_size=rules.message_bytes_max,
@@ -547,7 +561,7 @@ async def _accept(
             await request.reject(_FORBIDDEN, body=_FORBIDDEN_TEXT)
             raise trio_websocket.ConnectionRejected(_FORBIDDEN, (), _FORBIDDEN_TEXT)
     forwarded = [value for name, value in headers if name == b"x-forwarded-for"]
-    channel.remote = rules.forwarders.origin(channel.remote, forwarded)
+    channel.remote = rules.trusted_proxies.origin(channel.remote, forwarded)
     return await request.accept()
 
 
@@ -555,15 +569,19 @@ def _origin(text: str) -> str:
     return text.strip().rstrip("/").lower()
 
 
-def _text(error: Exception) -> str:
+def _describe_error(error: Exception) -> str:
     if isinstance(error, trio_websocket.ConnectionRejected):
-        why = "no paxos node listens there"
+        hint = "no paxos node listens there"
         if error.status_code == _UPGRADE_REQUIRED:
-            why = "the server may require TLS; try wss://"
+            hint = "the server may require TLS; try wss://"
         if error.status_code == _FORBIDDEN and error.body == _FORBIDDEN_TEXT:
-            why = _FORBIDDEN_TEXT.decode()
-        return f"refused with HTTP status {error.status_code}: {why}"
+            hint = _FORBIDDEN_TEXT.decode()
+        return f"refused with HTTP status {error.status_code}: {hint}"
     if isinstance(error, trio_websocket.ConnectionClosed):
         reason = error.reason
         return f"closed with {reason.code} {reason.reason or reason.name}" if reason else "closed"
-    return str(error) if isinstance(error, Unproven) else f"{type(error).__name__}: {error}"
+    return (
+        str(error)
+        if isinstance(error, AuthenticationFailed)
+        else f"{type(error).__name__}: {error}"
+    )

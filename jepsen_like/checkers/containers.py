@@ -11,36 +11,36 @@ from jepsen_like.checkers.models import (
     Action,
     BadOperation,
     Kind,
-    read_of,
+    read_action,
 )
 from jepsen_like.checkers.values import key_of
 
 
-class Chain:
+class InternedList:
     """An immutable, interned linked list.
 
     Each list shares its prefix, so appending takes constant memory. Lists built from the same empty
-    ``Chain`` are interned, so equal lists are the same object.
+    ``InternedList`` are interned, so equal lists are the same object.
     """
 
-    __slots__ = ("_before", "_longer", "length")
+    __slots__ = ("_children", "_prefix", "length")
 
-    def __init__(self, before: Chain | None = None) -> None:
-        self._before = before
-        self._longer: dict[Hashable, Chain] = {}
-        self.length: int = 0 if before is None else before.length + 1
+    def __init__(self, prefix: InternedList | None = None) -> None:
+        self._prefix = prefix
+        self._children: dict[Hashable, InternedList] = {}
+        self.length: int = 0 if prefix is None else prefix.length + 1
 
-    def and_then(self, element: Hashable) -> Chain:
+    def with_element(self, element: Hashable) -> InternedList:
         """Return this list with ``element`` appended."""
-        longer = self._longer.get(element)
-        if longer is None:
-            longer = self._longer[element] = Chain(self)
-        return longer
+        child = self._children.get(element)
+        if child is None:
+            child = self._children[element] = InternedList(self)
+        return child
 
-    def begins(self, other: Chain) -> bool:
+    def is_prefix_of(self, other: InternedList) -> bool:
         """Return whether this list is a prefix of ``other``, or equal to it."""
-        while other.length > self.length and other._before is not None:
-            other = other._before
+        while other.length > self.length and other._prefix is not None:
+            other = other._prefix
         return other is self
 
 
@@ -53,24 +53,24 @@ class AppendList:
     told = frozenset({"read"})
 
     def __init__(self) -> None:
-        self.initial = Chain()
+        self.initial = InternedList()
 
     def action(self, f: str, argument: Any, result: Any, known: bool) -> Action | None:
         """Return the action for an operation; see ``Model.action``."""
         if f == "append":
             element = key_of(argument)
-            return Action(lambda state: state.and_then(element), Kind.BLIND)
+            return Action(lambda state: state.with_element(element), Kind.BLIND)
         if not known:
             return None
         if not isinstance(result, list | tuple):
             return NEVER
         seen = self.initial
         for each in result:
-            seen = seen.and_then(key_of(each))
-        return Action(read_of(seen).step, Kind.READ, lambda state: state.begins(seen))
+            seen = seen.with_element(key_of(each))
+        return Action(read_action(seen).step, Kind.READ, lambda state: state.begins(seen))
 
 
-class GrowingSet:
+class GrowOnlySet:
     """A grow-only set, initially empty. A read returns all elements, as a list in any order."""
 
     name = "set"
@@ -91,7 +91,7 @@ class GrowingSet:
         seen = frozenset(map(key_of, result))
         if len(seen) < len(result):
             return NEVER
-        return Action(read_of(seen).step, Kind.READ, seen.issuperset)
+        return Action(read_action(seen).step, Kind.READ, seen.issuperset)
 
 
 class Queue:
@@ -115,6 +115,6 @@ class Queue:
         if not known:
             return Action(lambda state: state[1:] if state else IMPOSSIBLE)
         if result is None:
-            return read_of(())
+            return read_action(())
         first = key_of(result)
         return Action(lambda state: state[1:] if state and state[0] == first else IMPOSSIBLE)

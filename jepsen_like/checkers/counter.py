@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from jepsen_like.checkers.models import NEVER, Action, BadOperation, Kind, read_of
+from jepsen_like.checkers.models import NEVER, Action, BadOperation, Kind, read_action
 
 
 def is_number(value: Any) -> bool:
@@ -22,17 +22,21 @@ class Counter:
     told = frozenset({"read"})
 
     def __init__(self) -> None:
-        self._falls = False  # whether any add in the history is negative
+        self._has_decrements = False  # whether any add in the history is negative
 
     def action(self, f: str, argument: Any, result: Any, known: bool) -> Action | None:
         """Return the action for an operation; see ``Model.action``."""
         if f == "add":
             if not is_number(argument):
                 raise BadOperation(f"add takes a number, not {argument!r}")
-            self._falls = self._falls or argument < 0
+            self._has_decrements = self._has_decrements or argument < 0
             return Action(lambda state: state + argument, Kind.BLIND)
         if not known:
             return None
         if not is_number(result):
             return NEVER
-        return Action(read_of(result).step, Kind.READ, lambda state: self._falls or state <= result)
+        return Action(
+            read_action(result).step,
+            Kind.READ,
+            lambda state: self._has_decrements or state <= result,
+        )

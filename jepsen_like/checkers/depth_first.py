@@ -11,116 +11,119 @@ from __future__ import annotations
 from collections.abc import Generator
 from typing import NamedTuple
 
-from jepsen_like.checkers.memory_limit import Account
+from jepsen_like.checkers.memory_limit import MemoryAccount
 from jepsen_like.checkers.models import Kind
-from jepsen_like.checkers.search_frames import Frame, Frames
+from jepsen_like.checkers.search_frames import Frame, SearchSpace
 
 QUANTUM = 100
 """The number of search states explored between two checks of the time and memory limits."""
 
-SITUATION_BYTES = 240
+SEARCH_STATE_BYTES = 240
 """The estimated size of one memoized search state: three ints, a tuple and a set entry."""
 
 
-class Ending(NamedTuple):
+class SearchResult(NamedTuple):
     """The result of a search.
 
     Attributes:
-        possible: Whether a linearization exists.
-        answer: If none exists, the index of the first response that the search could not get past.
+        linearizable: Whether a linearization exists.
+        response: If none exists, the index of the first response that the search could not get
+            past.
     """
 
-    possible: bool
-    answer: int
+    linearizable: bool
+    response: int
 
 
-Search = Generator[None, None, Ending]
+Search = Generator[None, None, SearchResult]
 """A search in progress, which yields after each quantum of work."""
 
 
-def depth_first(ground: Frames, account: Account) -> Search:  # one loop, kept flat for speed
+def depth_first(
+    space: SearchSpace, account: MemoryAccount
+) -> Search:  # one loop, kept flat for speed
     """Search for a linearization of one key's operations."""
-    table, classes = ground.table, ground.operations.classes
+    table, classes = space.table, space.operations.classes
     steps, step = table.steps, table.step
-    frames, alone, count = ground.frames, ground.alone, len(classes)
+    frames, isolated, count = space.frames, space.isolated, len(classes)
     undo: list[tuple[int, int, int]] = []
     seen: set[tuple[int, int, int]] = set()
-    answer = state = marks = deepest = work = 0
-    arriving = True  # whether operations invoked before this response are yet to be opened
+    response = state = mask = deepest = work = 0
+    is_entering = True  # whether operations invoked before this response are yet to be opened
     while True:
-        while answer < count:
-            if alone[answer]:
-                class_ = classes[answer]
+        while response < count:
+            if isolated[response]:
+                class_ = classes[response]
                 after = steps[class_].get(state)
                 if after is None:
                     after = step(class_, state)
                 if after < 0:
                     break
                 state = after
-                answer += 1
+                response += 1
                 continue
-            frame = frames[answer]
+            frame = frames[response]
             if frame is None:
-                frame = ground.build(answer)
-            if arriving:
-                state, marks = ground.arrive(answer, frame, state, marks)
+                frame = space.build(response)
+            if is_entering:
+                state, mask = space.enter(response, frame, state, mask)
                 if state < 0:
                     break
             else:
-                arriving = True
-            if marks & frame.taken or not (frame.moves or marks & frame.owed):
-                marks &= ~frame.taken
-                answer += 1
+                is_entering = True
+            if mask & frame.taken or not (frame.mutates or mask & frame.owed):
+                mask &= ~frame.taken
+                response += 1
                 continue
-            situation = (answer, state, marks)
-            if situation in seen:
+            search_state = (response, state, mask)
+            if search_state in seen:
                 break
-            seen.add(situation)
+            seen.add(search_state)
             work += 1
             if work % QUANTUM == 0:
-                account.add(QUANTUM * SITUATION_BYTES)
+                account.add(QUANTUM * SEARCH_STATE_BYTES)
                 yield
-            choices = ground.choices(answer, frame, state, marks)
+            choices = space.choices(response, frame, state, mask)
             if not choices:
                 break
             if len(choices) > 1:
-                order = _Preference(ground, answer, frame)
+                order = _ChoicePriority(space, response, frame)
                 choices.sort(key=order, reverse=True)
-                undo += [(answer, *choice) for choice in choices[:-1]]
-            state, marks = choices[-1]
-            arriving = False
+                undo += [(response, *choice) for choice in choices[:-1]]
+            state, mask = choices[-1]
+            is_entering = False
         else:
-            return Ending(True, count)
-        deepest = max(deepest, answer)
+            return SearchResult(True, count)
+        deepest = max(deepest, response)
         if not undo:
-            return Ending(False, deepest)
-        answer, state, marks = undo.pop()
-        arriving = False
+            return SearchResult(False, deepest)
+        response, state, mask = undo.pop()
+        is_entering = False
 
 
-class _Preference:
+class _ChoicePriority:
     """A sort key that ranks promising choices lowest. It affects speed, never the result.
 
     The best choice leads to a state in which the next state-dependent operation can return its
     recorded result. The worst choice does not even linearize the operation of the current response.
     """
 
-    def __init__(self, ground: Frames, answer: int, frame: Frame) -> None:
-        self._ground = ground
-        self._answer = answer
+    def __init__(self, space: SearchSpace, response: int, frame: Frame) -> None:
+        self._space = space
+        self._response = response
         self._frame = frame
 
     def __call__(self, choice: tuple[int, int]) -> int:
-        state, marks = choice
-        if marks & self._frame.owed and not marks & self._frame.taken:
+        state, mask = choice
+        if mask & self._frame.owed and not mask & self._frame.taken:
             return 2
-        ground = self._ground
-        table, classes, kinds = ground.table, ground.operations.classes, ground.table.kinds
-        for wanted in range(self._answer, len(classes)):
-            class_ = classes[wanted]
+        space = self._space
+        table, classes, kinds = space.table, space.operations.classes, space.table.kinds
+        for index in range(self._response, len(classes)):
+            class_ = classes[index]
             kind = kinds[class_]
-            if (kind is Kind.READ or kind is Kind.CONDITIONAL) and ground.is_due(
-                wanted, self._answer, marks
+            if (kind is Kind.READ or kind is Kind.CONDITIONAL) and space.is_pending(
+                index, self._response, mask
             ):
                 after = table.steps[class_].get(state)
                 if after is None:

@@ -24,28 +24,28 @@ from itertools import accumulate, pairwise
 from math import inf
 from typing import NamedTuple
 
-from jepsen_like.checkers.containers import AppendList, GrowingSet, Queue
+from jepsen_like.checkers.containers import AppendList, GrowOnlySet, Queue
 from jepsen_like.checkers.counter import Counter as CounterModel
 from jepsen_like.checkers.counter import is_number
 from jepsen_like.checkers.models import Kind
 from jepsen_like.checkers.operations import Operations
 from jepsen_like.checkers.registers import CasRegister, KeyValue
-from jepsen_like.checkers.transition_cache import Signature, Table
+from jepsen_like.checkers.transition_cache import Signature, TransitionTable
 from jepsen_like.checkers.values import key_of
 
 
 class Span(NamedTuple):
     """An operation with its interval, argument and result.
 
-    ``answered`` is infinite if the outcome is unknown.
+    ``completed`` is infinite if the outcome is unknown.
     """
 
     invoked: int
-    answered: float
+    completed: float
     signature: Signature
 
 
-def may_decide(operations: Operations, table: Table) -> bool:
+def may_decide(operations: Operations, table: TransitionTable) -> bool:
     """Quickly rule out register histories that contain a cas or write a value twice."""
     counts = Counter(operations.classes)
     return not any(
@@ -54,50 +54,50 @@ def may_decide(operations: Operations, table: Table) -> bool:
     )
 
 
-class Ranked(NamedTuple):
+class RankedOperation(NamedTuple):
     """An operation with its rank in the order that the results require.
 
-    ``holds`` is False for an operation that changes nothing at this rank, and so may also be
+    ``is_binding`` is False for an operation that changes nothing at this rank, and so may also be
     linearized later. Such an operation must come after those of lower rank, but need not come
     before those of higher rank.
     """
 
     rank: float
     invoked: int
-    answered: float
-    holds: bool = True
+    completed: float
+    is_binding: bool = True
 
 
-Decide = Callable[[list[Span]], bool | None]
+FastPath = Callable[[list[Span]], bool | None]
 
 
-def spans_of(operations: Operations, table: Table) -> list[Span]:
+def spans_of(operations: Operations, table: TransitionTable) -> list[Span]:
     """Return the operations of one key as spans, those with a known outcome first."""
     signatures = table.signatures
-    known = zip(operations.invoked, operations.answered, operations.classes, strict=True)
+    known = zip(operations.invoked, operations.completed, operations.classes, strict=True)
     spans = [Span(start, end, signatures[class_]) for start, end, class_ in known]
     spans += [Span(start, inf, signatures[class_]) for start, class_ in operations.unknown]
     return spans
 
 
-def out_of_rank(ranked: Iterable[Ranked]) -> Ranked | None:
+def find_rank_inversion(ranked: Iterable[RankedOperation]) -> RankedOperation | None:
     """Return an operation that completed before one of lower rank was invoked, or None."""
     latest: float = -1  # the latest invocation among lower ranks
-    latest_here: float = -1  # the latest invocation up to and including this rank
+    latest_inclusive: float = -1  # the latest invocation up to and including this rank
     rank: float = -inf
     for each in sorted(ranked):
         if each.rank > rank:
-            rank, latest = each.rank, latest_here
-        if each.answered < latest:
+            rank, latest = each.rank, latest_inclusive
+        if each.completed < latest:
             return each
-        if each.holds and each.invoked > latest_here:
-            latest_here = each.invoked
+        if each.is_binding and each.invoked > latest_inclusive:
+            latest_inclusive = each.invoked
     return None
 
 
-def ranks_agree(ranked: Iterable[Ranked]) -> bool:
+def ranks_agree(ranked: Iterable[RankedOperation]) -> bool:
     """Return whether no operation precedes one of lower rank."""
-    return out_of_rank(ranked) is None
+    return find_rank_inversion(ranked) is None
 
 
 def decide_list(spans: list[Span]) -> bool | None:
@@ -124,13 +124,13 @@ def decide_list(spans: list[Span]) -> bool | None:
         return False
     if len(set(longest)) < len(longest) or not appends.keys() >= set(longest):
         return False
-    ranked = [Ranked(2 * len(seen), span.invoked, span.answered) for span, seen in reads]
-    place = {element: index for index, element in enumerate(longest)}
+    ranked = [RankedOperation(2 * len(seen), span.invoked, span.completed) for span, seen in reads]
+    position = {element: index for index, element in enumerate(longest)}
     for element, span in appends.items():
-        if element in place:
-            ranked.append(Ranked(2 * place[element] + 1, span.invoked, span.answered))
-        elif span.answered < inf:
-            ranked.append(Ranked(2 * len(longest) + 1, span.invoked, span.answered))
+        if element in position:
+            ranked.append(RankedOperation(2 * position[element] + 1, span.invoked, span.completed))
+        elif span.completed < inf:
+            ranked.append(RankedOperation(2 * len(longest) + 1, span.invoked, span.completed))
     return ranks_agree(ranked)
 
 
@@ -164,16 +164,16 @@ def decide_set(spans: list[Span]) -> bool | None:
         for element in seen - before:
             rank_of[element] = 2 * len(seen) - 1
         before = seen
-        ranked.append(Ranked(2 * len(seen), span.invoked, span.answered))
+        ranked.append(RankedOperation(2 * len(seen), span.invoked, span.completed))
     if not before <= adds.keys():
         return False
     for element, group in adds.items():
         rank = rank_of.get(element, inf)
         first = min(group)
         ranked += [
-            Ranked(rank, span.invoked, span.answered, span is first)
+            RankedOperation(rank, span.invoked, span.completed, span is first)
             for span in group
-            if span.answered < inf or (span is first and rank < inf)
+            if span.completed < inf or (span is first and rank < inf)
         ]
     return ranks_agree(ranked)
 
@@ -200,7 +200,9 @@ def decide_counter(spans: list[Span]) -> bool | None:
             return False
         counts.append(int(value // size))
     ranked = zip(counts, reads, strict=True)
-    if not ranks_agree(Ranked(count, span.invoked, span.answered) for count, span in ranked):
+    if not ranks_agree(
+        RankedOperation(count, span.invoked, span.completed) for count, span in ranked
+    ):
         return False
     return _gaps_can_be_filled(adds, counts, reads)
 
@@ -209,40 +211,40 @@ def _gaps_can_be_filled(adds: list[Span], counts: list[int], reads: list[Span]) 
     """Return whether the adds fit between the reads. Gap i precedes the i-th distinct count."""
     levels = sorted(set(counts))
     level_of = {count: level for level, count in enumerate(levels)}
-    first_answer: list[float] = [inf] * len(levels)
+    first_response: list[float] = [inf] * len(levels)
     last_invoke: list[float] = [-1] * len(levels)
     for count, span in zip(counts, reads, strict=True):
         level = level_of[count]
-        first_answer[level] = min(first_answer[level], span.answered)
+        first_response[level] = min(first_response[level], span.completed)
         last_invoke[level] = max(last_invoke[level], span.invoked)
     # A level is a distinct count that was read. For each level, compute the earliest response of a
     # read at that level or above, and the latest invocation of a read at that level or below.
-    first_answer = list(accumulate(reversed(first_answer), min))[::-1]
+    first_response = list(accumulate(reversed(first_response), min))[::-1]
     last_invoke = list(accumulate(last_invoke, max))
     jobs = []
     for span in adds:
-        begin = bisect_left(first_answer, span.invoked)  # after all levels that precede it
-        end = inf if span.answered == inf else bisect_right(last_invoke, span.answered)
+        begin = bisect_left(first_response, span.invoked)  # after all levels that precede it
+        end = inf if span.completed == inf else bisect_right(last_invoke, span.completed)
         jobs.append((begin, end))
     demands = [level - before for before, level in pairwise([0, *levels])]
-    return _fill(sorted(jobs), demands)
+    return _can_meet_demands(sorted(jobs), demands)
 
 
-def _fill(jobs: list[tuple[int, float]], demands: list[int]) -> bool:
+def _can_meet_demands(jobs: list[tuple[int, float]], demands: list[int]) -> bool:
     """Return whether the jobs, given as (first gap, last gap), can meet each demand exactly."""
     waiting: list[float] = []
-    upcoming = 0
+    next_job = 0
     for gap, demand in enumerate(demands):
-        while upcoming < len(jobs) and jobs[upcoming][0] <= gap:
-            heappush(waiting, jobs[upcoming][1])
-            upcoming += 1
+        while next_job < len(jobs) and jobs[next_job][0] <= gap:
+            heappush(waiting, jobs[next_job][1])
+            next_job += 1
         if len(waiting) < demand:
             return False
         for _ in range(demand):
             if heappop(waiting) < gap:
                 return False
-    late = min([*waiting, *(end for _, end in jobs[upcoming:])], default=inf)
-    return late >= len(demands)
+    earliest_deadline = min([*waiting, *(end for _, end in jobs[next_job:])], default=inf)
+    return earliest_deadline >= len(demands)
 
 
 def decide_register(spans: list[Span]) -> bool | None:
@@ -262,29 +264,29 @@ def decide_register(spans: list[Span]) -> bool | None:
     groups[None] = [Span(-1, -1, Signature("write", None, None))]  # the initial value
     for span in reads:
         group = groups.get(key_of(span.signature.result))
-        if group is None or span.answered < group[0].invoked:
+        if group is None or span.completed < group[0].invoked:
             return False
         group.append(span)
-    return _values_can_be_held(groups.values())
+    return _groups_can_be_ordered(groups.values())
 
 
-def _values_can_be_held(groups: Iterable[list[Span]]) -> bool:
+def _groups_can_be_ordered(groups: Iterable[list[Span]]) -> bool:
     """Return whether the groups, each a write with its reads, can be ordered one after another."""
-    held, free = [], []
+    forward_zones, backward_zones = [], []
     for group in groups:
-        first_answer = min(span.answered for span in group)
+        first_response = min(span.completed for span in group)
         last_invoke = max(span.invoked for span in group)
-        if first_answer < last_invoke:
-            held.append((first_answer, last_invoke))
-        elif first_answer < inf:
-            free.append((last_invoke, first_answer))
-    held.sort()
-    if any(before[1] > after[0] for before, after in pairwise(held)):
+        if first_response < last_invoke:
+            forward_zones.append((first_response, last_invoke))
+        elif first_response < inf:
+            backward_zones.append((last_invoke, first_response))
+    forward_zones.sort()
+    if any(before[1] > after[0] for before, after in pairwise(forward_zones)):
         return False
-    starts = [start for start, _ in held]
-    for start, stop in free:
-        holder = bisect_right(starts, start) - 1
-        if holder >= 0 and stop < held[holder][1]:
+    starts = [start for start, _ in forward_zones]
+    for start, stop in backward_zones:
+        index = bisect_right(starts, start) - 1
+        if index >= 0 and stop < forward_zones[index][1]:
             return False
     return True
 
@@ -309,66 +311,70 @@ def decide_queue(spans: list[Span]) -> bool | None:
     put = {key_of(span.signature.argument): span for span in puts}
     if len(put) < len(puts):
         return None
-    taken: dict[Hashable, Span] = {}
-    nothing, spare = [], []
+    dequeued: dict[Hashable, Span] = {}
+    empty_dequeues, unknown = [], []
     for span in spans:
         if span.signature.f == "enqueue":
             continue
-        if span.answered == inf:
-            spare.append(span)
+        if span.completed == inf:
+            unknown.append(span)
         elif span.signature.result is None:
-            nothing.append(span)
-        elif taken.setdefault(key_of(span.signature.result), span) is not span:
+            empty_dequeues.append(span)
+        elif dequeued.setdefault(key_of(span.signature.result), span) is not span:
             return False  # enqueued once, dequeued twice
-    for value, span in taken.items():
-        if value not in put or span.answered < put[value].invoked:
+    for value, span in dequeued.items():
+        if value not in put or span.completed < put[value].invoked:
             return False
-    stayed = [value for value, span in put.items() if span.answered < inf and value not in taken]
-    stayed.sort(key=lambda value: put[value].answered)
-    taken.update(zip(stayed, spare, strict=False))  # spare is in invocation order
-    put = {value: span for value, span in put.items() if span.answered < inf or value in taken}
-    return _first_in_first_out(put, taken) and _was_empty(put, taken, nothing)
+    remaining = [
+        value for value, span in put.items() if span.completed < inf and value not in dequeued
+    ]
+    remaining.sort(key=lambda value: put[value].completed)
+    dequeued.update(zip(remaining, unknown, strict=False))  # spare is in invocation order
+    put = {value: span for value, span in put.items() if span.completed < inf or value in dequeued}
+    return _is_fifo(put, dequeued) and _was_empty(put, dequeued, empty_dequeues)
 
 
-def _first_in_first_out(put: dict[Hashable, Span], taken: dict[Hashable, Span]) -> bool:
+def _is_fifo(put: dict[Hashable, Span], dequeued: dict[Hashable, Span]) -> bool:
     """Return whether values were dequeued in an order consistent with their enqueues."""
     by_invoke = sorted(put, key=lambda value: put[value].invoked)
     starts = [put[value].invoked for value in by_invoke]
     # For each index, the earliest dequeue completion among the values from that index on.
-    answers = [taken[value].answered if value in taken else inf for value in by_invoke]
-    answers = [*list(accumulate(reversed(answers), min))[::-1], inf]
+    completions = [dequeued[value].completed if value in dequeued else inf for value in by_invoke]
+    completions = [*list(accumulate(reversed(completions), min))[::-1], inf]
     for value, span in put.items():
-        later = answers[bisect_right(starts, span.answered)]
-        if later < (taken[value].invoked if value in taken else inf):
+        later = completions[bisect_right(starts, span.completed)]
+        if later < (dequeued[value].invoked if value in dequeued else inf):
             return False
     return True
 
 
-def _was_empty(put: dict[Hashable, Span], taken: dict[Hashable, Span], nothing: list[Span]) -> bool:
+def _was_empty(
+    put: dict[Hashable, Span], dequeued: dict[Hashable, Span], empty_dequeues: list[Span]
+) -> bool:
     """Return whether the queue could have been empty during each dequeue that returned null."""
     covered: list[list[float]] = []
-    certain = (
-        (span.answered, taken[value].invoked if value in taken else inf)
+    nonempty_intervals = (
+        (span.completed, dequeued[value].invoked if value in dequeued else inf)
         for value, span in put.items()
     )
-    for start, stop in sorted(each for each in certain if each[0] < each[1]):
+    for start, stop in sorted(each for each in nonempty_intervals if each[0] < each[1]):
         if covered and start < covered[-1][1]:
             covered[-1][1] = max(covered[-1][1], stop)
         else:
             covered.append([start, stop])
     starts = [start for start, _ in covered]
-    for span in nothing:
-        holder = bisect_left(starts, span.invoked) - 1
-        if holder >= 0 and covered[holder][1] > span.answered:
+    for span in empty_dequeues:
+        index = bisect_left(starts, span.invoked) - 1
+        if index >= 0 and covered[index][1] > span.completed:
             return False
     return True
 
 
-DECIDERS: Mapping[type, Decide] = {
+FAST_PATHS: Mapping[type, FastPath] = {
     CasRegister: decide_register,
     KeyValue: decide_register,
     AppendList: decide_list,
-    GrowingSet: decide_set,
+    GrowOnlySet: decide_set,
     CounterModel: decide_counter,
     Queue: decide_queue,
 }

@@ -11,58 +11,58 @@ from bisect import bisect_left, insort
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from jepsen_like.checkers.watches import Judgement
+from jepsen_like.checkers.watches import CheckResult
 from jepsen_like.history import Entry, answers
 
 
 @dataclass(slots=True)
-class Fence:
+class FencingChecker:
     """The acknowledged acquisitions and writes of one lock, which may be added in any order.
 
     Attributes:
-        taken: The sorted revisions at which the lock is known to have been acquired.
-        written: (revision, writer's token) for each successful write.
+        acquisitions: The sorted revisions at which the lock is known to have been acquired.
+        fenced_writes: (revision, writer's token) for each successful write.
     """
 
-    taken: list[int] = field(default_factory=list)
-    written: list[tuple[int, int]] = field(default_factory=list)
+    acquisitions: list[int] = field(default_factory=list)
+    fenced_writes: list[tuple[int, int]] = field(default_factory=list)
 
-    def takes(self, token: int) -> None:
+    def record_acquire(self, token: int) -> None:
         """Record that the lock was acquired with this token."""
-        insort(self.taken, token)
+        insort(self.acquisitions, token)
 
-    def writes(self, revision: int, token: int) -> None:
+    def record_write(self, revision: int, token: int) -> None:
         """Record that a write with ``token`` succeeded at ``revision``."""
-        self.written.append((revision, token))
+        self.fenced_writes.append((revision, token))
 
-    def trouble(self) -> str:
+    def find_violation(self) -> str:
         """Describe a violation, or return "" if there is none."""
-        for before, token in zip(self.taken, self.taken[1:], strict=False):
+        for before, token in zip(self.acquisitions, self.acquisitions[1:], strict=False):
             if before == token:
                 return f"two holders were given the token {token}"
-        for revision, token in sorted(self.written):
-            later = bisect_left(self.taken, revision) - 1
-            if later >= 0 and self.taken[later] > token:
+        for revision, token in sorted(self.fenced_writes):
+            latest = bisect_left(self.acquisitions, revision) - 1
+            if latest >= 0 and self.acquisitions[latest] > token:
                 return (
                     f"a write with the token {token} succeeded at revision {revision},"
-                    f" although the lock was acquired again at revision {self.taken[later]}"
+                    f" although the lock was acquired again at revision {self.acquisitions[latest]}"
                 )
         return ""
 
 
-def check_fencing(history: Sequence[Entry]) -> Judgement:
+def check_fencing(history: Sequence[Entry]) -> CheckResult:
     """Check a history of the ``locks`` workload; see ``workload.locks`` for its operations."""
-    fence = Fence()
-    for _, began, entry in answers(history, "take", "write"):
+    fence = FencingChecker()
+    for _, invocation, entry in answers(history, "take", "write"):
         if entry.value.get("done"):
             revision = entry.value["revision"]
             if entry.f == "take":
-                fence.takes(revision)
+                fence.record_acquire(revision)
             else:
-                fence.writes(revision, began.value["token"])
-    trouble = fence.trouble()
-    if trouble:
-        return Judgement("no", trouble)
-    if not fence.written:
-        return Judgement("unknown", "no lock holder made a successful write")
-    return Judgement("yes", "no write with a stale fencing token succeeded")
+                fence.record_write(revision, invocation.value["token"])
+    violation = fence.find_violation()
+    if violation:
+        return CheckResult("no", violation)
+    if not fence.fenced_writes:
+        return CheckResult("unknown", "no lock holder made a successful write")
+    return CheckResult("yes", "no write with a stale fencing token succeeded")

@@ -21,7 +21,7 @@ class Grant:
 
 
 @dataclass(frozen=True, slots=True)
-class OnLease:
+class LeaseCommand:
     """A command on one lease. ``kind`` is REVOKE, KEEP_ALIVE or TIME_TO_LIVE."""
 
     kind: int
@@ -46,14 +46,14 @@ class NativeWrite:
 
 
 @dataclass(frozen=True, slots=True)
-class Native:
+class NativeCommand:
     """A native GRANT, RENEW, END or COMPACT, with its only argument."""
 
     kind: int
     argument: int
 
 
-Command = kv.Operation | Grant | OnLease | Compact | NativeWrite | Native
+Command = kv.Operation | Grant | LeaseCommand | Compact | NativeWrite | NativeCommand
 
 
 def encode(command: Command) -> bytes:
@@ -63,13 +63,13 @@ def encode(command: Command) -> bytes:
             return calls.write_command(command)
         case Grant(seconds, lease):
             return calls.encode(requests.GRANT, seconds, lease)
-        case OnLease(kind, lease):
+        case LeaseCommand(kind, lease):
             return calls.encode(kind, lease, *[True] * (kind == requests.TIME_TO_LIVE))
         case Compact(revision):
             return calls.encode(requests.COMPACT, revision)
         case NativeWrite():
             return _encode_write(command)
-        case Native(kind, argument):
+        case NativeCommand(kind, argument):
             return request(form.FORMAT, kind, argument)
         case _:
             assert_never(command)

@@ -12,18 +12,18 @@ from dataclasses import dataclass
 SECOND = 1_000_000
 GAP_IGNORED = SECOND // 2
 GAP_NOTICED = SECOND
-RESTARTS = 3
+TTL_RESETS_MAX = 3
 """After this many outages without a renewal, a lease is extended only by the time that it lost."""
 
 
 @dataclass(slots=True)
-class Term:
+class LeaseTerm:
     """One lease since its last renewal. Times are replicated time, in microseconds.
 
     Attributes:
         ttl: The granted TTL.
-        survives: Whether outages extend it.
-        renewed: When it was last granted or renewed.
+        survives_outages: Whether outages extend it.
+        renewed_at: When it was last granted or renewed.
         earliest: It must not expire before this time.
         latest: It must expire in the first slot that reaches this time.
         outages_min: The number of gaps that the store must have noticed.
@@ -31,26 +31,26 @@ class Term:
     """
 
     ttl: int
-    survives: bool
-    renewed: int
+    survives_outages: bool
+    renewed_at: int
     earliest: int
     latest: int
     outages_min: int = 0
     outages_max: int = 0
 
     @classmethod
-    def starting(cls, now: int, ttl: int, survives: bool) -> Term:
+    def start(cls, now: int, ttl: int, survives_outages: bool) -> LeaseTerm:
         """Return the term of a lease that is granted or renewed at ``now``."""
-        return cls(ttl, survives, now, now + ttl, now + ttl)
+        return cls(ttl, survives_outages, now, now + ttl, now + ttl)
 
-    def pass_gap(self, before: int, now: int) -> None:
+    def apply_gap(self, before: int, now: int) -> None:
         """Account for two consecutive timestamps of the log."""
         gap, full = now - before, now + self.ttl
-        if not self.survives or gap <= GAP_IGNORED:
+        if not self.survives_outages or gap <= GAP_IGNORED:
             return
-        self.latest = full if self.outages_min < RESTARTS else min(full, self.latest + gap)
+        self.latest = full if self.outages_min < TTL_RESETS_MAX else min(full, self.latest + gap)
         if gap > GAP_NOTICED:
             extended = min(full, self.earliest + gap - GAP_IGNORED)
-            self.earliest = full if self.outages_max < RESTARTS else extended
+            self.earliest = full if self.outages_max < TTL_RESETS_MAX else extended
             self.outages_min += 1
         self.outages_max += 1

@@ -64,13 +64,13 @@ class KvModel:
         """The revision that etcd's clients see. An empty store is at revision 1."""
         return max(1, len(self.states) - 1)
 
-    def frozen(self) -> KvModel:
+    def snapshot(self) -> KvModel:
         """Return a copy that later requests do not change."""
         other = copy(self)
         other.states, other.changed, other.leases = [*self.states], [*self.changed], {*self.leases}
         return other
 
-    def attached(self, lease: int) -> list[bytes]:
+    def attached_keys(self, lease: int) -> list[bytes]:
         """Return the keys of a lease, in order."""
         return sorted(key for key, each in self.states[-1].items() if each.lease == lease)
 
@@ -81,15 +81,15 @@ class KvModel:
             Rejected: The request must fail. Nothing has changed.
         """
         errors = [*_static_errors(request)]
-        errors += [error for leaf in self._leaves(request) for error in self._errors(leaf)]
+        errors += [error for leaf in self._leaf_operations(request) for error in self._errors(leaf)]
         if errors:
             raise Rejected(*errors)
-        draft = _Draft(self, len(self.states) if is_native else self.revision + 1)
-        result = draft.run(request)
-        if draft.changed:
+        pending = _PendingState(self, len(self.states) if is_native else self.revision + 1)
+        result = pending.run(request)
+        if pending.changed:
             if not is_native:
                 self.begin()
-            self._commit(draft.state, draft.changed)
+            self._commit(pending.state, pending.changed)
         return result
 
     def begin(self) -> None:
@@ -100,7 +100,7 @@ class KvModel:
     def end_lease(self, lease: int) -> None:
         """End a lease, and delete its keys at one revision."""
         self.leases.remove(lease)
-        if keys := self.attached(lease):
+        if keys := self.attached_keys(lease):
             kept = {key: each for key, each in self.states[-1].items() if key not in keys}
             self._commit(kept, [kv.KeyValue(key, mod_revision=len(self.states)) for key in keys])
 
@@ -127,26 +127,26 @@ class KvModel:
 
     def branch(self, txn: kv.Txn) -> tuple[bool, Iterable[Operation]]:
         """Evaluate the comparisons. Nested ones also see the state before the transaction."""
-        succeeded = all(map(self._holds, txn.compare))
+        succeeded = all(map(self._evaluate, txn.compare))
         return succeeded, txn.success if succeeded else txn.failure
 
     def _commit(self, state: Keyspace, changed: list[kv.KeyValue]) -> None:
         self.states.append(state)
         self.changed.append(changed)
 
-    def _holds(self, compare: kv.Compare) -> bool:
+    def _evaluate(self, compare: kv.Compare) -> bool:
         field = COMPARE_FIELDS[compare.target]
-        found = _within(self.states[-1], compare.key, compare.end)
+        found = _entries_in_range(self.states[-1], compare.key, compare.end)
         if not found and field == "value":
             return False
-        holds = COMPARISONS[compare.result]
-        return all(holds(getattr(each, field), compare.operand) for each in found or [ABSENT])
+        comparator = COMPARISONS[compare.result]
+        return all(comparator(getattr(each, field), compare.operand) for each in found or [ABSENT])
 
-    def _leaves(self, request: Operation) -> Iterator[Operation]:
+    def _leaf_operations(self, request: Operation) -> Iterator[Operation]:
         """Yield the operations that a request would execute."""
         if isinstance(request, kv.Txn):
             for operation in self.branch(request)[1]:
-                yield from self._leaves(operation)
+                yield from self._leaf_operations(operation)
         else:
             yield request
 
@@ -163,7 +163,7 @@ class KvModel:
                 yield kv.KeyCompacted
 
 
-class _Draft:
+class _PendingState:
     """The keyspace during one request. Each operation sees the writes before it."""
 
     def __init__(self, model: KvModel, next_revision: int) -> None:
@@ -201,7 +201,7 @@ class _Draft:
         return kv.PutResult(self._revision, before if put.prev_kv and before.version else None)
 
     def _delete(self, delete: kv.DeleteRange) -> kv.DeleteResult:
-        found = _within(self.state, delete.key, delete.end)
+        found = _entries_in_range(self.state, delete.key, delete.end)
         for each in found:
             del self.state[each.key]
             self.changed.append(kv.KeyValue(each.key, mod_revision=self.next_revision))
@@ -210,7 +210,7 @@ class _Draft:
 
 def read(state: Keyspace, request: kv.Range, revision: int) -> kv.RangeResult:
     """Run a range request on one state. ``count`` ignores the limit and the filters."""
-    found = _within(state, request.key, request.end)
+    found = _entries_in_range(state, request.key, request.end)
     if request.count_only:
         return kv.RangeResult(revision, (), False, len(found))
     kept = [
@@ -221,16 +221,16 @@ def read(state: Keyspace, request: kv.Range, revision: int) -> kv.RangeResult:
     ]
     field = operator.attrgetter(SORT_FIELDS[request.sort_target])
     kept.sort(key=field, reverse=request.sort_order == DESCEND)  # ties stay in key order
-    shown = kept[: request.limit] if request.limit > 0 else kept
-    kvs = tuple(replace(each, value=b"") if request.keys_only else each for each in shown)
-    return kv.RangeResult(revision, kvs, len(shown) < len(kept), len(found))
+    page = kept[: request.limit] if request.limit > 0 else kept
+    kvs = tuple(replace(each, value=b"") if request.keys_only else each for each in page)
+    return kv.RangeResult(revision, kvs, len(page) < len(kept), len(found))
 
 
-def _between(least: int, revision: int, most: int) -> bool:
-    return least <= revision <= (most or revision)
+def _between(low: int, revision: int, high: int) -> bool:
+    return low <= revision <= (high or revision)
 
 
-def _within(state: Keyspace, start: bytes, end: bytes) -> list[kv.KeyValue]:
+def _entries_in_range(state: Keyspace, start: bytes, end: bytes) -> list[kv.KeyValue]:
     return [state[key] for key in sorted(state) if covers(start, end, key)]
 
 
@@ -245,7 +245,7 @@ def _static_errors(request: Operation) -> Iterator[type[kv.KvError]]:
                 # etcd lets a nested transaction delete what an earlier nested one has put.
                 are_nested = isinstance(first, kv.Txn) and isinstance(second, kv.Txn)
                 for a, b in product(_writes(first), _writes(second)):
-                    if _clash(b, a) or (_clash(a, b) and not are_nested):
+                    if _conflicts(b, a) or (_conflicts(a, b) and not are_nested):
                         yield kv.DuplicateKey
         return
     if not request.key:
@@ -262,7 +262,7 @@ def _writes(request: Operation) -> list[kv.Put | kv.DeleteRange]:
     return [] if isinstance(request, kv.Range) else [request]
 
 
-def _clash(write: kv.Put | kv.DeleteRange, other: kv.Put | kv.DeleteRange) -> bool:
+def _conflicts(write: kv.Put | kv.DeleteRange, other: kv.Put | kv.DeleteRange) -> bool:
     """Return whether ``write`` is a put of a key that ``other`` changes. Deletions may overlap."""
     end = other.end if isinstance(other, kv.DeleteRange) else b""
     return isinstance(write, kv.Put) and covers(other.key, end, write.key)

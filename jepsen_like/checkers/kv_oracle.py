@@ -1,7 +1,7 @@
 """An oracle that follows the log of a configuration store, and checks each result against etcd's.
 
-``KvModel`` gives the keys and ``Term`` the lease times. Where the store has a choice (a lease ID,
-or the moment of an expiry), the oracle checks that choice and then adopts it.
+``KvModel`` gives the keys and ``LeaseTerm`` the lease times. Where the store has a choice (a lease
+ID, or the moment of an expiry), the oracle checks that choice and then adopts it.
 """
 
 from __future__ import annotations
@@ -12,8 +12,15 @@ from typing import Any
 
 import msgpack
 
-from jepsen_like.checkers.kv_commands import Command, Compact, Grant, Native, NativeWrite, OnLease
-from jepsen_like.checkers.kv_leases import SECOND, Term
+from jepsen_like.checkers.kv_commands import (
+    Command,
+    Compact,
+    Grant,
+    LeaseCommand,
+    NativeCommand,
+    NativeWrite,
+)
+from jepsen_like.checkers.kv_leases import SECOND, LeaseTerm
 from jepsen_like.checkers.kv_model import KvModel, Rejected
 from paxos.core.config import FEATURE_KV
 from paxos.core.state_machine import CommandFailed, Stamp
@@ -24,7 +31,7 @@ from statemachines.edge_config.kv.keys import text_to_key
 from statemachines.edge_config.machine import EdgeConfig
 
 TTL_MIN_S = 2
-COUNTED_MAX = 2**20
+COUNTER_ID_MAX = 2**20
 """Workloads choose lease IDs well below this number, or far out of the counter's way."""
 
 UNKNOWN_FORMAT = "malformed: unknown format; this node knows format 1"
@@ -37,13 +44,13 @@ class Mismatch(Exception):
     """The store differs from the model."""
 
 
-def expect(what: object, found: object, expected: object) -> None:
+def expect(request: object, found: object, expected: object) -> None:
     """Raise ``Mismatch`` unless the two are equal."""
     if found != expected:
-        raise Mismatch(f"{what} returned {found!r}, but the model has {expected!r}")
+        raise Mismatch(f"{request} returned {found!r}, but the model has {expected!r}")
 
 
-def check_response(what: object, response: Response, check: Callable[[bytes], None]) -> None:
+def check_response(request: object, response: Response, check: Callable[[bytes], None]) -> None:
     """Check a response. ``check`` raises ``Rejected`` if the request must fail.
 
     A failure reaches ``check`` as empty bytes, which it must not decode before it has asked the
@@ -54,11 +61,11 @@ def check_response(what: object, response: Response, check: Callable[[bytes], No
     except Rejected as rejected:
         found = response if isinstance(response, bytes) else calls.decode_failure(response)
         if type(found) not in rejected.errors:
-            raise Mismatch(f"{what} returned {found!r}, but must raise {rejected}") from None
+            raise Mismatch(f"{request} returned {found!r}, but must raise {rejected}") from None
     except Mismatch:
         if isinstance(response, bytes):
             raise
-        raise Mismatch(f"{what} must succeed, but failed: {response}") from None
+        raise Mismatch(f"{request} must succeed, but failed: {response}") from None
 
 
 def check_read(model: KvModel, read: kv.Operation, response: Response) -> None:
@@ -73,7 +80,7 @@ def check_read(model: KvModel, read: kv.Operation, response: Response) -> None:
 
 def is_native(command: Command) -> bool:
     """Return whether release 0.5.0 knows a command."""
-    return isinstance(command, Native) or (
+    return isinstance(command, NativeCommand) or (
         isinstance(command, NativeWrite) and command.format == form.FORMAT
     )
 
@@ -89,16 +96,16 @@ class KvOracle:
 
     def __init__(self) -> None:
         self.model = KvModel()
-        self.terms: dict[int, Term] = {}
+        self.terms: dict[int, LeaseTerm] = {}
         self.now = 0
         self._issued: set[int] = set()  # every lease ID so far
         self._reused: set[int] = set()  # live IDs that a native client may hold from the past
-        self._unrecorded: list[kv.KeyValue] = []  # leased keys from before ``_has_begun``
-        self._has_begun = False  # whether one of etcd's commands has succeeded
+        self._legacy_leased: list[kv.KeyValue] = []  # leased keys from before ``_has_etcd_command``
+        self._has_etcd_command = False  # whether one of etcd's commands has succeeded
 
     # --- time ---
 
-    def pass_time(self, now: int, store: EdgeConfig | None = None) -> list[Term]:
+    def advance_time(self, now: int, store: EdgeConfig | None = None) -> list[LeaseTerm]:
         """Advance to the timestamp of the next slot, and return the leases that have expired.
 
         Args:
@@ -112,16 +119,16 @@ class KvOracle:
         # No query lists the leases, and the command that does would change an unused store.
         live = self.terms if store is None else store._leases
         for lease, term in self.terms.items():
-            term.pass_gap(before, self.now)
+            term.apply_gap(before, self.now)
             if lease in live and self.now >= term.latest:
                 raise Mismatch(f"lease {lease} has not expired at {self.now}: {term}")
             if lease not in live and self.now < term.earliest:
                 raise Mismatch(f"lease {lease} expired early, at {self.now}: {term}")
-        ended = [lease for lease in self.terms if lease not in live]
-        if len(ended) > 1 and store is not None:
+        expired = [lease for lease in self.terms if lease not in live]
+        if len(expired) > 1 and store is not None:
             order = self._next_deletions(store)
-            ended.sort(key=lambda lease: order.index(lease) if lease in order else -1)
-        return [self._end(lease) for lease in ended]
+            expired.sort(key=lambda lease: order.index(lease) if lease in order else -1)
+        return [self._end_lease(lease) for lease in expired]
 
     def _next_deletions(self, store: EdgeConfig) -> list[int]:
         """Return the lease of each key that the store has changed and the model has not."""
@@ -129,16 +136,16 @@ class KvOracle:
         order: list[int] = []
         while True:
             query = calls.changes_query(b"\0", b"\0", through)
-            page, is_cut = calls.decode_changes(store.query(query))
+            page, is_truncated = calls.decode_changes(store.query(query))
             order += [state[each.kv.key].lease for each in page.events if each.kv.key in state]
-            through = page.through + bool(is_cut)
+            through = page.through + bool(is_truncated)
             # As in etcd, a store that was never written reports revision 1, but it is at 0.
             if through >= page.revision or not through:
                 return order
 
     # --- commands ---
 
-    def applied(self, command: Command, at: Stamp, response: Response) -> None:
+    def check_command(self, command: Command, at: Stamp, response: Response) -> None:
         """Apply a command to the model, and check the store's response.
 
         Raises:
@@ -148,12 +155,12 @@ class KvOracle:
             expect(command, repr(response), repr(CommandFailed(UNKNOWN_FORMAT)))
             return
         check_response(command, response, lambda data: self._check(command, data))
-        self._forget_leases()
-        if isinstance(response, bytes) and not isinstance(command, Native | NativeWrite):
-            self._has_begun = True
+        self._strip_superseded_leases()
+        if isinstance(response, bytes) and not isinstance(command, NativeCommand | NativeWrite):
+            self._has_etcd_command = True
             self.model.begin()
-        if not self._has_begun:
-            self._unrecorded = [each for each in self.model.states[-1].values() if each.lease]
+        if not self._has_etcd_command:
+            self._legacy_leased = [each for each in self.model.states[-1].values() if each.lease]
 
     def _check(self, command: Command, data: bytes) -> None:
         if isinstance(command, kv.Operation):
@@ -163,41 +170,43 @@ class KvOracle:
         found: list[Any] = msgpack.unpackb(data)[1:] if data else []
         expected: list[Any]
         match command:
-            case Grant(seconds, chosen):
+            case Grant(seconds, requested_id):
                 seconds = max(seconds, TTL_MIN_S)
-                lease = self._grant(chosen, found, seconds * SECOND, survives=True)
+                lease = self._grant(requested_id, found, seconds * SECOND, survives_outages=True)
                 expected = [self.model.revision, lease, seconds]
-            case OnLease():
-                expected = self._on_lease(command, found)
+            case LeaseCommand():
+                expected = self._lease_command(command, found)
             case Compact(revision):
                 self.model.compact(revision)
                 expected = [self.model.revision]
             case NativeWrite():
                 expected = self._native_write(command)
-            case Native():
-                expected = self._native(command, found)
+            case NativeCommand():
+                expected = self._native_command(command, found)
         expect(command, found, expected)
 
-    def _grant(self, chosen: int, found: list[Any], ttl: int, *, survives: bool) -> int:
-        if chosen in self.terms:
+    def _grant(
+        self, requested_id: int, found: list[Any], ttl: int, *, survives_outages: bool
+    ) -> int:
+        if requested_id in self.terms:
             raise Rejected(kv.LeaseExists)
-        lease: int = chosen or (found[1] if found else 0)
-        if not chosen and (lease <= 0 or lease in self._issued):
+        lease: int = requested_id or (found[1] if found else 0)
+        if not requested_id and (lease <= 0 or lease in self._issued):
             raise Mismatch(f"the store assigned the lease ID {lease}, which is not a new one")
-        if any(0 < chosen <= each < COUNTED_MAX for each in self._issued):
+        if any(0 < requested_id <= each < COUNTER_ID_MAX for each in self._issued):
             self._reused.add(lease)
         self._issued.add(lease)
         self.model.leases.add(lease)
-        self.terms[lease] = Term.starting(self.now, ttl, survives)
+        self.terms[lease] = LeaseTerm.start(self.now, ttl, survives_outages)
         return lease
 
-    def _on_lease(self, command: OnLease, found: list[Any]) -> list[Any]:
+    def _lease_command(self, command: LeaseCommand, found: list[Any]) -> list[Any]:
         lease, model = command.lease, self.model
         term = self.terms.get(lease)
         if command.kind == requests.REVOKE:
             if term is None:
                 raise Rejected(kv.LeaseNotFound)
-            self._end(lease)
+            self._end_lease(lease)
             return [model.revision]
         granted = 0 if term is None else -(-term.ttl // SECOND)
         if command.kind == requests.KEEP_ALIVE:
@@ -206,9 +215,14 @@ class KvOracle:
             return [model.revision, granted]
         if term is None or not found:
             return [model.revision, -1, 0, []]
-        least, most = ((end - self.now) // SECOND for end in (term.earliest, term.latest))
+        low, high = ((end - self.now) // SECOND for end in (term.earliest, term.latest))
         found[3] = list(map(text_to_key, found[3]))
-        return [model.revision, max(least, min(found[1], most), 0), granted, model.attached(lease)]
+        return [
+            model.revision,
+            max(low, min(found[1], high), 0),
+            granted,
+            model.attached_keys(lease),
+        ]
 
     def _native_write(self, write: NativeWrite) -> list[Any]:
         if write.value is None:
@@ -220,10 +234,10 @@ class KvOracle:
         self.model.run(kv.Put(write.key, write.value, write.lease), is_native=True)
         return [True, self._native_revision, [True]] if write.lease else [self._native_revision]
 
-    def _native(self, command: Native, found: list[Any]) -> list[Any]:
+    def _native_command(self, command: NativeCommand, found: list[Any]) -> list[Any]:
         number = command.argument
         if command.kind == form.GRANT:
-            return [self._native_revision, self._grant(0, found, number, survives=False)]
+            return [self._native_revision, self._grant(0, found, number, survives_outages=False)]
         if command.kind == form.COMPACT:
             if number > self._native_revision:
                 raise Rejected(kv.FutureRevision)
@@ -235,9 +249,9 @@ class KvOracle:
                 raise Rejected(kv.LeaseNotFound)
             self._renew(number)
             return [self._native_revision]
-        count = len(self.model.attached(number)) if is_held else 0
+        count = len(self.model.attached_keys(number)) if is_held else 0
         if is_held:
-            self._end(number)
+            self._end_lease(number)
         return [self._native_revision, count]
 
     @property
@@ -246,19 +260,19 @@ class KvOracle:
 
     def _renew(self, lease: int) -> None:
         term = self.terms[lease]
-        self.terms[lease] = Term.starting(self.now, term.ttl, term.survives)
+        self.terms[lease] = LeaseTerm.start(self.now, term.ttl, term.survives_outages)
 
-    def _end(self, lease: int) -> Term:
+    def _end_lease(self, lease: int) -> LeaseTerm:
         self.model.end_lease(lease)
         self._reused.discard(lease)
-        self._forget_leases()
+        self._strip_superseded_leases()
         return self.terms.pop(lease)
 
-    def _forget_leases(self) -> None:
+    def _strip_superseded_leases(self) -> None:
         """Versions from before etcd's first command lose their lease when they are superseded."""
         states, changed = self.model.states, self.model.changed
-        for old in [each for each in self._unrecorded if states[-1].get(each.key) != each]:
-            self._unrecorded.remove(old)
+        for old in [each for each in self._legacy_leased if states[-1].get(each.key) != each]:
+            self._legacy_leased.remove(old)
             plain, at = {old.key: replace(old, lease=0)}, old.mod_revision
             states[:] = [each | plain if each.get(old.key) == old else each for each in states]
             changed[at] = [plain[old.key] if each == old else each for each in changed[at]]

@@ -7,63 +7,68 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from jepsen_like.checkers.staleness import Rising
-from jepsen_like.checkers.watches import Judgement
+from jepsen_like.checkers.staleness import RevisionWatermark
+from jepsen_like.checkers.watches import CheckResult
 from jepsen_like.history import Entry, answers
 
-BELIEVED = 0.9
+TRUSTED_TTL_FRACTION = 0.9
 """The fraction of a lease's TTL during which the holder assumes that the lease is valid.
 
 This time is measured from when the holder sent the grant or renewal request.
 """
 
 
-def check_leases(history: Sequence[Entry]) -> Judgement:
+def check_leases(history: Sequence[Entry]) -> CheckResult:
     """Check that no lease expires early, and that no expired lease is renewed."""
-    given_up = {e.value["lease"]: e.time for e in reversed(history) if _gives_up(e)}
-    believed_ns: dict[int, float] = {}
-    renewed: dict[int, int] = {}
-    over: dict[int, int] = {}
-    for position, began, ended in answers(history, "grant", "renew", "take"):
-        lease = (ended if began.f == "grant" else began).value["lease"]
-        if began.f == "grant":
-            believed_ns[lease], renewed[lease] = BELIEVED * began.value["seconds"] * 1e9, began.time
-        elif "over" in ended.value:
-            over.setdefault(lease, ended.time)
-            due = renewed[lease] + believed_ns[lease]
-            if ended.time < min(due, given_up.get(lease, due)):
-                early = (due - ended.time) / 1e9
-                return Judgement("no", f"lease {lease} expired {early:.3f} s early", position)
-        elif began.f == "renew":
-            if over.get(lease, began.time) < began.time:
-                return Judgement("no", f"lease {lease} was renewed after it ended", position)
-            renewed[lease] = max(renewed[lease], began.time)
-    if not over:
-        return Judgement("unknown", "no lease expired")
-    return Judgement("yes", f"none of {len(renewed)} leases expired early or was revived")
+    released_at = {e.value["lease"]: e.time for e in reversed(history) if _is_release(e)}
+    trusted_ns: dict[int, float] = {}
+    renewed_at: dict[int, int] = {}
+    expired_at: dict[int, int] = {}
+    for position, invocation, response in answers(history, "grant", "renew", "take"):
+        lease = (response if invocation.f == "grant" else invocation).value["lease"]
+        if invocation.f == "grant":
+            trusted_ns[lease], renewed_at[lease] = (
+                TRUSTED_TTL_FRACTION * invocation.value["seconds"] * 1e9,
+                invocation.time,
+            )
+        elif "over" in response.value:
+            expired_at.setdefault(lease, response.time)
+            due = renewed_at[lease] + trusted_ns[lease]
+            if response.time < min(due, released_at.get(lease, due)):
+                early_s = (due - response.time) / 1e9
+                return CheckResult("no", f"lease {lease} expired {early_s:.3f} s early", position)
+        elif invocation.f == "renew":
+            if expired_at.get(lease, invocation.time) < invocation.time:
+                return CheckResult("no", f"lease {lease} was renewed after it ended", position)
+            renewed_at[lease] = max(renewed_at[lease], invocation.time)
+    if not expired_at:
+        return CheckResult("unknown", "no lease expired")
+    return CheckResult("yes", f"none of {len(renewed_at)} leases expired early or was revived")
 
 
-def _gives_up(entry: Entry) -> bool:
+def _is_release(entry: Entry) -> bool:
     return (entry.type, entry.f) == ("invoke", "end")
 
 
-def check_elections(history: Sequence[Entry]) -> Judgement:
+def check_elections(history: Sequence[Entry]) -> CheckResult:
     """Check that each term has one leader, and that observed terms never go backward."""
     leaders: dict[int, str] = {}
-    known, looks = Rising(), 0
-    for position, began, ended in answers(history, "take", "leader"):
-        if began.f == "leader" and ended.value is not None:
-            term, who = ended.value["token"], ended.value["who"]
-            looks += 1
-        elif began.f == "take" and ended.value.get("done"):
-            term, who = ended.value["revision"], began.value["who"]
+    terms, observations = RevisionWatermark(), 0
+    for position, invocation, response in answers(history, "take", "leader"):
+        if invocation.f == "leader" and response.value is not None:
+            term, leader = response.value["token"], response.value["who"]
+            observations += 1
+        elif invocation.f == "take" and response.value.get("done"):
+            term, leader = response.value["revision"], invocation.value["who"]
         else:
             continue
-        if leaders.setdefault(term, who) != who:
-            return Judgement("no", f"both {leaders[term]} and {who} lead in term {term}", position)
-        if term < (later := known.before(began.time)):
-            return Judgement("no", f"{who} leads in term {term}, after term {later}", position)
-        known.note(ended.time, term)
-    if len(leaders) < 2 or not looks:
-        return Judgement("unknown", "no leader change was observed")
-    return Judgement("yes", f"each of {len(leaders)} terms had one leader, observed in order")
+        if leaders.setdefault(term, leader) != leader:
+            return CheckResult(
+                "no", f"both {leaders[term]} and {leader} lead in term {term}", position
+            )
+        if term < (later := terms.before(invocation.time)):
+            return CheckResult("no", f"{leader} leads in term {term}, after term {later}", position)
+        terms.record(response.time, term)
+    if len(leaders) < 2 or not observations:
+        return CheckResult("unknown", "no leader change was observed")
+    return CheckResult("yes", f"each of {len(leaders)} terms had one leader, observed in order")

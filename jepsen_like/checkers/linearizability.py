@@ -21,16 +21,16 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from time import perf_counter
 
-from jepsen_like.checkers.containers import AppendList, GrowingSet, Queue
+from jepsen_like.checkers.containers import AppendList, GrowOnlySet, Queue
 from jepsen_like.checkers.counter import Counter
-from jepsen_like.checkers.fast_paths import DECIDERS, Decide, may_decide, spans_of
-from jepsen_like.checkers.memory_limit import Meter
+from jepsen_like.checkers.fast_paths import FAST_PATHS, FastPath, may_decide, spans_of
+from jepsen_like.checkers.memory_limit import MemoryMeter
 from jepsen_like.checkers.models import Model
 from jepsen_like.checkers.mutex import Mutex
-from jepsen_like.checkers.operations import Operations, Recorded, beginning
+from jepsen_like.checkers.operations import Operations, ParsedHistory, history_prefix
 from jepsen_like.checkers.registers import CasRegister, KeyValue, TextRegister
 from jepsen_like.checkers.search_scheduler import KeySearch, Limits
-from jepsen_like.checkers.transition_cache import Table
+from jepsen_like.checkers.transition_cache import TransitionTable
 from jepsen_like.history import Entry
 from jepsen_like.verdict import Verdict
 
@@ -39,7 +39,7 @@ MODELS: Mapping[str, Callable[[], Model]] = {
     "kv": KeyValue,
     "kv-append": TextRegister,
     "append": AppendList,
-    "set": GrowingSet,
+    "set": GrowOnlySet,
     "counter": Counter,
     "queue": Queue,
     "mutex": Mutex,
@@ -102,7 +102,7 @@ class Result:
 
 
 @dataclass(frozen=True, slots=True)
-class _Finding:
+class _Outcome:
     verdict: Verdict
     reason: str
     key: str | None = None
@@ -124,112 +124,120 @@ def check(history: Sequence[Entry], model: Model | str, budget: Budget | None = 
         HistoryError: If the history is malformed, or has an operation that the model lacks.
         LookupError: If there is no model with that name.
     """
-    began = perf_counter()
+    started_at = perf_counter()
     if isinstance(model, str):
         model = MODELS[model]()
     budget = budget or Budget()
-    with _without_collector():
-        meter = Meter(budget.memory_bytes)
-        table = Table(model, meter)
-        recorded = Recorded(history, model, table)
-        finding = _judge(recorded, table, meter, Limits(began + budget.seconds, meter))
+    with _gc_disabled():
+        meter = MemoryMeter(budget.memory_bytes)
+        table = TransitionTable(model, meter)
+        parsed = ParsedHistory(history, model, table)
+        outcome = _check_keys(parsed, table, meter, Limits(started_at + budget.seconds, meter))
     return Result(
-        verdict=finding.verdict,
+        verdict=outcome.verdict,
         model=model.name,
-        operations=recorded.operations,
-        unknown_outcome=recorded.unknown_outcome,
-        keys=len(recorded.keys),
-        seconds=perf_counter() - began,
-        reason=finding.reason,
-        key=finding.key,
-        entry=finding.entry,
+        operations=parsed.operations,
+        unknown_outcome=parsed.unknown_outcome,
+        keys=len(parsed.keys),
+        seconds=perf_counter() - started_at,
+        reason=outcome.reason,
+        key=outcome.key,
+        entry=outcome.entry,
     )
 
 
 @contextmanager
-def _without_collector() -> Iterator[None]:
+def _gc_disabled() -> Iterator[None]:
     """Disable the cyclic garbage collector: a check creates many objects and no cycles."""
-    was_on = gc.isenabled()
+    was_enabled = gc.isenabled()
     gc.disable()
     try:
         yield
     finally:
-        if was_on:
+        if was_enabled:
             gc.enable()
 
 
-def _judge(recorded: Recorded, table: Table, meter: Meter, limits: Limits) -> _Finding:
-    if not recorded.operations:
-        return _Finding("unknown", "the history is empty")
-    if not recorded.answered:
-        return _Finding("unknown", "the history has no successful operation")
-    decide = DECIDERS.get(type(table.model))
+def _check_keys(
+    parsed: ParsedHistory, table: TransitionTable, meter: MemoryMeter, limits: Limits
+) -> _Outcome:
+    if not parsed.operations:
+        return _Outcome("unknown", "the history is empty")
+    if not parsed.completed:
+        return _Outcome("unknown", "the history has no successful operation")
+    decide = FAST_PATHS.get(type(table.model))
     searches = []
-    for key, operations in recorded.keys.items():
+    for key, operations in parsed.keys.items():
         decided = None
         if decide is not None and may_decide(operations, table):
             decided = decide(spans_of(operations, table))
         if decided is False and decide is not None:
-            answer = _first_impossible(operations, table, decide, limits)
-            return _refuted(recorded.history, key, operations.answered[answer])
+            response = _first_invalid_response(operations, table, decide, limits)
+            return _violation(parsed.history, key, operations.completed[response])
         if decided is None:
             searches.append(KeySearch(key, operations, table, meter))
-    return _take_turns(recorded.history, searches, limits)
+    return _search_round_robin(parsed.history, searches, limits)
 
 
-def _refuted(history: Sequence[Entry], key: str | None, entry: int) -> _Finding:
+def _violation(history: Sequence[Entry], key: str | None, entry: int) -> _Outcome:
     process, _, f, _, value, _, _ = history[entry]
     where = "" if key is None else f"key {key!r}: "
-    answer = f"the {f} of process {process} returned {json.dumps(value)[:80]}"
-    reason = f"{where}{answer} (entry {entry + 1}), which cannot be linearized"
-    return _Finding("no", reason, key, entry)
+    response = f"the {f} of process {process} returned {json.dumps(value)[:80]}"
+    reason = f"{where}{response} (entry {entry + 1}), which cannot be linearized"
+    return _Outcome("no", reason, key, entry)
 
 
-def _first_impossible(operations: Operations, table: Table, decide: Decide, limits: Limits) -> int:
+def _first_invalid_response(
+    operations: Operations, table: TransitionTable, decide: FastPath, limits: Limits
+) -> int:
     """Return the index of the first response that makes the history non-linearizable.
 
     Every prefix of a linearizable history is linearizable, if operations still pending are given an
     unknown outcome, so bisection works. The fast path may be unable to decide a prefix, in which
     case a limited search is used.
     """
-    possible, impossible = 0, len(operations.answered)
+    possible, impossible = 0, len(operations.completed)
     while impossible - possible > 1:
         middle = (possible + impossible) // 2
-        part = beginning(operations, middle, table)
-        explained = decide(spans_of(part, table))
-        if explained is None:
-            ending = KeySearch(None, part, table, Meter(LOCATE_BYTES)).settle(LOCATE_QUANTA, limits)
-            explained = None if ending is None else ending.possible
-        if explained is False:
+        prefix = history_prefix(operations, middle, table)
+        is_valid = decide(spans_of(prefix, table))
+        if is_valid is None:
+            result = KeySearch(None, prefix, table, MemoryMeter(LOCATE_BYTES)).run(
+                LOCATE_QUANTA, limits
+            )
+            is_valid = None if result is None else result.linearizable
+        if is_valid is False:
             impossible = middle
         else:
             possible = middle
     return impossible - 1
 
 
-def _take_turns(history: Sequence[Entry], searches: list[KeySearch], limits: Limits) -> _Finding:
+def _search_round_robin(
+    history: Sequence[Entry], searches: list[KeySearch], limits: Limits
+) -> _Outcome:
     """Search the keys round-robin until one fails, all pass, or a limit is reached."""
     waiting = deque(searches)
     while waiting:
         search = waiting.popleft()
-        ending = search.take_turn(limits)
-        if ending is None:
+        result = search.run_slice(limits)
+        if result is None:
             waiting.append(search)
-        elif not ending.possible:
-            answer = search.locate(ending.answer, limits)
-            entry = search.operations.answered[answer]
-            return _refuted(history, search.key, entry)
-        if waiting and limits.memory_is_out:
-            return _undecided("memory", waiting)
-        if waiting and limits.time_is_out:
-            return _undecided("time", waiting)
-    return _Finding("yes", "a valid order of all operations exists")
+        elif not result.linearizable:
+            response = search.locate(result.response, limits)
+            entry = search.operations.completed[response]
+            return _violation(history, search.key, entry)
+        if waiting and limits.is_memory_exceeded:
+            return _inconclusive("memory", waiting)
+        if waiting and limits.is_time_exceeded:
+            return _inconclusive("time", waiting)
+    return _Outcome("yes", "a valid order of all operations exists")
 
 
-def _undecided(means: str, waiting: Collection[KeySearch]) -> _Finding:
-    hardest = max(waiting, key=lambda search: len(search.operations.answered))
+def _inconclusive(resource: str, waiting: Collection[KeySearch]) -> _Outcome:
+    hardest = max(waiting, key=lambda search: len(search.operations.completed))
     keys = (
         "the history" if hardest.key is None else f"{len(waiting)} keys, including {hardest.key!r},"
     )
-    reason = f"the {means} limit was reached before {keys} could be checked"
-    return _Finding("unknown", reason)
+    reason = f"the {resource} limit was reached before {keys} could be checked"
+    return _Outcome("unknown", reason)

@@ -3,35 +3,35 @@
 from __future__ import annotations
 
 
-class Meter:
+class MemoryMeter:
     """Tracks memory use against a limit. Sizes are conservative estimates."""
 
     def __init__(self, limit: int) -> None:
         self._limit = limit
-        self._taken = 0
+        self._used_bytes = 0
 
     @property
-    def full(self) -> bool:
+    def is_full(self) -> bool:
         """Whether the limit has been reached."""
-        return self._taken >= self._limit
+        return self._used_bytes >= self._limit
 
     def add(self, size: int) -> None:
         """Add ``size`` bytes, or release them if ``size`` is negative."""
-        self._taken += size
+        self._used_bytes += size
 
 
-class Account:
-    """Tracks the bytes that one search adds to a ``Meter``, to release them all at once."""
+class MemoryAccount:
+    """Tracks the bytes that one search adds to a ``MemoryMeter``, to release them all at once."""
 
-    def __init__(self, meter: Meter) -> None:
+    def __init__(self, meter: MemoryMeter) -> None:
         self._meter = meter
-        self._taken = 0
+        self._used_bytes = 0
 
     def add(self, size: int) -> None:
         """Add ``size`` bytes, or release them if ``size`` is negative."""
-        self._taken += size
+        self._used_bytes += size
         self._meter.add(size)
 
     def close(self) -> None:
         """Release all bytes of this account."""
-        self.add(-self._taken)
+        self.add(-self._used_bytes)

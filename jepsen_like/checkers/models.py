@@ -120,11 +120,11 @@ NEVER = Action(lambda _: IMPOSSIBLE)
 """An action that is impossible in every state."""
 
 
-def read_of(value: Hashable) -> Action:
+def read_action(value: Hashable) -> Action:
     """Return a read that observed exactly the state ``value``."""
     return Action(lambda state: state if state == value else IMPOSSIBLE, Kind.READ)
 
 
-def overwrite_by(value: Hashable) -> Action:
+def overwrite_action(value: Hashable) -> Action:
     """Return a write that replaces the whole state with ``value``."""
     return Action(lambda _: value, Kind.OVERWRITE)

@@ -38,7 +38,7 @@ class Mutex:
     def action(self, f: str, argument: Any, result: Any, known: bool) -> Action | None:
         """Return the action for an operation; see ``Model.action``."""
         if f == "acquire":
-            return _acquire(result) if known else Action(_acquire_unseen)
+            return _acquire(result) if known else Action(_acquire_unknown_token)
         if not _is_token(argument):
             raise BadOperation(f"release takes the token of its acquire, not {argument!r}")
         return _release(argument)
@@ -60,7 +60,7 @@ def _acquire(token: Any) -> Action:
     return Action(step)
 
 
-def _acquire_unseen(lock: Lock) -> Any:
+def _acquire_unknown_token(lock: Lock) -> Any:
     """Acquire the lock with an unknown token, which must be an integer above the floor."""
     if lock.held:
         return IMPOSSIBLE

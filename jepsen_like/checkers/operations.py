@@ -12,10 +12,10 @@ from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 from jepsen_like.checkers.models import BadOperation, Kind, Model
-from jepsen_like.checkers.transition_cache import Table
+from jepsen_like.checkers.transition_cache import TransitionTable
 from jepsen_like.history import NEMESIS, Entry, HistoryError
 
-Opened = tuple[int, str, str | None, Any]
+PendingInvocation = tuple[int, str, str | None, Any]
 """A pending invocation: history position, operation name, key and argument."""
 
 
@@ -24,19 +24,19 @@ class Operations(NamedTuple):
 
     Attributes:
         invoked: The history position of each completed operation's invocation.
-        answered: The history position of each completed operation's response.
-        classes: The class of each completed operation; see ``Table.class_of``.
+        completed: The history position of each completed operation's response.
+        classes: The class of each completed operation; see ``TransitionTable.class_of``.
         unknown: (invocation position, class) for each operation with an unknown outcome, in
             invocation order.
     """
 
     invoked: list[int]
-    answered: list[int]
+    completed: list[int]
     classes: list[int]
     unknown: list[tuple[int, int]]
 
 
-class Recorded:
+class ParsedHistory:
     """The operations of a history, grouped by key.
 
     Attributes:
@@ -44,14 +44,14 @@ class Recorded:
         keys: The operations of each key, including keys on which every operation failed. If the
             model has a single object, the only key is None.
         operations: The number of operations that clients invoked.
-        answered: The number of operations that ended with ``ok``.
+        completed: The number of operations that ended with ``ok``.
         unknown_outcome: The number of operations that ended with ``info`` or never completed.
     """
 
-    def __init__(self, history: Sequence[Entry], model: Model, table: Table) -> None:
+    def __init__(self, history: Sequence[Entry], model: Model, table: TransitionTable) -> None:
         self.keys: dict[str | None, Operations] = {}
         self.operations = 0
-        self.answered = 0
+        self.completed = 0
         self.unknown_outcome = 0
         self._model = model
         self._table = table
@@ -60,47 +60,49 @@ class Recorded:
 
     def _pair(self) -> None:
         """Match each completion with its invocation. This is a hot loop, so it is kept flat."""
-        opened: dict[int | str, Opened] = {}
-        unknown: list[Opened] = []
+        pending: dict[int | str, PendingInvocation] = {}
+        unknown: list[PendingInvocation] = []
         functions, class_of, keys = self._model.functions, self._table.class_of, self.keys
         split = self._model.split_by_key
-        begun = answered = position = -1
+        invocations = completed = position = -1
         try:
             for position, (process, type_, f, key, value, _, _) in enumerate(self.history):
                 if type_ == "invoke":
                     if process == NEMESIS:
                         continue
-                    begun += 1
-                    if process in opened:
+                    invocations += 1
+                    if process in pending:
                         raise HistoryError(f"process {process} invokes twice", position)
                     if f not in functions:
-                        raise BadOperation(self._no_function(f))
-                    opened[process] = (position, f, key if split else None, value)
+                        raise BadOperation(self._unknown_function_message(f))
+                    pending[process] = (position, f, key if split else None, value)
                 elif process == NEMESIS:
                     continue
                 else:
-                    begin = opened.pop(process, None)
-                    if begin is None:
+                    invocation = pending.pop(process, None)
+                    if invocation is None:
                         raise HistoryError(f"{type_} of process {process} without invoke", position)
                     if type_ == "ok":
-                        answered += 1
-                        invoked, asked, place, argument = begin
-                        found = keys.get(place)
+                        completed += 1
+                        invoked, function, group_key, argument = invocation
+                        found = keys.get(group_key)
                         if found is None:
-                            found = keys[place] = Operations([], [], [], [])
+                            found = keys[group_key] = Operations([], [], [], [])
                         found[0].append(invoked)
                         found[1].append(position)
-                        found[2].append(class_of(asked, argument, value, True))
+                        found[2].append(class_of(function, argument, value, True))
                     elif type_ == "info":
-                        unknown.append(begin)
+                        unknown.append(invocation)
                     else:
-                        keys.setdefault(begin[2], Operations([], [], [], []))
+                        keys.setdefault(invocation[2], Operations([], [], [], []))
         except BadOperation as error:
             raise HistoryError(str(error), position) from None
-        self.operations, self.answered = begun + 1, answered + 1
-        self._keep_open(sorted([*unknown, *opened.values()], key=lambda begin: begin[0]))
+        self.operations, self.completed = invocations + 1, completed + 1
+        self._add_unknown(
+            sorted([*unknown, *pending.values()], key=lambda invocation: invocation[0])
+        )
 
-    def _keep_open(self, unknown: list[Opened]) -> None:
+    def _add_unknown(self, unknown: list[PendingInvocation]) -> None:
         self.unknown_outcome = len(unknown)
         for position, f, key, argument in unknown:
             try:
@@ -111,40 +113,40 @@ class Recorded:
             if class_ >= 0:
                 operations.unknown.append((position, class_))
 
-    def _no_function(self, f: str) -> str:
-        has = ", ".join(sorted(self._model.functions))
-        return f"{self._model.name} has no operation {f!r}, only {has}"
+    def _unknown_function_message(self, f: str) -> str:
+        supported = ", ".join(sorted(self._model.functions))
+        return f"{self._model.name} has no operation {f!r}, only {supported}"
 
 
-def beginning(operations: Operations, answers: int, table: Table) -> Operations:
-    """Return the prefix of a key's history that contains the first ``answers`` responses.
+def history_prefix(operations: Operations, responses: int, table: TransitionTable) -> Operations:
+    """Return the prefix of a key's history that contains the first ``responses`` responses.
 
     Operations that are still pending at the end of the prefix get an unknown outcome.
     """
-    end = operations.answered[answers - 1] if answers else -1
+    end = operations.completed[responses - 1] if responses else -1
     unknown = [each for each in operations.unknown if each[0] < end]
-    for number in range(answers, len(operations.answered)):
+    for number in range(responses, len(operations.completed)):
         if operations.invoked[number] < end:
             f, argument, _ = table.signatures[operations.classes[number]]
             class_ = table.class_of(f, argument, None, False)
             if class_ >= 0:
                 unknown.append((operations.invoked[number], class_))
     return Operations(
-        operations.invoked[:answers],
-        operations.answered[:answers],
-        operations.classes[:answers],
+        operations.invoked[:responses],
+        operations.completed[:responses],
+        operations.classes[:responses],
         sorted(unknown),
     )
 
 
-def is_exact(operations: Operations, table: Table) -> bool:
+def is_exact(operations: Operations, table: TransitionTable) -> bool:
     """Return whether a failed search stops exactly at the first invalid response.
 
     The search can stop earlier if it looks ahead, either by pruning on later reads or by using the
     result of a state-changing operation that is still open.
     """
     return not any(
-        table.bounds(class_)
+        table.is_constraining(class_)
         or (table.kinds[class_] is not Kind.READ and table.signatures[class_].result is not None)
         for class_ in set(operations.classes)
     )

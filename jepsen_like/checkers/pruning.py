@@ -23,109 +23,116 @@ from collections.abc import Callable
 
 from jepsen_like.checkers.models import Kind
 from jepsen_like.checkers.operations import Operations
-from jepsen_like.checkers.transition_cache import NOWHERE, UNSEEN, Table
+from jepsen_like.checkers.transition_cache import NO_STATE, UNSEEN, TransitionTable
 
 
-class Bounds:
+class Lookahead:
     """The lookahead data of one key."""
 
-    def __init__(self, operations: Operations, table: Table) -> None:
+    def __init__(self, operations: Operations, table: TransitionTable) -> None:
         self._operations = operations
         self._table = table
         classes = set(operations.classes)
-        self.exist = any(table.bounds(class_) for class_ in classes)
+        self.is_active = any(table.is_constraining(class_) for class_ in classes)
         """Whether any read of this key constrains earlier states."""
-        every = classes.union(class_ for _, class_ in operations.unknown)
+        all_classes = classes.union(class_ for _, class_ in operations.unknown)
         self._may_be_unseen = all(
-            table.bounds(class_) if table.reads[class_] else table.blind[class_] for class_ in every
+            table.is_constraining(class_) if table.reads[class_] else table.blind[class_]
+            for class_ in all_classes
         )
-        if self.exist:
+        if self.is_active:
             self._prepare()
 
     def _prepare(self) -> None:
-        invoked, answered, classes, unknown = self._operations
-        table, count = self._table, len(answered)
+        invoked, completed, classes, unknown = self._operations
+        table, count = self._table, len(completed)
         self._next = [count] * (count + 1)  # by response: the next constraining read
         for number in range(count - 1, -1, -1):
-            bounds = table.bounds(classes[number])
+            bounds = table.is_constraining(classes[number])
             self._next[number] = number if bounds else self._next[number + 1]
         kinds = table.kinds
         self._overwrites = [n for n in range(count) if kinds[classes[n]] is Kind.OVERWRITE]
         # The overwrites, last invoked first, as (invocation position, response index, class). The
         # response index is ``count`` if the outcome is unknown.
-        coming = [(invoked[n], n, classes[n]) for n in self._overwrites]
-        coming += [(at, count, cls) for at, cls in unknown if kinds[cls] is Kind.OVERWRITE]
-        coming.sort(reverse=True)
+        future = [(invoked[n], n, classes[n]) for n in self._overwrites]
+        future += [(at, count, cls) for at, cls in unknown if kinds[cls] is Kind.OVERWRITE]
+        future.sort(reverse=True)
         self._open: dict[int, set[int]] = {}  # by read: overwrite classes open at its response
-        self._beside: dict[int, list[int]] = {}  # by read: other reads open at its response
-        reads = [n for n in range(count) if table.bounds(classes[n])]
+        self._concurrent_reads: dict[
+            int, list[int]
+        ] = {}  # by read: other reads open at its response
+        reads = [n for n in range(count) if table.is_constraining(classes[n])]
         reads.sort(key=invoked.__getitem__, reverse=True)
-        opened: list[tuple[int, int]] = []
-        opened_reads: list[int] = []
+        open_overwrites: list[tuple[int, int]] = []
+        open_reads: list[int] = []
         for number in range(count):
-            while coming and coming[-1][0] < answered[number]:
-                opened.append(coming.pop()[1:])
-            while reads and invoked[reads[-1]] < answered[number]:
-                opened_reads.append(reads.pop())
-            opened = [each for each in opened if each[0] > number]
-            opened_reads = [each for each in opened_reads if each > number]
-            if table.bounds(classes[number]):
-                self._open[number] = {class_ for _, class_ in opened}
-                self._beside[number] = opened_reads
-        self._hope: dict[int, tuple[int, int]] = {}  # by read: (last useful overwrite, scanned to)
+            while future and future[-1][0] < completed[number]:
+                open_overwrites.append(future.pop()[1:])
+            while reads and invoked[reads[-1]] < completed[number]:
+                open_reads.append(reads.pop())
+            open_overwrites = [each for each in open_overwrites if each[0] > number]
+            open_reads = [each for each in open_reads if each > number]
+            if table.is_constraining(classes[number]):
+                self._open[number] = {class_ for _, class_ in open_overwrites}
+                self._concurrent_reads[number] = open_reads
+        self._overwrite_cache: dict[
+            int, tuple[int, int]
+        ] = {}  # by read: (last useful overwrite, scanned to)
 
-    def prospect(self, answer: int, state: int, is_due: Callable[[int], bool]) -> int:
-        """Return the state to continue with: ``state``, ``UNSEEN``, or ``NOWHERE`` if pruned.
+    def prune(self, response: int, state: int, is_pending: Callable[[int], bool]) -> int:
+        """Return the state to continue with: ``state``, ``UNSEEN``, or ``NO_STATE`` if pruned.
 
         Args:
-            answer: The index of the current response.
+            response: The index of the current response.
             state: The current state.
-            is_due: Returns whether a read has yet to be linearized.
+            is_pending: Returns whether a read has yet to be linearized.
         """
-        count = len(self._operations.answered)
-        read = self._next[answer]
-        while read < count and not is_due(read):
+        count = len(self._operations.completed)
+        read = self._next[response]
+        while read < count and not is_pending(read):
             read = self._next[read + 1]
         if read == count:
             return UNSEEN if self._may_be_unseen else state
-        classes, within = self._operations.classes, self._table.within
+        classes, within = self._operations.classes, self._table.can_reach
         if state != UNSEEN and within(classes[read], state):
             return state
-        if self._last_help(read, answer) < answer:
-            return NOWHERE
+        if self._last_useful_overwrite(read, response) < response:
+            return NO_STATE
         if state == UNSEEN or not self._may_be_unseen:
             return state
-        for other in self._beside[read]:
-            if is_due(other) and within(classes[other], state):
+        for other in self._concurrent_reads[read]:
+            if is_pending(other) and within(classes[other], state):
                 return state
         return UNSEEN
 
-    def _last_help(self, read: int, answer: int) -> int:
+    def _last_useful_overwrite(self, read: int, response: int) -> int:
         """Return the index of the last overwrite that can lead to the value that ``read`` saw.
 
-        Only overwrites from response index ``answer`` on are considered.
+        Only overwrites from response index ``response`` on are considered.
         """
-        found, looked = self._hope.get(read, (-1, read))
-        if read not in self._hope and any(map(self._helper(read), self._open[read])):
-            found = len(self._operations.answered)
-        if found < answer < looked:
-            helps, classes = self._helper(read), self._operations.classes
-            first = bisect_left(self._overwrites, answer)
-            for at in range(bisect_left(self._overwrites, looked) - 1, first - 1, -1):
-                if helps(classes[self._overwrites[at]]):
+        found, scanned_to = self._overwrite_cache.get(read, (-1, read))
+        if read not in self._overwrite_cache and any(
+            map(self._overwrite_filter(read), self._open[read])
+        ):
+            found = len(self._operations.completed)
+        if found < response < scanned_to:
+            is_useful, classes = self._overwrite_filter(read), self._operations.classes
+            first = bisect_left(self._overwrites, response)
+            for at in range(bisect_left(self._overwrites, scanned_to) - 1, first - 1, -1):
+                if is_useful(classes[self._overwrites[at]]):
                     found = self._overwrites[at]
                     break
-            looked = answer
-        self._hope[read] = (found, looked)
+            scanned_to = response
+        self._overwrite_cache[read] = (found, scanned_to)
         return found
 
-    def _helper(self, read: int) -> Callable[[int], bool]:
-        table, seen_by = self._table, self._operations.classes[read]
+    def _overwrite_filter(self, read: int) -> Callable[[int], bool]:
+        table, read_class = self._table, self._operations.classes[read]
 
-        def helps(overwrite: int) -> bool:
+        def is_useful(overwrite: int) -> bool:
             after = table.steps[overwrite].get(0)
             if after is None:
                 after = table.step(overwrite, 0)
-            return table.within(seen_by, after)
+            return table.can_reach(read_class, after)
 
-        return helps
+        return is_useful

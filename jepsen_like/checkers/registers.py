@@ -10,8 +10,8 @@ from jepsen_like.checkers.models import (
     Action,
     BadOperation,
     Kind,
-    overwrite_by,
-    read_of,
+    overwrite_action,
+    read_action,
 )
 from jepsen_like.checkers.values import key_of
 
@@ -28,10 +28,10 @@ class CasRegister:
     def action(self, f: str, argument: Any, result: Any, known: bool) -> Action | None:
         """Return the action for an operation; see ``Model.action``."""
         if f == "read":
-            return read_of(key_of(result)) if known else None
+            return read_action(key_of(result)) if known else None
         if f == "write":
-            return overwrite_by(key_of(argument))
-        return exchange(argument)
+            return overwrite_action(key_of(argument))
+        return cas_action(argument)
 
 
 class KeyValue(CasRegister):
@@ -43,11 +43,11 @@ class KeyValue(CasRegister):
     def action(self, f: str, argument: Any, result: Any, known: bool) -> Action | None:
         """Return the action for an operation; see ``Model.action``."""
         if f == "delete":
-            return overwrite_by(None)
+            return overwrite_action(None)
         return super().action(f, argument, result, known)
 
 
-def exchange(argument: Any) -> Action:
+def cas_action(argument: Any) -> Action:
     """Return the action of a successful compare-and-set. Failed ones are dropped earlier."""
     if not isinstance(argument, list | tuple) or len(argument) != 2:
         raise BadOperation(f"cas takes [old, new], not {argument!r}")
@@ -72,10 +72,10 @@ class TextRegister:
             if not isinstance(result, str):
                 return NEVER
             text: str = result
-            read = read_of(text)
+            read = read_action(text)
             return Action(read.step, Kind.READ, text.startswith)
         if not isinstance(argument, str):
             raise BadOperation(f"{f} takes a string, not {argument!r}")
         if f == "put":
-            return overwrite_by(argument)
+            return overwrite_action(argument)
         return Action(lambda state: state + argument, Kind.BLIND)

@@ -16,81 +16,93 @@ from typing import NamedTuple
 ADMINISTER = "administer"
 
 
-class Right(NamedTuple):
+class Permission(NamedTuple):
     """A permission: a principal, an action and a path prefix."""
 
     who: str
-    right: str
+    action: str
     path: str
 
 
-class Deed(NamedTuple):
+class AccessAttempt(NamedTuple):
     """A request: its slot, the permission that it needs, and whether it was allowed."""
 
     slot: int
-    right: Right
+    permission: Permission
     was_allowed: bool
 
 
 @dataclass(slots=True)
-class Charter:
+class AclChecker:
     """The ACL changes and the requests of one run.
 
     Attributes:
         changes: The acknowledged changes, as (slot, True for a grant or False for a revocation,
             permission).
-        doubtful: The changes with an unknown outcome.
-        deeds: The requests that were allowed or denied.
+        unknown_changes: The changes with an unknown outcome.
+        attempts: The requests that were allowed or denied.
     """
 
-    changes: list[tuple[int, bool, Right]] = field(default_factory=list)
-    doubtful: list[tuple[bool, Right]] = field(default_factory=list)
-    deeds: list[Deed] = field(default_factory=list)
+    changes: list[tuple[int, bool, Permission]] = field(default_factory=list)
+    unknown_changes: list[tuple[bool, Permission]] = field(default_factory=list)
+    attempts: list[AccessAttempt] = field(default_factory=list)
 
-    def trouble(self) -> str:
+    def find_violation(self) -> str:
         """Describe a violation, or return "" if there is none."""
-        given: dict[str, list[_Given]] = {}
-        rights = [*(right for _, _, right in self.changes), *(right for _, right in self.doubtful)]
-        for one in dict.fromkeys(rights):
-            known = sorted((at, verb) for at, verb, each in self.changes if each == one)
-            doubts = {verb for verb, each in self.doubtful if each == one}
-            given.setdefault(one.who, []).append(_Given(one, known, doubts))
-        began = min((at for at, _, _ in self.changes), default=math.inf)
-        for slot, needed, was_allowed in sorted(self.deeds):
-            who, right, path = needed
-            holding = [each for each in given.get(who, ()) if covers(each.right, needed)]
-            if was_allowed and slot > began and not any(each.may_stand(slot) for each in holding):
-                return f"{who} did {right} {path!r} in slot {slot}, without permission"
+        grants: dict[str, list[_GrantHistory]] = {}
+        permissions = [
+            *(permission for _, _, permission in self.changes),
+            *(permission for _, permission in self.unknown_changes),
+        ]
+        for target in dict.fromkeys(permissions):
+            known = sorted((at, is_grant) for at, is_grant, each in self.changes if each == target)
+            unknown = {is_grant for is_grant, each in self.unknown_changes if each == target}
+            grants.setdefault(target.who, []).append(_GrantHistory(target, known, unknown))
+        first_slot = min((at for at, _, _ in self.changes), default=math.inf)
+        for slot, needed, was_allowed in sorted(self.attempts):
+            principal, permission, path = needed
+            covering = [
+                each for each in grants.get(principal, ()) if covers(each.permission, needed)
+            ]
+            if (
+                was_allowed
+                and slot > first_slot
+                and not any(each.may_be_granted(slot) for each in covering)
+            ):
+                return f"{principal} did {permission} {path!r} in slot {slot}, without permission"
             if was_allowed:
                 continue
-            for each in holding:
-                if each.must_stand(slot):
+            for each in covering:
+                if each.must_be_granted(slot):
                     return (
-                        f"{who} was refused {right} {path!r} in slot {slot}, though it was granted"
-                        f" {each.right.right} {each.right.path!r}"
+                        f"{principal} was refused {permission} {path!r} in slot {slot},"
+                        " though it was granted"
+                        f" {each.permission.action} {each.permission.path!r}"
                     )
-            if slot < began and not self.doubtful:
-                why = "there were no grants yet"
-                return f"{who} was refused {right} {path!r} in slot {slot}, though {why}"
+            if slot < first_slot and not self.unknown_changes:
+                reason = "there were no grants yet"
+                return (
+                    f"{principal} was refused {permission} {path!r} in slot {slot}, though {reason}"
+                )
         return ""
 
 
-class _Given(NamedTuple):
+class _GrantHistory(NamedTuple):
     """The grants (True) and revocations (False) of one permission, by slot."""
 
-    right: Right
+    permission: Permission
     known: list[tuple[int, bool]]
-    doubts: set[bool]
+    unknown: set[bool]
 
-    def may_stand(self, slot: int) -> bool:
+    def may_be_granted(self, slot: int) -> bool:
         """Return whether the permission may have been in effect at some point in the slot."""
-        return True in self.doubts or True in self._verbs(slot)
+        return True in self.unknown or True in self._possible_states(slot)
 
-    def must_stand(self, slot: int) -> bool:
+    def must_be_granted(self, slot: int) -> bool:
         """Return whether the permission was certainly in effect throughout the slot."""
-        return False not in self.doubts and False not in self._verbs(slot)
+        return False not in self.unknown and False not in self._possible_states(slot)
 
-    def _verbs(self, slot: int) -> set[bool]:
+    def _possible_states(self, slot: int) -> set[bool]:
         """Return whether the permission may be granted (True) or revoked (False) in ``slot``.
 
         The set includes the last changes before the slot and all changes in the slot, because the
@@ -98,14 +110,16 @@ class _Given(NamedTuple):
         """
         before = bisect_left(self.known, (slot, False))
         last = self.known[before - 1][0] if before else 0
-        return {verb for at, verb in [(0, False), *self.known] if last <= at <= slot}
+        return {is_grant for at, is_grant in [(0, False), *self.known] if last <= at <= slot}
 
 
-def covers(granted: Right, needed: Right) -> bool:
+def covers(granted: Permission, needed: Permission) -> bool:
     """Return whether the granted permission includes the needed one."""
     if granted.who != needed.who:
         return False
-    if granted.right == ADMINISTER:
+    if granted.action == ADMINISTER:
         return True
-    above, below = granted.path.split("/"), needed.path.split("/")
-    return granted.right == needed.right and (not granted.path or below[: len(above)] == above)
+    prefix, segments = granted.path.split("/"), needed.path.split("/")
+    return granted.action == needed.action and (
+        not granted.path or segments[: len(prefix)] == prefix
+    )

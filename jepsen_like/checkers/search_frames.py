@@ -47,11 +47,11 @@ from bisect import bisect_left
 from math import inf
 from typing import NamedTuple
 
-from jepsen_like.checkers.memory_limit import Account
+from jepsen_like.checkers.memory_limit import MemoryAccount
 from jepsen_like.checkers.models import Kind
 from jepsen_like.checkers.operations import Operations
-from jepsen_like.checkers.pruning import Bounds
-from jepsen_like.checkers.transition_cache import STEP_BYTES, UNSEEN, Table
+from jepsen_like.checkers.pruning import Lookahead
+from jepsen_like.checkers.transition_cache import STEP_BYTES, UNSEEN, TransitionTable
 
 FRAME_BYTES = 500
 OPEN_BYTES = 220
@@ -64,117 +64,119 @@ class Frame(NamedTuple):
     Attributes:
         taken: The taken bit of the operation that completes.
         owed: Its owed bit.
-        moves: Whether it can change the state.
-        fresh: The owed bits of the operations invoked since the previous response.
-        movers: For each class that can change the state: the class, whether it overwrites, and the
-            taken bits of its open operations in completion order, unknown outcomes last.
+        mutates: Whether it can change the state.
+        new_bits: The owed bits of the operations invoked since the previous response.
+        mutators: For each class that can change the state: the class, whether it overwrites, and
+            the taken bits of its open operations in completion order, unknown outcomes last.
         hidden: The owed bits of the open operations that are possible in every state.
         known: For each class, the owed bits of its open operations with a known outcome.
-        still: A cache, filled by ``Frames.still``, that maps a state to the owed bits of the open
-            operations that leave it unchanged.
+        noop_cache: A cache, filled by ``SearchSpace.noop_bits``, that maps a state to the owed bits
+            of the open operations that leave it unchanged.
     """
 
     taken: int
     owed: int
-    moves: bool
-    fresh: int
-    movers: list[Mover]
+    mutates: bool
+    new_bits: int
+    mutators: list[Mutator]
     hidden: int
     known: list[tuple[int, int]]
-    still: dict[int, int]
+    noop_cache: dict[int, int]
 
 
-def _alone(operations: Operations) -> list[bool]:
+def _find_isolated(operations: Operations) -> list[bool]:
     """Return, for each response, whether its operation overlaps no other operation.
 
     This holds if nothing is open after the previous response or after this one. Nothing is open
     after the n-th response if exactly n operations were invoked by then. An operation with an
     unknown outcome stays open forever.
     """
-    answered, starts = operations.answered, sorted(operations.invoked)
+    completed, starts = operations.completed, sorted(operations.invoked)
     last = operations.unknown[0][0] if operations.unknown else inf
-    still = [answer < start for answer, start in zip(answered, starts[1:], strict=False)]
-    alone = [a and b for a, b in zip([True, *still], [*still, True], strict=True)]
+    is_idle = [response < start for response, start in zip(completed, starts[1:], strict=False)]
+    isolated = [a and b for a, b in zip([True, *is_idle], [*is_idle, True], strict=True)]
     if last < inf:
-        first = bisect_left(answered, last)
-        alone[first:] = [False] * (len(alone) - first)
-    return alone
+        first = bisect_left(completed, last)
+        isolated[first:] = [False] * (len(isolated) - first)
+    return isolated
 
 
-Mover = tuple[int, bool, tuple[int, ...]]
+Mutator = tuple[int, bool, tuple[int, ...]]
 
 
-class Frames:
+class SearchSpace:
     """Builds the frames of one key lazily, in order, as the search reaches them."""
 
-    def __init__(self, operations: Operations, table: Table, account: Account) -> None:
+    def __init__(
+        self, operations: Operations, table: TransitionTable, account: MemoryAccount
+    ) -> None:
         self.operations = operations
         self.table = table
         self._account = account
-        known = len(operations.answered)
+        known = len(operations.completed)
         self._order = sorted(range(known), key=operations.invoked.__getitem__)
         self._opened = 0  # number of operations in _order opened so far
         self._open: dict[int, int] = {}  # taken bit of each open operation with a known outcome
         self._unknown_opened = 0  # number of unknown-outcome operations opened so far
-        self._unknown_marks: dict[int, list[int]] = {}  # taken bits by class
-        self._unknown_movers: dict[int, Mover] = {}
+        self._unknown_bits: dict[int, list[int]] = {}  # taken bits by class
+        self._unknown_mutators: dict[int, Mutator] = {}
         self._free: list[int] = []  # taken bits available for reuse
-        self._marks = 0  # number of bit pairs allocated
+        self._bit_pairs = 0  # number of bit pairs allocated
         self.owed = [0] * known
         """The owed bit of each operation with a known outcome, once it has been opened."""
         self.frames: list[Frame | None] = [None] * known
         """The frame of each response, or None if it is not built yet or not needed."""
-        self.alone = _alone(operations)
+        self.isolated = _find_isolated(operations)
         """For each response, whether its operation overlaps no other."""
-        self._bounds = Bounds(operations, table)
-        self._bounded = self._bounds.exist
+        self._lookahead = Lookahead(operations, table)
+        self._has_lookahead = self._lookahead.is_active
 
-    def build(self, answer: int) -> Frame:
+    def build(self, response: int) -> Frame:
         """Build and cache the frame of a response.
 
-        Each earlier response must already have a frame, or be flagged in ``alone``.
+        Each earlier response must already have a frame, or be flagged in ``isolated``.
         """
         if not self._open:
-            self._opened = answer
-        fresh = self._open_known(answer)
+            self._opened = response
+        new_bits = self._open_known(response)
         if self._unknown_opened < len(self.operations.unknown):
-            self._open_unknown(answer)
-        frame = self.frames[answer] = self._frame(answer, fresh)
-        self._free.append(self._open.pop(answer))
+            self._open_unknown(response)
+        frame = self.frames[response] = self._frame(response, new_bits)
+        self._free.append(self._open.pop(response))
         return frame
 
-    def _open_known(self, answer: int) -> int:
+    def _open_known(self, response: int) -> int:
         order, invoked = self._order, self.operations.invoked
-        before = self.operations.answered[answer]
-        fresh, position = 0, self._opened
+        before = self.operations.completed[response]
+        new_bits, position = 0, self._opened
         while position < len(order) and invoked[order[position]] < before:
-            taken = self._take_mark()
+            taken = self._allocate_bit()
             self._open[order[position]] = taken
             self.owed[order[position]] = taken << 1
-            fresh |= taken << 1
+            new_bits |= taken << 1
             position += 1
         self._opened = position
-        return fresh
+        return new_bits
 
-    def _open_unknown(self, answer: int) -> None:
-        before = self.operations.answered[answer]
+    def _open_unknown(self, response: int) -> None:
+        before = self.operations.completed[response]
         unknown, position = self.operations.unknown, self._unknown_opened
         while position < len(unknown) and unknown[position][0] < before:
             class_ = unknown[position][1]
-            marks = self._unknown_marks.setdefault(class_, [])
-            marks.append(self._take_mark())
+            bits = self._unknown_bits.setdefault(class_, [])
+            bits.append(self._allocate_bit())
             overwrites = self.table.kinds[class_] is Kind.OVERWRITE
-            self._unknown_movers[class_] = (class_, overwrites, tuple(marks))
+            self._unknown_mutators[class_] = (class_, overwrites, tuple(bits))
             position += 1
         self._unknown_opened = position
 
-    def _take_mark(self) -> int:
+    def _allocate_bit(self) -> int:
         if self._free:
             return self._free.pop()
-        self._marks += 1
-        return 1 << (2 * self._marks - 2)
+        self._bit_pairs += 1
+        return 1 << (2 * self._bit_pairs - 2)
 
-    def _frame(self, answer: int, fresh: int) -> Frame:
+    def _frame(self, response: int, new_bits: int) -> Frame:
         table, opened = self.table, self._open
         reads, blind, overwrites = table.reads, table.blind, table.overwrites
         by_class: dict[int, tuple[int, ...]] = {}
@@ -188,36 +190,36 @@ class Frames:
                 by_class[class_] = (*by_class.get(class_, ()), taken)
                 if blind[class_]:
                     hidden |= taken << 1
-        for class_, (_, _, marks) in self._unknown_movers.items():
-            by_class[class_] = by_class.get(class_, ()) + marks
+        for class_, (_, _, bits) in self._unknown_mutators.items():
+            by_class[class_] = by_class.get(class_, ()) + bits
         self._account.add(FRAME_BYTES + OPEN_BYTES * (len(known) + len(by_class)))
-        taken = opened[answer]
-        movers = [(class_, overwrites[class_], marks) for class_, marks in by_class.items()]
-        moves = not reads[classes[answer]]
-        return Frame(taken, taken << 1, moves, fresh, movers, hidden, [*known.items()], {})
+        taken = opened[response]
+        mutators = [(class_, overwrites[class_], bits) for class_, bits in by_class.items()]
+        mutates = not reads[classes[response]]
+        return Frame(taken, taken << 1, mutates, new_bits, mutators, hidden, [*known.items()], {})
 
-    def still(self, frame: Frame, state: int) -> int:
+    def noop_bits(self, frame: Frame, state: int) -> int:
         """Compute and cache the owed bits of the operations that leave ``state`` unchanged."""
         steps, step = self.table.steps, self.table.step
-        marks = 0
+        mask = 0
         for class_, owed in frame.known:
             after = steps[class_].get(state)
             if after is None:
                 after = step(class_, state)
             if after == state:
-                marks |= owed
-        frame.still[state] = marks
+                mask |= owed
+        frame.noop_cache[state] = mask
         self._account.add(STEP_BYTES)
-        return marks
+        return mask
 
-    def is_due(self, number: int, answer: int, marks: int) -> bool:
+    def is_pending(self, number: int, response: int, mask: int) -> bool:
         """Return whether operation ``number`` is owed or not yet invoked at this response."""
         operations = self.operations
-        if operations.invoked[number] > operations.answered[answer]:
+        if operations.invoked[number] > operations.completed[response]:
             return True
-        return bool(marks & self.owed[number])
+        return bool(mask & self.owed[number])
 
-    def choices(self, answer: int, frame: Frame, state: int, marks: int) -> list[tuple[int, int]]:
+    def choices(self, response: int, frame: Frame, state: int, mask: int) -> list[tuple[int, int]]:
         """Return the possible next (state, marks) pairs at a response that is not yet settled.
 
         Each pair results from taking one open operation. An operation that is not owed may also be
@@ -225,51 +227,51 @@ class Frames:
         """
         steps, step = self.table.steps, self.table.step
         found = []
-        for class_, overwrites, bits in frame.movers:
+        for class_, overwrites, bits in frame.mutators:
             after = steps[class_].get(state)
             if after is None:
                 after = step(class_, state)
             if after < 0 or after == state:
                 continue
-            lifted = frame.still.get(after)
-            if lifted is None:
-                lifted = self.still(frame, after)
+            cleared_bits = frame.noop_cache.get(after)
+            if cleared_bits is None:
+                cleared_bits = self.noop_bits(frame, after)
             if overwrites:
-                lifted |= frame.hidden
+                cleared_bits |= frame.hidden
             tried = 0
             for taken in bits:
-                if marks & taken:
+                if mask & taken:
                     continue
                 owed = taken << 1
-                status = 2 if marks & owed else 1
+                status = 2 if mask & owed else 1
                 if tried & status:
                     continue
                 tried |= status
-                next_marks = (marks & ~owed & ~lifted) | taken
-                good_for, next_marks = self._good_for(answer, frame, after, next_marks)
-                if good_for >= 0:
-                    found.append((good_for, next_marks))
+                next_mask = (mask & ~owed & ~cleared_bits) | taken
+                next_state, next_mask = self._prune(response, frame, after, next_mask)
+                if next_state >= 0:
+                    found.append((next_state, next_mask))
                 if overwrites or tried == 3:
                     break
-        if not marks & frame.owed:
-            found.append((state, marks | frame.taken))
+        if not mask & frame.owed:
+            found.append((state, mask | frame.taken))
         return found
 
-    def arrive(self, answer: int, frame: Frame, state: int, marks: int) -> tuple[int, int]:
+    def enter(self, response: int, frame: Frame, state: int, mask: int) -> tuple[int, int]:
         """Advance to a response. Return the state (``NOWHERE`` if pruned) and the marks."""
-        still = frame.still.get(state)
-        if still is None:
-            still = self.still(frame, state)
-        return self._good_for(answer, frame, state, (marks | frame.fresh) & ~still)
+        noop_bits = frame.noop_cache.get(state)
+        if noop_bits is None:
+            noop_bits = self.noop_bits(frame, state)
+        return self._prune(response, frame, state, (mask | frame.new_bits) & ~noop_bits)
 
-    def _good_for(self, answer: int, frame: Frame, state: int, marks: int) -> tuple[int, int]:
+    def _prune(self, response: int, frame: Frame, state: int, mask: int) -> tuple[int, int]:
         """Apply lookahead pruning. Return the state (``NOWHERE`` if pruned) and the marks."""
-        if not self._bounded:
-            return state, marks
-        good_for = self._bounds.prospect(
-            answer, state, lambda read: self.is_due(read, answer, marks)
+        if not self._has_lookahead:
+            return state, mask
+        next_state = self._lookahead.prune(
+            response, state, lambda read: self.is_pending(read, response, mask)
         )
-        if good_for == UNSEEN != state:
-            still = frame.still.get(UNSEEN)
-            marks &= ~(self.still(frame, UNSEEN) if still is None else still)
-        return good_for, marks
+        if next_state == UNSEEN != state:
+            noop_bits = frame.noop_cache.get(UNSEEN)
+            mask &= ~(self.noop_bits(frame, UNSEEN) if noop_bits is None else noop_bits)
+        return next_state, mask

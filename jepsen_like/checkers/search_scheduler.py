@@ -7,13 +7,13 @@ from __future__ import annotations
 
 from time import perf_counter
 
-from jepsen_like.checkers.depth_first import QUANTUM, Ending, Search, depth_first
-from jepsen_like.checkers.memory_limit import Account, Meter
-from jepsen_like.checkers.operations import Operations, beginning, is_exact
-from jepsen_like.checkers.search_frames import Frames
-from jepsen_like.checkers.transition_cache import Table
+from jepsen_like.checkers.depth_first import QUANTUM, Search, SearchResult, depth_first
+from jepsen_like.checkers.memory_limit import MemoryAccount, MemoryMeter
+from jepsen_like.checkers.operations import Operations, history_prefix, is_exact
+from jepsen_like.checkers.search_frames import SearchSpace
+from jepsen_like.checkers.transition_cache import TransitionTable
 
-TURN_GROWTH = 2
+SLICE_GROWTH = 2
 """The factor by which a key's time slice grows after each turn."""
 
 
@@ -28,89 +28,91 @@ The limit is a multiple of the work spent finding the violation, plus a fixed mi
 class Limits:
     """The time and memory limits of a check."""
 
-    def __init__(self, deadline: float, meter: Meter) -> None:
+    def __init__(self, deadline: float, meter: MemoryMeter) -> None:
         self._deadline = deadline
         self._meter = meter
 
     @property
-    def time_is_out(self) -> bool:
+    def is_time_exceeded(self) -> bool:
         """Whether the deadline, a ``perf_counter`` value, has passed."""
         return perf_counter() >= self._deadline
 
     @property
-    def memory_is_out(self) -> bool:
+    def is_memory_exceeded(self) -> bool:
         """Whether the memory limit has been reached."""
-        return self._meter.full
+        return self._meter.is_full
 
     @property
-    def is_out(self) -> bool:
+    def is_exceeded(self) -> bool:
         """Whether either limit has been reached."""
-        return self.memory_is_out or self.time_is_out
+        return self.is_memory_exceeded or self.is_time_exceeded
 
 
 class KeySearch:
     """The resumable search of one key."""
 
-    def __init__(self, key: str | None, operations: Operations, table: Table, meter: Meter) -> None:
+    def __init__(
+        self, key: str | None, operations: Operations, table: TransitionTable, meter: MemoryMeter
+    ) -> None:
         self.key = key
         self.operations = operations
         self._table = table
         self._meter = meter
-        self._accounts: tuple[Account, ...] = ()
+        self._accounts: tuple[MemoryAccount, ...] = ()
         self._search: Search | None = None
-        self._spent = 0  # in quanta
+        self._quanta_used = 0  # in quanta
         # An easy history needs about one search state per response.
-        self._quanta = 1 + len(operations.answered) // QUANTUM
+        self._quanta = 1 + len(operations.completed) // QUANTUM
 
-    def take_turn(self, limits: Limits) -> Ending | None:
+    def run_slice(self, limits: Limits) -> SearchResult | None:
         """Run the search for one time slice. Return its result, or None if it is unfinished."""
         if self._search is None:
-            self._accounts = Account(self._meter), Account(self._meter)
-            ground = Frames(self.operations, self._table, self._accounts[0])
-            self._search = depth_first(ground, self._accounts[1])
+            self._accounts = MemoryAccount(self._meter), MemoryAccount(self._meter)
+            space = SearchSpace(self.operations, self._table, self._accounts[0])
+            self._search = depth_first(space, self._accounts[1])
         for _ in range(self._quanta):
-            self._spent += 1
+            self._quanta_used += 1
             try:
                 next(self._search)
             except StopIteration as stop:
                 for account in self._accounts:
                     account.close()
-                ending: Ending = stop.value
-                return ending
-            if limits.is_out:
+                result: SearchResult = stop.value
+                return result
+            if limits.is_exceeded:
                 return None
-        self._quanta *= TURN_GROWTH
+        self._quanta *= SLICE_GROWTH
         return None
 
-    def locate(self, answer: int, limits: Limits) -> int:
+    def locate(self, response: int, limits: Limits) -> int:
         """Return the first response that cannot be linearized, given where the search stopped.
 
         Lookahead can make a search fail before it reaches the offending response. This method
-        therefore checks successively longer prefixes, starting at ``answer``, until one fails.
+        therefore checks successively longer prefixes, starting at ``response``, until one fails.
         Operations that are still open in a prefix get an unknown outcome. If this takes several
         times the work of the original search, or a limit is reached, the method returns the
         response that it has reached.
         """
         if is_exact(self.operations, self._table):
-            return answer
-        left = LOCATE_FACTOR * self._spent + LOCATE_QUANTA_MIN
-        for candidate in range(answer, len(self.operations.answered) - 1):
-            part = beginning(self.operations, candidate + 1, self._table)
-            search = KeySearch(self.key, part, self._table, self._meter)
-            ending = search.settle(left, limits)
-            left -= search.spent
-            if ending is None or not ending.possible or left <= 0:
+            return response
+        remaining = LOCATE_FACTOR * self._quanta_used + LOCATE_QUANTA_MIN
+        for candidate in range(response, len(self.operations.completed) - 1):
+            prefix = history_prefix(self.operations, candidate + 1, self._table)
+            search = KeySearch(self.key, prefix, self._table, self._meter)
+            result = search.run(remaining, limits)
+            remaining -= search.quanta_used
+            if result is None or not result.linearizable or remaining <= 0:
                 return candidate
-        return len(self.operations.answered) - 1
+        return len(self.operations.completed) - 1
 
-    def settle(self, quanta: int, limits: Limits) -> Ending | None:
+    def run(self, quanta: int, limits: Limits) -> SearchResult | None:
         """Search until there is a result or a limit is reached, for about ``quanta`` quanta."""
-        ending = self.take_turn(limits)
-        while ending is None and self._spent < quanta and not limits.is_out:
-            ending = self.take_turn(limits)
-        return ending
+        result = self.run_slice(limits)
+        while result is None and self._quanta_used < quanta and not limits.is_exceeded:
+            result = self.run_slice(limits)
+        return result
 
     @property
-    def spent(self) -> int:
+    def quanta_used(self) -> int:
         """The number of quanta of work spent so far."""
-        return self._spent
+        return self._quanta_used

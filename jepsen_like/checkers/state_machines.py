@@ -68,13 +68,15 @@ class StateMachineModel:
         self._stamp = stamp
         self._machine = factory()
         self.initial: tuple[bytes, ...] = tuple(self._machine.snapshot())
-        self._at: tuple[bytes, ...] | None = self.initial  # its current state, or None if unknown
+        self._current_state: tuple[bytes, ...] | None = (
+            self.initial
+        )  # its current state, or None if unknown
 
     def action(self, f: str, argument: Any, result: Any, known: bool) -> Action | None:
         """Return the action for an operation; see ``Model.action``."""
         verb = self._verbs[f]
         try:
-            said = verb.encode(argument)
+            request = verb.encode(argument)
         except (TypeError, ValueError, KeyError, AttributeError) as error:
             raise BadOperation(
                 f"cannot encode {f} with argument {argument!r}: {error!r}"
@@ -84,30 +86,30 @@ class StateMachineModel:
         expected = key_of(result)
 
         def step(state: tuple[bytes, ...]) -> Any:
-            answer = self._run(said, verb.is_query, state)
+            answer = self._run(request, verb.is_query, state)
             if answer is None:
                 return IMPOSSIBLE  # the state machine rejected it
             if known and verb.decode is not None and key_of(verb.decode(answer)) != expected:
                 return IMPOSSIBLE
-            return state if verb.is_query else self._stand()
+            return state if verb.is_query else self._capture_state()
 
         return Action(step, Kind.READ if verb.is_query else Kind.CONDITIONAL)
 
-    def _run(self, said: bytes, is_query: bool, state: tuple[bytes, ...]) -> bytes | None:
+    def _run(self, request: bytes, is_query: bool, state: tuple[bytes, ...]) -> bytes | None:
         """Run a command or query in ``state``. Return None if the state machine raises."""
-        if self._at is not state:
+        if self._current_state is not state:
             self._machine.restore(state)
-        self._at = None
+        self._current_state = None
         try:
             if is_query:
-                answer = self._machine.query(said)
-                self._at = state
+                answer = self._machine.query(request)
+                self._current_state = state
                 return answer
-            return self._machine.apply(said, self._stamp)
+            return self._machine.apply(request, self._stamp)
         except Exception:  # noqa: BLE001 - the interface treats any exception as a rejection
             return None
 
-    def _stand(self) -> tuple[bytes, ...]:
+    def _capture_state(self) -> tuple[bytes, ...]:
         """Take a snapshot and record it as the current state."""
-        self._at = tuple(self._machine.snapshot())
-        return self._at
+        self._current_state = tuple(self._machine.snapshot())
+        return self._current_state

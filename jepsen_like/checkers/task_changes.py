@@ -12,7 +12,7 @@ from collections.abc import Iterator, Sequence
 from math import inf
 from typing import NamedTuple
 
-from jepsen_like.checkers.task_records import Interval, Records, Task, Told
+from jepsen_like.checkers.task_records import Interval, Records, Task, TaskOutcome
 from jepsen_like.checkers.values import key_of
 
 OPEN = frozenset({"blocked", "waiting", "ready"})
@@ -49,24 +49,28 @@ def changes(records: Records) -> list[Change]:
 
 
 def _changes_of(task: Task) -> Iterator[tuple[int | None, frozenset[str], int | None, Interval]]:
-    created = next((each.created for each in task.submits if each.created is not None), None)
-    yield created, OPEN, 0, _first([each.interval for each in task.submits])
-    for claimed in task.claims:
-        yield claimed.token, frozenset({"claimed"}), claimed.token, claimed.interval
-    for told in [each for each in task.completes if each.taken][:1]:
-        same = [each for each in task.completes if each.taken is not False and _same(each, told)]
-        interval = _first([each.interval for each in same])
-        yield told.revision, frozenset({"done"}), told.token, interval
-    for told in task.fails:
-        if told.taken:
-            yield told.revision, OPEN | {"dead"}, told.token, told.interval
+    created = next((each.created for each in task.submissions if each.created is not None), None)
+    yield created, OPEN, 0, _earliest_interval([each.interval for each in task.submissions])
+    for claim in task.claims:
+        yield claim.token, frozenset({"claimed"}), claim.token, claim.interval
+    for outcome in [each for each in task.completions if each.accepted][:1]:
+        duplicates = [
+            each
+            for each in task.completions
+            if each.accepted is not False and _is_duplicate(each, outcome)
+        ]
+        interval = _earliest_interval([each.interval for each in duplicates])
+        yield outcome.revision, frozenset({"done"}), outcome.token, interval
+    for outcome in task.failures:
+        if outcome.accepted:
+            yield outcome.revision, OPEN | {"dead"}, outcome.token, outcome.interval
 
 
-def _same(one: Told, other: Told) -> bool:
+def _is_duplicate(one: TaskOutcome, other: TaskOutcome) -> bool:
     return one.token == other.token and key_of(one.result) == key_of(other.result)
 
 
-def _first(intervals: Sequence[Interval]) -> Interval:
+def _earliest_interval(intervals: Sequence[Interval]) -> Interval:
     """Return the interval in which the first of several identical requests took effect."""
     invoked = min((interval.invoked for interval in intervals), default=0)
-    return Interval(invoked, min((interval.answered for interval in intervals), default=inf))
+    return Interval(invoked, min((interval.completed for interval in intervals), default=inf))

@@ -11,56 +11,58 @@ from itertools import accumulate, pairwise
 from math import inf
 
 from jepsen_like.checkers.task_records import (
-    Claimed,
+    Claim,
     Interval,
     Records,
-    Submitted,
+    Submission,
     Task,
-    Told,
-    Wrong,
+    TaskOutcome,
+    Violation,
 )
 
 
-def submitted_first(records: Records) -> Wrong | None:
+def check_submitted_first(records: Records) -> Violation | None:
     """Check that no task is observed before its submission was invoked."""
     for id_, task in records.tasks.items():
-        asked = min((each.interval.invoked for each in task.submits), default=inf)
+        submitted_at = min((each.interval.invoked for each in task.submissions), default=inf)
         seen = [each.interval for each in task.claims]
-        seen += [each.interval for each in task.shows if each.state is not None]
+        seen += [each.interval for each in task.reads if each.state is not None]
         for interval in seen:
-            if interval.answered < asked:
+            if interval.completed < submitted_at:
                 return f"{id_!r} was observed before it was submitted", interval
     return None
 
 
-def dependencies_done(records: Records) -> Wrong | None:
+def check_dependencies(records: Records) -> Violation | None:
     """Check that a task is claimed only after all its dependencies may have completed."""
     for id_, task in records.tasks.items():
         if not task.claims:
             continue
-        for needed in dict.fromkeys(name for each in task.submits for name in each.after):
-            before = records.tasks.get(needed)
-            for claimed in task.claims:
-                if before is None or not _may_be_done(before, claimed):
-                    reason = f"{id_!r} was claimed before {needed!r} was done"
-                    return reason, claimed.interval
+        for dependency_id in dict.fromkeys(
+            name for each in task.submissions for name in each.after
+        ):
+            dependency = records.tasks.get(dependency_id)
+            for claim in task.claims:
+                if dependency is None or not _may_be_done(dependency, claim):
+                    reason = f"{id_!r} was claimed before {dependency_id!r} was done"
+                    return reason, claim.interval
     return None
 
 
-def _may_be_done(task: Task, claimed: Claimed) -> bool:
+def _may_be_done(task: Task, claim: Claim) -> bool:
     """Return whether the task may have been completed before the claim.
 
     Completions that were accepted or have an unknown outcome are considered.
     """
     return any(
-        told.interval.invoked < claimed.interval.answered
-        and (told.revision is None or told.revision < claimed.token)
-        for told in task.completes
-        if told.taken is not False
+        outcome.interval.invoked < claim.interval.completed
+        and (outcome.revision is None or outcome.revision < claim.token)
+        for outcome in task.completions
+        if outcome.accepted is not False
     )
 
 
-def leases_last(records: Records) -> Wrong | None:
+def check_lease_expiry(records: Records) -> Violation | None:
     """Check that a task is claimed again only after its lease, or its node's lease, has expired.
 
     The later claim took effect at its expiry time minus its lease duration (``until - lease``), on
@@ -70,9 +72,11 @@ def leases_last(records: Records) -> Wrong | None:
     for id_, task in records.tasks.items():
         claims = sorted(task.claims, key=lambda each: each.token)
         for first, later in pairwise(claims):
-            if later.until is None or _until(task, first, later) <= _time(later):
+            if later.until is None or _earliest_expiry(task, first, later) <= _claim_time(later):
                 continue
-            if first.node not in records.unsteady and not _let_go(records, task, first, later):
+            if first.node not in records.draining_nodes and not _may_be_released(
+                records, task, first, later
+            ):
                 reason = (
                     f"{id_!r} was claimed again before the lease of token {first.token} expired"
                 )
@@ -80,136 +84,147 @@ def leases_last(records: Records) -> Wrong | None:
     return None
 
 
-def _until(task: Task, first: Claimed, later: Claimed) -> int:
+def _earliest_expiry(task: Task, first: Claim, later: Claim) -> int:
     """Return the earliest possible expiry time of a claim's lease, or 0 if it is unknown.
 
     The last extension determines the expiry. Among concurrent extensions, any may be the last.
     """
-    holds = [told for told in task.holds if told.token == first.token and told.taken is not False]
-    sure = [told for told in holds if told.interval.answered < later.interval.invoked]
-    last = max((told.interval.invoked for told in sure), default=-1)
-    ends = [told.until for told in sure if told.interval.answered > last]
-    ends += [told.until for told in holds if told not in sure]
-    if not sure:
+    extensions = [
+        outcome
+        for outcome in task.extensions
+        if outcome.token == first.token and outcome.accepted is not False
+    ]
+    confirmed = [
+        outcome for outcome in extensions if outcome.interval.completed < later.interval.invoked
+    ]
+    last = max((outcome.interval.invoked for outcome in confirmed), default=-1)
+    ends = [outcome.until for outcome in confirmed if outcome.interval.completed > last]
+    ends += [outcome.until for outcome in extensions if outcome not in confirmed]
+    if not confirmed:
         ends.append(first.until)
     return min(end or 0 for end in ends)
 
 
-def _time(claimed: Claimed) -> int:
+def _claim_time(claim: Claim) -> int:
     """Return the time of a claim on the replicated clock."""
-    assert claimed.until is not None
-    return claimed.until - claimed.lease
+    assert claim.until is not None
+    return claim.until - claim.lease
 
 
-def _let_go(records: Records, task: Task, first: Claimed, later: Claimed) -> bool:
+def _may_be_released(records: Records, task: Task, first: Claim, later: Claim) -> bool:
     """Return whether something other than lease expiry may have released the first claim."""
-    by_hand = [told.interval for told in task.fails if told.taken is not False]
-    by_hand += [told.interval for told in (*task.cancels, *task.retries) if told.taken is not False]
+    releases = [outcome.interval for outcome in task.failures if outcome.accepted is not False]
+    releases += [
+        outcome.interval
+        for outcome in (*task.cancels, *task.retries)
+        if outcome.accepted is not False
+    ]
     until = -1  # lower bound on the expiry of the node's registration
     for each in records.registrations:
-        if each.node != first.node or each.interval.invoked > later.interval.answered:
+        if each.node != first.node or each.interval.invoked > later.interval.completed:
             continue
         if each.registration == first.registration:
-            known = each.interval.answered < later.interval.invoked and each.until is not None
+            known = each.interval.completed < later.interval.invoked and each.until is not None
             until = max(until, each.until or 0) if known else until
-        elif not each.renews:
-            by_hand.append(each.interval)
-    by_hand = [
+        elif not each.is_renewal:
+            releases.append(each.interval)
+    releases = [
         interval
-        for interval in by_hand
-        if interval.answered > first.interval.invoked and interval.invoked < later.interval.answered
+        for interval in releases
+        if interval.completed > first.interval.invoked
+        and interval.invoked < later.interval.completed
     ]
-    return bool(by_hand) or until <= _time(later)
+    return bool(releases) or until <= _claim_time(later)
 
 
-def claims_fit(records: Records) -> Wrong | None:
+def check_claim_constraints(records: Records) -> Violation | None:
     """Check that claims respect the recorded constraints: node, attempts, start and deadline."""
-    times = _Times(records)
+    times = _TimeBounds(records)
     for id_, task in records.tasks.items():
-        for asked in task.submits[:1]:
-            for claimed in task.claims:
-                text = _unfit(asked, claimed, times)
+        for submission in task.submissions[:1]:
+            for claim in task.claims:
+                text = _violated_constraint(submission, claim, times)
                 if text:
-                    return f"{id_!r} was claimed {text}", claimed.interval
+                    return f"{id_!r} was claimed {text}", claim.interval
     return None
 
 
-class _Times:
+class _TimeBounds:
     """Bounds on the replicated time of an operation, from the claims before and after it."""
 
     def __init__(self, records: Records) -> None:
         claims = {
-            claimed.interval: _time(claimed)
+            claim.interval: _claim_time(claim)
             for task in records.tasks.values()
-            for claimed in task.claims
-            if claimed.until is not None
+            for claim in task.claims
+            if claim.until is not None
         }
-        self._answered = sorted((interval.answered, time) for interval, time in claims.items())
+        self._completed = sorted((interval.completed, time) for interval, time in claims.items())
         self._invoked = sorted((interval.invoked, time) for interval, time in claims.items())
         # The replicated clock is monotonic, so it agrees with the real-time order.
-        self._earliest = list(accumulate((time for _, time in self._answered), max))
+        self._earliest = list(accumulate((time for _, time in self._completed), max))
         latest = accumulate((time for _, time in reversed(self._invoked)), min)
         self._latest = list(latest)[::-1]
 
     def earliest(self, interval: Interval) -> float:
         """Return a lower bound on the replicated time of an operation."""
-        before = bisect_left(self._answered, (interval.invoked, -inf))
+        before = bisect_left(self._completed, (interval.invoked, -inf))
         return self._earliest[before - 1] if before else -inf
 
     def latest(self, interval: Interval) -> float:
         """Return an upper bound on the replicated time of an operation."""
-        after = bisect_right(self._invoked, (interval.answered, inf))
+        after = bisect_right(self._invoked, (interval.completed, inf))
         return self._latest[after] if after < len(self._latest) else inf
 
 
-def _unfit(asked: Submitted, claimed: Claimed, times: _Times) -> str:
-    if asked.node is not None and claimed.node != asked.node:
-        return f"for node {claimed.node}, which cannot run it"
-    if asked.attempts is not None and claimed.attempt > asked.attempts:
-        return f"{claimed.attempt} times, but the limit is {asked.attempts}"
-    if claimed.until is None:
+def _violated_constraint(submission: Submission, claim: Claim, times: _TimeBounds) -> str:
+    if submission.node is not None and claim.node != submission.node:
+        return f"for node {claim.node}, which cannot run it"
+    if submission.attempts is not None and claim.attempt > submission.attempts:
+        return f"{claim.attempt} times, but the limit is {submission.attempts}"
+    if claim.until is None:
         return ""
-    begin: float = asked.not_before
-    deadline: float = asked.deadline or inf
-    if asked.not_before_in:
-        begin = max(begin, times.earliest(asked.interval) + asked.not_before_in)
-    if asked.deadline_in:
-        deadline = min(deadline, times.latest(asked.interval) + asked.deadline_in)
-    if _time(claimed) < begin:
+    begin: float = submission.not_before
+    deadline: float = submission.deadline or inf
+    if submission.not_before_in:
+        begin = max(begin, times.earliest(submission.interval) + submission.not_before_in)
+    if submission.deadline_in:
+        deadline = min(deadline, times.latest(submission.interval) + submission.deadline_in)
+    if _claim_time(claim) < begin:
         return "before its start time"
-    return "after its deadline" if deadline <= _time(claimed) else ""
+    return "after its deadline" if deadline <= _claim_time(claim) else ""
 
 
-def registrations_fence(records: Records) -> Wrong | None:
+def check_registration_fencing(records: Records) -> Violation | None:
     """Check that a superseded node registration can neither claim nor keep tasks."""
     known: dict[str, list[tuple[int, float]]] = {}  # by node: (registration, response position)
     for each in records.registrations:
-        if each.registration is not None and not each.renews:
-            known.setdefault(each.node, []).append((each.registration, each.interval.answered))
+        if each.registration is not None and not each.is_renewal:
+            known.setdefault(each.node, []).append((each.registration, each.interval.completed))
     for node in known.values():
         node.sort()
     for id_, task in records.tasks.items():
-        for claimed in task.claims:
-            node = known.get(claimed.node, [])
-            at = bisect_right(node, (claimed.registration, inf))
+        for claim in task.claims:
+            node = known.get(claim.node, [])
+            at = bisect_right(node, (claim.registration, inf))
             if at == len(node):
                 continue
-            later, answered = node[at]
-            if claimed.token > later:
-                return f"{id_!r} was claimed with a superseded registration", claimed.interval
-            for told in (*task.holds, *task.completes, *task.fails):
-                first = told.revision is not None and told.revision > later
-                outlived = told.token == claimed.token and told.taken
-                outlived = outlived and (first or told.interval.invoked > answered)
-                if outlived and not _repeats(task, told):
-                    text = f"{id_!r}: token {told.token} outlived its node's registration"
-                    return text, told.interval
+            later, completed = node[at]
+            if claim.token > later:
+                return f"{id_!r} was claimed with a superseded registration", claim.interval
+            for outcome in (*task.extensions, *task.completions, *task.failures):
+                first = outcome.revision is not None and outcome.revision > later
+                outlived = outcome.token == claim.token and outcome.accepted
+                outlived = outlived and (first or outcome.interval.invoked > completed)
+                if outlived and not _may_be_duplicate(task, outcome):
+                    text = f"{id_!r}: token {outcome.token} outlived its node's registration"
+                    return text, outcome.interval
     return None
 
 
-def _repeats(task: Task, told: Told) -> bool:
+def _may_be_duplicate(task: Task, outcome: TaskOutcome) -> bool:
     """Return whether a completion may repeat an earlier one, and so is accepted at any time."""
-    return told in task.completes and any(
-        each.interval.invoked < told.interval.invoked and each.taken is not False
-        for each in task.completes
+    return outcome in task.completions and any(
+        each.interval.invoked < outcome.interval.invoked and each.accepted is not False
+        for each in task.completions
     )

@@ -20,11 +20,11 @@ from math import inf
 from typing import Any, NamedTuple
 
 from jepsen_like.checkers.models import IMPOSSIBLE, Action, BadOperation, Kind
-from jepsen_like.checkers.task_records import UNTOLD, Interval, Records, Task, Told
+from jepsen_like.checkers.task_records import RESULT_OMITTED, Interval, Records, Task, TaskOutcome
 from jepsen_like.checkers.values import key_of
 from jepsen_like.history import Entry
 
-ABSENT, OPEN, HELD, OVER = "absent", "open", "held", "over"
+ABSENT, OPEN, HELD, EXPIRED = "absent", "open", "held", "over"
 DONE, DEAD, CANCELLED = "done", "dead", "cancelled"
 
 PHASE_OF = {
@@ -38,7 +38,7 @@ PHASE_OF = {
 }
 """Maps each task state that a query returns to a phase of the model."""
 
-ALIVE = (OPEN, HELD, OVER)
+ALIVE = (OPEN, HELD, EXPIRED)
 
 
 class Phase(NamedTuple):
@@ -62,8 +62,8 @@ class Phase(NamedTuple):
     retried: bool = False
 
 
-class SingleTask:
-    """The model of one task, initially absent. ``single_tasks`` generates its operations."""
+class TaskModel:
+    """The model of one task, initially absent. ``project_tasks`` generates its operations."""
 
     name = "task"
     initial = Phase()
@@ -97,15 +97,15 @@ def _claim(token: int, attempt: int) -> Action:
     return Action(step)
 
 
-def _hold(token: int) -> Action:
-    return Action(lambda task: task if _holds(task, token) else IMPOSSIBLE, Kind.READ)
+def _extend(token: int) -> Action:
+    return Action(lambda task: task if _is_held_by(task, token) else IMPOSSIBLE, Kind.READ)
 
 
-def _lose(token: int) -> Action:
+def _reject_token(token: int) -> Action:
     """Return the action for a rejected token, which can never become valid again."""
 
     def step(task: Phase) -> Any:
-        return task._replace(name=OVER) if _holds(task, token) else task
+        return task._replace(name=EXPIRED) if _is_held_by(task, token) else task
 
     return Action(step)
 
@@ -114,29 +114,29 @@ def _complete(token: int, result: Any) -> Action:
     value = key_of(result)
 
     def step(task: Phase) -> Any:
-        if _holds(task, token):
+        if _is_held_by(task, token):
             return Phase(DONE, token, task.attempt, value)
         return task if task.name == DONE and task[1::2] == (token, value) else IMPOSSIBLE
 
     return Action(step)
 
 
-def _refuse(token: int, result: Any) -> Action:
+def _reject_completion(token: int, result: Any) -> Action:
     """Return the action for a rejected completion. Repeats of an accepted one are not rejected."""
     value = key_of(result)
-    lose = _lose(token).step
+    reject_token = _reject_token(token).step
 
     def step(task: Phase) -> Any:
         if task.name == DONE and task[1::2] == (token, value):
             return IMPOSSIBLE
-        return lose(task)
+        return reject_token(task)
 
     return Action(step)
 
 
 def _fail(token: int) -> Action:
     def step(task: Phase) -> Any:
-        return task._replace(name=OPEN) if _holds(task, token) else IMPOSSIBLE
+        return task._replace(name=OPEN) if _is_held_by(task, token) else IMPOSSIBLE
 
     return Action(step)
 
@@ -164,32 +164,32 @@ def _show(state: str | None, token: int, attempt: int, *result: Any) -> Action:
     def step(task: Phase) -> Any:
         if token > task.token and attempt > task.attempt and task.name not in (ABSENT, DONE):
             # Assume that a claim with an unknown outcome took the task before it finished.
-            held = HELD if task.name in ALIVE else task.name
-            task = Phase(held, token, attempt)
+            phase = HELD if task.name in ALIVE else task.name
+            task = Phase(phase, token, attempt)
         elif task.retried:
             task = Phase(task.name, max(token, task.token))
         if (token, attempt) != (task.token, task.attempt):
             return IMPOSSIBLE
-        if name == task.name or (name == HELD and task.name == OVER):
+        if name == task.name or (name == HELD and task.name == EXPIRED):
             return task if name != DONE or values in ((), (task.result,)) else IMPOSSIBLE
-        may_become = name == OPEN and task.name in (HELD, OVER)
+        may_reopen = name == OPEN and task.name in (HELD, EXPIRED)
         may_die = name == DEAD and task.name in ALIVE
-        return task._replace(name=name) if may_become or may_die else IMPOSSIBLE
+        return task._replace(name=name) if may_reopen or may_die else IMPOSSIBLE
 
     return Action(step)
 
 
-def _holds(task: Phase, token: int) -> bool:
+def _is_held_by(task: Phase, token: int) -> bool:
     return task.name == HELD and task.token == token
 
 
 _ACTIONS: dict[str, Callable[..., Action]] = {
     "submit": _submit,
     "claim": _claim,
-    "hold": _hold,
-    "lose": _lose,
+    "hold": _extend,
+    "lose": _reject_token,
     "complete": _complete,
-    "refuse": _refuse,
+    "refuse": _reject_completion,
     "fail": _fail,
     "cancel": _cancel,
     "retry": _retry,
@@ -200,7 +200,7 @@ _ACTIONS: dict[str, Callable[..., Action]] = {
 # --- per-task histories ---------------------------------------------------------------------------
 
 
-class SingleTasks(NamedTuple):
+class TaskProjection(NamedTuple):
     """A history projected onto individual tasks.
 
     Attributes:
@@ -212,7 +212,7 @@ class SingleTasks(NamedTuple):
     origins: list[int]
 
 
-def single_tasks(records: Records) -> SingleTasks:
+def project_tasks(records: Records) -> TaskProjection:
     """Project a history onto each task, omitting operations irrelevant to its state."""
     found = [
         (interval, id_, f, argument)
@@ -222,38 +222,40 @@ def single_tasks(records: Records) -> SingleTasks:
     ends: list[tuple[float, int, Entry]] = []
     for process, (interval, id_, f, argument) in enumerate(found):
         ends.append((interval.invoked, process, Entry(process, "invoke", f, id_, argument, 0)))
-        if interval.answered != inf:
-            ends.append((interval.answered, process, Entry(process, "ok", f, id_, None, 0)))
+        if interval.completed != inf:
+            ends.append((interval.completed, process, Entry(process, "ok", f, id_, None, 0)))
     ends.sort(key=lambda end: end[0])
-    return SingleTasks([end[2] for end in ends], [int(end[0]) for end in ends])
+    return TaskProjection([end[2] for end in ends], [int(end[0]) for end in ends])
 
 
 def _operations(task: Task) -> Iterator[tuple[Interval, str, list[Any]]]:
-    for submitted in task.submits:
-        yield submitted.interval, "submit", []
-    for claimed in task.claims:
-        yield claimed.interval, "claim", [claimed.token, claimed.attempt]
-    nodes = {claimed.token: claimed.node for claimed in task.claims}
-    for told in task.holds:
+    for submission in task.submissions:
+        yield submission.interval, "submit", []
+    for claim in task.claims:
+        yield claim.interval, "claim", [claim.token, claim.attempt]
+    nodes = {claim.token: claim.node for claim in task.claims}
+    for outcome in task.extensions:
         # A rejected extension from a different node implies nothing about the holder.
-        if told.taken or (told.taken is False and nodes.get(told.token) == told.node):
-            yield told.interval, "hold" if told.taken else "lose", [told.token]
-    for told in task.completes:
+        if outcome.accepted or (
+            outcome.accepted is False and nodes.get(outcome.token) == outcome.node
+        ):
+            yield outcome.interval, "hold" if outcome.accepted else "lose", [outcome.token]
+    for outcome in task.completions:
         yield (
-            told.interval,
-            "refuse" if told.taken is False else "complete",
-            [told.token, told.result],
+            outcome.interval,
+            "refuse" if outcome.accepted is False else "complete",
+            [outcome.token, outcome.result],
         )
-    for told in task.fails:
-        yield told.interval, "lose" if told.taken is False else "fail", [told.token]
+    for outcome in task.failures:
+        yield outcome.interval, "lose" if outcome.accepted is False else "fail", [outcome.token]
     yield from _changes(task.cancels, "cancel")
     yield from _changes(task.retries, "retry")
-    for shown in task.shows:
-        result = () if shown.result is UNTOLD else (shown.result,)
-        yield shown.interval, "show", [shown.state, shown.token, shown.attempt, *result]
+    for read in task.reads:
+        result = () if read.result is RESULT_OMITTED else (read.result,)
+        yield read.interval, "show", [read.state, read.token, read.attempt, *result]
 
 
-def _changes(changes: list[Told], f: str) -> Iterator[tuple[Interval, str, list[Any]]]:
-    for told in changes:
-        if told.taken is not False:
-            yield told.interval, f, []
+def _changes(changes: list[TaskOutcome], f: str) -> Iterator[tuple[Interval, str, list[Any]]]:
+    for outcome in changes:
+        if outcome.accepted is not False:
+            yield outcome.interval, f, []

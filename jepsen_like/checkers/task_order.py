@@ -20,44 +20,47 @@ from heapq import heappop, heappush
 from math import inf
 from typing import NamedTuple
 
-from jepsen_like.checkers.task_records import Claimed, Interval, Records, Submitted, Task
+from jepsen_like.checkers.task_records import Claim, Interval, Records, Submission, Task
 
 
-class _Place(NamedTuple):
+class _SortKey(NamedTuple):
     """The sort key of a task in a queue. The smallest is claimed first."""
 
     priority: int  # negated
     created: int
 
 
-class _Waiting(NamedTuple):
+class _QueuedTask(NamedTuple):
     """A queued task, and the token of the claim that removes it (infinite if there is none)."""
 
-    place: _Place
+    sort_key: _SortKey
     id: str
-    taken: float
+    claim_token: float
 
 
 class _Queue:
     """The queue of one node registration, replayed in revision order."""
 
     def __init__(self) -> None:
-        self.comes: list[_Waiting] = []  # sorted by creation before the replay
-        self.goes: list[tuple[int, str, _Place, Interval]] = []  # (token, ID, sort key, claim)
+        self.arrivals: list[_QueuedTask] = []  # sorted by creation before the replay
+        self.claims: list[tuple[int, str, _SortKey, Interval]] = []  # (token, ID, sort key, claim)
 
-    def first_passed_over(self) -> tuple[str, Interval] | None:
+    def find_skipped(self) -> tuple[str, Interval] | None:
         """Return the first claim that skipped a task ahead of it in the queue, or None."""
-        self.comes.sort(key=lambda waiting: waiting.place.created)
-        self.goes.sort()
-        queue: list[_Waiting] = []
-        come = 0
-        for token, id_, place, interval in self.goes:
-            while come < len(self.comes) and self.comes[come].place.created < token:
-                heappush(queue, self.comes[come])
-                come += 1
-            while queue and queue[0].taken < token:
+        self.arrivals.sort(key=lambda queued: queued.sort_key.created)
+        self.claims.sort()
+        queue: list[_QueuedTask] = []
+        next_arrival = 0
+        for token, id_, sort_key, interval in self.claims:
+            while (
+                next_arrival < len(self.arrivals)
+                and self.arrivals[next_arrival].sort_key.created < token
+            ):
+                heappush(queue, self.arrivals[next_arrival])
+                next_arrival += 1
+            while queue and queue[0].claim_token < token:
                 heappop(queue)
-            if queue and queue[0].place < place and queue[0].id != id_:
+            if queue and queue[0].sort_key < sort_key and queue[0].id != id_:
                 return (
                     f"{id_!r} was claimed before {queue[0].id!r}, which was ahead of it",
                     interval,
@@ -65,51 +68,51 @@ class _Queue:
         return None
 
 
-def out_of_order(records: Records) -> tuple[str, Interval] | None:
+def check_claim_order(records: Records) -> tuple[str, Interval] | None:
     """Return a violation of the claim order, or None."""
     queues: dict[tuple[str, int], _Queue] = {}
     registrations: dict[str, list[int]] = {}
     for task in records.tasks.values():
-        for claimed in task.claims:
-            queues.setdefault((claimed.node, claimed.registration), _Queue())
+        for claim in task.claims:
+            queues.setdefault((claim.node, claim.registration), _Queue())
     for node, registration in sorted(queues):
         registrations.setdefault(node, []).append(registration)
     for id_, task in records.tasks.items():
-        asked = _asked(task)
-        if asked is None or asked.created is None:
+        submission = _creating_submission(task)
+        if submission is None or submission.created is None:
             continue
-        place = _Place(-asked.priority, asked.created)
-        for claimed in task.claims:
-            queue = queues[claimed.node, claimed.registration]
-            queue.goes.append((claimed.token, id_, place, claimed.interval))
-        first = _leaves(task, records)
-        if first is None or asked.node is None or asked.node in records.unsteady:
+        sort_key = _SortKey(-submission.priority, submission.created)
+        for claim in task.claims:
+            queue = queues[claim.node, claim.registration]
+            queue.claims.append((claim.token, id_, sort_key, claim.interval))
+        first = _first_claim_token(task, records)
+        if first is None or submission.node is None or submission.node in records.draining_nodes:
             continue
-        known = registrations.get(asked.node, [])
-        at = bisect_left(known, asked.created) - 1
+        known = registrations.get(submission.node, [])
+        at = bisect_left(known, submission.created) - 1
         if at >= 0:
-            queue = queues[asked.node, known[at]]
-            queue.comes.append(_Waiting(place, id_, first))
+            queue = queues[submission.node, known[at]]
+            queue.arrivals.append(_QueuedTask(sort_key, id_, first))
     for _, queue in sorted(queues.items()):
-        wrong = queue.first_passed_over()
-        if wrong is not None:
-            return wrong
+        violation = queue.find_skipped()
+        if violation is not None:
+            return violation
     return None
 
 
-def _asked(task: Task) -> Submitted | None:
+def _creating_submission(task: Task) -> Submission | None:
     """Return the submission that created the task, if it is known."""
-    return next((each for each in task.submits if each.created is not None), None)
+    return next((each for each in task.submissions if each.created is not None), None)
 
 
-def _leaves(task: Task, records: Records) -> float | None:
+def _first_claim_token(task: Task, records: Records) -> float | None:
     """Return the token of the task's first claim, or None if the order rule does not apply."""
     if task.cancels or task.retries:
         return None
-    for each in task.submits:
+    for each in task.submissions:
         if each.after or each.not_before or each.deadline or each.not_before_in or each.deadline_in:
             return None
-    first: Claimed | None = min(task.claims, key=lambda claimed: claimed.token, default=None)
+    first: Claim | None = min(task.claims, key=lambda claim: claim.token, default=None)
     if first is None:
-        return None if records.lost_claims else inf
+        return None if records.unknown_claims else inf
     return first.token if first.attempt == 1 else None

@@ -52,23 +52,23 @@ class Interval(NamedTuple):
 
     Attributes:
         invoked: The position of the invocation.
-        answered: The position of the response, or infinity if the outcome is unknown.
+        completed: The position of the response, or infinity if the outcome is unknown.
     """
 
     invoked: int
-    answered: float
+    completed: float
 
 
-Wrong = tuple[str, Interval]
+Violation = tuple[str, Interval]
 """A violation: its description, and the interval of the offending operation."""
 
 
-class Submitted(NamedTuple):
+class Submission(NamedTuple):
     """One task of a submission.
 
     Attributes:
         interval: The interval of the submission.
-        place: The zero-based index of the task in the submission.
+        position: The zero-based index of the task in the submission.
         priority: The priority. Higher values are claimed first.
         after: The IDs of the tasks that must be done first.
         node: The only node that can run the task, or None if several can.
@@ -81,7 +81,7 @@ class Submitted(NamedTuple):
     """
 
     interval: Interval
-    place: int
+    position: int
     priority: int
     after: tuple[str, ...]
     node: str | None
@@ -93,7 +93,7 @@ class Submitted(NamedTuple):
     deadline_in: int = 0
 
 
-class Claimed(NamedTuple):
+class Claim(NamedTuple):
     """One task returned by a claim.
 
     Attributes:
@@ -115,13 +115,13 @@ class Claimed(NamedTuple):
     until: int | None
 
 
-class Told(NamedTuple):
+class TaskOutcome(NamedTuple):
     """The outcome of an extension, completion, failure, cancellation or retry of a task.
 
     Attributes:
         interval: The interval of the operation.
         token: The fencing token that the operation presented, or 0 if it needs none.
-        taken: Whether the operation was accepted, or None if the outcome is unknown.
+        accepted: Whether the operation was accepted, or None if the outcome is unknown.
         result: For a completion, the task's result.
         until: For an extension, the new expiry time, if it was recorded.
         revision: The revision of the change, if it was recorded.
@@ -130,18 +130,18 @@ class Told(NamedTuple):
 
     interval: Interval
     token: int
-    taken: bool | None
+    accepted: bool | None
     result: Any = None
     until: int | None = None
     revision: int | None = None
     node: str | None = None
 
 
-UNTOLD: Final = ("untold",)
+RESULT_OMITTED: Final = ("untold",)
 """A placeholder for the result of a task in a list query, which does not return results."""
 
 
-class Shown(NamedTuple):
+class TaskRead(NamedTuple):
     """A task as returned by a query. ``state`` is None if the task did not exist."""
 
     interval: Interval
@@ -157,7 +157,7 @@ class Page(NamedTuple):
 
     The page contains every task created at a revision r with ``after`` < r <= ``through``. A
     ``through`` of None means no upper limit. ``revision`` is the revision of the read. The tasks
-    also appear in ``Task.shows``.
+    also appear in ``Task.reads``.
     """
 
     interval: Interval
@@ -167,7 +167,7 @@ class Page(NamedTuple):
     revision: int | None
 
 
-class Registered(NamedTuple):
+class Registration(NamedTuple):
     """A node's registration, or a report that renews one.
 
     Attributes:
@@ -175,14 +175,14 @@ class Registered(NamedTuple):
         node: The node name.
         registration: The registration token, or None if the outcome is unknown.
         until: The expiry time, if it was recorded.
-        renews: Whether the operation renews an existing registration.
+        is_renewal: Whether the operation renews an existing registration.
     """
 
     interval: Interval
     node: str
     registration: int | None
     until: int | None
-    renews: bool
+    is_renewal: bool
 
 
 class Delivery(NamedTuple):
@@ -200,17 +200,26 @@ class Delivery(NamedTuple):
 class Task:
     """All records of one task. Each list is in completion order."""
 
-    __slots__ = ("cancels", "claims", "completes", "fails", "holds", "retries", "shows", "submits")
+    __slots__ = (
+        "cancels",
+        "claims",
+        "completions",
+        "extensions",
+        "failures",
+        "reads",
+        "retries",
+        "submissions",
+    )
 
     def __init__(self) -> None:
-        self.submits: list[Submitted] = []
-        self.claims: list[Claimed] = []
-        self.holds: list[Told] = []  # extensions
-        self.completes: list[Told] = []
-        self.fails: list[Told] = []
-        self.cancels: list[Told] = []
-        self.retries: list[Told] = []
-        self.shows: list[Shown] = []
+        self.submissions: list[Submission] = []
+        self.claims: list[Claim] = []
+        self.extensions: list[TaskOutcome] = []  # extensions
+        self.completions: list[TaskOutcome] = []
+        self.failures: list[TaskOutcome] = []
+        self.cancels: list[TaskOutcome] = []
+        self.retries: list[TaskOutcome] = []
+        self.reads: list[TaskRead] = []
 
 
 class Records:
@@ -219,11 +228,12 @@ class Records:
     Attributes:
         tasks: The tasks by ID, in order of first appearance.
         registrations: The node registrations and reports.
-        unsteady: The nodes for which ``drain`` or ``leave`` was invoked, even if it was rejected.
+        draining_nodes: The nodes for which ``drain`` or ``leave`` was invoked, even if it was
+            rejected.
         pages: The responses to list queries.
         deliveries: The responses to watches.
-        lost_claims: The claims with an unknown outcome.
-        answered: The number of operations that ended with ``ok``.
+        unknown_claims: The claims with an unknown outcome.
+        completed: The number of operations that ended with ``ok``.
 
     Args:
         history: The entries, in real-time order.
@@ -234,33 +244,33 @@ class Records:
 
     def __init__(self, history: Sequence[Entry]) -> None:
         self.tasks: dict[str, Task] = {}
-        self.registrations: list[Registered] = []
-        self.unsteady: set[str] = set()
+        self.registrations: list[Registration] = []
+        self.draining_nodes: set[str] = set()
         self.pages: list[Page] = []
         self.deliveries: list[Delivery] = []
-        self.lost_claims: list[Interval] = []
-        self.answered = 0
-        opened: dict[int | str, tuple[int, Entry]] = {}
+        self.unknown_claims: list[Interval] = []
+        self.completed = 0
+        pending: dict[int | str, tuple[int, Entry]] = {}
         for position, entry in enumerate(history):
             if entry.process == NEMESIS:
                 continue
             if entry.type == "invoke":
-                if entry.process in opened:
+                if entry.process in pending:
                     raise HistoryError(f"process {entry.process} invokes twice", position)
-                opened[entry.process] = (position, entry)
+                pending[entry.process] = (position, entry)
                 continue
-            begin = opened.pop(entry.process, None)
-            if begin is None:
+            invocation = pending.pop(entry.process, None)
+            if invocation is None:
                 raise HistoryError(
                     f"{entry.type} of process {entry.process} without invoke", position
                 )
             if entry.type == "ok":
-                self.answered += 1
-                self._read(Interval(begin[0], position), begin[1], entry.value)
+                self.completed += 1
+                self._read(Interval(invocation[0], position), invocation[1], entry.value)
             elif entry.type == "info":
-                self._read(Interval(begin[0], inf), begin[1], None)
-        for begin in opened.values():
-            self._read(Interval(begin[0], inf), begin[1], None)
+                self._read(Interval(invocation[0], inf), invocation[1], None)
+        for invocation in pending.values():
+            self._read(Interval(invocation[0], inf), invocation[1], None)
 
     def task(self, id_: str) -> Task:
         """Return the records of a task, creating them if necessary."""
@@ -271,15 +281,16 @@ class Records:
             found = self.tasks[id_] = Task()
         return found
 
-    def _read(self, interval: Interval, asked: Entry, answer: Mapping[str, Any] | None) -> None:
-        read = _READERS.get(asked.f)
+    def _read(self, interval: Interval, request: Entry, answer: Mapping[str, Any] | None) -> None:
+        read = _READERS.get(request.f)
         try:
             if read is None:
-                raise ValueError(f"unknown operation {asked.f!r}")
-            read(self, interval, asked.value, answer)
+                raise ValueError(f"unknown operation {request.f!r}")
+            read(self, interval, request.value, answer)
         except (KeyError, TypeError, ValueError, AttributeError) as error:
             text = (
-                f"invalid {asked.f} with argument {asked.value!r} and result {answer!r}: {error!r}"
+                f"invalid {request.f} with argument {request.value!r} and result"
+                f" {answer!r}: {error!r}"
             )
             raise HistoryError(text, interval.invoked) from None
 
@@ -290,37 +301,37 @@ Argument = Mapping[str, Any]
 Answer = Mapping[str, Any] | None
 
 
-def _taken(answer: Answer) -> bool | None:
+def _was_accepted(answer: Answer) -> bool | None:
     return None if answer is None else "refused" not in answer
 
 
-def _register(records: Records, interval: Interval, asked: Argument, answer: Answer) -> None:
-    taken = _taken(answer)
-    if taken is False:
+def _register(records: Records, interval: Interval, request: Argument, answer: Answer) -> None:
+    accepted = _was_accepted(answer)
+    if accepted is False:
         return
     token, until = (None, None) if answer is None else (answer["registration"], answer.get("until"))
-    renews = bool(asked.get("registration"))
-    records.registrations.append(Registered(interval, asked["node"], token, until, renews))
+    is_renewal = bool(request.get("registration"))
+    records.registrations.append(Registration(interval, request["node"], token, until, is_renewal))
 
 
-def _report(records: Records, interval: Interval, asked: Argument, answer: Answer) -> None:
+def _report(records: Records, interval: Interval, request: Argument, answer: Answer) -> None:
     if answer is not None and "refused" not in answer:
-        told = (asked["node"], asked["registration"], answer.get("until"))
-        records.registrations.append(Registered(interval, *told, renews=True))
+        fields = (request["node"], request["registration"], answer.get("until"))
+        records.registrations.append(Registration(interval, *fields, is_renewal=True))
 
 
-def _unsettle(records: Records, _interval: Interval, asked: Argument, _answer: Answer) -> None:
-    records.unsteady.add(asked["node"])
+def _drain(records: Records, _interval: Interval, request: Argument, _answer: Answer) -> None:
+    records.draining_nodes.add(request["node"])
 
 
-def _submit(records: Records, interval: Interval, asked: Argument, answer: Answer) -> None:
-    if _taken(answer) is False:
+def _submit(records: Records, interval: Interval, request: Argument, answer: Answer) -> None:
+    if _was_accepted(answer) is False:
         return
     created = {} if answer is None else answer.get("created", {})
-    for place, each in enumerate(asked["tasks"]):
-        task = Submitted(
+    for position, each in enumerate(request["tasks"]):
+        task = Submission(
             interval=interval,
-            place=place,
+            position=position,
             priority=each.get("priority", 0),
             after=tuple(each.get("after", ())),
             node=each.get("node"),
@@ -331,87 +342,91 @@ def _submit(records: Records, interval: Interval, asked: Argument, answer: Answe
             not_before_in=each.get("not_before_in", 0),
             deadline_in=each.get("deadline_in", 0),
         )
-        records.task(each["id"]).submits.append(task)
+        records.task(each["id"]).submissions.append(task)
 
 
-def _claim(records: Records, interval: Interval, asked: Argument, answer: Answer) -> None:
+def _claim(records: Records, interval: Interval, request: Argument, answer: Answer) -> None:
     if answer is None:
-        records.lost_claims.append(interval)
+        records.unknown_claims.append(interval)
     elif "refused" not in answer:
-        common = (asked["node"], asked["registration"], asked["lease"])
+        common = (request["node"], request["registration"], request["lease"])
         for id_, token, attempt, *until in answer["claims"]:
-            claimed = Claimed(interval, token, attempt, *common, *(until or [None]))
-            records.task(id_).claims.append(claimed)
+            claim = Claim(interval, token, attempt, *common, *(until or [None]))
+            records.task(id_).claims.append(claim)
 
 
-def _extend(records: Records, interval: Interval, asked: Argument, answer: Answer) -> None:
+def _extend(records: Records, interval: Interval, request: Argument, answer: Answer) -> None:
     if answer is None:
-        for id_, token in asked["claims"]:
-            records.task(id_).holds.append(Told(interval, token, None, node=asked["node"]))
+        for id_, token in request["claims"]:
+            records.task(id_).extensions.append(
+                TaskOutcome(interval, token, None, node=request["node"])
+            )
     if answer is None or "refused" in answer:
         return
     kept, lost, until = answer["kept"], answer["lost"], answer.get("until")
-    for id_, token in asked["claims"]:
+    for id_, token in request["claims"]:
         if id_ not in kept and id_ not in lost:
             raise ValueError(f"{id_!r} is in neither kept nor lost")
-        held = Told(interval, token, id_ in kept, until=until, node=asked["node"])
-        records.task(id_).holds.append(held)
+        extension = TaskOutcome(interval, token, id_ in kept, until=until, node=request["node"])
+        records.task(id_).extensions.append(extension)
 
 
-def _complete(records: Records, interval: Interval, asked: Argument, answer: Answer) -> None:
-    told = Told(interval, asked["token"], _taken(answer), asked["result"])
-    records.task(asked["id"]).completes.append(_dated(told, answer))
+def _complete(records: Records, interval: Interval, request: Argument, answer: Answer) -> None:
+    outcome = TaskOutcome(interval, request["token"], _was_accepted(answer), request["result"])
+    records.task(request["id"]).completions.append(_with_revision(outcome, answer))
 
 
-def _fail(records: Records, interval: Interval, asked: Argument, answer: Answer) -> None:
-    told = Told(interval, asked["token"], _taken(answer))
-    records.task(asked["id"]).fails.append(_dated(told, answer))
+def _fail(records: Records, interval: Interval, request: Argument, answer: Answer) -> None:
+    outcome = TaskOutcome(interval, request["token"], _was_accepted(answer))
+    records.task(request["id"]).failures.append(_with_revision(outcome, answer))
 
 
-def _dated(told: Told, answer: Answer) -> Told:
-    return told if answer is None else told._replace(revision=answer.get("revision"))
+def _with_revision(outcome: TaskOutcome, answer: Answer) -> TaskOutcome:
+    return outcome if answer is None else outcome._replace(revision=answer.get("revision"))
 
 
-def _cancel(records: Records, interval: Interval, asked: Argument, answer: Answer) -> None:
-    records.task(asked["id"]).cancels.append(Told(interval, 0, _taken(answer)))
+def _cancel(records: Records, interval: Interval, request: Argument, answer: Answer) -> None:
+    records.task(request["id"]).cancels.append(TaskOutcome(interval, 0, _was_accepted(answer)))
 
 
-def _retry(records: Records, interval: Interval, asked: Argument, answer: Answer) -> None:
-    records.task(asked["id"]).retries.append(Told(interval, 0, _taken(answer)))
+def _retry(records: Records, interval: Interval, request: Argument, answer: Answer) -> None:
+    records.task(request["id"]).retries.append(TaskOutcome(interval, 0, _was_accepted(answer)))
 
 
-def _show(records: Records, interval: Interval, asked: Argument, answer: Answer) -> None:
+def _show(records: Records, interval: Interval, request: Argument, answer: Answer) -> None:
     if answer is not None:
         state, token, attempt, result = answer["task"] or (None, 0, 0, None)
-        shown = Shown(interval, state, token, attempt, result, answer.get("revision"))
-        records.task(asked["id"]).shows.append(shown)
+        read = TaskRead(interval, state, token, attempt, result, answer.get("revision"))
+        records.task(request["id"]).reads.append(read)
 
 
-def _list(records: Records, interval: Interval, asked: Argument, answer: Answer) -> None:
+def _list(records: Records, interval: Interval, request: Argument, answer: Answer) -> None:
     if answer is None:
         return
     revision = answer.get("revision")
     for id_, _, state, token, attempt in answer["tasks"]:
-        records.task(id_).shows.append(Shown(interval, state, token, attempt, UNTOLD, revision))
+        records.task(id_).reads.append(
+            TaskRead(interval, state, token, attempt, RESULT_OMITTED, revision)
+        )
     ids = {id_: created for id_, created, *_ in answer["tasks"]}
-    records.pages.append(Page(interval, asked["after"], answer["next"], ids, revision))
+    records.pages.append(Page(interval, request["after"], answer["next"], ids, revision))
 
 
-def _watch(records: Records, interval: Interval, asked: Argument, answer: Answer) -> None:
+def _watch(records: Records, interval: Interval, request: Argument, answer: Answer) -> None:
     if answer is not None and "refused" not in answer:
         events = [(revision, id_, state, token) for revision, id_, state, token in answer["events"]]
-        records.deliveries.append(Delivery(interval, asked["from"], answer["through"], events))
+        records.deliveries.append(Delivery(interval, request["from"], answer["through"], events))
 
 
-def _pass_over(_records: Records, _interval: Interval, _asked: Argument, _answer: Answer) -> None:
+def _ignore(_records: Records, _interval: Interval, _request: Argument, _answer: Answer) -> None:
     pass
 
 
 _READERS = {
     "register": _register,
     "report": _report,
-    "leave": _unsettle,
-    "drain": _unsettle,
+    "leave": _drain,
+    "drain": _drain,
     "submit": _submit,
     "claim": _claim,
     "extend": _extend,
@@ -422,5 +437,5 @@ _READERS = {
     "show": _show,
     "list": _list,
     "watch": _watch,
-    "tick": _pass_over,
+    "tick": _ignore,
 }

@@ -10,102 +10,114 @@ from collections.abc import Iterator
 from itertools import pairwise
 from math import inf
 
-from jepsen_like.checkers.fast_paths import Ranked, out_of_rank
+from jepsen_like.checkers.fast_paths import RankedOperation, find_rank_inversion
 from jepsen_like.checkers.task_changes import OPEN, Change, changes
-from jepsen_like.checkers.task_records import UNTOLD, Interval, Records, Shown, Task, Wrong
+from jepsen_like.checkers.task_records import (
+    RESULT_OMITTED,
+    Interval,
+    Records,
+    Task,
+    TaskRead,
+    Violation,
+)
 
 
-def _made(records: Records) -> Iterator[tuple[int, Interval]]:
+def _created_revisions(records: Records) -> Iterator[tuple[int, Interval]]:
     """Yield (revision, interval) for each operation that is known to have created a revision."""
     for change in changes(records):
         yield change.revision, change.interval
     for each in records.registrations:
-        if each.registration is not None and not each.renews:
+        if each.registration is not None and not each.is_renewal:
             yield each.registration, each.interval
 
 
-def _reflected(records: Records) -> Iterator[tuple[int, Interval]]:
+def _observed_revisions(records: Records) -> Iterator[tuple[int, Interval]]:
     for page in records.pages:
         if page.revision is not None:
             yield page.revision, page.interval
     for task in records.tasks.values():
-        for shown in task.shows:
-            if shown.revision is not None and shown.result is not UNTOLD:
-                yield shown.revision, shown.interval
+        for read in task.reads:
+            if read.revision is not None and read.result is not RESULT_OMITTED:
+                yield read.revision, read.interval
 
 
-def counter_rises(records: Records) -> Wrong | None:
+def check_revision_order(records: Records) -> Violation | None:
     """Check that revisions are unique and increase in real-time order."""
-    made = sorted(_made(records))
-    for (revision, _), (other, interval) in pairwise(made):
+    created = sorted(_created_revisions(records))
+    for (revision, _), (other, interval) in pairwise(created):
         if revision == other:
             return f"token or revision {revision} was issued twice", interval
-    ranked = [Ranked(2 * revision, *interval) for revision, interval in made]
-    ranked += [Ranked(2 * revision + 1, *interval) for revision, interval in _reflected(records)]
-    late = out_of_rank(ranked)
-    if late is None:
+    ranked = [RankedOperation(2 * revision, *interval) for revision, interval in created]
+    ranked += [
+        RankedOperation(2 * revision + 1, *interval)
+        for revision, interval in _observed_revisions(records)
+    ]
+    inversion = find_rank_inversion(ranked)
+    if inversion is None:
         return None
-    reason = f"revision {int(late.rank) // 2} was returned before a lower one was requested"
-    return reason, Interval(late.invoked, late.answered)
+    reason = f"revision {int(inversion.rank) // 2} was returned before a lower one was requested"
+    return reason, Interval(inversion.invoked, inversion.completed)
 
 
-def tokens_known(records: Records) -> Wrong | None:
+def check_token_origin(records: Records) -> Violation | None:
     """Check that each accepted token came from a claim, possibly one with an unknown outcome."""
     for id_, task in records.tasks.items():
-        given = {claimed.token for claimed in task.claims}
-        used = [told for told in _accepted(task) if told[0] not in given]
+        issued = {claim.token for claim in task.claims}
+        used = [outcome for outcome in _accepted_tokens(task) if outcome[0] not in issued]
         for token, interval in used:
-            if not any(lost.invoked < interval.answered for lost in records.lost_claims):
+            if not any(lost.invoked < interval.completed for lost in records.unknown_claims):
                 return f"{id_!r} has token {token}, which no claim returned", interval
     return None
 
 
-def _accepted(task: Task) -> Iterator[tuple[int, Interval]]:
-    for told in (*task.holds, *task.completes, *task.fails):
-        if told.taken:
-            yield told.token, told.interval
-    for shown in task.shows:
-        if shown.token:
-            yield shown.token, shown.interval
+def _accepted_tokens(task: Task) -> Iterator[tuple[int, Interval]]:
+    for outcome in (*task.extensions, *task.completions, *task.failures):
+        if outcome.accepted:
+            yield outcome.token, outcome.interval
+    for read in task.reads:
+        if read.token:
+            yield read.token, read.interval
 
 
-def reads_reflect(records: Records) -> Wrong | None:
+def check_read_consistency(records: Records) -> Violation | None:
     """Check that a read at a revision reflects all changes up to it, and no later ones."""
     by_task: dict[str, list[Change]] = {}
     for change in changes(records):
         by_task.setdefault(change.id, []).append(change)
     for id_, known in by_task.items():
-        created = next((each.created for each in records.tasks[id_].submits if each.created), None)
+        created = next(
+            (each.created for each in records.tasks[id_].submissions if each.created), None
+        )
         if created is not None and known[0].revision < created:
             return f"{id_!r} was changed before it was created", known[0].interval
-        for shown in records.tasks[id_].shows:
-            if shown.revision is not None and _denied(known, created, shown, shown.revision):
-                text = f"{id_!r} cannot have been {shown.state} at revision {shown.revision}"
-                return text, shown.interval
+        for read in records.tasks[id_].reads:
+            if read.revision is not None and _contradicts(known, created, read, read.revision):
+                text = f"{id_!r} cannot have been {read.state} at revision {read.revision}"
+                return text, read.interval
     return None
 
 
-def _denied(known: list[Change], created: int | None, shown: Shown, revision: int) -> bool:
+def _contradicts(known: list[Change], created: int | None, read: TaskRead, revision: int) -> bool:
     """Return whether a read contradicts the known changes at its revision."""
     at = bisect_right(known, revision, key=lambda change: change.revision)
     tokens = [change.token for change in known[:at] if change.token is not None]
-    if not shown.token <= revision or shown.token < max(tokens, default=0):
+    if not read.token <= revision or read.token < max(tokens, default=0):
         return True
-    if created is not None and (shown.state is not None) != (created <= revision):
+    if created is not None and (read.state is not None) != (created <= revision):
         return True
-    if at and known[at - 1].revision == revision and shown.state not in known[at - 1].states:
+    if at and known[at - 1].revision == revision and read.state not in known[at - 1].states:
         return True
     done = next((change.revision for change in known if "done" in change.states), None)
-    return done is not None and (shown.state == "done") != (done <= revision)
+    return done is not None and (read.state == "done") != (done <= revision)
 
 
-def claims_whole(records: Records) -> Wrong | None:
+def check_claim_atomicity(records: Records) -> Violation | None:
     """Check that a claim of several tasks is atomic: no other operation sees part of it."""
     spans: dict[Interval, list[int]] = {}
     for task in records.tasks.values():
-        for claimed in task.claims:
-            spans.setdefault(claimed.interval, []).append(claimed.token)
-    known = sorted([*_made(records), *_reflected(records)])
+        for claim in task.claims:
+            spans.setdefault(claim.interval, []).append(claim.token)
+    known = sorted([*_created_revisions(records), *_observed_revisions(records)])
     for interval, tokens in spans.items():
         at = bisect_left(known, (min(tokens), Interval(-1, -1)))
         while at < len(known) and known[at][0] < max(tokens):
@@ -119,7 +131,7 @@ def claims_whole(records: Records) -> Wrong | None:
 # --- lists ----------------------------------------------------------------------------------------
 
 
-def lists_whole(records: Records) -> Wrong | None:
+def check_list_completeness(records: Records) -> Violation | None:
     """Check that list queries omit no task.
 
     A list must include every task that was acknowledged before the query started, or created at or
@@ -138,8 +150,8 @@ def lists_whole(records: Records) -> Wrong | None:
         for created, id_, interval in known[bisect_right(known, page.after, key=_revision) :]:
             if page.through is not None and created > page.through:
                 break
-            due = interval.answered < page.interval.invoked or created <= revision
-            if due and page.ids.get(id_) != created:
+            is_required = interval.completed < page.interval.invoked or created <= revision
+            if is_required and page.ids.get(id_) != created:
                 return f"a list omits {id_!r}, which was submitted", page.interval
     return None
 

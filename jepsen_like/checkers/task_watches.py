@@ -15,32 +15,36 @@ from jepsen_like.checkers.task_records import Delivery, Interval, Records
 Event = tuple[str | None, str | None, int]
 """A task's ID, state and token."""
 
-LEFT = {"dead": frozenset({"ready", "waiting", "blocked", "cancelled"})}
-LEFT["cancelled"] = LEFT["dead"] - {"cancelled"}
+NEXT_STATES = {"dead": frozenset({"ready", "waiting", "blocked", "cancelled"})}
+NEXT_STATES["cancelled"] = NEXT_STATES["dead"] - {"cancelled"}
 """The states that a dead or canceled task can change to. A retry revives it."""
 
-Wrong = tuple[str, Interval]
+Violation = tuple[str, Interval]
 
 
-def wrongly_watched(records: Records) -> Wrong | None:
+def check_task_watches(records: Records) -> Violation | None:
     """Return a violation of the watch rules, or None."""
-    story: dict[int, Event] = {}
+    events: dict[int, Event] = {}
     known = {change.revision: change for change in changes(records)}
     for delivery in records.deliveries:
-        wrong = _gap(delivery) or _tell(delivery, story) or _denied(delivery, known)
-        if wrong is not None:
-            return wrong, delivery.interval
-    told = _impossible(story)
-    if told is None:
+        violation = (
+            _find_gap(delivery)
+            or _merge_events(delivery, events)
+            or _find_contradiction(delivery, known)
+        )
+        if violation is not None:
+            return violation, delivery.interval
+    invalid = _find_invalid_transition(events)
+    if invalid is None:
         return None
-    revision, text = told
+    revision, text = invalid
     interval = next(
         each.interval for each in records.deliveries if each.after < revision <= each.through
     )
     return text, interval
 
 
-def _gap(delivery: Delivery) -> str | None:
+def _find_gap(delivery: Delivery) -> str | None:
     revisions = [event[0] for event in delivery.events]
     if revisions == list(range(delivery.after + 1, delivery.through + 1)):
         return None
@@ -50,15 +54,15 @@ def _gap(delivery: Delivery) -> str | None:
     return f"a watch of {delivery.after + 1} to {delivery.through} repeats or adds a revision"
 
 
-def _tell(delivery: Delivery, story: dict[int, Event]) -> str | None:
+def _merge_events(delivery: Delivery, events: dict[int, Event]) -> str | None:
     for revision, id_, state, token in delivery.events:
-        told = (id_, state, token)
-        if story.setdefault(revision, told) != told:
-            return f"watches delivered both {story[revision]} and {told} for revision {revision}"
+        event = (id_, state, token)
+        if events.setdefault(revision, event) != event:
+            return f"watches delivered both {events[revision]} and {event} for revision {revision}"
     return None
 
 
-def _denied(delivery: Delivery, known: Mapping[int, Change]) -> str | None:
+def _find_contradiction(delivery: Delivery, known: Mapping[int, Change]) -> str | None:
     for revision, id_, state, token in delivery.events:
         change = known.get(revision)
         if change is None:
@@ -69,35 +73,40 @@ def _denied(delivery: Delivery, known: Mapping[int, Change]) -> str | None:
     return None
 
 
-def _impossible(story: Mapping[int, Event]) -> tuple[int, str] | None:
+def _find_invalid_transition(events: Mapping[int, Event]) -> tuple[int, str] | None:
     """Return the first invalid state or token transition in the watch events, or None.
 
     Revisions that no watch covered may be missing. Such a gap is not a violation, but fewer checks
     apply to a transition that spans a gap.
     """
     last: dict[str, tuple[int, Event, int]] = {}
-    stretch = previous = 0  # consecutive revisions share a stretch number
-    for revision, event in sorted(story.items()):
-        stretch += revision != previous + 1
+    segment = previous = 0  # consecutive revisions share a stretch number
+    for revision, event in sorted(events.items()):
+        segment += revision != previous + 1
         previous = revision
         id_ = event[0]
         if id_ is None:
             continue
         before = last.get(id_)
-        last[id_] = (revision, event, stretch)
+        last[id_] = (revision, event, segment)
         if before is not None:
-            wrong = _impossible_step(before[1], event, revision, gapless=before[2] == stretch)
-            if wrong:
-                return revision, f"{id_!r} {wrong} (events at revisions {before[0]} and {revision})"
+            violation = _check_transition(before[1], event, revision, gapless=before[2] == segment)
+            if violation:
+                return (
+                    revision,
+                    f"{id_!r} {violation} (events at revisions {before[0]} and {revision})",
+                )
     return None
 
 
-def _impossible_step(before: Event, event: Event, revision: int, *, gapless: bool) -> str:
-    (_, was, had), (_, state, token) = before, event
-    if token < had:
-        return f"has token {token} after {had}"
-    if token > had and gapless and (state != "claimed" or token != revision):
+def _check_transition(before: Event, event: Event, revision: int, *, gapless: bool) -> str:
+    (_, old_state, old_token), (_, state, token) = before, event
+    if token < old_token:
+        return f"has token {token} after {old_token}"
+    if token > old_token and gapless and (state != "claimed" or token != revision):
         return f"has token {token} without a claim at that revision"
-    if was == "done" or (gapless and was in LEFT and state not in LEFT[was]):
-        return f"is {state} after it was {was}"
+    if old_state == "done" or (
+        gapless and old_state in NEXT_STATES and state not in NEXT_STATES[old_state]
+    ):
+        return f"is {state} after it was {old_state}"
     return ""

@@ -28,32 +28,32 @@ from itertools import pairwise
 from math import inf
 from time import perf_counter
 
-from jepsen_like.checkers.fast_paths import Ranked, out_of_rank
+from jepsen_like.checkers.fast_paths import RankedOperation, find_rank_inversion
 from jepsen_like.checkers.linearizability import Budget, Result, check
 from jepsen_like.checkers.task_claims import (
-    claims_fit,
-    dependencies_done,
-    leases_last,
-    registrations_fence,
-    submitted_first,
+    check_claim_constraints,
+    check_dependencies,
+    check_lease_expiry,
+    check_registration_fencing,
+    check_submitted_first,
 )
-from jepsen_like.checkers.task_model import SingleTask, single_tasks
-from jepsen_like.checkers.task_order import out_of_order
-from jepsen_like.checkers.task_records import Interval, Records, Task, Wrong
+from jepsen_like.checkers.task_model import TaskModel, project_tasks
+from jepsen_like.checkers.task_order import check_claim_order
+from jepsen_like.checkers.task_records import Interval, Records, Task, Violation
 from jepsen_like.checkers.task_revisions import (
-    claims_whole,
-    counter_rises,
-    lists_whole,
-    reads_reflect,
-    tokens_known,
+    check_claim_atomicity,
+    check_list_completeness,
+    check_read_consistency,
+    check_revision_order,
+    check_token_origin,
 )
-from jepsen_like.checkers.task_watches import wrongly_watched
+from jepsen_like.checkers.task_watches import check_task_watches
 from jepsen_like.checkers.values import key_of
-from jepsen_like.checkers.watches import Judgement
+from jepsen_like.checkers.watches import CheckResult
 from jepsen_like.history import NEMESIS, Entry
 
 
-def check_tasks(history: Sequence[Entry], budget: Budget | None = None) -> Judgement:
+def check_tasks(history: Sequence[Entry], budget: Budget | None = None) -> CheckResult:
     """Check a task log history with ``check_queue`` and then ``check_each_task``.
 
     Args:
@@ -70,66 +70,68 @@ def check_tasks(history: Sequence[Entry], budget: Budget | None = None) -> Judge
     return check_each_task(history, budget) if queue.verdict == "yes" else queue
 
 
-def judge_tasks(history: Sequence[Entry], budget: Budget | None = None) -> Result:
+def check_task_history(history: Sequence[Entry], budget: Budget | None = None) -> Result:
     """Run ``check_tasks``, and return a ``Result`` like ``linearizability.check`` does.
 
     Raises:
         HistoryError: If the history is malformed, or is not a task log history.
     """
-    began = perf_counter()
-    told = check_tasks(history, budget)
+    started_at = perf_counter()
+    outcome = check_tasks(history, budget)
     types = Counter(entry.type for entry in history if entry.process != NEMESIS)
     return Result(
-        verdict=told.verdict,
+        verdict=outcome.verdict,
         model="tasks",
         operations=types["invoke"],
         unknown_outcome=types["invoke"] - types["ok"] - types["fail"],
         keys=len(Records(history).tasks),
-        seconds=perf_counter() - began,
-        reason=told.reason,
-        entry=told.entry,
+        seconds=perf_counter() - started_at,
+        reason=outcome.reason,
+        entry=outcome.entry,
     )
 
 
-def check_queue(history: Sequence[Entry]) -> Judgement:
+def check_queue(history: Sequence[Entry]) -> CheckResult:
     """Check all rules except per-task linearizability, in near-linear time."""
     records = Records(history)
-    if not records.answered:
-        return Judgement("unknown", "the history has no successful operation")
+    if not records.completed:
+        return CheckResult("unknown", "the history has no successful operation")
     for rule in _RULES:
-        wrong = rule(records)
-        if wrong is not None:
-            return _no(*wrong)
-    return Judgement("yes", "no task was lost, none has two results, no stale token had an effect")
+        violation = rule(records)
+        if violation is not None:
+            return _failure(*violation)
+    return CheckResult(
+        "yes", "no task was lost, none has two results, no stale token had an effect"
+    )
 
 
-def check_each_task(history: Sequence[Entry], budget: Budget | None = None) -> Judgement:
+def check_each_task(history: Sequence[Entry], budget: Budget | None = None) -> CheckResult:
     """Check that the history of each individual task is linearizable."""
-    entries, origins = single_tasks(Records(history))
+    entries, origins = project_tasks(Records(history))
     if not entries:
-        return Judgement("unknown", "the history contains no task")
-    found = check(entries, SingleTask(), budget)
+        return CheckResult("unknown", "the history contains no task")
+    found = check(entries, TaskModel(), budget)
     if found.verdict == "no" and found.entry is not None:
         position = origins[found.entry]
         f = entries[found.entry].f
         reason = f"task {found.key!r}: this {history[position].f} ({f})"
-        return Judgement("no", f"{reason} cannot be linearized", position)
+        return CheckResult("no", f"{reason} cannot be linearized", position)
     if found.verdict == "unknown":
-        return Judgement("unknown", found.reason)
-    return Judgement("yes", "the history of each task is linearizable")
+        return CheckResult("unknown", found.reason)
+    return CheckResult("yes", "the history of each task is linearizable")
 
 
-def _no(reason: str, interval: Interval) -> Judgement:
-    entry = interval.invoked if interval.answered == inf else int(interval.answered)
-    return Judgement("no", reason, entry)
+def _failure(reason: str, interval: Interval) -> CheckResult:
+    entry = interval.invoked if interval.completed == inf else int(interval.completed)
+    return CheckResult("no", reason, entry)
 
 
 # --- single result and fencing --------------------------------------------------------------------
 
 
-def _one_result(records: Records) -> Wrong | None:
+def _check_single_result(records: Records) -> Violation | None:
     for id_, task in records.tasks.items():
-        accepted = [told for told in task.completes if told.taken]
+        accepted = [outcome for outcome in task.completions if outcome.accepted]
         for first, other in pairwise(accepted):
             if (first.token, key_of(first.result)) != (other.token, key_of(other.result)):
                 return f"{id_!r} has two results", other.interval
@@ -141,54 +143,54 @@ def _one_result(records: Records) -> Wrong | None:
     return None
 
 
-def _fenced(records: Records) -> Wrong | None:
+def _check_fencing(records: Records) -> Violation | None:
     """Check that, for each task, operations with one token precede those with the next."""
     for id_, task in records.tasks.items():
-        late = out_of_rank(_by_token(task))
-        if late is not None:
+        inversion = find_rank_inversion(_rank_by_token(task))
+        if inversion is not None:
             reason = (
                 f"{id_!r}: an operation with an old token succeeded after one with a newer token"
             )
-            return reason, Interval(late.invoked, late.answered)
+            return reason, Interval(inversion.invoked, inversion.completed)
     return None
 
 
-def _by_token(task: Task) -> Iterator[Ranked]:
+def _rank_by_token(task: Task) -> Iterator[RankedOperation]:
     """Rank a task's operations by token.
 
     For one token, the claim ranks first, then the extensions, then the completion or failure.
     """
-    for claimed in task.claims:
-        yield Ranked(3 * claimed.token, *claimed.interval)
-    for told in task.holds:
-        if told.taken:
-            yield Ranked(3 * told.token + 1, *told.interval)
-    for told in task.fails:
-        if told.taken:
-            yield Ranked(3 * told.token + 2, *told.interval)
+    for claim in task.claims:
+        yield RankedOperation(3 * claim.token, *claim.interval)
+    for outcome in task.extensions:
+        if outcome.accepted:
+            yield RankedOperation(3 * outcome.token + 1, *outcome.interval)
+    for outcome in task.failures:
+        if outcome.accepted:
+            yield RankedOperation(3 * outcome.token + 2, *outcome.interval)
     first: dict[int, float] = {}  # by token: response position of its first completion
-    for told in task.completes:
-        if told.taken:
+    for outcome in task.completions:
+        if outcome.accepted:
             # A repeated completion is accepted at any later time, so it constrains nothing.
-            first.setdefault(told.token, told.interval.answered)
-            repeated = told.interval.answered > first[told.token]
-            yield Ranked(3 * told.token + 2, *told.interval, holds=not repeated)
+            first.setdefault(outcome.token, outcome.interval.completed)
+            repeated = outcome.interval.completed > first[outcome.token]
+            yield RankedOperation(3 * outcome.token + 2, *outcome.interval, is_binding=not repeated)
 
 
-_RULES: tuple[Callable[[Records], Wrong | None], ...] = (
-    counter_rises,
-    reads_reflect,
-    claims_whole,
-    submitted_first,
-    _one_result,
-    _fenced,
-    tokens_known,
-    dependencies_done,
-    leases_last,
-    claims_fit,
-    registrations_fence,
-    out_of_order,
-    lists_whole,
-    wrongly_watched,
+_RULES: tuple[Callable[[Records], Violation | None], ...] = (
+    check_revision_order,
+    check_read_consistency,
+    check_claim_atomicity,
+    check_submitted_first,
+    _check_single_result,
+    _check_fencing,
+    check_token_origin,
+    check_dependencies,
+    check_lease_expiry,
+    check_claim_constraints,
+    check_registration_fencing,
+    check_claim_order,
+    check_list_completeness,
+    check_task_watches,
 )
 """The rules, ordered so that the most informative violation is reported first."""

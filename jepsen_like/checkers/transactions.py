@@ -29,113 +29,122 @@ from collections.abc import Mapping, Sequence
 from math import inf
 from typing import Any, NamedTuple
 
-from jepsen_like.checkers.fast_paths import Ranked, out_of_rank
+from jepsen_like.checkers.fast_paths import RankedOperation, find_rank_inversion
 from jepsen_like.checkers.values import key_of
 from jepsen_like.checkers.watches import (
+    CheckResult,
     Delivery,
-    Judgement,
     Write,
     check_watches,
-    told_by,
-    writer_of,
+    delivered_changes,
+    find_write,
 )
 from jepsen_like.history import NEMESIS, Entry, HistoryError
 
-Opened = tuple[int, str, Any]
+PendingInvocation = tuple[int, str, Any]
 """A pending invocation: history position, operation name and argument."""
 
 
-class Look(NamedTuple):
+class Observation(NamedTuple):
     """An observation of several keys at one revision.
 
     Attributes:
         invoked: The history position of the invocation.
-        answered: The history position of the response.
+        completed: The history position of the response.
         revision: The revision observed.
         values: The values by key.
-        refused: Whether ``values`` are the guards of a failed transaction. If so, at least one of
-            them must differ from the actual state.
+        guard_failed: Whether ``values`` are the guards of a failed transaction. If so, at least one
+            of them must differ from the actual state.
     """
 
     invoked: int
-    answered: int
+    completed: int
     revision: int
     values: Mapping[str, Any]
-    refused: bool
+    guard_failed: bool
 
 
-class Recorded:
+class ParsedHistory:
     """The parsed operations of a history.
 
     Attributes:
         writes: The successful writes, by revision.
         unknown: The writes with an unknown outcome.
-        looks: The reads, and the transactions whose guards failed.
+        reads: The reads, and the transactions whose guards failed.
         deliveries: The responses to watches.
-        shared: The position of the first write with a duplicate revision, or None.
+        duplicate_position: The position of the first write with a duplicate revision, or None.
     """
 
     def __init__(self, history: Sequence[Entry]) -> None:
         self.writes: dict[int, Write] = {}
         self.unknown: list[Write] = []
-        self.looks: list[Look] = []
+        self.reads: list[Observation] = []
         self.deliveries: list[Delivery] = []
-        self.shared: int | None = None
-        opened: dict[int | str, Opened] = {}
+        self.duplicate_position: int | None = None
+        pending: dict[int | str, PendingInvocation] = {}
         for position, entry in enumerate(history):
             if entry.process == NEMESIS:
                 continue
             if entry.type == "invoke":
-                if entry.process in opened:
+                if entry.process in pending:
                     raise HistoryError(f"process {entry.process} invokes twice", position)
-                opened[entry.process] = (position, entry.f, entry.value)
+                pending[entry.process] = (position, entry.f, entry.value)
                 continue
-            begin = opened.pop(entry.process, None)
-            if begin is None:
+            invocation = pending.pop(entry.process, None)
+            if invocation is None:
                 raise HistoryError(
                     f"{entry.type} of process {entry.process} without invoke", position
                 )
             try:
                 if entry.type == "ok":
-                    self._answered(begin, position, entry.value)
+                    self._add_completed(invocation, position, entry.value)
                 elif entry.type == "info":
-                    self._lost(begin)
+                    self._add_unknown(invocation)
             except (KeyError, TypeError, ValueError, AttributeError) as error:
                 text = (
-                    f"invalid {entry.f} with value {begin[2]!r}, result {entry.value!r}: {error!r}"
+                    f"invalid {entry.f} with value {invocation[2]!r}, result"
+                    f" {entry.value!r}: {error!r}"
                 )
                 raise HistoryError(text, position) from None
-        for begin in opened.values():
-            self._lost(begin)
+        for invocation in pending.values():
+            self._add_unknown(invocation)
 
-    def _lost(self, begin: Opened) -> None:
-        invoked, f, argument = begin
+    def _add_unknown(self, invocation: PendingInvocation) -> None:
+        invoked, f, argument = invocation
         if f == "transact":
             self.unknown.append(Write(invoked, inf, argument["put"], argument.get("if", {})))
 
-    def _answered(self, begin: Opened, position: int, value: Any) -> None:
-        invoked, f, argument = begin
+    def _add_completed(self, invocation: PendingInvocation, position: int, value: Any) -> None:
+        invoked, f, argument = invocation
         if f == "read":
             values = {key: value["values"][key] for key in argument}
-            self.looks.append(Look(invoked, position, value["revision"], values, refused=False))
+            self.reads.append(
+                Observation(invoked, position, value["revision"], values, guard_failed=False)
+            )
         elif f == "watch":
             keys = argument["keys"]
             through = None if value["compacted"] else value["through"]
             events = [(revision, key, each) for revision, key, each in value["events"]]
-            wanted = None if keys is None else frozenset(keys)
-            self.deliveries.append(Delivery(position, argument["from"], through, wanted, events))
+            watched_keys = None if keys is None else frozenset(keys)
+            self.deliveries.append(
+                Delivery(position, argument["from"], through, watched_keys, events)
+            )
         elif f != "transact":
             raise ValueError(f"unknown operation {f!r}")
         elif value.get("done", True):
             write = Write(invoked, position, argument["put"], argument.get("if", {}))
             if self.writes.setdefault(value["revision"], write) is not write:
-                self.shared = position if self.shared is None else self.shared
+                self.duplicate_position = (
+                    position if self.duplicate_position is None else self.duplicate_position
+                )
         else:
             guards = argument.get("if", {})
-            self.looks.append(Look(invoked, position, value["revision"], guards, refused=True))
+            self.reads.append(
+                Observation(invoked, position, value["revision"], guards, guard_failed=True)
+            )
 
 
-def check_transactions(history: Sequence[Entry]) -> Judgement:
+def check_transactions(history: Sequence[Entry]) -> CheckResult:
     """Check a history of transactions, multi-key reads and watches.
 
     Args:
@@ -147,46 +156,50 @@ def check_transactions(history: Sequence[Entry]) -> Judgement:
     Raises:
         HistoryError: If the history is malformed.
     """
-    recorded = Recorded(history)
-    if not (recorded.writes or recorded.looks or recorded.deliveries):
-        return Judgement("unknown", "the history has no successful operation")
-    if recorded.shared is not None:
-        return Judgement("no", "two writes have the same revision", recorded.shared)
-    if recorded.deliveries:
-        watched = check_watches(recorded.deliveries, recorded.writes, recorded.unknown)
+    parsed = ParsedHistory(history)
+    if not (parsed.writes or parsed.reads or parsed.deliveries):
+        return CheckResult("unknown", "the history has no successful operation")
+    if parsed.duplicate_position is not None:
+        return CheckResult("no", "two writes have the same revision", parsed.duplicate_position)
+    if parsed.deliveries:
+        watched = check_watches(parsed.deliveries, parsed.writes, parsed.unknown)
         if watched.verdict == "no":
             return watched
-    placed, left = _place_watched(recorded)
-    late = out_of_rank(_ranked(placed, recorded.looks))
-    if late is not None:
+    placed, unplaced = _place_watched(parsed)
+    inversion = find_rank_inversion(_rank(placed, parsed.reads))
+    if inversion is not None:
         reason = "an operation completed before one with a lower revision was invoked"
-        return Judgement("no", reason, int(late.answered))
-    guessed, left = _place_seen(recorded, placed, left)
-    if out_of_rank(_ranked(guessed, recorded.looks)) is not None:
-        guessed, left = placed, recorded.unknown
-    return _replay(guessed, left, recorded.looks)
+        return CheckResult("no", reason, int(inversion.completed))
+    guessed, unplaced = _place_observed(parsed, placed, unplaced)
+    if find_rank_inversion(_rank(guessed, parsed.reads)) is not None:
+        guessed, unplaced = placed, parsed.unknown
+    return _replay(guessed, unplaced, parsed.reads)
 
 
-def _ranked(writes: Mapping[int, Write], looks: Sequence[Look]) -> list[Ranked]:
+def _rank(writes: Mapping[int, Write], reads: Sequence[Observation]) -> list[RankedOperation]:
     """Rank operations by revision, with each write before the reads at its revision."""
-    ranked = [Ranked(2 * at, write.invoked, write.answered) for at, write in writes.items()]
-    return ranked + [Ranked(2 * each.revision + 1, each.invoked, each.answered) for each in looks]
+    ranked = [
+        RankedOperation(2 * at, write.invoked, write.completed) for at, write in writes.items()
+    ]
+    return ranked + [
+        RankedOperation(2 * each.revision + 1, each.invoked, each.completed) for each in reads
+    ]
 
 
-def _place_watched(recorded: Recorded) -> tuple[dict[int, Write], list[Write]]:
+def _place_watched(parsed: ParsedHistory) -> tuple[dict[int, Write], list[Write]]:
     """Assign revisions to the unknown-outcome writes that a watch observed."""
-    placed = dict(recorded.writes)
-    left = list(recorded.unknown)
-    for revision, changes in sorted(told_by(recorded.deliveries).items()):
-        write = None if revision in placed else writer_of(changes, left)
+    placed = dict(parsed.writes)
+    unplaced = list(parsed.unknown)
+    for revision, changes in sorted(delivered_changes(parsed.deliveries).items()):
+        write = None if revision in placed else find_write(changes, unplaced)
         if write is not None:
             placed[revision] = write
-            left.remove(write)
-    return placed, left
+            unplaced.remove(write)
+    return placed, unplaced
 
 
-def _place_seen(
-    recorded: Recorded, placed: Mapping[int, Write], left: Sequence[Write]
+def _place_observed(
+    parsed: ParsedHistory, placed: Mapping[int, Write], unplaced: Sequence[Write]
 ) -> tuple[dict[int, Write], list[Write]]:
     """Guess revisions for the remaining unknown-outcome writes that a read observed.
 
@@ -195,9 +208,11 @@ def _place_seen(
     """
     guessed = dict(placed)
     unseen = []
-    watched = max((each.through or 0 for each in recorded.deliveries), default=0)
-    for write in left:
-        revision = min((each.revision for each in recorded.looks if _shows(each, write)), default=0)
+    watched = max((each.through or 0 for each in parsed.deliveries), default=0)
+    for write in unplaced:
+        revision = min(
+            (each.revision for each in parsed.reads if _observes(each, write)), default=0
+        )
         while revision in guessed:
             revision -= 1
         if revision > watched:
@@ -207,73 +222,77 @@ def _place_seen(
     return guessed, unseen
 
 
-def _shows(look: Look, write: Write) -> bool:
-    return not look.refused and any(
-        value is not None and key in look.values and key_of(look.values[key]) == key_of(value)
+def _observes(read: Observation, write: Write) -> bool:
+    return not read.guard_failed and any(
+        value is not None and key in read.values and key_of(read.values[key]) == key_of(value)
         for key, value in write.puts.items()
     )
 
 
-def _replay(placed: Mapping[int, Write], left: Sequence[Write], looks: Sequence[Look]) -> Judgement:
+def _replay(
+    placed: Mapping[int, Write], unplaced: Sequence[Write], reads: Sequence[Observation]
+) -> CheckResult:
     """Replay the writes in revision order, and compare each observation with the state."""
     state: dict[str, Any] = {}
-    doubts = [*left, *(write for write in placed.values() if write.answered == inf)]
-    upcoming = sorted(looks, key=lambda look: (look.revision, look.answered))
+    uncertain = [*unplaced, *(write for write in placed.values() if write.completed == inf)]
+    upcoming = sorted(reads, key=lambda read: (read.revision, read.completed))
     position = 0
-    unclear = False
+    is_inconclusive = False
     for revision, write in [*sorted(placed.items()), (None, None)]:
         while position < len(upcoming) and (
             revision is None or upcoming[position].revision < revision
         ):
-            look = upcoming[position]
+            read = upcoming[position]
             position += 1
-            wrong = _differs(look, state)
-            if wrong is None:
+            mismatch = _find_mismatch(read, state)
+            if mismatch is None:
                 continue
-            if not _could_differ(look, wrong, doubts):
-                return _contradicted(look, wrong, state)
-            unclear = True
+            if not _could_differ(read, mismatch, uncertain):
+                return _contradiction(read, mismatch, state)
+            is_inconclusive = True
         if revision is None or write is None:
             break
         for key, value in write.guards.items():
             if key_of(state.get(key)) != key_of(value):
-                if write.answered == inf or _may_write(doubts, key, value):
-                    unclear = True
+                if write.completed == inf or _may_write(uncertain, key, value):
+                    is_inconclusive = True
                     continue
                 reason = f"revision {revision} was written when {key!r} was {state.get(key)!r}"
-                return Judgement("no", f"{reason}, not {value!r}", int(write.answered))
+                return CheckResult("no", f"{reason}, not {value!r}", int(write.completed))
         state.update(write.puts)
-    if unclear:
-        return Judgement("unknown", "the result depends on writes with an unknown outcome")
-    return Judgement("yes", "all responses are consistent with the revision order")
+    if is_inconclusive:
+        return CheckResult("unknown", "the result depends on writes with an unknown outcome")
+    return CheckResult("yes", "all responses are consistent with the revision order")
 
 
-def _differs(look: Look, state: Mapping[str, Any]) -> str | None:
+def _find_mismatch(read: Observation, state: Mapping[str, Any]) -> str | None:
     """Return a key whose observed value contradicts ``state``, or None.
 
     A transaction whose guards failed contradicts ``state`` if all its guards hold. Any one of its
     keys is then returned.
     """
-    wrong = [key for key, value in look.values.items() if key_of(state.get(key)) != key_of(value)]
-    if look.refused:
-        return None if wrong else next(iter(look.values), "")
-    return wrong[0] if wrong else None
+    mismatch = [
+        key for key, value in read.values.items() if key_of(state.get(key)) != key_of(value)
+    ]
+    if read.guard_failed:
+        return None if mismatch else next(iter(read.values), "")
+    return mismatch[0] if mismatch else None
 
 
-def _could_differ(look: Look, key: str, doubts: Sequence[Write]) -> bool:
-    if look.refused:
-        return any(name in write.puts for write in doubts for name in look.values)
-    return _may_write(doubts, key, look.values[key])
+def _could_differ(read: Observation, key: str, uncertain: Sequence[Write]) -> bool:
+    if read.guard_failed:
+        return any(name in write.puts for write in uncertain for name in read.values)
+    return _may_write(uncertain, key, read.values[key])
 
 
-def _may_write(doubts: Sequence[Write], key: str, value: Any) -> bool:
-    return any(key in each.puts and key_of(each.puts[key]) == key_of(value) for each in doubts)
+def _may_write(uncertain: Sequence[Write], key: str, value: Any) -> bool:
+    return any(key in each.puts and key_of(each.puts[key]) == key_of(value) for each in uncertain)
 
 
-def _contradicted(look: Look, key: str, state: Mapping[str, Any]) -> Judgement:
-    if look.refused:
-        reason = f"a write was refused at revision {look.revision}, but all its guards held"
+def _contradiction(read: Observation, key: str, state: Mapping[str, Any]) -> CheckResult:
+    if read.guard_failed:
+        reason = f"a write was refused at revision {read.revision}, but all its guards held"
     else:
-        there, seen = state.get(key), look.values[key]
-        reason = f"at revision {look.revision} {key!r} was {there!r}, but {seen!r} was read"
-    return Judgement("no", reason, look.answered)
+        actual, seen = state.get(key), read.values[key]
+        reason = f"at revision {read.revision} {key!r} was {actual!r}, but {seen!r} was read"
+    return CheckResult("no", reason, read.completed)

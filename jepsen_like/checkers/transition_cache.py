@@ -1,8 +1,8 @@
 """Interning of states and operations as integers, and memoization of model transitions.
 
 The search works only on these integers, which makes it fast and independent of the model.
-Operations with the same name, argument and result form one *class*. One ``Table`` is created per
-check and shared by all keys. It reports its memory use to a ``Meter``.
+Operations with the same name, argument and result form one *class*. One ``TransitionTable`` is
+created per check and shared by all keys. It reports its memory use to a ``MemoryMeter``.
 """
 
 from __future__ import annotations
@@ -11,11 +11,11 @@ import sys
 from collections.abc import Hashable
 from typing import Any, Final, NamedTuple
 
-from jepsen_like.checkers.memory_limit import Meter
+from jepsen_like.checkers.memory_limit import MemoryMeter
 from jepsen_like.checkers.models import IMPOSSIBLE, Action, Kind, Model
-from jepsen_like.checkers.values import PLAIN, key_of
+from jepsen_like.checkers.values import SCALAR_TYPES, key_of
 
-NOWHERE: Final = -1
+NO_STATE: Final = -1
 """The state number that results from an impossible operation."""
 
 UNSEEN: Final = 1
@@ -48,12 +48,12 @@ def size_of(state: Hashable) -> int:
     return size
 
 
-class Table:
+class TransitionTable:
     """The interned states, operation classes and memoized transitions of one model."""
 
-    def __init__(self, model: Model, meter: Meter) -> None:
+    def __init__(self, model: Model, meter: MemoryMeter) -> None:
         self.model = model
-        self._told = model.told
+        self._checked_functions = model.told
         self._states: list[Hashable] = [model.initial, None]  # index 1 is UNSEEN
         self._numbers: dict[Hashable, int] = {model.initial: 0}
         self._actions: list[Action] = []
@@ -80,9 +80,9 @@ class Table:
         Raises:
             BadOperation: If the model does not support the operation.
         """
-        if f not in self._told:
+        if f not in self._checked_functions:
             result = None
-        plain = type(argument) in PLAIN and type(result) in PLAIN
+        plain = type(argument) in SCALAR_TYPES and type(result) in SCALAR_TYPES
         key = (
             (f, argument, result, known) if plain else (f, key_of(argument), key_of(result), known)
         )
@@ -105,11 +105,11 @@ class Table:
         return len(self._actions) - 1
 
     def step(self, class_: int, state: int) -> int:
-        """Compute and memoize a transition. Return the next state, or ``NOWHERE``."""
+        """Compute and memoize a transition. Return the next state, or ``NO_STATE``."""
         if state == UNSEEN:
             return self._step_unseen(class_)
         after = self._actions[class_].step(self._states[state])
-        number = NOWHERE if after is IMPOSSIBLE else self._number(after)
+        number = NO_STATE if after is IMPOSSIBLE else self._intern(after)
         self.steps[class_][state] = number
         self._meter.add(STEP_BYTES)
         return number
@@ -118,11 +118,11 @@ class Table:
         if self.overwrites[class_]:
             number = self.step(class_, 0)
         else:
-            number = UNSEEN if self.blind[class_] else NOWHERE
+            number = UNSEEN if self.blind[class_] else NO_STATE
         self.steps[class_][UNSEEN] = number
         return number
 
-    def _number(self, state: Hashable) -> int:
+    def _intern(self, state: Hashable) -> int:
         number = self._numbers.get(state)
         if number is None:
             number = self._numbers[state] = len(self._states)
@@ -130,11 +130,11 @@ class Table:
             self._meter.add(STEP_BYTES + size_of(state))
         return number
 
-    def bounds(self, class_: int) -> bool:
+    def is_constraining(self, class_: int) -> bool:
         """Return whether ``class_`` is a class of reads that constrain earlier states."""
         return self._actions[class_].within is not None
 
-    def within(self, class_: int, state: int) -> bool:
+    def can_reach(self, class_: int, state: int) -> bool:
         """Return whether ``state`` can reach the state that a read saw, without an overwrite."""
-        within = self._actions[class_].within
-        return within is None or within(self._states[state])
+        can_reach = self._actions[class_].within
+        return can_reach is None or can_reach(self._states[state])

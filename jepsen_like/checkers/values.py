@@ -9,13 +9,13 @@ from __future__ import annotations
 from collections.abc import Hashable
 from typing import Any
 
-PLAIN = frozenset({int, str, type(None), float})
+SCALAR_TYPES = frozenset({int, str, type(None), float})
 """The types whose values are their own keys."""
 
 
 def key_of(value: Any) -> Hashable:
     """Return a hashable key. Two keys are equal if and only if the JSON values are equal."""
-    if type(value) in PLAIN:
+    if type(value) in SCALAR_TYPES:
         return value  # type: ignore[no-any-return]
     if isinstance(value, bool):
         return ("bool", value is True)

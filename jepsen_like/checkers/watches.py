@@ -19,7 +19,7 @@ from jepsen_like.verdict import Verdict
 
 
 @dataclass(frozen=True, slots=True)
-class Judgement:
+class CheckResult:
     """The result of a check. It is truthy if the verdict is "yes".
 
     Attributes:
@@ -42,13 +42,13 @@ class Write(NamedTuple):
 
     Attributes:
         invoked: The history position of the invocation.
-        answered: The history position of the response, or infinity if the outcome is unknown.
+        completed: The history position of the response, or infinity if the outcome is unknown.
         puts: The new values by key.
         guards: The values that the write required, by key.
     """
 
     invoked: int
-    answered: float
+    completed: float
     puts: Mapping[str, Any]
     guards: Mapping[str, Any]
 
@@ -71,13 +71,13 @@ class Delivery(NamedTuple):
     events: Sequence[tuple[int, str, Any]]
 
 
-Told = dict[int, dict[str, Any]]
+ChangesByRevision = dict[int, dict[str, Any]]
 """The changes that watches delivered: new values by revision and key."""
 
 
 def check_watches(
     deliveries: Sequence[Delivery], writes: Mapping[int, Write], unknown: Iterable[Write] = ()
-) -> Judgement:
+) -> CheckResult:
     """Check watch responses against each other and against the writes.
 
     Args:
@@ -88,30 +88,36 @@ def check_watches(
     Returns:
         "no" with the first offending response, "unknown" if no watch delivered an event, or "yes".
     """
-    left = list(unknown)
-    told: Told = {}
+    unknown_writes = list(unknown)
+    delivered: ChangesByRevision = {}
     for delivery in deliveries:
-        wrong = _misordered(delivery) or _tell(delivery, told) or _missing(delivery, writes)
-        if wrong:
-            return Judgement("no", wrong, delivery.entry)
+        violation = (
+            _check_order(delivery)
+            or _merge_events(delivery, delivered)
+            or _check_known_writes(delivery, writes)
+        )
+        if violation:
+            return CheckResult("no", violation, delivery.entry)
     for delivery in deliveries:
-        wrong = _unwritten(delivery, writes, left) or _untold(delivery, told)
-        if wrong:
-            return Judgement("no", wrong, delivery.entry)
-    if not told:
-        return Judgement("unknown", "no watch delivered an event")
-    return Judgement("yes", "every watch delivered every change once, in order")
+        violation = _find_phantom_event(delivery, writes, unknown_writes) or _find_omitted_event(
+            delivery, delivered
+        )
+        if violation:
+            return CheckResult("no", violation, delivery.entry)
+    if not delivered:
+        return CheckResult("unknown", "no watch delivered an event")
+    return CheckResult("yes", "every watch delivered every change once, in order")
 
 
-def told_by(deliveries: Iterable[Delivery]) -> Told:
+def delivered_changes(deliveries: Iterable[Delivery]) -> ChangesByRevision:
     """Return the changes that all watches delivered, by revision."""
-    told: Told = {}
+    delivered: ChangesByRevision = {}
     for delivery in deliveries:
-        _tell(delivery, told)
-    return told
+        _merge_events(delivery, delivered)
+    return delivered
 
 
-def writer_of(changes: Mapping[str, Any], unknown: Iterable[Write]) -> Write | None:
+def find_write(changes: Mapping[str, Any], unknown: Iterable[Write]) -> Write | None:
     """Return the first unknown-outcome write that includes these changes, or None."""
     for write in unknown:
         if _explains(write, changes, frozenset(changes)):
@@ -119,7 +125,7 @@ def writer_of(changes: Mapping[str, Any], unknown: Iterable[Write]) -> Write | N
     return None
 
 
-def _misordered(delivery: Delivery) -> str | None:
+def _check_order(delivery: Delivery) -> str | None:
     """Check the order, range and keys of the events within one response."""
     if delivery.through is None:
         return "a compacted watch delivered events" if delivery.events else None
@@ -141,17 +147,17 @@ def _misordered(delivery: Delivery) -> str | None:
     return None
 
 
-def _tell(delivery: Delivery, told: Told) -> str | None:
-    """Merge a response into ``told``, and report any conflict with an earlier response."""
+def _merge_events(delivery: Delivery, delivered: ChangesByRevision) -> str | None:
+    """Merge a response into ``delivered``, and report any conflict with an earlier response."""
     for revision, key, value in delivery.events:
-        changes = told.setdefault(revision, {})
+        changes = delivered.setdefault(revision, {})
         if key_of(changes.setdefault(key, value)) != key_of(value):
             return f"watches saw {key!r} as {changes[key]!r} and {value!r} at revision {revision}"
     return None
 
 
-def _events_by_revision(delivery: Delivery) -> Told:
-    changes: Told = {}
+def _events_by_revision(delivery: Delivery) -> ChangesByRevision:
+    changes: ChangesByRevision = {}
     for revision, key, value in delivery.events:
         changes.setdefault(revision, {})[key] = value
     return changes
@@ -161,37 +167,40 @@ def _covers(delivery: Delivery, revision: int) -> bool:
     return delivery.through is not None and delivery.after < revision <= delivery.through
 
 
-def _missing(delivery: Delivery, writes: Mapping[int, Write]) -> str | None:
+def _check_known_writes(delivery: Delivery, writes: Mapping[int, Write]) -> str | None:
     """Report a known write that the response omits, misreports or delivers too early."""
     changes = _events_by_revision(delivery)
     for revision, write in writes.items():
         if not _covers(delivery, revision):
             continue
-        told = changes.get(revision, {})
-        if told and write.invoked > delivery.entry:
+        delivered = changes.get(revision, {})
+        if delivered and write.invoked > delivery.entry:
             return f"a watch delivered revision {revision} before that write was invoked"
-        if not _explains(write, told, delivery.keys):
-            return f"a watch saw {told} at revision {revision}, but {dict(write.puts)} was written"
+        if not _explains(write, delivered, delivery.keys):
+            return (
+                f"a watch saw {delivered} at revision {revision}, but"
+                f" {dict(write.puts)} was written"
+            )
     return None
 
 
-def _unwritten(
+def _find_phantom_event(
     delivery: Delivery, writes: Mapping[int, Write], unknown: Sequence[Write]
 ) -> str | None:
     """Report an event that no write could have produced."""
     for revision, changes in _events_by_revision(delivery).items():
         if revision in writes:
             continue
-        able = (w for w in unknown if w.invoked < delivery.entry)
-        if not any(_explains(write, changes, delivery.keys) for write in able):
+        candidates = (w for w in unknown if w.invoked < delivery.entry)
+        if not any(_explains(write, changes, delivery.keys) for write in candidates):
             return f"a watch delivered {changes} at revision {revision}, which was never written"
     return None
 
 
-def _untold(delivery: Delivery, told: Told) -> str | None:
+def _find_omitted_event(delivery: Delivery, delivered: ChangesByRevision) -> str | None:
     """Report an event that this response omits but another response delivered."""
     own = _events_by_revision(delivery)
-    for revision, changes in told.items():
+    for revision, changes in delivered.items():
         if not _covers(delivery, revision):
             continue
         expected = {k: v for k, v in changes.items() if delivery.keys is None or k in delivery.keys}

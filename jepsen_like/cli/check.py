@@ -15,7 +15,7 @@ from typing import Any
 import click
 
 from jepsen_like.checkers.linearizability import MODELS, Budget, check
-from jepsen_like.checkers.tasks import judge_tasks
+from jepsen_like.checkers.tasks import check_task_history
 from jepsen_like.cli.exits import Exit
 from jepsen_like.cli.finite import Duration
 from jepsen_like.formats import FORMATS, read_file
@@ -103,23 +103,23 @@ def check_command(
     "unknown"; otherwise 0. A history with no successful operation is "unknown".
     """  # noqa: D301 - \b stops click from rewrapping the next paragraph
     budget = Budget(seconds, megabytes * MEGABYTE)
-    statuses = {_judge(path, model, format_name, budget) for path in files}
+    statuses = {_check_file(path, model, format_name, budget) for path in files}
     worst_first = (Exit.BAD_INPUT, Exit.NO, Exit.UNKNOWN, Exit.YES)
     return next(status for status in worst_first if status in statuses)
 
 
-def _judge(path: Path, model: str, format_name: str | None, budget: Budget) -> Exit:
+def _check_file(path: Path, model: str, format_name: str | None, budget: Budget) -> Exit:
     """Check one file, print the result, and return its exit status."""
     try:
         file = read_file(path, format_name)
     except (HistoryError, OSError) as error:
         text = str(error) if isinstance(error, HistoryError) else f"{path}: {error.strerror}"
-        return _refuse(path, model, text)
+        return _report_bad_input(path, model, text)
     try:
-        judged_by = judge_tasks if model == TASKS else partial(check, model=model)
-        result = judged_by(file.entries, budget=budget)
+        checker = check_task_history if model == TASKS else partial(check, model=model)
+        result = checker(file.entries, budget=budget)
     except HistoryError as error:
-        return _refuse(path, model, f"{path}:{file.lines[error.position]}: {error}")
+        return _report_bad_input(path, model, f"{path}:{file.lines[error.position]}: {error}")
     reason = result.reason
     if result.entry is not None:
         reason = f"line {file.lines[result.entry]}: {reason}"
@@ -138,7 +138,7 @@ def _judge(path: Path, model: str, format_name: str | None, budget: Budget) -> E
     return {"yes": Exit.YES, "no": Exit.NO, "unknown": Exit.UNKNOWN}[result.verdict]
 
 
-def _refuse(path: Path, model: str, text: str) -> Exit:
+def _report_bad_input(path: Path, model: str, text: str) -> Exit:
     """Report an invalid file on stderr, and also as JSON so that every file has an output line."""
     click.echo(f"error: {text}", err=True)
     _print(

@@ -122,10 +122,10 @@ def explore_command(
         )
     bounds = Bounds(voters, proposers, ballots, slots, crashes, alpha, quorums, change_to)
     click.echo(f"bounds: {bounds}")
-    began = time.process_time()
+    started_at = time.process_time()
     result = search(bounds, seconds, megabytes * MEGABYTE)
-    spent = time.process_time() - began
-    counts = f"{result.states:,} states, depth {result.depth}, {spent:.1f} s of CPU"
+    cpu_s = time.process_time() - started_at
+    counts = f"{result.states:,} states, depth {result.depth}, {cpu_s:.1f} s of CPU"
     if result.violation is not None:
         for line in result.trace:
             click.echo(line)

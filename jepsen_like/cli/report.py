@@ -1,6 +1,6 @@
 """The ``report`` command, which checks a recorded history and writes an HTML report.
 
-This module collects the ``Facts``; ``jepsen_like.report`` renders them.
+This module collects the ``ReportData``; ``jepsen_like.report`` renders them.
 """
 
 from __future__ import annotations
@@ -16,13 +16,13 @@ from jepsen_like.checkers.linearizability import MODELS, Result, check
 from jepsen_like.cli.exits import Exit
 from jepsen_like.formats import FORMATS, read_file
 from jepsen_like.history import Entry
-from jepsen_like.report.facts import Facts
+from jepsen_like.report.facts import ReportData
 from jepsen_like.report.operations import bands, phases
 from jepsen_like.verdict import Verdict
 from paxos.input.json_document import parse_json
 from paxos.input.text import read_text
 
-WORDS: dict[Verdict, str] = {
+VERDICT_LABELS: dict[Verdict, str] = {
     "yes": "Linearizable",
     "no": "Not linearizable",
     "unknown": "Unknown",
@@ -63,9 +63,9 @@ def report_command(
 
     Exit status, as for `check`: 0 linearizable; 1 not linearizable; 2 unknown; 3 bad input.
     """
-    trouble = report.available()
-    if trouble is not None:
-        raise click.ClickException(trouble)
+    problem = report.available()
+    if problem is not None:
+        raise click.ClickException(problem)
     recorded: dict[str, Any] = {}
     path = source
     if source.is_dir():
@@ -76,7 +76,7 @@ def report_command(
         raise click.UsageError(f"no model is known for {path}; specify one with --model")
     page = out or (source / PAGE if source.is_dir() else source.with_name(f"{source.name}.html"))
     entries = read_file(path, format_name).entries
-    facts = facts_of(path, entries, check(entries, model), recorded)
+    facts = build_report_data(path, entries, check(entries, model), recorded)
     report.write(facts, page)
     click.echo(f"{facts.verdict}: {facts.sentence}")
     click.echo(f"wrote {page}")
@@ -94,7 +94,9 @@ def _read_result(path: Path) -> dict[str, Any]:
     return document
 
 
-def facts_of(path: Path, entries: list[Entry], result: Result, recorded: dict[str, Any]) -> Facts:
+def build_report_data(
+    path: Path, entries: list[Entry], result: Result, recorded: dict[str, Any]
+) -> ReportData:
     """Build the report data for a history.
 
     Args:
@@ -104,10 +106,10 @@ def facts_of(path: Path, entries: list[Entry], result: Result, recorded: dict[st
         recorded: The contents of the run's ``result.json``, or an empty dict. A recorded "no" or
             "unknown" overrides the checker's "yes", because a run checks more than this history.
     """
-    facts = Facts(
+    facts = ReportData(
         title=f"{path}, as {result.model}",
         verdict=result.verdict,
-        sentence=f"{WORDS[result.verdict]}: {result.reason}",
+        sentence=f"{VERDICT_LABELS[result.verdict]}: {result.reason}",
         replay=f"python -m jepsen_like check --model {result.model} {path}",
         history=entries,
         impossible={} if result.entry is None else {result.key: result.entry},

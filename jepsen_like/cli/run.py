@@ -29,11 +29,11 @@ from jepsen_like.workload.base import Workload
 from jepsen_like.workload.catalog import WORKLOADS, UnknownWorkload, find
 
 if TYPE_CHECKING:
-    from jepsen_like.live.analysis import Judged
+    from jepsen_like.live.analysis import Analysis
     from jepsen_like.live.plan import Plan
     from jepsen_like.live.run import Run
 
-EXIT_OF: dict[Verdict, Exit] = {"yes": Exit.YES, "no": Exit.NO, "unknown": Exit.UNKNOWN}
+EXIT_BY_VERDICT: dict[Verdict, Exit] = {"yes": Exit.YES, "no": Exit.NO, "unknown": Exit.UNKNOWN}
 
 NO_FAULTS = "none"
 
@@ -76,7 +76,7 @@ class WorkloadName(ParamType[Workload]):
             self.fail(str(error), param, ctx)
 
 
-class Kinds(ParamType[tuple[str, ...]]):
+class FaultKinds(ParamType[tuple[str, ...]]):
     """A comma-separated list of fault types, or ``none``."""
 
     name = "KIND,..."
@@ -114,7 +114,7 @@ class Kinds(ParamType[tuple[str, ...]]):
 @click.option(
     "--nemesis",
     "kinds",
-    type=Kinds(),
+    type=FaultKinds(),
     default=DEFAULT_KINDS,
     show_default=True,
     metavar="KIND,...",
@@ -239,7 +239,7 @@ def run_command(
     nodes: int,
     no_report: bool,
     as_json: bool,
-    **chosen: Any,
+    **options: Any,
 ) -> int:
     """Test a cluster of real processes under injected faults.
 
@@ -249,29 +249,31 @@ def run_command(
     The verdict is "yes" only if the history is linearizable and the run met its coverage
     requirements.
     """
-    from jepsen_like.live.fault_catalog import misfit, network_for, refusal
+    from jepsen_like.live.fault_catalog import network_for, validate_faults, validate_workload
     from jepsen_like.live.plan import Plan
 
-    _refuse_what_would_fail_later(workload, machine, out, no_report)
-    if chosen["gateways"]:
+    _preflight(workload, machine, out, no_report)
+    if options["gateways"]:
         workload = _for_gateways(workload)
         if click.get_current_context().get_parameter_source("kinds") is ParameterSource.DEFAULT:
-            chosen["kinds"] += ("kill-gateway",)
-    kinds = chosen["kinds"]
-    network = network_for(kinds, chosen["network"])
-    unfit = refusal(kinds, network, nodes) or misfit(workload, kinds, network, chosen["gateways"])
-    if unfit:
-        raise click.BadParameter(unfit, param_hint="--nemesis")
+            options["kinds"] += ("kill-gateway",)
+    kinds = options["kinds"]
+    network = network_for(kinds, options["network"])
+    problem = validate_faults(kinds, network, nodes) or validate_workload(
+        workload, kinds, network, options["gateways"]
+    )
+    if problem:
+        raise click.BadParameter(problem, param_hint="--nemesis")
     plan = Plan(
         workload=workload,
         machine=machine or workload.machine,
         seed=secrets.randbelow(2**32) if seed is None else seed,
         replicas=nodes,
-        **chosen,
+        **options,
     )
     out.mkdir(parents=True, exist_ok=True)
     run = _execute(plan, out, as_json)
-    return _conclude(run, out, not no_report, as_json)
+    return _report_results(run, out, not no_report, as_json)
 
 
 def _for_gateways(workload: Workload) -> Workload:
@@ -287,9 +289,7 @@ def _for_gateways(workload: Workload) -> Workload:
     return replace(workload, machine=etcd_operations.MACHINE)
 
 
-def _refuse_what_would_fail_later(
-    workload: Workload, machine: str | None, out: Path, no_report: bool
-) -> None:
+def _preflight(workload: Workload, machine: str | None, out: Path, no_report: bool) -> None:
     """Fail early on problems that would otherwise appear only at the end of the run."""
     from jepsen_like import report
     from paxos import service
@@ -300,9 +300,9 @@ def _refuse_what_would_fail_later(
             param_hint="--out",
         )
     service.load_machines({workload.name: machine or workload.machine})
-    trouble = None if no_report else report.available()
-    if trouble is not None:
-        raise click.UsageError(f"{trouble}, or skip the report with --no-report")
+    problem = None if no_report else report.available()
+    if problem is not None:
+        raise click.UsageError(f"{problem}, or skip the report with --no-report")
 
 
 def _execute(plan: Plan, out: Path, as_json: bool) -> Run:
@@ -335,66 +335,72 @@ def _progress(total: float, as_json: bool) -> Iterator[Callable[[str, float], No
 # --- results -------------------------------------------------------------------------------------
 
 
-def _conclude(run: Run, out: Path, with_report: bool, as_json: bool) -> int:
+def _report_results(run: Run, out: Path, with_report: bool, as_json: bool) -> int:
     """Check the run, then write and print the results. The histories are already on disk."""
-    from jepsen_like.live.analysis import judge, result_document
+    from jepsen_like.live.analysis import analyze, result_document
 
     try:
-        judged = judge(run)
+        analysis = analyze(run)
     except KeyboardInterrupt:
-        run.trouble = run.trouble or "interrupted during the check"
-        judged = judge(run, check_seconds=0.0)
-    document = result_document(run, judged)
+        run.abort_reason = run.abort_reason or "interrupted during the check"
+        analysis = analyze(run, check_seconds=0.0)
+    document = result_document(run, analysis)
     (out / "result.json").write_text(json.dumps(document, indent=2) + "\n", encoding="utf-8")
     if with_report:
         from jepsen_like import report
-        from jepsen_like.live.report_data import facts_of
+        from jepsen_like.live.report_data import build_report_data
 
-        report.write(facts_of(run, judged, _replay_line(run.plan)), out / "report.html")
-    if judged.verdict == "yes":
+        report.write(
+            build_report_data(run, analysis, _replay_command(run.plan)), out / "report.html"
+        )
+    if analysis.verdict == "yes":
         # The data directories are large, and useful only for debugging a failure.
         shutil.rmtree(out / "cluster")
     if as_json:
         click.echo(json.dumps(document))
     else:
-        _tell(run, judged, out, with_report)
-    return EXIT_OF[judged.verdict]
+        _print_summary(run, analysis, out, with_report)
+    return EXIT_BY_VERDICT[analysis.verdict]
 
 
-def _tell(run: Run, judged: Judged, out: Path, with_report: bool) -> None:
-    plan, counts = run.plan, judged.counts
-    click.echo(f"{judged.verdict}: {judged.reason}")
-    if len(judged.checks) > 1:
-        for check in judged.checks:
+def _print_summary(run: Run, analysis: Analysis, out: Path, with_report: bool) -> None:
+    plan, counts = run.plan, analysis.counts
+    click.echo(f"{analysis.verdict}: {analysis.reason}")
+    if len(analysis.checks) > 1:
+        for check in analysis.checks:
             click.echo(f"  {check.history}, as {check.model}: {check.verdict}: {check.reason}")
     click.echo(
         f"  {counts.operations} operations: {counts.ok} ok, {counts.fail} fail, {counts.info} info;"
-        f" {counts.observed} saw a write; {judged.keys[1]} of {judged.keys[0]} keys read at the end"
+        f" {counts.observed} saw a write; {analysis.keys[1]} of {analysis.keys[0]} keys read"
+        " at the end"
     )
     for kind in plan.kinds:
-        of_leader = run.leader_effects[kind]
+        leader_count = run.leader_effects[kind]
         click.echo(
             f"  {kind}: {run.effects[kind]} with effect,"
             f" {run.in_flight[kind]} of them with operations in flight"
-            + (f", {of_leader} on the leader" if of_leader else "")
+            + (f", {leader_count} on the leader" if leader_count else "")
         )
-        told = run.details.get(kind)
-        if told:
-            click.echo("    " + ", ".join(f"{count} {name}" for name, count in told.items()))
-    if judged.calm is not None:
-        click.echo(f"  calm phases: {judged.calm.answered} of {judged.calm.operations} done")
-    for text in judged.warnings:
+        details = run.details.get(kind)
+        if details:
+            click.echo("    " + ", ".join(f"{count} {name}" for name, count in details.items()))
+    if analysis.fault_free is not None:
+        click.echo(
+            f"  calm phases: {analysis.fault_free.completed} of"
+            f" {analysis.fault_free.operations} done"
+        )
+    for text in analysis.warnings:
         click.echo(f"  not covered: {text}")
     click.echo(f"  {out / ('report.html' if with_report else 'history.jsonl')}")
-    click.echo(f"  rerun: {_replay_line(plan)}")
+    click.echo(f"  rerun: {_replay_command(plan)}")
 
 
-def _replay_line(plan: Plan) -> str:
+def _replay_command(plan: Plan) -> str:
     """Return the command line that repeats this run."""
-    words = ["python -m jepsen_like run --workload", plan.workload.name]
-    words += ["--nemesis", ",".join(plan.kinds) or NO_FAULTS, "--time", f"{plan.seconds:g}"]
-    words += ["--seed", str(plan.seed)]
-    chosen = {
+    args = ["python -m jepsen_like run --workload", plan.workload.name]
+    args += ["--nemesis", ",".join(plan.kinds) or NO_FAULTS, "--time", f"{plan.seconds:g}"]
+    args += ["--seed", str(plan.seed)]
+    options = {
         "nodes": plan.replicas,
         "threads": plan.threads,
         "keys": plan.keys,
@@ -406,9 +412,9 @@ def _replay_line(plan: Plan) -> str:
         "gateways": plan.gateways,
     }
     for option in run_command.params:
-        value = chosen.get(str(option.name))
+        value = options.get(str(option.name))
         if value is not None and value != option.default:
-            words += [option.opts[-1], str(value)]
+            args += [option.opts[-1], str(value)]
     if plan.machine != plan.workload.machine:
-        words += ["--machine", plan.machine]
-    return shlex.join(" ".join(words).split()) + " --out DIR"
+        args += ["--machine", plan.machine]
+    return shlex.join(" ".join(args).split()) + " --out DIR"

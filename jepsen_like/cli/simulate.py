@@ -22,19 +22,19 @@ from jepsen_like import report
 from jepsen_like.cli.exits import Exit
 from jepsen_like.cli.typed import ParamType
 from jepsen_like.sim import replay
-from jepsen_like.sim.failure_text import text_of
+from jepsen_like.sim.failure_text import format_step
 from jepsen_like.sim.invariants import NAMES
 from jepsen_like.sim.plan import PROFILES
 from jepsen_like.sim.replay import Case
-from jepsen_like.sim.report_data import tell_case, tell_summary
+from jepsen_like.sim.report_data import case_report, sweep_report
 from jepsen_like.sim.setup import ReplicaFactory
-from jepsen_like.sim.shrink import RUNS_DEFAULT, Shrunk, run_case, shrink, whole_case
+from jepsen_like.sim.shrink import RUNS_DEFAULT, ShrinkResult, generate_case, run_case, shrink
 from jepsen_like.sim.simulation import Outcome
 from jepsen_like.sim.sweep import PRODUCTION, Summary, load_factory, sweep
 from jepsen_like.time_limit import time_limit
 from jepsen_like.verdict import Verdict
 
-STORY_LINES = 40
+TRACE_TAIL_LINES = 40
 """The number of trailing trace lines printed for a violation that is not shrunk."""
 
 MODELS = ("edges", "formation")
@@ -52,16 +52,16 @@ class Settings:
         as_json: Whether to print one JSON object per line instead of text.
         shrink: The maximum number of simulations for shrinking the first violation; 0 disables
             shrinking.
-        page: The path of the HTML report, if any.
-        saved: The path for the shrunk case, if any.
+        report_path: The path of the HTML report, if any.
+        save_path: The path for the shrunk case, if any.
         profile: The profile that generates a case from each seed.
     """
 
     factory_name: str
     as_json: bool
     shrink: int
-    page: Path | None
-    saved: Path | None
+    report_path: Path | None
+    save_path: Path | None
     profile: str = PROFILES[0]
 
     @property
@@ -75,7 +75,7 @@ class Settings:
         return "" if self.factory_name == PRODUCTION else f" --replica {self.factory_name}"
 
     @property
-    def drawn(self) -> str:
+    def rerun_options(self) -> str:
         """The ``--profile`` and ``--replica`` options for a command that reruns seeds."""
         profile = "" if self.profile == PROFILES[0] else f" --profile {self.profile}"
         return profile + self.replica
@@ -184,8 +184,8 @@ def simulate_command(
         raise click.UsageError(
             f"--profile {profile} supports no --report, --save, --replay or --replica"
         )
-    if page is not None and (trouble := report.available()):
-        raise click.UsageError(trouble)
+    if page is not None and (problem := report.available()):
+        raise click.UsageError(problem)
     if case_file is not None:
         return _replay(replay.load(case_file), case_file, settings, trace)
     if trace is not None and len(seeds) != 1:
@@ -194,11 +194,11 @@ def simulate_command(
         return _simulate_model(profile, seeds, jobs or os.cpu_count() or 1, as_json, trace)
     if trace is not None:
         with _sink(trace) as sink, time_limit(profile, seeds[0]):
-            run_case(whole_case(seeds[0], profile), settings.factory, sink)
-    began = time.perf_counter()
+            run_case(generate_case(seeds[0], profile), settings.factory, sink)
+    started_at = time.perf_counter()
     with _progress(len(seeds), as_json) as advance:
         summary = sweep(seeds, jobs or os.cpu_count() or 1, factory_name, advance, profile)
-    return _conclude(seeds, summary, time.perf_counter() - began, settings)
+    return _report_results(seeds, summary, time.perf_counter() - started_at, settings)
 
 
 def _simulate_model(
@@ -214,22 +214,25 @@ def _simulate_model(
         return simulate_model(profile, seeds, jobs, as_json, advance)
 
 
-def _conclude(seeds: range, summary: Summary, seconds: float, settings: Settings) -> int:
+def _report_results(seeds: range, summary: Summary, seconds: float, settings: Settings) -> int:
     """Print the results for a range of seeds, and return the exit status."""
-    shortfalls = summary.shortfalls()
-    status = Exit.NO if summary.violations else Exit.UNKNOWN if shortfalls else Exit.YES
+    gaps = summary.coverage_gaps()
+    status = Exit.NO if summary.violations else Exit.UNKNOWN if gaps else Exit.YES
     if summary.violations:
         _print_violations(summary.violations, settings)
-    elif settings.page is not None:
-        line = f"python -m jepsen_like simulate --seeds {seeds.start}:{seeds.stop}{settings.drawn}"
-        _write_quiet_report(seeds, summary, VERDICTS[status], line, settings)
+    elif settings.report_path is not None:
+        line = (
+            "python -m jepsen_like simulate --seeds"
+            f" {seeds.start}:{seeds.stop}{settings.rerun_options}"
+        )
+        _write_passing_report(seeds, summary, VERDICTS[status], line, settings)
     if not settings.as_json:
         if not summary.violations:
-            for text in shortfalls:
+            for text in gaps:
                 click.echo(f"insufficient coverage: {text}")
-        click.echo(_pace(summary, seconds))
-        click.echo(_marks(summary))
-    click.echo(_sum_up(summary, shortfalls, seconds, status, settings.as_json))
+        click.echo(_format_speed(summary, seconds))
+        click.echo(_format_coverage(summary))
+    click.echo(_format_summary(summary, gaps, seconds, status, settings.as_json))
     return status
 
 
@@ -238,15 +241,15 @@ def _replay(case: Case, path: Path, settings: Settings, trace: Path | None) -> i
     with _sink(trace) as sink:
         outcome = run_case(case, settings.factory, sink)
     line = f"python -m jepsen_like simulate --replay {path}{settings.replica}"
-    if settings.page is not None:
-        report.write(tell_case(case, settings.factory, line), settings.page)
+    if settings.report_path is not None:
+        report.write(case_report(case, settings.factory, line), settings.report_path)
     if outcome.number is None:
-        click.echo(_quiet(outcome, settings.as_json))
+        click.echo(_format_pass(outcome, settings.as_json))
         return Exit.YES
     if settings.as_json:
         click.echo(json.dumps(_violation_fields(outcome, line)))
     else:
-        _print_trace_end(case, outcome, line, settings)
+        _print_trace_tail(case, outcome, line, settings)
     return Exit.NO
 
 
@@ -277,30 +280,32 @@ def _progress(total: int, as_json: bool) -> Iterator[Callable[[object], None]]:
 def _print_violations(violations: list[Outcome], settings: Settings) -> None:
     """Print the first violation in detail, and one line for each of the others."""
     first, *others = violations
-    line = _replay_line(first.seed, settings)
-    case = whole_case(first.seed, settings.profile)
+    line = _replay_command(first.seed, settings)
+    case = generate_case(first.seed, settings.profile)
     shrunk = shrink(case, settings.factory, settings.shrink) if settings.shrink else None
     if shrunk is not None:
         case = shrunk.case
-        if settings.saved is not None:
-            replay.save(case, settings.saved)
+        if settings.save_path is not None:
+            replay.save(case, settings.save_path)
     if settings.as_json:
         click.echo(json.dumps(_violation_fields(first, line, shrunk)))
     elif shrunk is not None:
         _print_shrunk(first, shrunk, line, settings)
     else:
-        _print_trace_end(case, first, line, settings)
-    if settings.page is not None:
-        story = () if shrunk is None else shrunk.story
-        report.write(tell_case(case, settings.factory, line, story), settings.page)
+        _print_trace_tail(case, first, line, settings)
+    if settings.report_path is not None:
+        steps = () if shrunk is None else shrunk.explanation
+        report.write(case_report(case, settings.factory, line, steps), settings.report_path)
     for outcome in others:
         if settings.as_json:
-            click.echo(json.dumps(_violation_fields(outcome, _replay_line(outcome.seed, settings))))
+            click.echo(
+                json.dumps(_violation_fields(outcome, _replay_command(outcome.seed, settings)))
+            )
         else:
             click.echo(f"seed {outcome.seed}: I{outcome.number} {outcome.text}")
 
 
-def _print_shrunk(first: Outcome, shrunk: Shrunk, line: str, settings: Settings) -> None:
+def _print_shrunk(first: Outcome, shrunk: ShrinkResult, line: str, settings: Settings) -> None:
     click.echo(f"seed {first.seed} violates I{first.number}: {_name(first)}")
     click.echo(f"  {first.text}")
     case = shrunk.case
@@ -308,31 +313,32 @@ def _print_shrunk(first: Outcome, shrunk: Shrunk, line: str, settings: Settings)
         f"shrunk to {shrunk.steps} steps in {shrunk.runs} runs: {case.plan.nodes} nodes,"
         f" {len(case.schedule.spells)} faults, {shrunk.outcome.operations} operations. Steps:"
     )
-    for step in shrunk.story:
-        click.echo(f"  {text_of(step)}")
-    if settings.saved is not None:
+    for step in shrunk.explanation:
+        click.echo(f"  {format_step(step)}")
+    if settings.save_path is not None:
         click.echo(
-            f"shrunk: python -m jepsen_like simulate --replay {settings.saved}{settings.replica}"
+            "shrunk: python -m jepsen_like simulate --replay"
+            f" {settings.save_path}{settings.replica}"
         )
     click.echo(f"replay it: {line} --trace FILE")
 
 
-def _print_trace_end(case: Case, outcome: Outcome, line: str, settings: Settings) -> None:
+def _print_trace_tail(case: Case, outcome: Outcome, line: str, settings: Settings) -> None:
     """Print a violation that was not shrunk, with the end of its trace."""
     trace: list[str] = []
-    again = run_case(case, settings.factory, trace.append)
-    if (again.number, again.text) != (outcome.number, outcome.text):
-        raise RuntimeError(f"seed {outcome.seed} ran differently the second time: {again}")
+    rerun = run_case(case, settings.factory, trace.append)
+    if (rerun.number, rerun.text) != (outcome.number, outcome.text):
+        raise RuntimeError(f"seed {outcome.seed} ran differently the second time: {rerun}")
     click.echo(f"seed {outcome.seed} violates I{outcome.number}: {_name(outcome)}")
     click.echo(f"  {outcome.text}")
     click.echo("end of the trace (time, node or client, then | for input or . for output):")
-    for told in trace[-STORY_LINES:]:
-        click.echo(f"  {told}")
+    for trace_line in trace[-TRACE_TAIL_LINES:]:
+        click.echo(f"  {trace_line}")
     click.echo(f"replay it: {line} --trace FILE")
 
 
-def _replay_line(seed: int, settings: Settings) -> str:
-    return f"python -m jepsen_like simulate --seeds {seed}:{seed + 1}{settings.drawn}"
+def _replay_command(seed: int, settings: Settings) -> str:
+    return f"python -m jepsen_like simulate --seeds {seed}:{seed + 1}{settings.rerun_options}"
 
 
 def _name(outcome: Outcome) -> str:
@@ -340,7 +346,7 @@ def _name(outcome: Outcome) -> str:
 
 
 def _violation_fields(
-    outcome: Outcome, line: str, shrunk: Shrunk | None = None
+    outcome: Outcome, line: str, shrunk: ShrinkResult | None = None
 ) -> dict[str, object]:
     fields: dict[str, object] = {
         "event": "violation",
@@ -356,37 +362,37 @@ def _violation_fields(
             "steps": shrunk.steps,
             "runs": shrunk.runs,
             "text": shrunk.outcome.text,
-            "story": [text_of(step).strip() for step in shrunk.story],
+            "story": [format_step(step).strip() for step in shrunk.explanation],
             "case": replay.to_fields(shrunk.case),
         }
     return fields
 
 
-def _write_quiet_report(
+def _write_passing_report(
     seeds: range, summary: Summary, verdict: Verdict, line: str, settings: Settings
 ) -> None:
     """Write the report if there is no violation: details for one seed, totals for several."""
-    assert settings.page is not None  # checked by the caller
+    assert settings.report_path is not None  # checked by the caller
     if len(seeds) == 1:
-        facts = tell_case(whole_case(seeds[0], settings.profile), settings.factory, line)
+        facts = case_report(generate_case(seeds[0], settings.profile), settings.factory, line)
     else:
         sentence = f"{summary.seeds} seeds violate no invariant."
         if verdict == "unknown":
             sentence += " Coverage was insufficient, so the result is inconclusive."
-        facts = tell_summary(summary, verdict, sentence, line)
-    report.write(facts, settings.page)
+        facts = sweep_report(summary, verdict, sentence, line)
+    report.write(facts, settings.report_path)
 
 
 # --- totals --------------------------------------------------------------------------------------
 
 
-def _quiet(outcome: Outcome, as_json: bool) -> str:
+def _format_pass(outcome: Outcome, as_json: bool) -> str:
     if as_json:
         return json.dumps({"event": "summary", "status": int(Exit.YES), "seed": outcome.seed})
     return f"no violation: {outcome.deliveries} deliveries, {outcome.commands} commands"
 
 
-def _pace(summary: Summary, seconds: float) -> str:
+def _format_speed(summary: Summary, seconds: float) -> str:
     return (
         f"{summary.simulated_s:.0f} simulated seconds in {seconds:.1f} s:"
         f" {summary.simulated_s / seconds:.1f} simulated seconds per second,"
@@ -394,13 +400,13 @@ def _pace(summary: Summary, seconds: float) -> str:
     )
 
 
-def _marks(summary: Summary) -> str:
-    hit = [f"{name}={count}" for name, count in summary.marks.items() if count]
+def _format_coverage(summary: Summary) -> str:
+    hit = [f"{name}={count}" for name, count in summary.coverage.items() if count]
     return f"marks: {'; '.join(hit) or 'none'}"
 
 
-def _sum_up(
-    summary: Summary, shortfalls: list[str], seconds: float, status: int, as_json: bool
+def _format_summary(
+    summary: Summary, gaps: list[str], seconds: float, status: int, as_json: bool
 ) -> str:
     effects = summary.effects_by_fault()
     if as_json:
@@ -416,9 +422,9 @@ def _sum_up(
             "simulated_s": round(summary.simulated_s, 3),
             "seconds": round(seconds, 3),
             "effects": effects,
-            "marks": summary.marks,
+            "marks": summary.coverage,
             "violations": len(summary.violations),
-            "shortfalls": shortfalls,
+            "shortfalls": gaps,
         }
         return json.dumps(fields)
     found = len(summary.violations)

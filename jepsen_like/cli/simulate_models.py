@@ -29,27 +29,27 @@ def simulate_model(
 ) -> int:
     """Run the seeds, print each violation and a summary, and return the exit status."""
     simulator = SIMULATORS[profile]
-    began = time.perf_counter()
-    marks: Counter[str] = Counter()
+    started_at = time.perf_counter()
+    hits: Counter[str] = Counter()
     violations = 0
     for outcome in _outcomes(partial(_run_seed, profile), seeds, jobs):
         advance(outcome)
-        marks.update(outcome.marks)
+        hits.update(outcome.hits)
         if outcome.name:
             violations += 1
             _print_violation(profile, outcome, as_json)
-    shortfalls = [f"never reached: {event}" for event in simulator.EXPECTED if not marks[event]]
-    status = Exit.NO if violations else Exit.UNKNOWN if shortfalls else Exit.YES
-    seconds = round(time.perf_counter() - began, 1)
+    gaps = [f"never reached: {event}" for event in simulator.EXPECTED if not hits[event]]
+    status = Exit.NO if violations else Exit.UNKNOWN if gaps else Exit.YES
+    seconds = round(time.perf_counter() - started_at, 1)
     if as_json:
         totals = {"seeds": len(seeds), "violations": violations, "seconds": seconds}
-        coverage = {"marks": dict(sorted(marks.items())), "shortfalls": shortfalls}
+        coverage = {"marks": dict(sorted(hits.items())), "shortfalls": gaps}
         click.echo(json.dumps({"event": "summary", "status": status, **totals, **coverage}))
     else:
-        for text in () if violations else shortfalls:
+        for text in () if violations else gaps:
             click.echo(f"insufficient coverage: {text}")
         verdict = f"{violations} seeds violate a property" if violations else "no violation"
-        click.echo(f"{verdict}: {len(seeds)} seeds in {seconds} s, {simulator.summary(marks)}")
+        click.echo(f"{verdict}: {len(seeds)} seeds in {seconds} s, {simulator.summary(hits)}")
     return status
 
 

@@ -23,21 +23,21 @@ BULK_TRANSACTIONS: Final = 9
 """With 128 keys each, their deletion exceeds the 1,024 items of one response or command."""
 
 
-async def write(run: Run, cluster: Cluster, rng: random.Random, is_bulky: bool) -> None:
-    """Write until cancelled. If ``is_bulky``, also create many keys once and delete them."""
+async def write(run: Run, cluster: Cluster, rng: random.Random, with_bulk_keys: bool) -> None:
+    """Write until cancelled. If ``with_bulk_keys``, also create many keys once and delete them."""
 
     def apply(command: bytes, event: str) -> None:
         try:
             cluster.apply(command)
         except CommandFailed as failure:
-            run.note("cluster", "etcd request refused", why=failure)
+            run.record("cluster", "etcd request refused", why=failure)
         else:
-            run.note("cluster", event)
+            run.record("cluster", event)
 
     while True:
         await trio.sleep(rng.random() * 10)
-        if is_bulky and rng.random() < 0.3:
-            is_bulky = False
+        if with_bulk_keys and rng.random() < 0.3:
+            with_bulk_keys = False
             for number in range(BULK_TRANSACTIONS):
                 puts = [Put(BULK + bytes((number, each))) for each in range(128)]
                 apply(calls.write_command(Txn(success=puts)), "odd key written")

@@ -48,8 +48,8 @@ class LaggingReplica:
 
     def _catch_up(self, age: float, slot_min: int) -> None:
         while self._backlog:
-            written, command, at = self._backlog[0]
-            if written + age > trio.current_time() and at.slot > slot_min:
+            written_at, command, at = self._backlog[0]
+            if written_at + age > trio.current_time() and at.slot > slot_min:
                 return
             self._backlog.popleft()
             self._machine.apply(command, at)

@@ -15,17 +15,17 @@ import trio
 
 from jepsen_like.edge_sim.world import COMMAND_BYTES_MAX, Edge, LocalClient
 from paxos.client.freshness import Answer
-from paxos.client.sync.wrappers import finished
+from paxos.client.sync.wrappers import run_sync
 from paxos.core.state_machine import CommandFailed
-from paxos.edge.saved_conflicts import read_saved
+from paxos.edge.saved_conflicts import read_conflict
 from paxos.edge.staleness import elapsed
 from paxos.fleet.key_layout import is_setting
 from statemachines.config_copy.requests import (
-    Copy,
-    about_query,
-    decode_about,
+    CopyStatus,
     decode_names,
+    decode_status,
     names_query,
+    status_query,
 )
 from statemachines.edge_config import client
 from statemachines.edge_config.format import FORMAT_WITH_LEASES
@@ -46,7 +46,7 @@ class Violation(Exception):
         self.name, self.text = name, text
 
 
-class Program:
+class SiteWorkload:
     """Writes and reads at one edge, and checks the results."""
 
     def __init__(self, edge: Edge) -> None:
@@ -54,20 +54,22 @@ class Program:
         self.is_writing = True
         self._rng = edge.run.rng
         self._device = f"{edge.site}/cam"
-        self._own: list[dict[str, bytes | None]] = []  # the acknowledged changes, in order
-        self._shown: dict[str, bytes] = {}  # their result
+        self._own_writes: list[dict[str, bytes | None]] = []  # the acknowledged changes, in order
+        self._expected: dict[str, bytes] = {}  # their result
         self._shared: dict[bytes, str] = {}  # the key of each acknowledged shared value
         self._revision = 0
         edge.check = self._check_revision
         edge.check_age = self._check_age
 
-    def _about(self) -> Copy:
-        return decode_about(self.edge.machine.query(about_query()))
+    def _copy_status(self) -> CopyStatus:
+        return decode_status(self.edge.machine.query(status_query()))
 
     async def run(self) -> None:
         """Write and read until ``is_writing`` is cleared."""
         while self.is_writing:
-            if self._about().about.life:  # an edge accepts no clients before its first copy
+            if (
+                self._copy_status().position.cluster_id
+            ):  # an edge accepts no clients before its first copy
                 if "disk full" not in self.edge.faults:
                     self._rng.choice([self._write_own, self._write_own, self._write_shared])()
                 await self._read()
@@ -87,13 +89,15 @@ class Program:
             for write in batch
         ]
         if len(set(commands)) < len(commands):
-            self.edge.run.note(self.edge.site, "equal writes in one batch")
+            self.edge.run.record(self.edge.site, "equal writes in one batch")
         self._submit(commands)
         for write in batch:
-            changes = {key: value for key, value in write.items() if value or key in self._shown}
-            self._shown = {key: value for key, value in (self._shown | changes).items() if value}
+            changes = {key: value for key, value in write.items() if value or key in self._expected}
+            self._expected = {
+                key: value for key, value in (self._expected | changes).items() if value
+            }
             if changes:
-                self._own.append(changes)
+                self._own_writes.append(changes)
 
     def _write_shared(self) -> None:
         rng = self._rng
@@ -106,57 +110,57 @@ class Program:
         for result in self.edge.apply(commands):
             if isinstance(result, CommandFailed):
                 raise Violation("progress", f"{self.edge.site} rejects a write: {result}")
-            self.edge.run.note(self.edge.site, "write acknowledged")
+            self.edge.run.record(self.edge.site, "write acknowledged")
 
     async def _read(self) -> None:
         local: Any = LocalClient(self.edge)
-        config, how = ConfigStore(local), self._rng.choice(["get", "list", "effective"])
-        expected = self._shown
-        if how == "get":
+        config, method = ConfigStore(local), self._rng.choice(["get", "list", "effective"])
+        expected = self._expected
+        if method == "get":
             key = f"{self._device}/{self._rng.randrange(OWN_KEYS)}"
             entries = [entry] if (entry := await config.get(key)) else []
             expected = {key: expected[key]} if key in expected else {}
-        elif how == "list":
+        elif method == "list":
             entries = list(await config.list(f"{self._device}/"))
         else:
             entries = list((await config.effective(self._device)).values())
         found = {each.key: each.value for each in entries if each.key.startswith(self._device)}
         if found != expected:
-            text = f"{how} at {self.edge.site} returned {found}, not {expected}"
+            text = f"{method} at {self.edge.site} returned {found}, not {expected}"
             raise Violation("read-your-writes", text)
-        self.edge.run.note(self.edge.site, "read checked", how=how)
+        self.edge.run.record(self.edge.site, "read checked", how=method)
 
     def _check_revision(self) -> None:
         """Check that the copy never goes back, and equals the cluster's state at its revision."""
-        about, site = self._about().about, self.edge.site
-        if about.revision < self._revision:
+        metadata, site = self._copy_status().position, self.edge.site
+        if metadata.revision < self._revision:
             raise Violation("exact copy", f"{site} went back from revision {self._revision}")
-        if about.revision == self._revision:
+        if metadata.revision == self._revision:
             return
-        self._revision = about.revision
-        for prefix in about.scope:
+        self._revision = metadata.revision
+        for prefix in metadata.scope:
             state = {
                 item[KEY]: item[REVISION] if item[VALUE] is not None else 0
                 for item in self.edge.cluster.changes[prefix]
-                if item[REVISION] <= about.revision
+                if item[REVISION] <= metadata.revision
             }
-            if self._names(prefix) != {key: at for key, at in state.items() if at}:
-                raise Violation("exact copy", f"{prefix} at {site} is wrong at {about.revision}")
+            if self._key_revisions(prefix) != {key: at for key, at in state.items() if at}:
+                raise Violation("exact copy", f"{prefix} at {site} is wrong at {metadata.revision}")
 
     def _check_age(self, age: int) -> None:
         """Check that the copy has every setting that was written more than ``age`` us ago."""
-        about, cluster, site = self._about().about, self.edge.cluster, self.edge.site
-        for revision in range(about.revision + 1, len(cluster.revisions)):
+        metadata, cluster, site = self._copy_status().position, self.edge.cluster, self.edge.site
+        for revision in range(metadata.revision + 1, len(cluster.revisions)):
             keys = [item[KEY] for item in cluster.revisions[revision]]
-            if any(key.startswith(about.scope) and is_setting(key) for key in keys):
+            if any(key.startswith(metadata.scope) and is_setting(key) for key in keys):
                 actual = elapsed() - cluster.acknowledged_at[revision]
                 if actual > age + ROUNDING_US:
                     text = f"{site} reports an age of {age} us, but lacks revision {revision}"
                     raise Violation("bounded staleness", f"{text}, written {actual} us ago")
-                self.edge.run.note(site, "age checked while behind")
+                self.edge.run.record(site, "age checked while behind")
                 return
 
-    def _names(self, prefix: str) -> dict[str, int]:
+    def _key_revisions(self, prefix: str) -> dict[str, int]:
         found: dict[str, int] = {}
         start: str | None = ""
         while start is not None:
@@ -165,14 +169,14 @@ class Program:
             found |= {name.key: name.revision for name in names}
         return found
 
-    def has_settled(self) -> bool:
+    def has_converged(self) -> bool:
         """Return whether the edge has uploaded every write, and has every change of a setting."""
-        copy = self._about()
+        copy = self._copy_status()
         return (
-            bool(copy.about.life)
-            and not copy.waiting
+            bool(copy.position.cluster_id)
+            and not copy.pending_count
             and all(
-                item[REVISION] <= copy.about.revision or not is_setting(item[KEY])
+                item[REVISION] <= copy.position.revision or not is_setting(item[KEY])
                 for prefix in self.edge.scope
                 for item in self.edge.cluster.changes[prefix]
             )
@@ -186,23 +190,28 @@ class Program:
             for changes in cluster.revisions
             if (own := {c[KEY]: c[VALUE] for c in changes if c[KEY].startswith(self._device)})
         ]
-        if applied != self._own:
+        if applied != self._own_writes:
             text = (
-                f"{site} acknowledged {len(self._own)} writes; the cluster applied {len(applied)}"
+                f"{site} acknowledged {len(self._own_writes)} writes; the cluster"
+                f" applied {len(applied)}"
             )
             raise Violation("exactly-once upload", f"{text}, or in another order")
-        times = Counter(item[VALUE] for item in cluster.changes["shared/"])
+        counts = Counter(item[VALUE] for item in cluster.changes["shared/"])
         reader: Any = SimpleNamespace(query=self._query_cluster)
         for value, key in self._shared.items():
-            kept = {each.kept_as for each in self.edge.results if each.wanted == {key: value}}
+            conflict_keys = {
+                each.kept_as for each in self.edge.results if each.wanted == {key: value}
+            }
             saved = [
-                finished(read_saved(client.EdgeConfigClient(reader), at))
-                for at in sorted(kept)
+                run_sync(read_conflict(client.EdgeConfigClient(reader), at))
+                for at in sorted(conflict_keys)
                 if at
             ]
-            if len(kept) != 1 or times[value] + saved.count({key: value}) != 1:
-                text = f"{value[:12]!r} was applied {times[value]} times"
-                raise Violation("exactly-once upload", f"{text}, and reported as {sorted(kept)}")
+            if len(conflict_keys) != 1 or counts[value] + saved.count({key: value}) != 1:
+                text = f"{value[:12]!r} was applied {counts[value]} times"
+                raise Violation(
+                    "exactly-once upload", f"{text}, and reported as {sorted(conflict_keys)}"
+                )
 
     async def _query_cluster(self, _machine: str, query: bytes, *_: object) -> Answer:
         return Answer(0, self.edge.cluster.machine.query(query))

@@ -13,7 +13,7 @@ import trio
 from trio.testing import MockClock
 
 from jepsen_like.edge_sim import etcd_writer
-from jepsen_like.edge_sim.program import SHARED_KEYS, Program, Violation
+from jepsen_like.edge_sim.program import SHARED_KEYS, SiteWorkload, Violation
 from jepsen_like.edge_sim.world import Cluster, Edge, Run
 from jepsen_like.outcome import Outcome
 from jepsen_like.sim.rng import stream
@@ -43,11 +43,11 @@ EXPECTED: Final = (
 """The events that a range of seeds must reach. Most are log events of the production code."""
 
 
-def summary(marks: Counter[str]) -> str:
+def summary(hits: Counter[str]) -> str:
     """Describe what a range of seeds did."""
     return (
-        f"{marks['write acknowledged']} writes, {marks['read checked']} reads,"
-        f" {marks['answer lost']} lost answers, {marks['crash']} crashes"
+        f"{hits['write acknowledged']} writes, {hits['read checked']} reads,"
+        f" {hits['answer lost']} lost answers, {hits['crash']} crashes"
     )
 
 
@@ -56,13 +56,15 @@ def simulate(seed: int, trace: Callable[[str], None] | None = None) -> Outcome:
     run, name, text = Run(seed, trace), "", ""
     try:
         with _deterministic(seed):
-            trio.run(_play, run, stream(seed, "etcd"), clock=MockClock(autojump_threshold=0))
+            trio.run(
+                _run_scenario, run, stream(seed, "etcd"), clock=MockClock(autojump_threshold=0)
+            )
     except* Violation as group:
         first: Any = group
         while isinstance(first, BaseExceptionGroup):
             first = first.exceptions[0]
         name, text = first.name, first.text
-    return Outcome(seed, name, text, dict(run.marks))
+    return Outcome(seed, name, text, dict(run.hits))
 
 
 @contextmanager
@@ -71,36 +73,36 @@ def _deterministic(seed: int) -> Iterator[None]:
     with (
         mock.patch("trio._core._run._ALLOW_DETERMINISTIC_SCHEDULING", True),
         mock.patch("trio._core._run._r", random.Random(seed)),
-        mock.patch.object(staleness, "read_slept_us", lambda: 0),
+        mock.patch.object(staleness, "read_suspended_us", lambda: 0),
     ):
         yield
 
 
-async def _play(run: Run, etcd_rng: random.Random) -> None:
+async def _run_scenario(run: Run, etcd_rng: random.Random) -> None:
     rng = run.rng
     cluster = Cluster(keep_revisions=rng.choice([10, 100, 10_000]), lag_s=run.lag_s)
     cluster.apply(put_command("elsewhere/key", b""))
     for number in range(rng.choice([1, 25])):
         cluster.apply(put_command(f"defaults/{number}", b"x" * 1000))
     programs = [
-        Program(Edge(run, cluster, f"site-{number}", rng.choice(sorted(RULES))))
+        SiteWorkload(Edge(run, cluster, f"site-{number}", rng.choice(sorted(RULES))))
         for number in range(rng.choice([1, 1, 2]))
     ]
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(_write_elsewhere, run, cluster)
+        nursery.start_soon(_write_unrelated_keys, run, cluster)
         for program in programs:
             nursery.start_soon(_serve, program)
         async with trio.open_nursery() as etcd:
-            if (chance := etcd_rng.random()) < ETCD_SHARE:
-                etcd.start_soon(etcd_writer.write, run, cluster, etcd_rng, chance < BULK_SHARE)
+            if (sample := etcd_rng.random()) < ETCD_SHARE:
+                etcd.start_soon(etcd_writer.write, run, cluster, etcd_rng, sample < BULK_SHARE)
             await _inject_faults(run, cluster, programs)
             etcd.cancel_scope.cancel()
         for program in programs:
             program.is_writing = False
-        with trio.move_on_after(SETTLE_S) as waiting:
-            while not all(program.has_settled() for program in programs):  # noqa: ASYNC110
+        with trio.move_on_after(SETTLE_S) as timeout:
+            while not all(program.has_converged() for program in programs):  # noqa: ASYNC110
                 await trio.sleep(2)
-        if waiting.cancelled_caught:
+        if timeout.cancelled_caught:
             raise Violation(
                 "progress", f"an edge has not caught up {SETTLE_S:.0f} s after all faults"
             )
@@ -111,15 +113,15 @@ async def _play(run: Run, etcd_rng: random.Random) -> None:
         nursery.cancel_scope.cancel()
 
 
-async def _inject_faults(run: Run, cluster: Cluster, programs: list[Program]) -> None:
+async def _inject_faults(run: Run, cluster: Cluster, programs: list[SiteWorkload]) -> None:
     rng = run.rng
     async with trio.open_nursery() as faults:
         for _ in range(rng.randint(5, 25)):
             await trio.sleep(rng.random() * rng.choice([1, 20]))
-            faults.start_soon(_disturb, run, cluster, rng.choice(programs).edge)
+            faults.start_soon(_inject_fault, run, cluster, rng.choice(programs).edge)
 
 
-async def _serve(program: Program) -> None:
+async def _serve(program: SiteWorkload) -> None:
     try:
         await program.edge.serve(program.run)
     except* Violation:
@@ -128,18 +130,18 @@ async def _serve(program: Program) -> None:
         raise Violation("progress", f"{program.edge.site} stopped: {errors!r}") from errors
 
 
-async def _write_elsewhere(run: Run, cluster: Cluster) -> None:
+async def _write_unrelated_keys(run: Run, cluster: Cluster) -> None:
     """Advance the history, with writes that no edge follows and that the quota never refuses."""
     while True:
         cluster.apply(put_command("elsewhere/key", b""))
         await trio.sleep(run.rng.random() * 1.5)
 
 
-async def _disturb(run: Run, cluster: Cluster, edge: Edge) -> None:
+async def _inject_fault(run: Run, cluster: Cluster, edge: Edge) -> None:
     """Inject one fault or concurrent change, and return when it has ended."""
     rng = run.rng
     kind = rng.choice([*EDGE_FAULTS, "crash", "crash", "compaction", "quota", "change", "change"])
-    run.note(edge.site, kind)
+    run.record(edge.site, kind)
     if kind == "crash":
         edge.crash()
     elif kind == "compaction":
@@ -149,7 +151,7 @@ async def _disturb(run: Run, cluster: Cluster, edge: Edge) -> None:
         try:
             cluster.apply(rng.choice([put_command(key, b"cluster"), delete_command(key)]))
         except CommandFailed as failure:
-            run.note("cluster", "change refused", why=failure)
+            run.record("cluster", "change refused", why=failure)
     elif kind == "quota":
         cluster.apply(quota_command(1, None))
         await trio.sleep(rng.random() * 20)

@@ -50,12 +50,12 @@ class Run:
     def __init__(self, seed: int, trace: Callable[[str], None] | None) -> None:
         self.rng = random.Random(seed)
         self.lag_s = stream(seed, "lag").choice(LAGS_S)
-        self.marks: Counter[str] = Counter()
+        self.hits: Counter[str] = Counter()
         self._trace = trace
 
-    def note(self, who: str, event: str, **fields: object) -> None:
+    def record(self, who: str, event: str, **fields: object) -> None:
         """Count an event, and add it to the trace."""
-        self.marks[event] += 1
+        self.hits[event] += 1
         if self._trace is not None:
             details = "".join(f" {name}={value}" for name, value in fields.items())
             self._trace(f"{trio.current_time():9.3f} {who}: {event}{details}")
@@ -136,8 +136,8 @@ class _CheckedStaleness(CopyStaleness):
         super().__init__("")
         self._edge = edge
 
-    def reflects(self, note: int) -> None:
-        super().reflects(note)
+    def mark_synced(self, timestamp: int) -> None:
+        super().mark_synced(timestamp)
         self._edge.check_age(self.age(elapsed(), 0))
 
 
@@ -199,8 +199,8 @@ class Edge(Host):
             await trio.sleep(self.run.rng.random() * 5)
 
     def _follower(self) -> Follower:
-        note = partial(self.run.note, self.site)
-        log: Any = SimpleNamespace(info=note, warning=note, error=note)
+        record = partial(self.run.record, self.site)
+        log: Any = SimpleNamespace(info=record, warning=record, error=record)
         local: Any = LocalClient(self)
         return Follower(
             self._connect,
@@ -210,12 +210,12 @@ class Edge(Host):
             name="edge",
             local=local,
             rate=RATE,
-            ages=_CheckedStaleness(self),
+            staleness=_CheckedStaleness(self),
             uplink=Uplink(log),
             log=log,
             rng=self.run.rng,
             rules=self._rules,
-            tell=self.results.append,
+            on_result=self.results.append,
         )
 
     @asynccontextmanager
@@ -265,9 +265,9 @@ class ClusterClient:
 
     def __init__(self, edge: Edge) -> None:
         self._edge, self._run, self._cluster = edge, edge.run, edge.cluster
-        self._seen = 0  # the last slot that it read at the leader; later reads are never older
+        self._last_slot = 0  # the last slot that it read at the leader; later reads are never older
 
-    async def _arrives(self) -> bool:
+    async def _try_deliver(self) -> bool:
         """Carry one message. If it is lost, return False after the client's timeout."""
         faults, rng = self._edge.faults, self._run.rng
         await trio.sleep(rng.random() * 0.1)
@@ -281,28 +281,28 @@ class ClusterClient:
         self, _machine: str, query: bytes, *_: object, max_age: float | None = None, **__: object
     ) -> Answer:
         """Run a query."""
-        if not await self._arrives():
+        if not await self._try_deliver():
             raise RequestRefused("no answer before the deadline")
         if max_age and self._cluster.replica is not None:
-            return self._cluster.replica.read(query, max_age, self._seen)
-        self._seen = self._cluster.slot
+            return self._cluster.replica.read(query, max_age, self._last_slot)
+        self._last_slot = self._cluster.slot
         return Answer(self._cluster.slot, self._cluster.machine.query(query))
 
     query = read
 
     async def read_many(self, _machine: str, queries: Sequence[bytes], **_: object) -> list[Done]:
         """Run queries in one round trip."""
-        if not await self._arrives():
+        if not await self._try_deliver():
             raise RequestRefused("no answer before the deadline")
-        self._seen = self._cluster.slot
+        self._last_slot = self._cluster.slot
         return [Done(self._cluster.slot, self._cluster.machine.query(each)) for each in queries]
 
     async def watch_once(self, _machine: str, query: bytes) -> Answer:
         """Wait for the response to a watch, which the client repeats until it arrives."""
         while True:
-            if await self._arrives():
+            if await self._try_deliver():
                 if self._cluster.replica is not None:
-                    return await self._cluster.replica.watch(query, self._seen)
+                    return await self._cluster.replica.watch(query, self._last_slot)
                 return await self._cluster.watch(query)
 
     async def execute(self, _machine: str, command: bytes) -> Answer:
@@ -311,13 +311,13 @@ class ClusterClient:
             raise RequestRefused(
                 f"a command may have {COMMAND_BYTES_MAX} bytes, not {len(command)}"
             )
-        if not await self._arrives():
+        if not await self._try_deliver():
             if self._run.rng.random() < 0.5:
                 trio.lowlevel.spawn_system_task(self._apply_late, command)
             raise OutcomeUnknown("no answer before the deadline")
         answer = self._cluster.apply(command)
-        if not await self._arrives():
-            self._run.note(self._edge.site, "answer lost")
+        if not await self._try_deliver():
+            self._run.record(self._edge.site, "answer lost")
             raise OutcomeUnknown("no answer before the deadline")
         return answer
 
@@ -326,9 +326,9 @@ class ClusterClient:
         try:
             self._cluster.apply(command)
         except CommandFailed as failure:
-            self._run.note(self._edge.site, "late command rejected", why=failure)
+            self._run.record(self._edge.site, "late command rejected", why=failure)
         else:
-            self._run.note(self._edge.site, "command arrived late")
+            self._run.record(self._edge.site, "command arrived late")
 
     def rest(self) -> None:
         """Do nothing: the model has no connections."""

@@ -46,7 +46,7 @@ class Bounds:
     change_to: tuple[NodeId, ...] = ()
 
     def __str__(self) -> str:
-        quorums = self.founding.quorums
+        quorums = self.initial_configuration.quorums
         assert isinstance(quorums, Quorums)
         change = f", change to {','.join(map(str, self.change_to))}" if self.change_to else ""
         return (
@@ -61,14 +61,14 @@ class Bounds:
         return tuple(map(voter, range(1, max(self.voters, self.proposers, *self.change_to) + 1)))
 
     @cached_property
-    def founding(self) -> Configuration:
+    def initial_configuration(self) -> Configuration:
         """The bootstrap configuration. Raises ``ConfigurationInvalid`` for unsafe quorums."""
         voters = frozenset(self.nodes[: self.voters])
         quorums = Quorums(voters, *self.quorums) if self.quorums else Quorums.majority(voters)
         return Configuration(1, quorums, feature=_FEATURE)
 
     @cached_property
-    def changed(self) -> Configuration:
+    def next_configuration(self) -> Configuration:
         """The configuration with the voters ``change_to``."""
         quorums = Quorums.majority(set(map(voter, self.change_to)))
         return Configuration(2, quorums, next_node=len(self.nodes) + 1, feature=_FEATURE)

@@ -28,7 +28,7 @@ Fingerprint = int
 
 _PACKAGES = ("paxos.core.", "jepsen_like.explore.")
 _ATOMS = (type(None), bool, int, float, str, bytes)
-_NEVER_MODIFIED = (Value, Configuration, Quorums, Limits, Timing, records.Record)
+_IMMUTABLE_TYPES = (Value, Configuration, Quorums, Limits, Timing, records.Record)
 
 
 class Unordered(tuple[Any, ...]):
@@ -64,8 +64,10 @@ def _classify(kind: type) -> tuple[_Shape, bool, tuple[str, ...]]:
         if kind.__bases__ == (tuple,) and hasattr(kind, "_fields"):
             return _Shape.SEQUENCE, False, ()
         if kind.__bases__ == (object,):
-            fixed = issubclass(kind, _NEVER_MODIFIED) or kind.__module__ == messages.__name__
-            return _Shape.OBJECT, not fixed, tuple(getattr(kind, "__slots__", ()))
+            is_immutable = (
+                issubclass(kind, _IMMUTABLE_TYPES) or kind.__module__ == messages.__name__
+            )
+            return _Shape.OBJECT, not is_immutable, tuple(getattr(kind, "__slots__", ()))
     raise TypeError(
         f"cannot fingerprint an object of type {kind.__module__}.{kind.__qualname__}:"
         f" add support for it to {__name__}"
@@ -83,7 +85,7 @@ class Fingerprints:
         self._shared: dict[Fingerprint, Any] = {}
         self._by_id: dict[int, Fingerprint] = {}
 
-    def of(self, value: object) -> Fingerprint:
+    def fingerprint(self, value: object) -> Fingerprint:
         """Return the fingerprint of ``value`` and everything that it references.
 
         Raises:
@@ -101,7 +103,7 @@ class Fingerprints:
         self,
         fingerprint: Fingerprint,
         names: Mapping[Voter, Voter],
-        known: dict[Fingerprint, Fingerprint],
+        memo: dict[Fingerprint, Fingerprint],
     ) -> Fingerprint:
         """Return the fingerprint of the same object with its voters permuted.
 
@@ -109,18 +111,18 @@ class Fingerprints:
             fingerprint: The original.
             names: The permutation. It must map every configuration to itself, because
                 configurations are left unchanged.
-            known: The caller's cache of results for this permutation.
+            memo: The caller's cache of results for this permutation.
         """
-        if fingerprint not in known:
+        if fingerprint not in memo:
             kind, label, children = self._terms[fingerprint]
             if kind is Voter:
-                known[fingerprint] = self.of(names[self._shared[fingerprint]])
+                memo[fingerprint] = self.fingerprint(names[self._shared[fingerprint]])
             elif kind is Configuration or not children:
-                known[fingerprint] = fingerprint
+                memo[fingerprint] = fingerprint
             else:
-                renamed = [self.renamed(child, names, known) for child in children]
-                known[fingerprint] = self._intern(kind, label, renamed)
-        return known[fingerprint]
+                renamed = [self.renamed(child, names, memo) for child in children]
+                memo[fingerprint] = self._intern(kind, label, renamed)
+        return memo[fingerprint]
 
     def _visit(self, value: Any, visits: dict[int, int]) -> Fingerprint:
         kind: type = type(value)

@@ -11,7 +11,7 @@ from dataclasses import replace
 from typing import Any, NamedTuple
 
 from jepsen_like.explore.bounds import Bounds
-from jepsen_like.sim.coverage import Marks
+from jepsen_like.sim.coverage import CoverageCounters
 from jepsen_like.sim.invariants import NodeFacts, require, votes
 from jepsen_like.sim.invariants.ledger import Ledger
 from jepsen_like.sim.invariants.timeline import Timeline
@@ -27,9 +27,9 @@ from paxos.core.records import (
 )
 from paxos.core.value import Value
 
-_MARKS = Marks()  # the checkers count coverage points, which the search does not read
+_COVERAGE = CoverageCounters()  # the checkers count coverage points, which the search does not read
 
-UNREAD: Any = "?"
+UNUSED_PROGRESS: Any = "?"
 """Replaces the sender's progress in responses, which only catch-up scheduling reads.
 
 Responses that differ only in that field become one. If ``Agreement`` used it as a slot, it would
@@ -61,15 +61,15 @@ def check_ledger(facts: Iterable[Fact], bounds: Bounds, latest: Voter) -> None:
         stage = (Accept, AcceptedRecord, DecidedRecord).index(type(entry))
         return entry.slot, stage, getattr(entry, "ballot", ()), fact.sender or latest
 
-    ledger = Ledger(Timeline(bounds.founding, bounds.alpha, _MARKS), _MARKS)
+    ledger = Ledger(Timeline(bounds.initial_configuration, bounds.alpha, _COVERAGE), _COVERAGE)
     for sender, _, entry in sorted(facts, key=order):
         node = sender or latest
         if isinstance(entry, Accept):
-            ledger.proposed(node.node, entry)
+            ledger.on_proposal(node.node, entry)
         elif isinstance(entry, AcceptedRecord):
-            ledger.accepted(node, entry)
+            ledger.on_accepted(node, entry)
         else:
-            ledger.marked(node.node, entry.slot, entry.value)
+            ledger.check_decided(node.node, entry.slot, entry.value)
 
 
 class Observer:
@@ -87,89 +87,91 @@ class Observer:
     ) -> None:
         self._me = me
         self._agreement = agreement
-        self._found: list[Fact] = []
-        self._before = self._applied = agreement.learner.decided_through
+        self._facts: list[Fact] = []
+        self._decided_before = self._applied = agreement.learner.decided_through
         self._history = NodeFacts(me, promised=agreement.acceptor.promised)
         for record in log[:durable]:
-            self._note_durable(record)
+            self._record_durable(record)
 
-    def restarted(self) -> None:
-        """Check that the node recovered its ballots. ``sent`` checks its accepted values."""
-        self._before = self._applied = 0
-        votes.recovered(self._history, self._agreement)
+    def on_restart(self) -> None:
+        """Check that the node recovered its ballots. ``on_send`` checks its accepted values."""
+        self._decided_before = self._applied = 0
+        votes.check_recovered(self._history, self._agreement)
 
-    def staged(self, record: Record) -> None:
+    def on_append(self, record: Record) -> None:
         """Check a record that the node appends to its log."""
         if isinstance(record, AcceptedRecord):
-            votes.accepts(self._history, record)
+            votes.check_accept(self._history, record)
         elif isinstance(record, PromisedRecord):
-            votes.promises(self._history, record, self._agreement)
+            votes.check_promise(self._history, record, self._agreement)
         elif isinstance(record, IssuedRecord):
-            votes.issues(self._history, record, self._agreement)
+            votes.check_issue(self._history, record, self._agreement)
 
-    def synced(self, record: Record) -> None:
+    def on_sync(self, record: Record) -> None:
         """Note that a record has become durable."""
-        self._note_durable(record)
+        self._record_durable(record)
         if isinstance(record, AcceptedRecord):
-            self._enter(record)
+            self._add_entry(record)
 
-    def sent(self, to: Voter, message: PeerMessage) -> None:
+    def on_send(self, to: Voter, message: PeerMessage) -> None:
         """Check a message that leaves the node."""
         if isinstance(message, Prepare):
-            votes.prepare_leaves(self._history, message)
+            votes.on_prepare_sent(self._history, message)
         elif isinstance(message, Promise):
-            votes.promise_leaves(self._history, message, self._agreement)
+            votes.on_promise_sent(self._history, message, self._agreement)
         elif isinstance(message, Accepted):
-            votes.accepted_leaves(self._history, message, self._agreement)
+            votes.on_accepted_sent(self._history, message, self._agreement)
         elif isinstance(message, Accept):
-            self._enter(Accept(message.ballot, message.slot, message.value, 0))
+            self._add_entry(Accept(message.ballot, message.slot, message.value, 0))
         if isinstance(message, Promise | Accepted | Decided):
-            message = replace(message, decided_through=UNREAD)
-        self._found.append(Fact(None if isinstance(message, Decided) else self._me, to, message))
+            message = replace(message, decided_through=UNUSED_PROGRESS)
+        self._facts.append(Fact(None if isinstance(message, Decided) else self._me, to, message))
 
-    def learned(self, ready: Iterable[tuple[Slot, Value]]) -> None:
+    def on_learn(self, ready: Iterable[tuple[Slot, Value]]) -> None:
         """Check the values that the node would apply."""
         for slot, value in ready:
             text = "{} applies slot {} after slot {}"
             require(slot == self._applied + 1, 5, text, self._me, slot, self._applied)
             self._applied = slot
-            self._enter(DecidedRecord(slot, value))
+            self._add_entry(DecidedRecord(slot, value))
 
     def finish(self, bounds: Bounds) -> list[Fact]:
         """Check the node's state after the step, and return the facts of the step."""
         acceptor, through = self._agreement.acceptor, self._agreement.learner.decided_through
-        votes.holds(self._history, acceptor.promised)
+        votes.check_memory_promise(self._history, acceptor.promised)
         text = "{} has decided through slot {}, but has values only through slot {}"
         require(through == self._applied, 5, text, self._me, through, self._applied)
         decided = {}
         for slot in acceptor.slots_above(0):
-            if (held := acceptor.held(slot)) is not None and held.decided:
-                decided[slot] = held.value
-                self._enter(DecidedRecord(slot, held.value))
-        if through != self._before:
-            timeline = Timeline(bounds.founding, bounds.alpha, _MARKS)
+            if (stored := acceptor.held(slot)) is not None and stored.decided:
+                decided[slot] = stored.value
+                self._add_entry(DecidedRecord(slot, stored.value))
+        if through != self._decided_before:
+            timeline = Timeline(bounds.initial_configuration, bounds.alpha, _COVERAGE)
             for slot in range(1, through + 1):
                 require(slot in decided, 5, "{} has no value in decided slot {}", self._me, slot)
-                timeline.chosen(slot, decided[slot])
-            timeline.agrees(self._me, through, self._agreement.configurations)
+                timeline.on_chosen(slot, decided[slot])
+            timeline.check_node(self._me, through, self._agreement.configurations)
         self._check_proposals(through + bounds.alpha)
-        return self._found
+        return self._facts
 
     def _check_proposals(self, window_end: Slot) -> None:
         agreement, proposer = self._agreement, self._agreement.proposer
-        for slot, flight in proposer.in_flight.items():
+        for slot, proposal in proposer.in_flight.items():
             text = "{} proposes slot {}, but its alpha window ends at slot {}"
             require(slot <= window_end, 8, text, self._me, slot, window_end)
             promised = agreement.configurations.at(slot).quorums.is_phase1(proposer.promised)
             require(promised, 8, "{} proposes slot {} without a phase-1 quorum", self._me, slot)
-            follows = slot - 1 in proposer.in_flight or agreement.learner.is_decided(slot - 1)
-            require(follows, 5, "{} proposes slot {}, but not the slot before it", self._me, slot)
-            self._enter(Accept(proposer.ballot, slot, flight.value, 0))
+            is_contiguous = slot - 1 in proposer.in_flight or agreement.learner.is_decided(slot - 1)
+            require(
+                is_contiguous, 5, "{} proposes slot {}, but not the slot before it", self._me, slot
+            )
+            self._add_entry(Accept(proposer.ballot, slot, proposal.value, 0))
 
-    def _enter(self, entry: Accept | AcceptedRecord | DecidedRecord) -> None:
-        self._found.append(Fact(None if type(entry) is DecidedRecord else self._me, None, entry))
+    def _add_entry(self, entry: Accept | AcceptedRecord | DecidedRecord) -> None:
+        self._facts.append(Fact(None if type(entry) is DecidedRecord else self._me, None, entry))
 
-    def _note_durable(self, record: Record) -> None:
+    def _record_durable(self, record: Record) -> None:
         history = self._history
         if isinstance(record, IssuedRecord):
             history.durable_issued.add(record.ballot)
@@ -178,5 +180,5 @@ class Observer:
             history.durable_promised = max(history.durable_promised, record.ballot)
         if isinstance(record, AcceptedRecord):
             history.durable_votes.add((record.ballot, record.slot))
-            history.held[record.slot] = (record.ballot, record.value)
+            history.accepted[record.slot] = (record.ballot, record.value)
             history.highest = max(history.highest, record.slot)

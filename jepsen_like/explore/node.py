@@ -13,7 +13,7 @@ from enum import Enum
 from jepsen_like.explore.bounds import Bounds, voter
 from jepsen_like.explore.fingerprints import Unordered
 from jepsen_like.explore.invariants import Fact, Observer
-from paxos.core.agreement import Agreement, Learned
+from paxos.core.agreement import Agreement, Decisions
 from paxos.core.ballot import BALLOT_ZERO
 from paxos.core.config import Change, Configurations
 from paxos.core.effects import Effect, Persist, Send
@@ -29,7 +29,7 @@ from paxos.core.replicated_clock import Moment
 NOW = Instant(1.0, 0)
 TIMING = Timing(resend_interval_s=1e-30)
 # Promises arrive too late for their clock readings to be stored, which would record their order.
-LATE = Instant(60.0, 0)
+LATE_INSTANT = Instant(60.0, 0)
 # Every slot gets its own part of a Promise.
 LIMITS = Limits(promise_bytes_max=1)
 CLIENT = 1
@@ -70,36 +70,36 @@ class Node:
         self.durable = 1
         self._start(bounds)
 
-    def _start(self, bounds: Bounds) -> Learned:
+    def _start(self, bounds: Bounds) -> Decisions:
         self.log = self.log[: self.durable]
         self.waiting = Unordered()
         self.stalled = False
         self._dropped: Counter[str] = Counter()
         recovered = replay(self.log)
-        configurations = Configurations(bounds.founding, bounds.alpha)
+        configurations = Configurations(bounds.initial_configuration, bounds.alpha)
         self.agreement = Agreement(
             self.me, True, configurations, recovered, LIMITS, TIMING, self._dropped
         )
-        return self.agreement.recall(recovered.held)
+        return self.agreement.recover_decisions(recovered.held)
 
     def actions(self, bounds: Bounds) -> list[Action]:
         """Return the possible actions. The caller limits the total number of campaigns."""
         agreement, proposer = self.agreement, self.agreement.proposer
-        proposes = self.me.node <= bounds.proposers
+        is_proposer = self.me.node <= bounds.proposers
         unchanged = agreement.configurations.latest.version == 1 and not proposer.is_changing
         possible = {
-            Action.CAMPAIGN: proposes and agreement.may_campaign,
+            Action.CAMPAIGN: is_proposer and agreement.may_campaign,
             Action.SUBMIT: proposer.leading,
             Action.CHANGE: proposer.leading and unchanged and bool(bounds.change_to),
-            Action.RESEND: proposes,
-            Action.RECONNECT: proposes,
+            Action.RESEND: is_proposer,
+            Action.RECONNECT: is_proposer,
             Action.ANNOUNCE: agreement.acceptor.highest > 0,
             Action.SYNC: self.durable < len(self.log),
             Action.CRASH: self.crashes > 0,
         }
         return [action for action in Action if possible[action]]
 
-    def awaits(self, fact: Fact) -> bool:
+    def is_awaiting(self, fact: Fact) -> bool:
         """Return False for a promise that should never affect this node again."""
         proposer = self.agreement.proposer
         if not isinstance(fact.content, Promise):
@@ -110,8 +110,8 @@ class Node:
     def is_within(self, bounds: Bounds) -> bool:
         """Return whether all proposals, and the first slots of changes, are within the bounds."""
         return all(
-            slot + (0 if flight.value.change is None else bounds.alpha) <= bounds.slots
-            for slot, flight in self.agreement.proposer.in_flight.items()
+            slot + (0 if proposal.value.change is None else bounds.alpha) <= bounds.slots
+            for slot, proposal in self.agreement.proposer.in_flight.items()
         )
 
     def step(self, event: Action | Fact, bounds: Bounds) -> list[Fact]:
@@ -127,15 +127,15 @@ class Node:
             learned = self._start(bounds)
         observer = Observer(self.me, self.agreement, self.log, self.durable)
         if event is Action.CRASH:
-            observer.restarted()
+            observer.on_restart()
         elif event is Action.SYNC:
             self._sync(observer)
         elif isinstance(event, Action):
-            self._act(event, bounds, out)
+            self._perform(event, bounds, out)
         else:
             learned = self._receive(event.sender or self.me, event.content, out)
         if learned is not None:
-            observer.learned(learned.ready)
+            observer.on_learn(learned.ready)
             out += learned.writes
         self.agreement.start_leading(Moment(0, 0), NOW)
         self.agreement.propose(0, NOW, out)
@@ -157,10 +157,10 @@ class Node:
             self.durable = len(self.log)
         return facts
 
-    def _act(self, action: Action, bounds: Bounds, out: list[Effect]) -> None:
+    def _perform(self, action: Action, bounds: Bounds, out: list[Effect]) -> None:
         agreement, proposer = self.agreement, self.agreement.proposer
-        everyone = bounds.nodes
-        peers = [each for each in everyone if each != self.me]
+        all_nodes = bounds.nodes
+        peers = [each for each in all_nodes if each != self.me]
         if action is Action.CAMPAIGN:
             self.campaigns += 1
             out += agreement.campaign(BALLOT_ZERO, NOW)
@@ -168,7 +168,7 @@ class Node:
             last = max([agreement.learner.decided_through, *proposer.in_flight])
             proposer.submit(CLIENT, f"{proposer.ballot} after {last}".encode())
         elif action is Action.CHANGE:
-            proposer.submit_change(Change(bounds.changed))
+            proposer.submit_change(Change(bounds.next_configuration))
         elif action is Action.RESEND:
             out += agreement.resend(NOW)
         elif action is Action.RECONNECT:
@@ -179,21 +179,21 @@ class Node:
                 out += [Send(p.node, Heartbeat(0, proposer.ballot, True, through)) for p in peers]
             for after in range(bounds.slots):
                 if values := agreement.decided_above(after):
-                    out += [Send(p.node, Decided(after + 1, values, through)) for p in everyone]
+                    out += [Send(p.node, Decided(after + 1, values, through)) for p in all_nodes]
 
-    def _receive(self, sender: Voter, message: object, out: list[Effect]) -> Learned | None:
+    def _receive(self, sender: Voter, message: object, out: list[Effect]) -> Decisions | None:
         agreement = self.agreement
         match message:
             case Prepare():
                 agreement.on_prepare(sender, message, BALLOT_ZERO, NOW.wall, out)
-                self._stop_if_outbid()
+                self._stop_if_preempted()
                 return None
             case Promise():
-                return agreement.on_promise(sender, message, LATE)
+                return agreement.on_promise(sender, message, LATE_INSTANT)
             case Accept():
                 if not agreement.on_accept(sender, message, BALLOT_ZERO, out):
                     return None
-                self._stop_if_outbid()
+                self._stop_if_preempted()
                 return agreement.on_watermark(message.ballot, message.decided_through)
             case Accepted():
                 return agreement.on_accepted(sender, message)
@@ -203,33 +203,33 @@ class Node:
                 return agreement.on_decided(message)
         raise NotImplementedError(f"the model checker cannot deliver {message}")
 
-    def _stop_if_outbid(self) -> None:
+    def _stop_if_preempted(self) -> None:
         if self.agreement.proposer.is_outbid_by(self.agreement.acceptor.promised):
             self.agreement.stop()
 
     def _execute(self, effect: Effect, observer: Observer) -> None:
         if isinstance(effect, Persist):
             for record in effect.records:
-                observer.staged(record)
+                observer.on_append(record)
             if self.stalled:
                 return
             self.log += effect.records
-            then = [(len(self.log), voter(send.to), send.message) for send in effect.then]
-            self.waiting = Unordered((*self.waiting, *then))
+            deferred = [(len(self.log), voter(send.to), send.message) for send in effect.then]
+            self.waiting = Unordered((*self.waiting, *deferred))
             self._release(observer)
         elif not isinstance(effect, Send):
             raise NotImplementedError(f"the model checker cannot execute {effect}")
         elif not isinstance(effect.message, Nack):  # only leader election reads a Nack
-            observer.sent(voter(effect.to), effect.message)
+            observer.on_send(voter(effect.to), effect.message)
 
     def _sync(self, observer: Observer) -> None:
         """Make one more record durable, so that a crash can keep any prefix of the log."""
         self.durable += 1
-        observer.synced(self.log[self.durable - 1])
+        observer.on_sync(self.log[self.durable - 1])
         self._release(observer)
 
     def _release(self, observer: Observer) -> None:
-        for needs, to, message in self.waiting:
-            if needs <= self.durable:
-                observer.sent(to, message)
+        for required, to, message in self.waiting:
+            if required <= self.durable:
+                observer.on_send(to, message)
         self.waiting = Unordered(each for each in self.waiting if each[0] > self.durable)

@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from jepsen_like.explore.bounds import Bounds
 from jepsen_like.explore.invariants import Fact
-from jepsen_like.explore.space import Bits, Move, Space, State, members
+from jepsen_like.explore.space import Bits, Move, State, StateSpace, iter_bits
 from jepsen_like.sim.invariants import Violation
 from paxos.core.records import AcceptedRecord, DecidedRecord
 
@@ -37,13 +37,13 @@ class Result:
     exceeded: str | None = None
 
 
-class _Link(NamedTuple):
+class _PathNode(NamedTuple):
     """A state, and the last move of a path to it."""
 
     depth: int
     state: State
-    parent: _Link | None
-    place: int
+    parent: _PathNode | None
+    node_index: int
     move: Move
 
 
@@ -55,27 +55,27 @@ def search(bounds: Bounds, seconds: float, memory_bytes: float) -> Result:
         seconds: The limit on elapsed time.
         memory_bytes: The limit on the peak resident memory of this process.
     """
-    exceeded = partial(_exceeded, time.monotonic() + seconds, memory_bytes)
-    space = Space(bounds)
+    exceeded = partial(_exceeded_limit, time.monotonic() + seconds, memory_bytes)
+    space = StateSpace(bounds)
     result = visit(space, exceeded)
     if result.violation is not None or result.exceeded is not None:
         return result
     for had_effect in space.stale_deliveries():
         if had_effect:
-            return visit(Space(bounds, discards=False), exceeded)
+            return visit(StateSpace(bounds, discard_stale=False), exceeded)
         if limit := exceeded():
             return replace(result, exceeded=limit)
     return result
 
 
-def visit(space: Space, exceeded: Callable[[], str | None]) -> Result:
+def visit(space: StateSpace, exceeded: Callable[[], str | None]) -> Result:
     """Visit the states in the order of their depth, until ``exceeded`` names a limit."""
     # Only the keys are canonical. Each link holds states that were really reached, so a trace needs
     # no renaming.
-    shortest: dict[State, _Link] = {}
-    queues: defaultdict[int, list[_Link]] = defaultdict(list)  # by depth
+    shortest: dict[State, _PathNode] = {}
+    queues: defaultdict[int, list[_PathNode]] = defaultdict(list)  # by depth
     for state in space.initial():
-        link = _Link(0, state, None, 0, Move((), 0, 0))
+        link = _PathNode(0, state, None, 0, Move((), 0, 0))
         if shortest.setdefault(space.canonical(state), link) is link:
             queues[0].append(link)
     depth = 0
@@ -84,25 +84,25 @@ def visit(space: Space, exceeded: Callable[[], str | None]) -> Result:
         for link in queues.pop(depth):
             if limit := exceeded():
                 return Result(len(shortest), depth, exceeded=limit)
-            violation = link.move.violation or space.violation(link.state, link.place)
+            violation = link.move.violation or space.violation(link.state, link.node_index)
             if violation is not None:
                 return Result(len(shortest), depth, violation, _trace(space, link))
             if shortest[space.canonical(link.state)] is not link:
                 continue  # a shorter path was found after this one
-            for place, move, state in space.successors(link.state):
-                reached = depth + len(move.events)
+            for node_index, move, state in space.successors(link.state):
+                next_depth = depth + len(move.events)
                 if move.violation is not None:
-                    queues[reached].append(_Link(reached, state, link, place, move))
-                elif (known := shortest.get(state)) is None or reached < known.depth:
-                    state = space.saturated(state)
+                    queues[next_depth].append(_PathNode(next_depth, state, link, node_index, move))
+                elif (known := shortest.get(state)) is None or next_depth < known.depth:
+                    state = space.saturate(state)
                     key = space.canonical(state)
-                    if (known := shortest.get(key)) is None or reached < known.depth:
-                        shortest[key] = _Link(reached, state, link, place, move)
-                        queues[reached].append(shortest[key])
+                    if (known := shortest.get(key)) is None or next_depth < known.depth:
+                        shortest[key] = _PathNode(next_depth, state, link, node_index, move)
+                        queues[next_depth].append(shortest[key])
     return Result(len(shortest), depth)
 
 
-def _exceeded(deadline: float, memory_bytes: float) -> str | None:
+def _exceeded_limit(deadline: float, memory_bytes: float) -> str | None:
     if time.monotonic() >= deadline:
         return "time"
     unit = 1 if sys.platform == "darwin" else 1024
@@ -110,18 +110,20 @@ def _exceeded(deadline: float, memory_bytes: float) -> str | None:
     return "memory" if peak >= memory_bytes else None
 
 
-def _trace(space: Space, link: _Link) -> tuple[str, ...]:
+def _trace(space: StateSpace, link: _PathNode) -> tuple[str, ...]:
     """Describe the steps that lead to ``link``, and the silent steps that they need."""
     steps: list[tuple[int, Bits]] = []
     while link.parent is not None:
-        steps[:0] = [(link.place, event) for event in link.move.events]
+        steps[:0] = [(link.node_index, event) for event in link.move.events]
         link = link.parent
     *nodes, facts = link.state
-    taken: list[tuple[int, Bits, Bits, bool]] = []  # node index, event, new facts, whether silent
-    for place, event in steps:
-        step = space.step(nodes[place], event)
-        taken.append((place, event, step.facts & ~facts, False))
-        nodes[place], facts = step.node, facts | step.facts
+    executed: list[
+        tuple[int, Bits, Bits, bool]
+    ] = []  # node index, event, new facts, whether silent
+    for node_index, event in steps:
+        step = space.step(nodes[node_index], event)
+        executed.append((node_index, event, step.facts & ~facts, False))
+        nodes[node_index], facts = step.node, facts | step.facts
         before = None
         while facts != before:
             before = facts
@@ -129,22 +131,22 @@ def _trace(space: Space, link: _Link) -> tuple[str, ...]:
                 for each in space.events(node, space.inbox((facts,), index)):
                     step = space.step(node, each)
                     if step.node == node and step.facts & ~facts:
-                        taken.append((index, each, step.facts & ~facts, True))
+                        executed.append((index, each, step.facts & ~facts, True))
                         facts |= step.facts
     needed, kept = space.ledger, []
-    for place, event, new, silent in reversed(taken):
+    for node_index, event, new, silent in reversed(executed):
         if not silent or new & needed:
-            kept.append((place, event, new))
+            kept.append((node_index, event, new))
             needed |= event
     lines = []
-    for number, (place, event, new) in enumerate(reversed(kept), 1):
-        cause = space.meaning[event]
+    for number, (node_index, event, new) in enumerate(reversed(kept), 1):
+        cause = space.by_bit[event]
         if isinstance(cause, Fact):
             text = f"receives {cause.content} from {cause.sender or 'a peer'}"
         else:
             text = cause.value
-        lines.append(f"{number:3}. {space.bounds.nodes[place]} {text}")
-        results = (space.meaning[bit] for bit in members(new & needed))
+        lines.append(f"{number:3}. {space.bounds.nodes[node_index]} {text}")
+        results = (space.by_bit[bit] for bit in iter_bits(new & needed))
         lines += [f"       {_describe(each)}" for each in results if isinstance(each, Fact)]
     return tuple(lines)
 

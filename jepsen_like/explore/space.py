@@ -36,7 +36,7 @@ from jepsen_like.sim.invariants import Violation
 
 State = tuple[int, ...]
 Bits = int
-"""A set of actions and facts. Each has one bit, and ``Space.meaning`` maps the bit back to it."""
+"""A set of actions and facts. Each has one bit, which ``StateSpace.by_bit`` maps back to it."""
 
 
 class Step(NamedTuple):
@@ -57,7 +57,7 @@ class Move(NamedTuple):
     violation: Violation | None = None
 
 
-def members(bits: Bits) -> Iterator[Bits]:
+def iter_bits(bits: Bits) -> Iterator[Bits]:
     """Yield the bits of a set, lowest first."""
     while bits:
         lowest = bits & -bits
@@ -65,30 +65,30 @@ def members(bits: Bits) -> Iterator[Bits]:
         bits ^= lowest
 
 
-class Space:
+class StateSpace:
     """The states and transitions within ``bounds``.
 
     Args:
         bounds: The cluster and its limits.
-        discards: Whether to discard stale promises.
+        discard_stale: Whether to discard stale promises.
 
     Attributes:
-        meaning: The action or fact that each bit stands for.
+        by_bit: The action or fact that each bit stands for.
         ledger: The facts that are not messages.
     """
 
-    def __init__(self, bounds: Bounds, discards: bool = True) -> None:
+    def __init__(self, bounds: Bounds, discard_stale: bool = True) -> None:
         self.bounds = bounds
         self.table = Fingerprints()
-        self.meaning: dict[Bits, Action | Fact] = {}
+        self.by_bit: dict[Bits, Action | Fact] = {}
         self.ledger: Bits = 0
         self._bits: dict[Fingerprint, Bits] = {}
-        self._addressed = [0] * len(bounds.nodes)  # the messages to each node
-        self._authored = [0] * len(bounds.nodes)  # the facts that each node may add
-        self._campaign = self._bit(self.table.of(Action.CAMPAIGN))
-        self._discards = discards
+        self._inbox_masks = [0] * len(bounds.nodes)  # the messages to each node
+        self._outbox_masks = [0] * len(bounds.nodes)  # the facts that each node may add
+        self._campaign = self._bit(self.table.fingerprint(Action.CAMPAIGN))
+        self._discard_stale = discard_stale
         self._stale: dict[tuple[Fingerprint, Bits], Bits] = {}  # by node and inbox
-        self._next: defaultdict[Fingerprint, set[Fingerprint]] = defaultdict(set)
+        self._successors: defaultdict[Fingerprint, set[Fingerprint]] = defaultdict(set)
         self._symmetries = list(bounds.symmetries())
         self._renamed: list[dict[Fingerprint, Fingerprint]] = [{} for _ in self._symmetries]
         # The caches belong to the instance, so that they are freed with it.
@@ -98,44 +98,53 @@ class Space:
         self._silent = cache(self._find_silent)
         self._steps = cache(self._find_steps)
         self._moves = cache(self._find_moves)
-        self._verdict = cache(self._judge)
+        self._verdict = cache(self._check_ledger)
         self._rename_facts = cache(self._renamed_facts)
 
     def initial(self) -> Iterator[State]:
         """Yield one state for each way to distribute the crashes among the nodes."""
         bounds = self.bounds
         for victims in combinations_with_replacement(bounds.nodes, bounds.crashes):
-            yield (*(self.table.of(Node(me, victims.count(me), bounds)) for me in bounds.nodes), 0)
+            yield (
+                *(
+                    self.table.fingerprint(Node(me, victims.count(me), bounds))
+                    for me in bounds.nodes
+                ),
+                0,
+            )
 
-    def inbox(self, state: State, place: int) -> Bits:
-        """Return the messages that the node at index ``place`` can receive."""
-        return state[-1] & self._addressed[place]
+    def inbox(self, state: State, node_index: int) -> Bits:
+        """Return the messages that the node at index ``node_index`` can receive."""
+        return state[-1] & self._inbox_masks[node_index]
 
     def events(self, node: Fingerprint, inbox: Bits) -> Iterator[Bits]:
         """Yield the actions and messages that a node can handle, whatever the campaign limit."""
-        return members(self._summary(node)[0] | inbox)
+        return iter_bits(self._summary(node)[0] | inbox)
 
     def successors(self, state: State) -> Iterator[tuple[int, Move, State]]:
         """Yield each move, with its node's index and the resulting state, not yet saturated."""
         *nodes, facts = state
         exhausted = sum([self._summary(node)[1] for node in nodes]) >= self.bounds.ballots
-        for place, node in enumerate(nodes):
-            before, after = nodes[:place], nodes[place + 1 :]
-            inbox, known = facts & self._addressed[place], facts & self._authored[place]
+        for node_index, node in enumerate(nodes):
+            before, after = nodes[:node_index], nodes[node_index + 1 :]
+            inbox, known = (
+                facts & self._inbox_masks[node_index],
+                facts & self._outbox_masks[node_index],
+            )
             for move in self._moves(node, inbox, known, exhausted):
-                yield place, move, (*before, move.node, *after, facts | move.facts)
+                yield node_index, move, (*before, move.node, *after, facts | move.facts)
 
-    def saturated(self, state: State) -> State:
+    def saturate(self, state: State) -> State:
         """Take silent steps until none adds a fact, and discard the stale promises."""
         *nodes, facts = state
         before = None
         while facts != before:
             before = facts
-            for place, node in enumerate(nodes):
-                facts |= self._silent(node, facts & self._addressed[place])
-        if self._discards:
-            for place, node in enumerate(nodes[: self.bounds.proposers]):
-                facts &= ~self._find_stale(node, facts & self._addressed[place])
+            for node_index, node in enumerate(nodes):
+                facts |= self._silent(node, facts & self._inbox_masks[node_index])
+        if self._discard_stale:
+            for node_index, node in enumerate(nodes[: self.bounds.proposers]):
+                facts &= ~self._find_stale(node, facts & self._inbox_masks[node_index])
         return state if facts == state[-1] else (*nodes, facts)
 
     def stale_deliveries(self) -> Iterator[bool]:
@@ -144,41 +153,41 @@ class Space:
         Yields:
             Whether the delivery had an effect. If any had, the search may have missed states.
         """
-        seen = {(node, bit) for (node, _), stale in self._stale.items() for bit in members(stale)}
+        seen = {(node, bit) for (node, _), stale in self._stale.items() for bit in iter_bits(stale)}
         pending = sorted(seen)
         while pending:
             node, promise = pending.pop()
             step = self.step(node, promise)
             yield step.node != node or step.violation is not None or step.facts & ~self.ledger != 0
             # The search may have continued from a symmetric state instead of this one.
-            later = {(each, promise) for each in self._next[node]} | {
+            later = {(each, promise) for each in self._successors[node]} | {
                 (self._rename(node, number), self._rename_facts(promise, number))
                 for number in range(len(self._symmetries))
             }
             pending += later - seen
             seen |= later
 
-    def violation(self, state: State, place: int) -> Violation | None:
-        """Check the invariants that concern several nodes, after a move of the node ``place``."""
-        return self._verdict(state[-1] & self.ledger, place)
+    def violation(self, state: State, node_index: int) -> Violation | None:
+        """Check the invariants that concern several nodes, after one node has moved."""
+        return self._verdict(state[-1] & self.ledger, node_index)
 
     def canonical(self, state: State) -> State:
         """Return the least of the states that differ from this one only by a symmetry."""
-        least = state
+        smallest = state
         for number, names in enumerate(self._symmetries):
             nodes = [0] * len(names)
             for old, node in zip(self.bounds.nodes, state, strict=False):
                 nodes[names[old].node - 1] = self._rename(node, number)
-            if tuple(nodes) <= least[:-1]:
-                least = min(least, (*nodes, self._rename_facts(state[-1], number)))
-        return least
+            if tuple(nodes) <= smallest[:-1]:
+                smallest = min(smallest, (*nodes, self._rename_facts(state[-1], number)))
+        return smallest
 
     def _renamed_facts(self, facts: Bits, number: int) -> Bits:
         if facts & (facts - 1):
-            return sum([self._rename_facts(bit, number) for bit in members(facts)])
+            return sum([self._rename_facts(bit, number) for bit in iter_bits(facts)])
         if not facts:
             return 0
-        fact = self.table.of(self.meaning[facts])
+        fact = self.table.fingerprint(self.by_bit[facts])
         return self._bit(self._rename(fact, number))
 
     def _rename(self, fingerprint: Fingerprint, number: int) -> Fingerprint:
@@ -187,35 +196,37 @@ class Space:
     def _find_stale(self, fingerprint: Fingerprint, inbox: Bits) -> Bits:
         if (fingerprint, inbox) not in self._stale:
             node = self._inspect(fingerprint)
-            facts = {bit: self.meaning[bit] for bit in members(inbox)}
+            facts = {bit: self.by_bit[bit] for bit in iter_bits(inbox)}
             self._stale[fingerprint, inbox] = sum(
                 bit
                 for bit, fact in facts.items()
-                if isinstance(fact, Fact) and not node.awaits(fact)
+                if isinstance(fact, Fact) and not node.is_awaiting(fact)
             )
         return self._stale[fingerprint, inbox]
 
     def _bit(self, fingerprint: Fingerprint) -> Bits:
         if fingerprint not in self._bits:
             bit = self._bits[fingerprint] = 1 << len(self._bits)
-            meaning = self.meaning[bit] = self.table.rebuild(fingerprint)
-            if isinstance(meaning, Fact):
-                self.ledger |= bit if meaning.to is None else 0
-                for place, node in enumerate(self.bounds.nodes):
-                    self._addressed[place] |= bit if meaning.to == node else 0
-                    self._authored[place] |= bit if meaning.sender in (node, None) else 0
+            item = self.by_bit[bit] = self.table.rebuild(fingerprint)
+            if isinstance(item, Fact):
+                self.ledger |= bit if item.to is None else 0
+                for node_index, node in enumerate(self.bounds.nodes):
+                    self._inbox_masks[node_index] |= bit if item.to == node else 0
+                    self._outbox_masks[node_index] |= bit if item.sender in (node, None) else 0
         return self._bits[fingerprint]
 
     def _summarize(self, fingerprint: Fingerprint) -> tuple[Bits, int]:
         """Return a node's possible actions, and how often it has campaigned."""
         node = self._inspect(fingerprint)
-        actions = sum(self._bit(self.table.of(action)) for action in node.actions(self.bounds))
+        actions = sum(
+            self._bit(self.table.fingerprint(action)) for action in node.actions(self.bounds)
+        )
         return actions, node.campaigns
 
     def _step(self, fingerprint: Fingerprint, event: Bits) -> Step:
         node: Node = self.table.rebuild(fingerprint)
         try:
-            facts = node.step(self.meaning[event], self.bounds)
+            facts = node.step(self.by_bit[event], self.bounds)
         except Violation as violation:
             return Step(event, fingerprint, 0, violation)
         except NotImplementedError:
@@ -224,9 +235,9 @@ class Space:
             return Step(event, fingerprint, 0, Violation(0, f"{node.me} raises {error!r}"))
         if not node.is_within(self.bounds):
             return Step(event, fingerprint, 0)
-        bits = {self._bit(self.table.of(fact)) for fact in facts}
-        result = self.table.of(node)
-        self._next[fingerprint].add(result)
+        bits = {self._bit(self.table.fingerprint(fact)) for fact in facts}
+        result = self.table.fingerprint(node)
+        self._successors[fingerprint].add(result)
         return Step(event, result, sum(bits))
 
     def _find_silent(self, node: Fingerprint, inbox: Bits) -> Bits:
@@ -280,11 +291,11 @@ class Space:
                             moves.append(move._replace(facts=new & ~self._campaign))
         return moves
 
-    def _judge(self, ledger: Bits, place: int) -> Violation | None:
-        entries = [self.meaning[bit] for bit in members(ledger)]
+    def _check_ledger(self, ledger: Bits, node_index: int) -> Violation | None:
+        entries = [self.by_bit[bit] for bit in iter_bits(ledger)]
         try:
             facts = [each for each in entries if isinstance(each, Fact)]
-            check_ledger(facts, self.bounds, self.bounds.nodes[place])
+            check_ledger(facts, self.bounds, self.bounds.nodes[node_index])
         except Violation as violation:
             return violation
         return None

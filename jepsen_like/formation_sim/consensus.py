@@ -12,10 +12,10 @@ from random import Random
 from jepsen_like.formation_sim.disk import Log
 from paxos.core.config import Configuration
 from paxos.core.ids import Voter
-from paxos.core.membership import refusal
+from paxos.core.membership import change_error
 from paxos.formation.messages import View
 
-Running = Mapping[Voter, Log]
+RunningLogs = Mapping[Voter, Log]
 """The open logs of a cluster's nodes that can reach each other."""
 
 
@@ -36,8 +36,8 @@ class Cluster:
         writes: The number of acknowledged writes.
     """
 
-    def __init__(self, founding: Configuration) -> None:
-        self.history = [founding]
+    def __init__(self, initial: Configuration) -> None:
+        self.history = [initial]
         self.leader: Voter | None = None
         self.writes = 0
 
@@ -50,22 +50,22 @@ class Cluster:
         """Return whether these nodes include a majority of the voters."""
         return self.latest.quorums.is_phase2(set(voters) & self.latest.quorums.voters)
 
-    def view(self, me: Voter, log: Log, running: Running) -> View:
+    def view(self, me: Voter, log: Log, running: RunningLogs) -> View:
         """Return what a node knows. One that is cut off, or not a member, knows no leader."""
-        configuration = self.history[log.held]
-        is_led = self.leader in running and me in running and me in self.latest.everyone
-        leader = self.leader.node if self.leader and is_led else 0
+        configuration = self.history[log.length]
+        has_leader = self.leader in running and me in running and me in self.latest.everyone
+        leader = self.leader.node if self.leader and has_leader else 0
         peers = [each.node for each in running if each != me and each in configuration.everyone]
-        return View(me.node, configuration, leader, True, tuple(peers), log.held)
+        return View(me.node, configuration, leader, True, tuple(peers), log.length)
 
-    def advance(self, running: Running, rng: Random) -> bool:
+    def advance(self, running: RunningLogs, rng: Random) -> bool:
         """Elect a leader if needed, and let the members catch up. Return whether there is one."""
         if not self.has_quorum(running):
             self.leader = None
             return False
         if self.leader not in running or self.leader not in self.latest.voters:
             electors = _quorum(self.latest, running, rng)
-            known = max(running[each].held for each in electors)
+            known = max(running[each].length for each in electors)
             if known < len(self.history) - 1:
                 raise Violation(
                     "no lost write",
@@ -74,10 +74,10 @@ class Cluster:
             self.leader = rng.choice(electors)
         for voter, log in running.items():
             if voter == self.leader or (voter in self.latest.everyone and rng.random() < 0.5):
-                log.held = len(self.history) - 1
+                log.length = len(self.history) - 1
         return True
 
-    def write(self, running: Running, rng: Random) -> bool:
+    def write(self, running: RunningLogs, rng: Random) -> bool:
         """Acknowledge a write, if there is a quorum."""
         if not self.advance(running, rng):
             return False
@@ -85,27 +85,27 @@ class Cluster:
         self.writes += 1
         return True
 
-    def reconfigure(self, wanted: Configuration, running: Running, rng: Random) -> bool:
+    def reconfigure(self, target: Configuration, running: RunningLogs, rng: Random) -> bool:
         """Decide a membership change, if it is valid and its new voters are ready."""
-        if not self.advance(running, rng) or refusal(wanted, self.latest, {}):
+        if not self.advance(running, rng) or change_error(target, self.latest, {}):
             return False
-        ready = wanted.quorums.voters & running.keys()
-        added = wanted.quorums.voters - self.latest.quorums.voters
-        if not (wanted.quorums.is_phase2(ready) and added <= ready):
+        ready = target.quorums.voters & running.keys()
+        added = target.quorums.voters - self.latest.quorums.voters
+        if not (target.quorums.is_phase2(ready) and added <= ready):
             return False
-        self._decide(wanted, running, rng)
+        self._decide(target, running, rng)
         return True
 
-    def _decide(self, wanted: Configuration, running: Running, rng: Random) -> None:
+    def _decide(self, target: Configuration, running: RunningLogs, rng: Random) -> None:
         assert self.leader is not None
         holders = [self.leader, *_quorum(self.latest, running, rng)]
-        if wanted is not self.latest:
-            holders += _quorum(wanted, running, rng)  # these settle the change
-        self.history.append(wanted)
+        if target is not self.latest:
+            holders += _quorum(target, running, rng)  # these settle the change
+        self.history.append(target)
         for voter in holders:
-            running[voter].held = len(self.history) - 1
+            running[voter].length = len(self.history) - 1
 
 
-def _quorum(configuration: Configuration, running: Running, rng: Random) -> list[Voter]:
+def _quorum(configuration: Configuration, running: RunningLogs, rng: Random) -> list[Voter]:
     voters = configuration.voters
     return rng.sample([each for each in voters if each in running], len(voters) // 2 + 1)

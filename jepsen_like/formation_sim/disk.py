@@ -25,12 +25,12 @@ class Log:
 
     Attributes:
         identity: Its owner, or None if its creation was interrupted.
-        held: The length of the prefix of the cluster's history that it has.
+        length: The length of the prefix of the cluster's history that it has.
         is_corrupt: Whether opening it fails.
     """
 
     identity: Identity | None = None
-    held: int = 0
+    length: int = 0
     is_corrupt: bool = False
 
 
@@ -39,15 +39,15 @@ class Disk:
 
     Args:
         mounted_at: The step at which it was put in place.
-        at: Called at each crash point with its name. It may raise ``Crash``.
+        crash_point: Called at each crash point with its name. It may raise ``Crash``.
 
     Attributes:
         clusters: The ID of every cluster that it was ever bound to.
     """
 
-    def __init__(self, mounted_at: int, at: Callable[[str], None]) -> None:
+    def __init__(self, mounted_at: int, crash_point: Callable[[str], None]) -> None:
         self.mounted_at = mounted_at
-        self._at = at
+        self._crash_point = crash_point
         self.texts: dict[str, str] = {}
         self.logs: dict[str, Log] = {}
         self.clusters: set[str] = set()
@@ -58,8 +58,8 @@ class Disk:
 
     def exists(self, name: str) -> bool:
         """See ``Files``."""
-        directory, _, inside = name.partition("/")
-        if inside:
+        directory, _, child = name.partition("/")
+        if child:
             return directory in self.logs and self.logs[directory].identity is not None
         return name in self.texts or name in self.logs
 
@@ -73,12 +73,12 @@ class Disk:
 
     def write(self, name: str, text: str) -> None:
         """See ``Files``."""
-        with self._durable(f"writing {name}"):
+        with self._durable_write(f"writing {name}"):
             self.texts[name] = text
 
     def rename(self, old: str, new: str) -> None:
         """See ``Files``."""
-        with self._durable(f"renaming {old if old in self.texts else 'a log'}"):
+        with self._durable_write(f"renaming {old if old in self.texts else 'a log'}"):
             if old in self.texts:
                 self.texts[new] = self.texts.pop(old)
             else:
@@ -86,21 +86,21 @@ class Disk:
 
     def remove(self, name: str) -> None:
         """See ``Files``."""
-        with self._durable(f"removing {name if name in self.texts else 'a log'}"):
+        with self._durable_write(f"removing {name if name in self.texts else 'a log'}"):
             del (self.texts if name in self.texts else self.logs)[name]
 
     def create_log(self, file: ClusterFile, node: NodeId) -> None:
         """See ``Files``."""
-        with self._durable("creating a log"):
+        with self._durable_write("creating a log"):
             log = self.logs[file.node(node).data] = Log()
-            self._at("while creating a log")
+            self._crash_point("while creating a log")
             log.identity = file.identity(node)
 
     @contextmanager
-    def _durable(self, what: str) -> Iterator[None]:
-        self._at(f"before {what}")
+    def _durable_write(self, operation: str) -> Iterator[None]:
+        self._crash_point(f"before {operation}")
         yield
-        self._at(f"after {what}")
+        self._crash_point(f"after {operation}")
 
 
 @lru_cache(maxsize=64)

@@ -43,7 +43,7 @@ class Process:
         """Its node ID, which is 0 for a candidate, and its incarnation."""
         return Voter(self.directory.node or 0, self.directory.me.incarnation)
 
-    def carry_out(self, step: Step) -> None:
+    def execute(self, step: Step) -> None:
         """Carry out a step that needs no network."""
         directory = self.directory
         match step:
@@ -84,7 +84,7 @@ class Host:
         disk: The mounted disk.
         process: The running process, if any.
         unmounted: A disk that may come back.
-        is_cut_off: Whether it is partitioned from all others.
+        is_partitioned: Whether it is partitioned from all others.
         speed: Its share of the steps. A slow host's messages are late.
     """
 
@@ -92,7 +92,7 @@ class Host:
     disk: Disk
     process: Process | None = None
     unmounted: Disk | None = None
-    is_cut_off: bool = False
+    is_partitioned: bool = False
     speed: float = 1.0
 
     def __str__(self) -> str:

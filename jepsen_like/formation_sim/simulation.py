@@ -38,19 +38,19 @@ def simulate(seed: int, trace: Callable[[str], None] | None = None) -> Outcome:
     """Run one seed. The same seed gives the same run."""
     run = _Run(World(Random(seed), trace))
     try:
-        run.disturb()
+        run.inject_faults()
         run.heal()
     except Violation as violation:
-        return Outcome(seed, violation.name, str(violation), run.world.marks)
-    return Outcome(seed, "", "", run.world.marks)
+        return Outcome(seed, violation.name, str(violation), run.world.hits)
+    return Outcome(seed, "", "", run.world.hits)
 
 
-def summary(marks: Counter[str]) -> str:
+def summary(hits: Counter[str]) -> str:
     """Describe what a range of seeds did."""
-    crashes = sum(marks[event] for event in EXPECTED if event.startswith("crash"))
+    crashes = sum(hits[event] for event in EXPECTED if event.startswith("crash"))
     return (
-        f"{marks['write acknowledged']} writes, {crashes} crashes at durable writes,"
-        f" {marks['wipe'] + marks['unmount']} wipes, {marks['take over the']} replacements"
+        f"{hits['write acknowledged']} writes, {crashes} crashes at durable writes,"
+        f" {hits['wipe'] + hits['unmount']} wipes, {hits['take over the']} replacements"
     )
 
 
@@ -62,8 +62,8 @@ class _Run:
         self._faults = 0
         self._faults_max = rng.choice((0, 1, 1, 2, 3, 5, 8))
         # Disk faults do the most harm just after a durable step, which random timing rarely hits.
-        self._early_chance = rng.choice((0.0, 0.1, 0.5, 0.5))
-        self._may_change = rng.random() < 0.4
+        self._fault_after_write_rate = rng.choice((0.0, 0.1, 0.5, 0.5))
+        self._may_reconfigure = rng.random() < 0.4
         # Unrestricted faults usually destroy the quorum before anything is replaced.
         focus = rng.choice(("any", "any", "first record", "straggler", *["one at a time"] * 4))
         self._is_one_at_a_time = focus == "one at a time"  # after the cluster has formed
@@ -71,34 +71,34 @@ class _Run:
         self._has_straggler = focus == "straggler"
         self._has_bursts = self._is_one_at_a_time or self._has_straggler  # of fair rounds
         if focus == "straggler":
-            self._faults_max, self._early_chance = 8, 0.0
+            self._faults_max, self._fault_after_write_rate = 8, 0.0
         elif focus == "first record":
-            self._faults_max, self._early_chance = 1, 0.7
-        world.crash_chance = rng.choice((0.0, 0.05, 0.2))
+            self._faults_max, self._fault_after_write_rate = 1, 0.7
+        world.crash_rate = rng.choice((0.0, 0.05, 0.2))
         world.after_write = self._after_write
         world.add_hosts(self._size)
-        world.note(f"{self._size} nodes")
+        world.record(f"{self._size} nodes")
 
     # --- faults -----------------------------------------------------------------------------------
 
-    def disturb(self) -> None:
+    def inject_faults(self) -> None:
         world, rng = self.world, self._rng
         for _ in range(CRASHING_ROUNDS * self._is_one_at_a_time):
             self._fair_round()
         for _ in range(STEPS_PER_HOST * self._size):
             world.now += 1
-            hosts, draw = list(world.hosts.values()), rng.random()
-            if draw < 0.6 and world.probes:
+            hosts, sample = list(world.hosts.values()), rng.random()
+            if sample < 0.6 and world.probes:
                 probe = rng.choice(world.probes)
                 if rng.random() < probe.sender.speed:
                     world.deliver(probe)
-            elif draw < 0.85:
+            elif sample < 0.85:
                 world.run(rng.choice(hosts))
-            elif draw < 0.92 and world.proposals:
+            elif sample < 0.92 and world.proposals:
                 world.propose(*world.proposals.pop(rng.randrange(len(world.proposals))))
-            elif draw < 0.97 and world.clusters:
+            elif sample < 0.97 and world.clusters:
                 self._write(rng.choice(list(world.clusters)))
-            elif draw >= 0.97:
+            elif sample >= 0.97:
                 self._fault(rng.choice(hosts))
                 for _ in range(rng.randrange(5) * self._has_bursts):
                     self._fair_round()
@@ -107,19 +107,19 @@ class _Run:
         """Let a client write. Sometimes, only a host that is cut off keeps its disk afterwards."""
         world, hosts = self.world, self.world.hosts.values()
         world.write(name)
-        is_split = any(each.is_cut_off for each in hosts) and world.clusters[name].writes
+        is_split = any(each.is_partitioned for each in hosts) and world.clusters[name].writes
         if is_split and not self._is_one_at_a_time and self._rng.random() < 0.2:
             for each in hosts:
-                if not each.is_cut_off:
+                if not each.is_partitioned:
                     self._disk_fault(each, "wipe")
-                each.is_cut_off = False
+                each.is_partitioned = False
 
     def _after_write(self, host: Host) -> None:
         unbound = [each for each in self.world.hosts.values() if not each.disk.clusters]
         if self._has_straggler and unbound:
             # It has told the first peer that it is empty, and has yet to store the record.
-            self._rng.choice(unbound).is_cut_off, self._has_straggler = True, False
-        if self._rng.random() < self._early_chance:
+            self._rng.choice(unbound).is_partitioned, self._has_straggler = True, False
+        if self._rng.random() < self._fault_after_write_rate:
             # Answers that have left the host outlive its disk.
             for probe in self.world.probes:
                 if probe.url == host.placement.url and probe.answer is None:
@@ -134,14 +134,14 @@ class _Run:
             host.process = None
         elif kind == "network":
             for each in world.hosts.values():
-                each.is_cut_off = each is host and rng.random() < 0.4
+                each.is_partitioned = each is host and rng.random() < 0.4
         elif kind == "speed":
             for each in world.hosts.values():
                 each.speed = rng.choice((0.02, 1.0, 1.0))
         elif kind == "disk":
             self._disk_fault(rng.choice((host, self._victim or host)))
-        elif kind == "operator" and self._may_change and len(world.clusters) == 1:
-            self._change(host, *next(iter(world.clusters.items())))
+        elif kind == "operator" and self._may_reconfigure and len(world.clusters) == 1:
+            self._change_membership(host, *next(iter(world.clusters.items())))
 
     def _disk_fault(self, host: Host, kind: str = "") -> None:
         world = self.world
@@ -171,9 +171,9 @@ class _Run:
         host.process = None
         self._faults += 1
         world.ids_allowed += 1
-        world.note(kind, host)
+        world.record(kind, host)
 
-    def _change(self, host: Host, name: str, cluster: Cluster) -> None:
+    def _change_membership(self, host: Host, name: str, cluster: Cluster) -> None:
         """Grow or shrink a healthy cluster, once."""
         world = self.world
         if not self._is_healthy(name):
@@ -181,14 +181,14 @@ class _Run:
         if self._size in (1, 3) and self._rng.random() < 0.5:
             world.add_hosts(self._size + 2)
             world.ids_allowed += 2
-            world.note("growth")
+            world.record("growth")
         elif self._size > 1 and host.process:
-            wanted = plans.without(cluster.latest, [host.process.voter.node])
-            if not cluster.reconfigure(wanted, world.running(name), self._rng):
+            target = plans.without_members(cluster.latest, [host.process.voter.node])
+            if not cluster.reconfigure(target, world.running(name), self._rng):
                 return
             world.removed = (host.placement.url, host.disk)
-            world.note("removal", host)
-        self._may_change = False
+            world.record("removal", host)
+        self._may_reconfigure = False
 
     # --- healing ----------------------------------------------------------------------------------
 
@@ -196,14 +196,14 @@ class _Run:
         world = self.world
         world.after_write = lambda _: None
         for host in world.hosts.values():
-            host.is_cut_off = False
+            host.is_partitioned = False
         for rounds in range(HEALING_ROUNDS_MAX):
             if rounds == CRASHING_ROUNDS:
-                world.crash_chance = 0.0
+                world.crash_rate = 0.0
             self._fair_round()
             # Earlier, the requests of a node that has since been wiped may still be in flight.
             if rounds > 2 and any(map(self._is_healthy, world.clusters)):
-                world.note("healed")
+                world.record("healed")
                 return
             if rounds > CRASHING_ROUNDS + 5 and not self._must_heal():
                 return

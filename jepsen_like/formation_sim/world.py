@@ -7,7 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from random import Random
 
-from jepsen_like.formation_sim.consensus import Cluster, Running, Violation
+from jepsen_like.formation_sim.consensus import Cluster, RunningLogs, Violation
 from jepsen_like.formation_sim.disk import Crash, Disk, Log
 from jepsen_like.formation_sim.host import Host, Process
 from paxos.core.ids import Voter
@@ -32,7 +32,7 @@ class World:
     """The state of one run.
 
     Attributes:
-        crash_chance: The probability of a crash at each crash point of a durable write.
+        crash_rate: The probability of a crash at each crash point of a durable write.
         ids_allowed: How many node IDs the faults and new hosts so far justify.
         removed: The URL and disk of the node that an operator has removed, if any.
         after_write: Called after a host has made a durable step.
@@ -42,25 +42,25 @@ class World:
         self.rng = rng
         self._trace = trace
         self.now = 0
-        self.marks: Counter[str] = Counter()
+        self.hits: Counter[str] = Counter()
         self.hosts: dict[str, Host] = {}
         self.clusters: dict[str, Cluster] = {}
         self.probes: list[Probe] = []
         self.proposals: list[tuple[str, Propose]] = []
-        self.crash_chance = 0.0
+        self.crash_rate = 0.0
         self.ids_allowed = 0
         self.removed: tuple[str, Disk] | None = None
         self.after_write: Callable[[Host], None] = lambda _: None
-        self._created: dict[str, int] = {}  # when each cluster's record was written
+        self._created_at: dict[str, int] = {}  # when each cluster's record was written
         self._disks: dict[int, Disk] = {}  # by the incarnation that has proposed from it
         self._has_rejoined = False  # whether another disk has joined at the removed URL
-        self._opened: dict[tuple[str, Voter], Log] = {}
+        self._open_logs: dict[tuple[str, Voter], Log] = {}
 
-    def note(self, mark: str, who: object = "") -> None:
+    def record(self, event: str, who: object = "") -> None:
         """Count an event, and add it to the trace."""
-        self.marks[mark] += 1
+        self.hits[event] += 1
         if self._trace is not None:
-            self._trace(f"{self.now:5} {who} {mark}")
+            self._trace(f"{self.now:5} {who} {event}")
 
     def add_hosts(self, count: int) -> None:
         """Grow the deployment. The hosts that are already there keep their peer list."""
@@ -72,10 +72,10 @@ class World:
         """Return an empty disk."""
         return Disk(self.now, self._crash_point)
 
-    def _crash_point(self, where: str) -> None:
-        is_rare = where.endswith("renaming a log")
-        if self.rng.random() < self.crash_chance * (4 if is_rare else 1):
-            raise Crash(where)
+    def _crash_point(self, point: str) -> None:
+        is_rare = point.endswith("renaming a log")
+        if self.rng.random() < self.crash_rate * (4 if is_rare else 1):
+            raise Crash(point)
 
     # --- processes --------------------------------------------------------------------------------
 
@@ -88,40 +88,40 @@ class World:
             elif not host.process.has_exited:
                 self._decide(host, host.process)
         except Crash as crash:
-            self.note(f"crash {crash}", host)
+            self.record(f"crash {crash}", host)
             host.process = None
         except StorageError as error:
-            self.note("the node refuses to start", f"{host} ({error})")
+            self.record("the node refuses to start", f"{host} ({error})")
             host.process = None
 
     def _decide(self, host: Host, process: Process) -> None:
-        formation, own = process.formation, self._view(process)
-        if own is not None and not process.directory.is_joining:
-            me = own.configuration.member(own.node)
-            if own.leader and me and me.url:
+        formation, view = process.formation, self._view(process)
+        if view is not None and not process.directory.is_joining:
+            me = view.configuration.member(view.node)
+            if view.leader and me and me.url:
                 return
-        step = formation.decide(own)
+        step = formation.decide(view)
         if isinstance(step, Propose | Wait):
-            if isinstance(step, Propose) and not host.is_cut_off:
+            if isinstance(step, Propose) and not host.is_partitioned:
                 self._disks[process.voter.incarnation] = host.disk
                 self.proposals.append((process.cluster, step))
                 formation.forget_leader()
             busy = [each.url for each in self.probes if each.formation is formation]
-            for url in formation.targets(own):
+            for url in formation.targets(view):
                 if url not in busy:
                     probe = Probe(host, formation, url, formation.epoch, formation.may_form)
                     self.probes.append(probe)
             return
-        self.note(type(step).__name__.lower(), host)
+        self.record(type(step).__name__.lower(), host)
         if isinstance(step, Bind):
-            self._created.setdefault(step.record.cluster, self.now)
-        process.carry_out(step)
+            self._created_at.setdefault(step.record.cluster, self.now)
+        process.execute(step)
         self._check_open_log(process)
         self.after_write(host)
 
-    def running(self, cluster: str) -> Running:
+    def running(self, cluster: str) -> RunningLogs:
         """Return the open logs of a cluster's nodes that are not cut off."""
-        processes = (host.process for host in self.hosts.values() if not host.is_cut_off)
+        processes = (host.process for host in self.hosts.values() if not host.is_partitioned)
         return {
             each.voter: each.log
             for each in processes
@@ -144,16 +144,16 @@ class World:
         self.probes = [each for each in self.probes if each is not probe]
         body = probe.answer
         if probe.epoch != probe.formation.epoch:
-            self.marks["outdated answer"] += 1
+            self.hits["outdated answer"] += 1
         answer = body if isinstance(body, str) else decode_answer(body)
-        probe.formation.hear(probe.url, probe.epoch, answer)
+        probe.formation.record_answer(probe.url, probe.epoch, answer)
 
     def _answer(self, probe: Probe) -> bytes | str:
         host = self.hosts[probe.url]
         process = host.process
         if process is None or process.has_exited:
             return "connection refused"
-        if host is not probe.sender and (host.is_cut_off or probe.sender.is_cut_off):
+        if host is not probe.sender and (host.is_partitioned or probe.sender.is_partitioned):
             return "timed out"
         if process.log is None:
             return encode_answer(process.formation.answer(may_form=probe.may_form))
@@ -165,7 +165,7 @@ class World:
         cluster = self.clusters[name]
         if not cluster.reconfigure(step.configuration, self.running(name), self.rng):
             return
-        self.note(" ".join(step.text.split()[:3]), f"{name} ({step.text})")
+        self.record(" ".join(step.text.split()[:3]), f"{name} ({step.text})")
         used = cluster.latest.next_node - cluster.history[0].next_node
         if used > self.ids_allowed:
             raise Violation("one ID per lost disk", f"{used} IDs for {self.ids_allowed} disks")
@@ -180,7 +180,7 @@ class World:
     def write(self, name: str) -> None:
         """Let a client write to a cluster."""
         if self.clusters[name].write(self.running(name), self.rng):
-            self.note("write acknowledged", name)
+            self.record("write acknowledged", name)
             self._check_one_cluster(name)
 
     # --- safety -----------------------------------------------------------------------------------
@@ -191,7 +191,7 @@ class World:
             return
         if name not in self.clusters:
             self.clusters[name] = Cluster(process.directory.file.configurations().latest)
-        if self._opened.setdefault((name, process.voter), log) is not log:
+        if self._open_logs.setdefault((name, process.voter), log) is not log:
             # The loss itself is found at an election, but only if the wrong quorum elects.
             raise Violation("no lost write", f"{process.voter} runs without its earlier votes")
 
@@ -199,13 +199,13 @@ class World:
         for other, old in self.clusters.items():
             if other == name or not old.writes:
                 continue
-            listed = [each.url for each in old.history[0].members]
+            old_urls = [each.url for each in old.history[0].members]
             for member in self.clusters[name].history[0].members:
                 disk = self.hosts[member.url].disk
-                is_old = other in disk.clusters or (member.url in listed and not disk.mounted_at)
-                if is_old and disk.mounted_at < self._created[name]:
+                is_old = other in disk.clusters or (member.url in old_urls and not disk.mounted_at)
+                if is_old and disk.mounted_at < self._created_at[name]:
                     raise Violation(
                         "one cluster",
                         f"{other} and {name} have both served, although {member.url} has its disk",
                     )
-            self.marks["a new cluster after every disk was lost"] += 1
+            self.hits["a new cluster after every disk was lost"] += 1

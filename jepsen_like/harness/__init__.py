@@ -21,23 +21,32 @@ if TYPE_CHECKING:
     from jepsen_like.harness.crashes import StateMachineCrashWarning
     from jepsen_like.harness.scenario import Scenario
     from jepsen_like.harness.strategies import FAULTS, scenarios
-    from jepsen_like.harness.verdicts import PromiseBroken, ProvedNothing
+    from jepsen_like.harness.verdicts import (
+        InsufficientCoverage,
+        PromiseBroken,
+        PropertyViolated,
+        ProvedNothing,
+    )
 
 __all__ = [
     "FAULTS",
     "ClusterTest",
-    "PromiseBroken",
-    "ProvedNothing",
+    "InsufficientCoverage",
+    "PropertyViolated",
     "Scenario",
     "StateMachineCrashWarning",
     "cluster_test",
     "scenarios",
 ]
+# Names from earlier releases.
+__all__ += ["PromiseBroken", "ProvedNothing"]
 
-_HOMES = {
+_MODULES = {
     "ClusterTest": "clustertest",
     "FAULTS": "strategies",
+    "InsufficientCoverage": "verdicts",
     "PromiseBroken": "verdicts",
+    "PropertyViolated": "verdicts",
     "ProvedNothing": "verdicts",
     "Scenario": "scenario",
     "StateMachineCrashWarning": "crashes",
@@ -47,7 +56,7 @@ _HOMES = {
 
 
 def __getattr__(name: str) -> Any:
-    home = _HOMES.get(name)
-    if home is None:
+    module = _MODULES.get(name)
+    if module is None:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return getattr(importlib.import_module(f"{__name__}.{home}"), name)
+    return getattr(importlib.import_module(f"{__name__}.{module}"), name)

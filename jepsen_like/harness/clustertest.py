@@ -39,22 +39,22 @@ from jepsen_like.harness.scenario import (
     Watch,
     read_scenario,
 )
-from jepsen_like.harness.search import Found, Stage, search
+from jepsen_like.harness.search import SmallestFailure, Stage, search
 from jepsen_like.harness.standalone_checks import (
-    asked_of,
-    resumed_anywhere,
-    resumed_half_way,
-    run_alone,
+    run_standalone,
+    split_requests,
+    with_each_restore,
+    with_restore_halfway,
     without_cluster,
 )
 from jepsen_like.harness.strategies import FAULTS, scenarios
 from jepsen_like.harness.subject import Subject
 from jepsen_like.harness.typed_strategies import derived_sources, outdated_commands
-from jepsen_like.harness.verdicts import PromiseBroken, ProvedNothing
+from jepsen_like.harness.verdicts import InsufficientCoverage, PropertyViolated
 from paxos.core.state_machine import StateMachine, Watchable, supported_versions
-from paxos.testing.display import display_of
+from paxos.testing.display import make_display
 from paxos.testing.state_machine_suite import at_newest
-from paxos.testing.typed_requests import Request, encoded, has_timers
+from paxos.testing.typed_requests import Request, encode_request, has_timers
 from statemachines import typed
 
 ATTRIBUTE = "paxos_cluster_test"
@@ -145,11 +145,11 @@ def cluster_test(
     setattr(function, ATTRIBUTE, test)
     frame = inspect.currentframe()
     if frame is not None and frame.f_back is not None:
-        _place(function, frame.f_back)
+        _set_source_location(function, frame.f_back)
     return function
 
 
-def _place(function: Callable[[], None], caller: FrameType) -> None:
+def _set_source_location(function: Callable[[], None], caller: FrameType) -> None:
     """Give the function its caller's source location, which test frameworks print."""
     code = caller.f_code
     function.__code__ = function.__code__.replace(
@@ -204,12 +204,12 @@ class ClusterTest:
         self.tally = Tally()
         self._machine = machine
         self._upgrade_from = upgrade_from
-        self._given = {Ask: commands, Read: queries, Watch: watches}
+        self._strategies = {Ask: commands, Read: queries, Watch: watches}
         self._faults = tuple(faults)
         self._nodes_max = nodes_max
         self._clients_max = clients_max
         self._examples = examples
-        self._elsewhere = elsewhere
+        self._cross_process = elsewhere
         self._invariant = None if invariant is None else Invariant(invariant)
         self._describe = describe
         self._fail_on_exception = fail_on_exception
@@ -218,12 +218,13 @@ class ClusterTest:
         """Run generated scenarios, or replay the one given in ``options``.
 
         Raises:
-            PromiseBroken: A property was violated. The message is the failure report.
-            ProvedNothing: No property was violated, but coverage was too low for a conclusion.
+            PropertyViolated: A property was violated. The message is the failure report.
+            InsufficientCoverage: No property was violated, but coverage was too low for a
+                conclusion.
         """
         __tracebackhide__ = True
         releases = filter(None, (self._machine, self._upgrade_from))
-        with properties.described_by(self._describe, display_of(*releases)):
+        with properties.use_formatters(self._describe, make_display(*releases)):
             self._run()
 
     def _run(self) -> None:
@@ -235,10 +236,10 @@ class ClusterTest:
         strict = is_typed if self._fail_on_exception is None else self._fail_on_exception
         subject = Subject(self._machine, self._invariant, strict, self._upgrade_from)
         sources = self._sources(sample)
-        address = self._address()
-        stages = self._stages(subject, address)
+        location = self._factory_location()
+        stages = self._stages(subject, location)
         if self.options.replay:
-            self._replay(subject, stages, address)
+            self._replay(subject, stages, location)
             return
         upgrade = self._upgrade_from is not None
         strategy = scenarios(
@@ -251,27 +252,32 @@ class ClusterTest:
             timers=has_timers(sample)
             or (self._upgrade_from is not None and has_timers(self._upgrade_from())),
             upgrade=upgrade,
-            warm_up=WARM_UP_COMMANDS if self._given[Ask] is None else 0,
+            warm_up=WARM_UP_COMMANDS if self._strategies[Ask] is None else 0,
         )
         name = f"{self.options.test or self._machine.__module__} {self.name}"
-        found, self.tally = search(
-            name, strategy, sources, stages, resumed_anywhere, self._examples, self.options
+        failure, self.tally = search(
+            name, strategy, sources, stages, with_each_restore, self._examples, self.options
         )
         crashes.warn(self.name, self.tally.crashes.values())
-        if found is not None:
-            self._blame(found.run, address)
-            raise self._broken(subject, found.run, _how_found(found))
-        lacking = failure_text.shortfalls(
-            self.tally, asks=sources[Read] is not None, faults=bool(self._faults), upgrade=upgrade
+        if failure is not None:
+            self._add_cause(failure.run, location)
+            raise self._failure_error(subject, failure.run, _format_search(failure))
+        gaps = failure_text.coverage_gaps(
+            self.tally,
+            has_queries=sources[Read] is not None,
+            faults=bool(self._faults),
+            upgrade=upgrade,
         )
-        if lacking:
-            raise ProvedNothing(failure_text.tell_nothing(self.name, lacking, self.tally))
+        if gaps:
+            raise InsufficientCoverage(
+                failure_text.format_inconclusive(self.name, gaps, self.tally)
+            )
 
     def _sources(self, sample: StateMachine) -> dict[type[Step], Any]:
         """Return the strategy for the encoded requests of each type of step, or None."""
         sources: dict[type[Step], Any] = {
-            kind: None if given is None else given.map(encoded)
-            for kind, given in self._given.items()
+            kind: None if given is None else given.map(encode_request)
+            for kind, given in self._strategies.items()
         }
         if sources[Watch] is not None and not isinstance(sample, Watchable):
             raise TypeError(f"{self.name} has no watch method, but watches were given")
@@ -289,71 +295,78 @@ class ClusterTest:
             )
         return sources
 
-    def _address(self) -> other_processes.Address | None:
-        if not self._elsewhere:
+    def _factory_location(self) -> other_processes.FactoryLocation | None:
+        if not self._cross_process:
             return None
-        address = other_processes.address_of(self._machine)
+        location = other_processes.locate_factory(self._machine)
         if self._upgrade_from is not None:
-            address = replace(address, old_version=supported_versions(self._upgrade_from())[1])
+            location = replace(location, old_version=supported_versions(self._upgrade_from())[1])
         try:
-            other_processes.check_everywhere(address, ())  # verify that subprocesses can load it
-        except properties.Broken:
+            other_processes.check_across_processes(
+                location, ()
+            )  # verify that subprocesses can load it
+        except properties.PropertyViolation:
             pass  # it loads; the stages will find and report the difference
-        return address
+        return location
 
-    def _stages(self, subject: Subject, address: other_processes.Address | None) -> list[Stage]:
-        judged = HistoryCheck(subject)
+    def _stages(
+        self, subject: Subject, location: other_processes.FactoryLocation | None
+    ) -> list[Stage]:
+        history_check = HistoryCheck(subject)
         on_cluster = partial(run_scenario, subject=subject)
-        alone = partial(run_alone, factory=at_newest(self._machine), address=address)
+        standalone = partial(run_standalone, factory=at_newest(self._machine), location=location)
         determinism = DeterminismCheck(at_newest(self._machine))
         return [
-            Stage(_as_drawn, determinism.before(judged.run)),
-            Stage(resumed_half_way, determinism.before(on_cluster)),
-            Stage(without_cluster, determinism.before(alone)),
-            Stage(_as_drawn, judged.judge),
+            Stage(_unchanged, determinism.wrap(history_check.run)),
+            Stage(with_restore_halfway, determinism.wrap(on_cluster)),
+            Stage(without_cluster, determinism.wrap(standalone)),
+            Stage(_unchanged, history_check.check_history),
         ]
 
-    def _blame(self, run: Run, address: other_processes.Address | None) -> None:
+    def _add_cause(self, run: Run, location: other_processes.FactoryLocation | None) -> None:
         """Add to the report which environment setting causes a cross-process difference."""
-        if run.promise == properties.SAME_EVERYWHERE and address is not None:
-            blamed = other_processes.blame(address, *asked_of(run.scenario))
-            run.text += f"; the two processes differ in {blamed}"
+        if run.promise == properties.SAME_ACROSS_PROCESSES and location is not None:
+            cause = other_processes.find_cause(location, *split_requests(run.scenario))
+            run.text += f"; the two processes differ in {cause}"
 
     def _replay(
-        self, subject: Subject, stages: Sequence[Stage], address: other_processes.Address | None
+        self,
+        subject: Subject,
+        stages: Sequence[Stage],
+        location: other_processes.FactoryLocation | None,
     ) -> None:
         __tracebackhide__ = True
         scenario = read_scenario(self.options.replay)
         runs = []
         for stage in stages:
-            runs.append(stage.try_out(scenario))
+            runs.append(stage.evaluate(scenario))
             if runs[-1].promise:
-                self._blame(runs[-1], address)
-                raise self._broken(subject, runs[-1], "")
+                self._add_cause(runs[-1], location)
+                raise self._failure_error(subject, runs[-1], "")
         self.tally = runs[0].tally
         crashes.warn(self.name, self.tally.crashes.values())
-        sys.stdout.write(failure_text.tell_kept(self.name, runs[0]) + "\n")
+        sys.stdout.write(failure_text.format_pass(self.name, runs[0]) + "\n")
 
-    def _broken(self, subject: Subject, run: Run, how_found: str) -> PromiseBroken:
+    def _failure_error(self, subject: Subject, run: Run, search_summary: str) -> PropertyViolated:
         # pytest sets this variable to the current test ID, followed by the phase.
         current = os.environ.get("PYTEST_CURRENT_TEST", "TEST").rpartition(" (")[0]
         test = self.options.test or current or "TEST"
         replay = f"pytest {shlex.quote(test)} --paxos-replay {run.scenario.token()}"
-        parts = [failure_text.tell(self.name, run, replay)]
+        parts = [failure_text.format_failure(self.name, run, replay)]
         if self.options.report is not None:
             from jepsen_like.harness import reporting
 
             title = self.options.test or self.name
             files = reporting.write(self.options.report, title, run, replay, subject)
             parts.append(f"Report: {files[0]}\nScenario: {files[1]}")
-        if how_found:
-            parts.append(how_found)
-        return PromiseBroken("\n\n".join(parts), run)
+        if search_summary:
+            parts.append(search_summary)
+        return PropertyViolated("\n\n".join(parts), run)
 
 
-def _as_drawn(scenario: Scenario) -> Scenario:
+def _unchanged(scenario: Scenario) -> Scenario:
     return scenario
 
 
-def _how_found(found: Found) -> str:
-    return f"(found in {found.tried} runs, shrunk in {found.shrunk} more)"
+def _format_search(failure: SmallestFailure) -> str:
+    return f"(found in {failure.search_runs} runs, shrunk in {failure.shrink_runs} more)"

@@ -7,7 +7,7 @@ import warnings
 from collections.abc import Iterable
 from typing import NamedTuple
 
-_LIBRARY = ("jepsen_like.harness.", "paxos.", "statemachines.typed")
+_LIBRARY_PREFIXES = ("jepsen_like.harness.", "paxos.", "statemachines.typed")
 
 
 class StateMachineCrashWarning(UserWarning):
@@ -30,10 +30,12 @@ class Crash(NamedTuple):
     line: int
 
 
-def crash_of(text: str, error: BaseException) -> Crash:
+def describe_crash(text: str, error: BaseException) -> Crash:
     """Describe an exception. The traceback starts at the first frame of the user's code."""
     first = error.__traceback__
-    while first is not None and first.tb_frame.f_globals.get("__name__", "").startswith(_LIBRARY):
+    while first is not None and first.tb_frame.f_globals.get("__name__", "").startswith(
+        _LIBRARY_PREFIXES
+    ):
         first = first.tb_next
     lines = traceback.format_exception(type(error), error, first)
     last = traceback.extract_tb(error.__traceback__)[-1]

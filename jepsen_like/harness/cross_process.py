@@ -20,54 +20,58 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from jepsen_like.harness import properties
-from jepsen_like.harness.properties import Asked, Broken, beside, display
+from jepsen_like.harness.properties import PropertyViolation, RequestText, display, side_by_side
 from paxos.core.errors import PaxosError
 
-_END_S = 5.0
+_EXIT_TIMEOUT_S = 5.0
 """How long to wait for a subprocess to exit after its input is closed."""
-_LATER_S = 123_456_789.0
+_CLOCK_OFFSET_S = 123_456_789.0
 """The clock offset of the second subprocess, chosen so that year, weekday and hour all differ."""
 
 
-class CannotLoadElsewhere(PaxosError):
+class SubprocessLoadError(PaxosError):
     """A subprocess cannot create the state machine. The message gives the cause and the fix."""
 
 
-class ProcessEnded(CannotLoadElsewhere):
+class SubprocessExited(SubprocessLoadError):
     """The subprocess exited while it was running the commands."""
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class ProcessSettings:
     """The environment of a subprocess.
 
     Attributes:
-        differs: How it differs from the baseline, for failure reports.
+        difference: How it differs from the baseline, for failure reports.
         environment: The environment variables to set.
         clock_s: The clock offset, in seconds.
     """
 
-    differs: str
+    difference: str
     environment: Mapping[str, str] = field(default_factory=dict)
     clock_s: float = 0.0
 
 
-_HERE = {"PYTHONHASHSEED": "1", "TZ": "UTC", "LC_ALL": "C", "LANG": "C"}
+_BASE_ENV = {"PYTHONHASHSEED": "1", "TZ": "UTC", "LC_ALL": "C", "LANG": "C"}
 _TZ = {"TZ": "Pacific/Kiritimati"}
 _LOCALE = {"LC_ALL": "C.UTF-8", "LANG": "C.UTF-8"}
-HOME = Place("nothing", _HERE)
-AWAY = Place("everything", {**_HERE, "PYTHONHASHSEED": "2", **_TZ, **_LOCALE}, _LATER_S)
-SUSPECTS = (
-    Place("no setting (does it use random numbers, the time or id()?)", _HERE),
-    Place("PYTHONHASHSEED (does it use set order or hash()?)", {**_HERE, "PYTHONHASHSEED": "2"}),
-    Place("the clock", _HERE, _LATER_S),
-    Place("the time zone", {**_HERE, **_TZ}),
-    Place("the locale", {**_HERE, **_LOCALE}),
+BASELINE = ProcessSettings("nothing", _BASE_ENV)
+VARIANT = ProcessSettings(
+    "everything", {**_BASE_ENV, "PYTHONHASHSEED": "2", **_TZ, **_LOCALE}, _CLOCK_OFFSET_S
+)
+SINGLE_VARIANTS = (
+    ProcessSettings("no setting (does it use random numbers, the time or id()?)", _BASE_ENV),
+    ProcessSettings(
+        "PYTHONHASHSEED (does it use set order or hash()?)", {**_BASE_ENV, "PYTHONHASHSEED": "2"}
+    ),
+    ProcessSettings("the clock", _BASE_ENV, _CLOCK_OFFSET_S),
+    ProcessSettings("the time zone", {**_BASE_ENV, **_TZ}),
+    ProcessSettings("the locale", {**_BASE_ENV, **_LOCALE}),
 )
 
 
 @dataclass(frozen=True, slots=True)
-class Address:
+class FactoryLocation:
     """The import location of a state machine factory.
 
     If ``old_version`` is not 0, the migration from that version is checked as well.
@@ -79,11 +83,11 @@ class Address:
     old_version: int = 0
 
 
-def address_of(factory: Callable[[], object]) -> Address:
+def locate_factory(factory: Callable[[], object]) -> FactoryLocation:
     """Return the location from which a subprocess can import ``factory``.
 
     Raises:
-        CannotLoadElsewhere: The factory is not importable by name.
+        SubprocessLoadError: The factory is not importable by name.
     """
     module = getattr(factory, "__module__", None)
     attribute = getattr(factory, "__qualname__", "<locals>")
@@ -92,57 +96,57 @@ def address_of(factory: Callable[[], object]) -> Address:
     except (KeyError, TypeError):
         path = ""
     if not path or "<" in attribute:
-        raise CannotLoadElsewhere(
+        raise SubprocessLoadError(
             f"{factory!r} cannot be imported in another process; define it at module level,"
             " or pass elsewhere=False to cluster_test to skip the cross-process check"
         )
-    return Address(module or "", path, attribute)
+    return FactoryLocation(module or "", path, attribute)
 
 
 class Process:
     """A subprocess that runs commands on a state machine."""
 
-    def __init__(self, place: Place) -> None:
-        self.place = place
+    def __init__(self, settings: ProcessSettings) -> None:
+        self.settings = settings
         path = os.pathsep.join(entry or os.getcwd() for entry in sys.path)
         self._child = subprocess.Popen(
-            [sys.executable, "-m", "jepsen_like.harness.cross_process_main", str(place.clock_s)],
+            [sys.executable, "-m", "jepsen_like.harness.cross_process_main", str(settings.clock_s)],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.DEVNULL,
-            env={**os.environ, **place.environment, "PYTHONPATH": path},
+            env={**os.environ, **settings.environment, "PYTHONPATH": path},
         )
 
-    def ask(self, line: bytes) -> None:
+    def enqueue(self, line: bytes) -> None:
         """Send a request. Call ``answer`` to get the response."""
         assert self._child.stdin is not None
         try:
             self._child.stdin.write(line)
             self._child.stdin.flush()
         except BrokenPipeError:
-            self._died()
+            self._raise_exited()
 
     def answer(self) -> list[bytes]:
         """Read the response: the results, the snapshot, and the snapshot after an upgrade.
 
         Raises:
-            CannotLoadElsewhere: The subprocess could not run the commands.
+            SubprocessLoadError: The subprocess could not run the commands.
         """
         assert self._child.stdout is not None
         line = self._child.stdout.readline()
         if not line:
-            self._died()
+            self._raise_exited()
         reply: dict[str, Any] = json.loads(line)
         if "error" in reply:
-            raise CannotLoadElsewhere(
+            raise SubprocessLoadError(
                 f"another process cannot run the state machine: {reply['error']}; make it"
                 " importable in a subprocess, or pass elsewhere=False to cluster_test"
             )
         return [text.encode("latin-1") for text in reply["texts"]]
 
-    def _died(self) -> None:
+    def _raise_exited(self) -> None:
         status = self._child.wait()
-        raise ProcessEnded(f"the process that ran the commands exited with status {status}")
+        raise SubprocessExited(f"the process that ran the commands exited with status {status}")
 
     def close(self) -> None:
         """Stop the subprocess."""
@@ -153,61 +157,65 @@ class Process:
                 except BrokenPipeError:
                     pass  # the subprocess has already exited
         try:
-            self._child.wait(_END_S)
+            self._child.wait(_EXIT_TIMEOUT_S)
         except subprocess.TimeoutExpired:  # the user's code hangs
             self._child.kill()
             self._child.wait()
 
 
 @functools.cache
-def _pair() -> tuple[Process, Process]:
-    pair = Process(HOME), Process(AWAY)
+def _process_pair() -> tuple[Process, Process]:
+    pair = Process(BASELINE), Process(VARIANT)
     for process in pair:
         atexit.register(process.close)
     return pair
 
 
-def check_everywhere(
-    address: Address, commands: Sequence[bytes], queries: Sequence[bytes] = ()
+def check_across_processes(
+    location: FactoryLocation, commands: Sequence[bytes], queries: Sequence[bytes] = ()
 ) -> None:
     """Check that the commands and queries give the same results in two different processes.
 
     Raises:
-        Broken: The results or the final snapshots differ.
-        CannotLoadElsewhere: A subprocess cannot run the state machine.
+        PropertyViolation: The results or the final snapshots differ.
+        SubprocessLoadError: A subprocess cannot run the state machine.
     """
-    line = _request(address, commands, queries)
-    home, away = _run_pair(line)
-    where = _first_difference(home, away)
-    if where is not None:
-        text = _describe(where, commands, queries, home[where], away[where])
-        raise Broken(properties.SAME_EVERYWHERE, text)
+    line = _request(location, commands, queries)
+    baseline, variant = _run_pair(line)
+    index = _first_difference(baseline, variant)
+    if index is not None:
+        text = _describe(index, commands, queries, baseline[index], variant[index])
+        raise PropertyViolation(properties.SAME_ACROSS_PROCESSES, text)
 
 
-def blame(address: Address, commands: Sequence[bytes], queries: Sequence[bytes] = ()) -> str:
+def find_cause(
+    location: FactoryLocation, commands: Sequence[bytes], queries: Sequence[bytes] = ()
+) -> str:
     """Return a description of the environment setting that changes the results.
 
     This starts one subprocess per candidate setting, so call it only after a failure was found.
     """
-    line = _request(address, commands, queries)
-    home = _run_pair(line)[0]
-    for place in SUSPECTS:
-        process = Process(place)
+    line = _request(location, commands, queries)
+    baseline = _run_pair(line)[0]
+    for settings in SINGLE_VARIANTS:
+        process = Process(settings)
         try:
             other = _run([process], line)[0]
         finally:
             process.close()
-        if _first_difference(home, other) is not None:
-            return place.differs
+        if _first_difference(baseline, other) is not None:
+            return settings.difference
     return "more than one of hash seed, clock, time zone and locale"
 
 
-def _request(address: Address, commands: Sequence[bytes], queries: Sequence[bytes]) -> bytes:
+def _request(
+    location: FactoryLocation, commands: Sequence[bytes], queries: Sequence[bytes]
+) -> bytes:
     request = {
-        "module": address.module,
-        "path": address.path,
-        "attribute": address.attribute,
-        "old_version": address.old_version,
+        "module": location.module,
+        "path": location.path,
+        "attribute": location.attribute,
+        "old_version": location.old_version,
         "commands": [command.decode("latin-1") for command in commands],
         "queries": [query.decode("latin-1") for query in queries],
     }
@@ -216,48 +224,48 @@ def _request(address: Address, commands: Sequence[bytes], queries: Sequence[byte
 
 def _run_pair(line: bytes) -> list[list[bytes]]:
     try:
-        return _run(_pair(), line)
+        return _run(_process_pair(), line)
     except BaseException as error:
-        if type(error) is not CannotLoadElsewhere:
+        if type(error) is not SubprocessLoadError:
             # A subprocess exited or was interrupted mid-request; start a new pair next time.
-            for process in _pair():
+            for process in _process_pair():
                 process.close()
-            _pair.cache_clear()
+            _process_pair.cache_clear()
         raise
 
 
 def _run(processes: Sequence[Process], line: bytes) -> list[list[bytes]]:
     for process in processes:
-        process.ask(line)
+        process.enqueue(line)
     answers: list[list[bytes]] = []
-    failure: CannotLoadElsewhere | None = None
+    failure: SubprocessLoadError | None = None
     for process in processes:  # read every response, or the next request would receive it
         try:
             answers.append(process.answer())
-        except CannotLoadElsewhere as error:
+        except SubprocessLoadError as error:
             failure = error
     if failure is not None:
         raise failure
     return answers
 
 
-def _first_difference(home: Sequence[bytes], away: Sequence[bytes]) -> int | None:
-    pairs = zip(home, away, strict=True)
+def _first_difference(baseline: Sequence[bytes], variant: Sequence[bytes]) -> int | None:
+    pairs = zip(baseline, variant, strict=True)
     return next((index for index, (one, other) in enumerate(pairs) if one != other), None)
 
 
 def _describe(
-    where: int, commands: Sequence[bytes], queries: Sequence[bytes], home: bytes, away: bytes
+    index: int, commands: Sequence[bytes], queries: Sequence[bytes], baseline: bytes, variant: bytes
 ) -> str:
-    if where < len(commands):
-        request = commands[where]
-        what = f"command {where + 1}, {Asked(request)},"
-    elif where < len(commands) + len(queries):
-        request = queries[where - len(commands)]
-        what = f"the query {Asked(request)}"
+    if index < len(commands):
+        request = commands[index]
+        what = f"command {index + 1}, {RequestText(request)},"
+    elif index < len(commands) + len(queries):
+        request = queries[index - len(commands)]
+        what = f"the query {RequestText(request)}"
     else:
-        when = "" if where == len(commands) + len(queries) else " after the migration"
-        one_state, other_state = beside(home, away)
+        when = "" if index == len(commands) + len(queries) else " after the migration"
+        one_state, other_state = side_by_side(baseline, variant)
         return f"the snapshot{when} is {one_state} in one process and {other_state} in another"
-    one, other = display().outcome(request, home), display().outcome(request, away)
+    one, other = display().outcome(request, baseline), display().outcome(request, variant)
     return f"{what} gives {one} in one process and {other} in another"

@@ -22,43 +22,47 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, BinaryIO
 
-from paxos.core.state_machine import Described, StateMachine, migrate, supported_versions
+from paxos.core.state_machine import HasSchema, StateMachine, migrate, supported_versions
 from paxos.testing.state_machine_suite import at_newest, fire_timers, run, run_all, stamps, state_of
 
 
-def move_clocks(offset_s: float) -> None:
+def shift_clocks(offset_s: float) -> None:
     """Shift the clocks of the ``time`` and ``datetime`` modules by ``offset_s``."""
     nanoseconds = int(offset_s * 1e9)
     for name in ("time", "monotonic", "perf_counter"):
-        setattr(time, name, _later(getattr(time, name), offset_s))
-        in_ns = f"{name}_ns"
-        setattr(time, in_ns, _later(getattr(time, in_ns), nanoseconds))
+        setattr(time, name, _shifted(getattr(time, name), offset_s))
+        ns_name = f"{name}_ns"
+        setattr(time, ns_name, _shifted(getattr(time, ns_name), nanoseconds))
     for name in ("localtime", "gmtime", "ctime"):
-        setattr(time, name, _of_now(getattr(time, name), time.time))
+        setattr(time, name, _default_to_now(getattr(time, name), time.time))
     for name in ("strftime", "asctime"):
-        setattr(time, name, _of_parts(getattr(time, name), time.localtime))
-    _move_dates()
+        setattr(time, name, _default_to_localtime(getattr(time, name), time.localtime))
+    _patch_datetime()
 
 
-def _later(clock: Callable[[], Any], offset: float) -> Callable[[], Any]:
+def _shifted(clock: Callable[[], Any], offset: float) -> Callable[[], Any]:
     return lambda: clock() + offset
 
 
-def _of_now(convert: Callable[[float], Any], now: Callable[[], float]) -> Callable[..., Any]:
+def _default_to_now(
+    convert: Callable[[float], Any], now: Callable[[], float]
+) -> Callable[..., Any]:
     return lambda seconds=None: convert(now() if seconds is None else seconds)
 
 
-def _of_parts(convert: Callable[..., str], now: Callable[[], Any]) -> Callable[..., str]:
+def _default_to_localtime(
+    convert: Callable[..., str], now: Callable[[], Any]
+) -> Callable[..., str]:
     # strftime(format[, t]) and asctime([t]) use the current time if t is omitted.
     formats = 1 if convert.__name__ == "strftime" else 0
-    return lambda *given: convert(*given) if len(given) > formats else convert(*given, now())
+    return lambda *args: convert(*args) if len(args) > formats else convert(*args, now())
 
 
 def _now(cls: type[dt.datetime], tz: dt.tzinfo | None = None) -> dt.datetime:
     return cls.fromtimestamp(time.time(), tz)
 
 
-def _move_dates() -> None:
+def _patch_datetime() -> None:
     """Replace the clock methods of ``datetime`` and ``date`` in place.
 
     Subclasses would not do: typed state machines accept only the exact types.
@@ -108,7 +112,7 @@ def _same_file(one: str | None, other: str) -> bool:
     return one is not None and Path(one).resolve() == Path(other).resolve()
 
 
-def answer(request: dict[str, Any]) -> dict[str, Any]:
+def handle_request(request: dict[str, Any]) -> dict[str, Any]:
     """Run the commands and queries of one request on a new state machine."""
     factory = load(request["module"], request["path"], request["attribute"])
     commands = [command.encode("latin-1") for command in request["commands"]]
@@ -116,21 +120,24 @@ def answer(request: dict[str, Any]) -> dict[str, Any]:
     machine = at_newest(factory)()
     results = run_all(machine, commands)
     at = next(stamps())
-    asked = [run(_Asked(machine), query, at) for query in queries]
+    query_results = [run(_QueryAdapter(machine), query, at) for query in queries]
     fire_timers(machine)
-    upgraded = _upgraded(factory(), request["old_version"], commands)
-    texts = [result.decode("latin-1") for result in (*results, *asked, state_of(machine), upgraded)]
+    upgraded = _migrated_snapshot(factory(), request["old_version"], commands)
+    texts = [
+        result.decode("latin-1")
+        for result in (*results, *query_results, state_of(machine), upgraded)
+    ]
     return {"texts": texts}
 
 
-def _upgraded(machine: StateMachine, version: int, commands: list[bytes]) -> bytes:
+def _migrated_snapshot(machine: StateMachine, version: int, commands: list[bytes]) -> bytes:
     """Apply the commands at an old version, migrate to the newest, and return the snapshot."""
     oldest, newest = supported_versions(machine)
     if not oldest <= version < newest:
         return b""
     at = stamps()
     try:
-        if isinstance(machine, Described):
+        if isinstance(machine, HasSchema):
             machine.adopt(version, b"")
         else:
             migrate(machine, oldest, version, next(at))
@@ -143,7 +150,7 @@ def _upgraded(machine: StateMachine, version: int, commands: list[bytes]) -> byt
         return type(error).__qualname__.encode()
 
 
-class _Asked:
+class _QueryAdapter:
     """An adapter that exposes ``query`` as ``apply``: the conformance suite only runs commands."""
 
     def __init__(self, machine: StateMachine) -> None:
@@ -155,7 +162,7 @@ def serve(requests: BinaryIO, answers: BinaryIO) -> None:
     """Handle one request per line until the end of the input."""
     for line in requests:
         try:
-            reply = answer(json.loads(line))
+            reply = handle_request(json.loads(line))
         except Exception as error:  # noqa: BLE001 - sent to the parent, which raises it
             reply = {"error": f"{type(error).__qualname__}: {error}"}
         answers.write(json.dumps(reply).encode() + b"\n")
@@ -168,7 +175,7 @@ def main() -> None:
     os.dup2(2, 1)
     offset_s = float(sys.argv[1])
     if offset_s:
-        move_clocks(offset_s)
+        shift_clocks(offset_s)
     serve(sys.stdin.buffer, answers)
 
 

@@ -5,8 +5,13 @@ from __future__ import annotations
 from functools import partial
 from typing import Any, cast
 
-from jepsen_like.harness.hosted_versions import host
-from jepsen_like.harness.instrumented_machine import MACHINE, Hosted, LogModel, Position
+from jepsen_like.harness.hosted_versions import instrument
+from jepsen_like.harness.instrumented_machine import (
+    MACHINE,
+    InstrumentedMachine,
+    LogModel,
+    Position,
+)
 from jepsen_like.harness.oracle import Oracle
 from jepsen_like.report.facts import Slots
 from jepsen_like.sim.cluster import Cluster
@@ -34,7 +39,7 @@ class Deployment:
         self.cluster.invariants.machines.canonical = LogModel.canonical
         self._release = dict.fromkeys(self.cluster.nodes, oracle.old)
         self._replicas: dict[Voter, Replica] = {}
-        self._hosted: dict[SimNode, Hosted] = {}
+        self._instrumented: dict[SimNode, InstrumentedMachine] = {}
         for node in self.cluster.nodes:
             node.machines = partial(self._machines, node)
 
@@ -45,40 +50,42 @@ class Deployment:
         return replica
 
     def _machines(self, node: SimNode) -> dict[str, StateMachine]:
-        self._hosted[node] = host(
+        self._instrumented[node] = instrument(
             str(node.voter),
             self._oracle,
             self._release[node],
             partial(self._position, node),
         )
-        return {MACHINE: self._hosted[node]}
+        return {MACHINE: self._instrumented[node]}
 
     def _position(self, node: SimNode) -> Position:
         applied, restoring = (
             self._replicas[node.voter].executor.applied_through,
-            node.facts.restoring,
+            node.facts.restoring_through,
         )
         return Position(max(applied, restoring), restoring > applied)
 
-    def hosted(self, node: SimNode) -> Hosted:
+    def machine_on(self, node: SimNode) -> InstrumentedMachine:
         """Return the state machine of a node's latest process."""
-        return self._hosted[node]
+        return self._instrumented[node]
 
     def deploy(self, node: SimNode) -> None:
         """Give a node the new code, which it runs from its next start."""
         self._release[node] = self._oracle.new
 
-    def outdated(self) -> list[SimNode]:
+    def outdated_nodes(self) -> list[SimNode]:
         """Return the nodes that have the old code."""
         return [node for node, release in self._release.items() if release is not self._oracle.new]
 
-    def not_in_force(self) -> str:
+    def pending_activation(self) -> str:
         """Describe the part of the new code that has not taken effect, or return "" if none."""
         for node in self.cluster.nodes:
             status = node.replica.activation.status().get(MACHINE)
             if status is not None and status.version != status.newest:
-                why = status.migration_error and f": {status.migration_error}"
-                return f"{node.voter} runs version {status.version} instead of {status.newest}{why}"
+                reason = status.migration_error and f": {status.migration_error}"
+                return (
+                    f"{node.voter} runs version {status.version} instead of {status.newest}{reason}"
+                )
             if status is not None and status.disabled:
                 return f"{node.voter} refuses {', '.join(status.disabled)}"
         return ""
@@ -87,23 +94,31 @@ class Deployment:
         """Return the current log contents of each node."""
         nodes = self.cluster.nodes
         up = [node for node in nodes if node.up]
-        known = [node.replica.acceptor for node in up]
-        last = max((logged.entry.at.slot for logged in self._oracle.furthest.log), default=0)
+        acceptors = [node.replica.acceptor for node in up]
+        last = max((logged.entry.at.slot for logged in self._oracle.most_advanced.log), default=0)
         rows = []
         for slot in range(1, last + 1):
-            held = {n.voter: acceptor.held(slot) for n, acceptor in zip(up, known, strict=True)}
+            entries = {
+                n.voter: acceptor.held(slot) for n, acceptor in zip(up, acceptors, strict=True)
+            }
             cells = []
             for node in nodes:
-                at = held.get(node.voter)
-                how = "" if at is None else "decided" if at.decided else f"accepted {at.ballot}"
-                cells.append(f"{how} {at.value}" if at is not None else "")
+                entry = entries.get(node.voter)
+                status = (
+                    ""
+                    if entry is None
+                    else "decided"
+                    if entry.decided
+                    else f"accepted {entry.ballot}"
+                )
+                cells.append(f"{status} {entry.value}" if entry is not None else "")
             rows.append((slot, cells))
         return Slots([str(node.voter) for node in nodes], rows)
 
     def next_timer_us(self) -> int | None:
         """Return the time from the last command or timer to the next timer, or None."""
-        steps = self._oracle.furthest.steps
-        due = max(self._hosted.values(), key=lambda hosted: hosted.applied).next_timer()
+        steps = self._oracle.most_advanced.steps
+        due = max(self._instrumented.values(), key=lambda machine: machine.applied).next_timer()
         if due is None or not steps or due - steps[-1].entry.at.time > JUMP_US_MAX:
             return None
         return max(0, due - steps[-1].entry.at.time)

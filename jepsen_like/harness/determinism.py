@@ -13,11 +13,11 @@ import random
 from collections.abc import Callable
 
 from jepsen_like.harness import properties
-from jepsen_like.harness.machine_calls import Answer, Factory, call, state_of
-from jepsen_like.harness.properties import Asked, Broken, beside
+from jepsen_like.harness.machine_calls import Answer, Factory, call, snapshot_bytes
+from jepsen_like.harness.properties import PropertyViolation, RequestText, side_by_side
 from jepsen_like.harness.run import Line, Run
 from jepsen_like.harness.scenario import Ask, Scenario
-from jepsen_like.harness.shared_state import SharedState, kept_by_both
+from jepsen_like.harness.shared_state import SharedState, find_shared_attribute
 from paxos.core.state_machine import Stamp, StateMachine
 from paxos.testing.state_machine_suite import stamp_for, stamps
 
@@ -37,10 +37,10 @@ class DeterminismCheck:
 
     def __init__(self, factory: Factory) -> None:
         self._factory = factory
-        self._outside = SharedState(factory())
-        self._sound: list[Ask] | None = None  # the last commands that passed
+        self._shared_state = SharedState(factory())
+        self._last_passed: list[Ask] | None = None  # the last commands that passed
 
-    def before(self, run: Callable[[Scenario], Run]) -> Callable[[Scenario], Run]:
+    def wrap(self, run: Callable[[Scenario], Run]) -> Callable[[Scenario], Run]:
         """Wrap the function ``run``: check determinism first, and again after any violation.
 
         The first check may miss intermittent nondeterminism, which can then show up as a violation
@@ -48,14 +48,14 @@ class DeterminismCheck:
         """
 
         def run_both(scenario: Scenario) -> Run:
-            if asks_of(scenario) != self._sound:
+            if submit_steps(scenario) != self._last_passed:
                 first = self.run(scenario)
                 if first.promise:
                     return first
-                self._sound = asks_of(scenario)
+                self._last_passed = submit_steps(scenario)
             found = run(scenario)
-            again = self.run(scenario, ROUNDS) if found.promise else found
-            return again if again.promise else found
+            rerun = self.run(scenario, ROUNDS) if found.promise else found
+            return rerun if rerun.promise else found
 
         return run_both
 
@@ -68,31 +68,31 @@ class DeterminismCheck:
                 repeated up to ``ROUNDS`` times.
         """
         for number in range(ROUNDS):
-            run, draws = self._run_once(scenario, number)
-            if run.promise or (number + 1 >= rounds and not draws):
+            run, uses_random = self._run_once(scenario, number)
+            if run.promise or (number + 1 >= rounds and not uses_random):
                 break
         return run
 
     def _run_once(self, scenario: Scenario, round_: int) -> tuple[Run, bool]:
         """Return the run, and whether the state machine used ``random``."""
-        asks = asks_of(scenario)
+        submits = submit_steps(scenario)
         run = Run(scenario, [Line(0, 0.0, "machine", "two state machines are created")])
         seeder = _Seeder(round_)
         with seeder:
             try:
-                pair = _Pair(self._factory, self._outside, seeder)
-                for number, (ask, at) in enumerate(zip(asks, stamps(), strict=False), 1):
-                    text = f"two machines in the same state apply {Asked(ask.command)}"
+                pair = _MachinePair(self._factory, self._shared_state, seeder)
+                for number, (submit, at) in enumerate(zip(submits, stamps(), strict=False), 1):
+                    text = f"two machines in the same state apply {RequestText(submit.command)}"
                     run.lines.append(Line(number, 0.0, "machine", text))
-                    pair.run(ask.command, at, run.lines[-1].results)
-            except Broken as broken:
-                run.promise, run.text = broken.promise, broken.text
-                run.scenario = Scenario(1, 1, tuple(asks[: len(run.lines) - 1]))
+                    pair.run(submit.command, at, run.lines[-1].results)
+            except PropertyViolation as violation:
+                run.promise, run.text = violation.property_name, violation.text
+                run.scenario = Scenario(1, 1, tuple(submits[: len(run.lines) - 1]))
                 run.lines[-1].wrong = True
-        return run, seeder.drawn
+        return run, seeder.was_used
 
 
-def asks_of(scenario: Scenario) -> list[Ask]:
+def submit_steps(scenario: Scenario) -> list[Ask]:
     """Return the commands of a scenario, all assigned to client 1."""
     return [Ask(1, step.command) for step in scenario.steps if isinstance(step, Ask)]
 
@@ -107,94 +107,97 @@ class _Seeder:
     """
 
     def __init__(self, round_: int) -> None:
-        self.drawn = False
+        self.was_used = False
         self._next = round_ << 32
-        self._dealt: object = None
+        self._seeded_state: object = None
 
     def __enter__(self) -> None:
-        self._before = random.getstate()
+        self._saved_state = random.getstate()
 
     def __exit__(self, *_: object) -> None:
-        random.setstate(self._before)
+        random.setstate(self._saved_state)
 
     def reseed(self) -> None:
         """Reseed ``random`` with a new seed."""
-        self.look()
+        self.detect_use()
         self._next += 1
         random.seed(self._next)
-        self._dealt = random.getstate()
+        self._seeded_state = random.getstate()
 
-    def look(self) -> None:
+    def detect_use(self) -> None:
         """Record whether ``random`` was used since it was last seeded."""
-        self.drawn |= self._dealt is not None and random.getstate() != self._dealt
+        self.was_used |= self._seeded_state is not None and random.getstate() != self._seeded_state
 
 
-class _Pair:
+class _MachinePair:
     """Two state machines in the same state."""
 
-    def __init__(self, factory: Factory, outside: SharedState, seeder: _Seeder) -> None:
+    def __init__(self, factory: Factory, shared_state: SharedState, seeder: _Seeder) -> None:
         self._seeder = seeder
         seeder.reseed()
-        self._one = factory()
+        self._first = factory()
         seeder.reseed()
-        self._other = factory()
-        self._outside = outside
-        self._state = state_of(self._other)
+        self._second = factory()
+        self._shared_state = shared_state
+        self._state = snapshot_bytes(self._second)
         self._compare_states("two fresh state machines have")
 
     def run(self, command: bytes, at: Stamp, results: list[str]) -> None:
         """Apply a command to both state machines.
 
         Raises:
-            Broken: They share state, or their results or snapshots differ.
+            PropertyViolation: They share state, or their results or snapshots differ.
         """
         self._seeder.reseed()
-        first = _apply(self._one, command, at, results)
-        self._see_other_unchanged(command)
+        first = _apply(self._first, command, at, results)
+        self._check_isolation(command)
         self._seeder.reseed()
-        second = _apply(self._other, command, at, results)
-        self._seeder.look()
-        self._state = state_of(self._other)
-        what = f"apply is not deterministic: on the same state {Asked(command)}"
+        second = _apply(self._second, command, at, results)
+        self._seeder.detect_use()
+        self._state = snapshot_bytes(self._second)
+        what = f"apply is not deterministic: on the same state {RequestText(command)}"
         if first != second:
             text = f"{what} returned {first or None} and then {second or None}"
-            changed = self._outside.changed()
+            changed = self._shared_state.find_change()
             if changed:
                 text = f"{text}. It changed {changed}, which all machines share{_FIX_HINT}"
-                raise Broken(properties.STATE_OF_ITS_OWN, text)
-            raise Broken(properties.DETERMINISTIC, text)
+                raise PropertyViolation(properties.NO_SHARED_STATE, text)
+            raise PropertyViolation(properties.DETERMINISTIC, text)
         self._compare_states(f"{what} led to")
 
-    def _see_other_unchanged(self, command: bytes) -> None:
-        before, after = self._state, state_of(self._other)
+    def _check_isolation(self, command: bytes) -> None:
+        before, after = self._state, snapshot_bytes(self._second)
         if before == after:
             return
-        self._compare_readings(after)
-        shared = self._outside.changed() or kept_by_both(self._one, self._other)
-        one, two = beside(before, after)
+        self._check_snapshot_stable(after)
+        shared = self._shared_state.find_change() or find_shared_attribute(
+            self._first, self._second
+        )
+        one, two = side_by_side(before, after)
         text = (
-            f"{Asked(command)} changed a machine that did not run it: its snapshot went from {one}"
+            f"{RequestText(command)} changed a machine that did not run it: its snapshot went"
+            f" from {one}"
             f" to {two}. They share {shared or 'some external state'}{_FIX_HINT}"
         )
-        raise Broken(properties.STATE_OF_ITS_OWN, text)
+        raise PropertyViolation(properties.NO_SHARED_STATE, text)
 
     def _compare_states(self, what: str) -> None:
-        state = state_of(self._one)
+        state = snapshot_bytes(self._first)
         if state != self._state:
-            self._compare_readings(self._state)
-            one, two = beside(state, self._state)
+            self._check_snapshot_stable(self._state)
+            one, two = side_by_side(state, self._state)
             text = f"{what} different snapshots, {one} and {two}"
-            raise Broken(properties.DETERMINISTIC, text)
+            raise PropertyViolation(properties.DETERMINISTIC, text)
 
-    def _compare_readings(self, state: bytes) -> None:
+    def _check_snapshot_stable(self, state: bytes) -> None:
         """Check that a second snapshot of the unchanged state machine still equals ``state``."""
-        again = state_of(self._other)
-        if again != state:
-            one, two = beside(state, again)
+        rerun = snapshot_bytes(self._second)
+        if rerun != state:
+            one, two = side_by_side(state, rerun)
             text = (
                 f"snapshot is not deterministic: for the same state it returned {one}, then {two}"
             )
-            raise Broken(properties.DETERMINISTIC, text)
+            raise PropertyViolation(properties.DETERMINISTIC, text)
 
 
 def _apply(machine: StateMachine, command: bytes, at: Stamp, results: list[str]) -> Answer | None:

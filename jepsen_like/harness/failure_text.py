@@ -13,7 +13,7 @@ from jepsen_like.harness.run import Line, Run, Tally
 WIDTH = 100
 
 
-def tell(title: str, run: Run, replay: str) -> str:
+def format_failure(title: str, run: Run, replay: str) -> str:
     """Return the failure report of a test.
 
     Args:
@@ -26,45 +26,45 @@ def tell(title: str, run: Run, replay: str) -> str:
         _wrap(run.text, "  ", "  "),
         *(["", textwrap.indent(run.traceback, "  ")] if run.traceback else []),
         "",
-        _wrap(f"Steps ({_setting(run)}):", "", ""),
-        steps(run),
+        _wrap(f"Steps ({_format_setup(run)}):", "", ""),
+        format_steps(run),
     ]
     if replay:
         parts += ["", "Replay it:", f"  {replay}"]
     return "\n".join(parts)
 
 
-def tell_kept(title: str, run: Run) -> str:
+def format_pass(title: str, run: Run) -> str:
     """Return the report for a replay that passed."""
-    setting = _setting(run)
-    return f"{title} satisfies all properties in this scenario ({setting}):\n{steps(run)}"
+    setup = _format_setup(run)
+    return f"{title} satisfies all properties in this scenario ({setup}):\n{format_steps(run)}"
 
 
-def steps(run: Run) -> str:
+def format_steps(run: Run) -> str:
     """Format the numbered steps of a run, with their results."""
-    lines = [_step(line) for line in run.lines if line.number]
-    lines += [_step(line) for line in run.lines if not line.number and line.wrong]
+    lines = [_format_step(line) for line in run.lines if line.number]
+    lines += [_format_step(line) for line in run.lines if not line.number and line.wrong]
     return "\n".join(lines)
 
 
-def _step(line: Line) -> str:
+def _format_step(line: Line) -> str:
     number = f"{line.number:4}. " if line.number else "   -  "
     text = f"{line.text}: {'; '.join(line.results)}" if line.results else line.text
-    wrong = "   <-- violated here" if line.wrong else ""
-    return _wrap(text, number, " " * 6) + wrong
+    marker = "   <-- violated here" if line.wrong else ""
+    return _wrap(text, number, " " * 6) + marker
 
 
-def _setting(run: Run) -> str:
+def _format_setup(run: Run) -> str:
     start = run.lines[0] if run.lines else None
     if start is None or start.who != "cluster":
         return "without a cluster"
     scenario = run.scenario
-    parts = [_count(scenario.nodes, "node"), _count(scenario.clients, "client")]
+    parts = [_pluralize(scenario.nodes, "node"), _pluralize(scenario.clients, "client")]
     parts += [f"{each} of messages" for each in scenario.weather]
     return ", ".join([*parts, *start.results])
 
 
-def _count(number: int, noun: str) -> str:
+def _pluralize(number: int, noun: str) -> str:
     return f"{number} {noun}" if number == 1 else f"{number} {noun}s"
 
 
@@ -82,45 +82,47 @@ def _wrap(text: str, first: str, others: str) -> str:
 # --- coverage -------------------------------------------------------------------------------------
 
 
-def shortfalls(tally: Tally, *, asks: bool, faults: bool, upgrade: bool = False) -> list[str]:
+def coverage_gaps(
+    tally: Tally, *, has_queries: bool, faults: bool, upgrade: bool = False
+) -> list[str]:
     """Return the reasons why the runs are inconclusive, or an empty list if coverage suffices.
 
     Args:
         tally: The statistics of the runs.
-        asks: Whether the test has queries.
+        has_queries: Whether the test has queries.
         faults: Whether the test injects faults.
         upgrade: Whether the test upgrades the state machine.
     """
-    why = []
+    reasons = []
     if tally.commands == 0:
-        why.append("no command completed")
+        reasons.append("no command completed")
     elif tally.refusals == tally.commands:
-        why.append(f"the state machine rejected all {tally.commands} commands")
-    if asks and tally.reads_of_writes == 0:
-        why.append("no read completed after a command")
+        reasons.append(f"the state machine rejected all {tally.commands} commands")
+    if has_queries and tally.reads_of_writes == 0:
+        reasons.append("no read completed after a command")
     if upgrade and not tally.before_upgrade:
-        why.append("no command succeeded on the old code")
+        reasons.append("no command succeeded on the old code")
     if upgrade and not tally.after_upgrade:
-        why.append("no command succeeded after the upgrade")
+        reasons.append("no command succeeded after the upgrade")
     if faults and not tally.effects:
-        why.append("no fault had an effect")
+        reasons.append("no fault had an effect")
     elif faults and not tally.in_flight:
-        why.append("no fault occurred while a request was in flight")
-    return why
+        reasons.append("no fault occurred while a request was in flight")
+    return reasons
 
 
-def tell_nothing(title: str, lacking: Sequence[str], tally: Tally) -> str:
+def format_inconclusive(title: str, gaps: Sequence[str], tally: Tally) -> str:
     """Return the report for a test that fails because of insufficient coverage."""
-    reasons = "\n".join(f"  {reason}" for reason in lacking)
-    did = _wrap(f"({sum_up(tally)})", "  ", "  ")
-    return f"unknown: the test of {title} has insufficient coverage\n{reasons}\n{did}"
+    reasons = "\n".join(f"  {reason}" for reason in gaps)
+    summary = _wrap(f"({summarize(tally)})", "  ", "  ")
+    return f"unknown: the test of {title} has insufficient coverage\n{reasons}\n{summary}"
 
 
-def sum_up(tally: Tally) -> str:
+def summarize(tally: Tally) -> str:
     """Return a one-line summary of the statistics."""
     effects = " ".join(f"{name.replace(' ', '-')}={n}" for name, n in sorted(tally.effects.items()))
-    timers = f" {_count(tally.timers, 'timer')}," if tally.timers else ""
+    timers = f" {_pluralize(tally.timers, 'timer')}," if tally.timers else ""
     return (
-        f"{_count(tally.runs, 'run')}, {tally.commands} commands, {tally.reads} reads,{timers}"
+        f"{_pluralize(tally.runs, 'run')}, {tally.commands} commands, {tally.reads} reads,{timers}"
         f" {tally.deliveries} messages; faults with effect: {effects or 'none'}"
     )

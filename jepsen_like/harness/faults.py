@@ -1,7 +1,7 @@
 """Fault injection for the steps of a scenario, on a simulated cluster.
 
-``Faults`` crashes and pauses nodes, partitions the network and shifts clocks. It describes each
-fault for the failure report. Only faults that had an effect count toward coverage.
+``FaultInjector`` crashes and pauses nodes, partitions the network and shifts clocks. It describes
+each fault for the failure report. Only faults that had an effect count toward coverage.
 """
 
 from __future__ import annotations
@@ -24,8 +24,8 @@ from jepsen_like.report.facts import Band
 from jepsen_like.sim import network
 from jepsen_like.sim.cluster import Cluster
 from jepsen_like.sim.node import SimNode
-from jepsen_like.sim.partitions import between, links
-from jepsen_like.sim.schedule import Episode, Spell
+from jepsen_like.sim.partitions import links, links_between
+from jepsen_like.sim.schedule import FaultInterval, FaultRecord
 
 Link = tuple[int, int]
 """A directed link: (sender, receiver)."""
@@ -46,7 +46,7 @@ _MODES = {
 }
 
 
-class Faults:
+class FaultInjector:
     """Injects faults into one cluster.
 
     Args:
@@ -54,11 +54,11 @@ class Faults:
     """
 
     def __init__(self, cluster: Cluster) -> None:
-        self.struck: Counter[str] = Counter()
+        self.injected: Counter[str] = Counter()
         self.bands: list[Band] = []
         self._cluster = cluster
         self._cuts: list[tuple[list[Link], network.Cut]] = []
-        self._began: dict[tuple[str, int], float] = {}  # start time by (fault type, node)
+        self._started_at: dict[tuple[str, int], float] = {}  # start time by (fault type, node)
 
     def leader(self) -> SimNode | None:
         """Return the leader. If several nodes claim to lead, the highest ballot wins."""
@@ -71,7 +71,7 @@ class Faults:
             return self.leader() or self._cluster.nodes[0]
         return self._cluster.nodes[number - 1]
 
-    def strike(self, step: FaultStep) -> str:
+    def inject(self, step: FaultStep) -> str:
         """Inject the fault of a step, and return its description."""
         match step:
             case Restart():
@@ -83,23 +83,23 @@ class Faults:
             case Cut():
                 return self._cut(step)
             case Mend():
-                return self._mend()
+                return self._heal_partitions()
             case Pause():
                 return self._pause(self.node(step.node))
             case Resume():
                 return self._resume(self.node(step.node))
             case ClockJump():
-                return self._jump(self.node(step.node), step.seconds)
+                return self._jump_clock(self.node(step.node), step.seconds)
 
     def heal(self) -> None:
         """End all faults: start and resume all nodes, heal partitions, and stop message faults."""
-        self._mend()
+        self._heal_partitions()
         self._cluster.network.heal([node.voter.node for node in self._cluster.nodes])
         for node in self._cluster.nodes:
             if node.paused:
                 self._resume(node)
             if not node.up:
-                self._start_again(node)
+                self._start_node(node)
 
     # --- nodes ---
 
@@ -108,32 +108,32 @@ class Faults:
         was_up = node.up
         if was_up:
             self._crash("restart", node, power_cut=False)
-        self._start_again(node)
+        self._start_node(node)
         return f"{node.voter} is killed and restarts" if was_up else f"{node.voter} starts"
 
     def _kill(self, node: SimNode) -> str:
         if not node.up:
             return f"{node.voter} is killed, but it was already down"
-        leads = " (the leader)" if node.leading else ""
+        suffix = " (the leader)" if node.leading else ""
         self._crash("kill", node, power_cut=False)
-        self._began["kill", node.voter.node] = self._cluster.world.now
-        return f"{node.voter}{leads} is killed"
+        self._started_at["kill", node.voter.node] = self._cluster.world.now
+        return f"{node.voter}{suffix} is killed"
 
     def _power_cut(self) -> str:
         up = [node for node in self._cluster.nodes if node.up]
         for node in up:
             self._crash("power cut", node, power_cut=True)
         for node in up:
-            self._start_again(node)
+            self._start_node(node)
         who = "all nodes lose power and" if len(up) > 1 else "the power fails; all nodes"
         return f"{who} restart"
 
     def _crash(self, kind: str, node: SimNode, *, power_cut: bool) -> None:
         self._end("pause", node)
         node.crash(power_cut=power_cut)
-        self.struck[kind] += 1
+        self.injected[kind] += 1
 
-    def _start_again(self, node: SimNode) -> None:
+    def _start_node(self, node: SimNode) -> None:
         self._end("kill", node)
         node.start()
 
@@ -141,8 +141,8 @@ class Faults:
         if not node.up or node.paused:
             return f"{node.voter} is paused, but it was already {'paused' if node.up else 'down'}"
         node.pause()
-        self.struck["pause"] += 1
-        self._began["pause", node.voter.node] = self._cluster.world.now
+        self.injected["pause"] += 1
+        self._started_at["pause", node.voter.node] = self._cluster.world.now
         return f"{node.voter}{' (the leader)' if node.leading else ''} is paused"
 
     def _resume(self, node: SimNode) -> str:
@@ -153,50 +153,50 @@ class Faults:
         return f"{node.voter} resumes"
 
     def _end(self, kind: str, node: SimNode) -> None:
-        began = self._began.pop((kind, node.voter.node), None)
-        if began is not None:
-            self.bands.append(Band(kind, str(node.voter), began, self._cluster.world.now, 1))
+        started_at = self._started_at.pop((kind, node.voter.node), None)
+        if started_at is not None:
+            self.bands.append(Band(kind, str(node.voter), started_at, self._cluster.world.now, 1))
 
-    def _jump(self, node: SimNode, seconds: int) -> str:
+    def _jump_clock(self, node: SimNode, seconds: int) -> str:
         node.clock.wall_error_us += seconds * 1_000_000
-        self.struck["clock jump"] += 1
+        self.injected["clock jump"] += 1
         return f"{node.voter}'s clock jumps by {seconds} s"
 
     # --- links ---
 
     def _cut(self, step: Cut) -> str:
         node = self.node(step.node)
-        chosen = links_of(step.shape, node.voter.node, len(self._cluster.nodes))
-        if not chosen:
+        cut_links = partition_links(step.shape, node.voter.node, len(self._cluster.nodes))
+        if not cut_links:
             return "the partition cuts no links in this cluster"
         now = self._cluster.world.now
-        episode = Episode(Spell(len(self._cuts) + 1, now, "partition", 0.0, 0), now)
+        episode = FaultRecord(FaultInterval(len(self._cuts) + 1, now, "partition", 0.0, 0), now)
         cut = network.Cut(step.mode, episode)
-        self._cluster.network.cut(chosen, cut)
-        self._cuts.append((chosen, cut))
+        self._cluster.network.cut(cut_links, cut)
+        self._cuts.append((cut_links, cut))
         return f"{_SHAPES[step.shape].format(node.voter)}: {_MODES[step.mode]}"
 
-    def _mend(self) -> str:
+    def _heal_partitions(self) -> str:
         cuts, self._cuts = self._cuts, []
-        for chosen, cut in cuts:
-            self._cluster.network.repair(chosen, cut)
-            self.struck["partition"] += cut.episode.effects > 0
+        for cut_links, cut in cuts:
+            self._cluster.network.repair(cut_links, cut)
+            self.injected["partition"] += cut.episode.effects > 0
             start, stop = cut.episode.start_s, self._cluster.world.now
-            target = " ".join(f"n{sender}->n{to}" for sender, to in chosen)
+            target = " ".join(f"n{sender}->n{to}" for sender, to in cut_links)
             self.bands.append(Band("partition", target, start, stop, cut.episode.effects))
         return "all partitions heal" if cuts else "there is no partition to heal"
 
 
-def links_of(shape: Shape, node: int, nodes: int) -> list[Link]:
+def partition_links(shape: Shape, node: int, nodes: int) -> list[Link]:
     """Return the links that a partition cuts in a cluster of nodes 1 to ``nodes``."""
-    every = range(1, nodes + 1)
+    all_nodes = range(1, nodes + 1)
     if shape == "halves":
-        cut = between(every[:node], every[node:])
+        cut = links_between(all_nodes[:node], all_nodes[node:])
     elif shape == "bridge":
-        cut = between(every[: node - 1], every[node:])
+        cut = links_between(all_nodes[: node - 1], all_nodes[node:])
     elif shape == "ring":
-        cut = links(shape, every)
+        cut = links(shape, all_nodes)
     else:
-        others = [each for each in every if each != node]
+        others = [each for each in all_nodes if each != node]
         cut = links("leader" if shape == "isolate" else shape, [node, *others])
     return sorted(cut)

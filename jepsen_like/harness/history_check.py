@@ -12,7 +12,7 @@ from jepsen_like.checkers.linearizability import Budget, Result, check
 from jepsen_like.checkers.state_machines import ORIGIN, StateMachineModel, Verb
 from jepsen_like.harness import properties
 from jepsen_like.harness.log_entries import Command, Logged
-from jepsen_like.harness.machine_calls import Factory, state_of
+from jepsen_like.harness.machine_calls import Factory, snapshot_bytes
 from jepsen_like.harness.run import APPLY, QUERY, Run
 from jepsen_like.harness.runner import run_scenario
 from jepsen_like.harness.scenario import Scenario
@@ -27,7 +27,7 @@ Histories are short, so the limit is rarely reached. If it is, only ``log_check`
 """
 
 
-def judge(history: Sequence[Entry], factory: Factory) -> Result:
+def check_history(history: Sequence[Entry], factory: Factory) -> Result:
     """Check a history for linearizability against the user's state machine.
 
     Args:
@@ -52,7 +52,7 @@ def ignores_stamps(log: Sequence[Logged], factory: Factory) -> bool:
         entry = logged.entry
         if isinstance(entry, Command) and entry._replace(at=at).run(machine) != logged.answer:
             return False
-        if state_of(machine) != logged.state:
+        if snapshot_bytes(machine) != logged.state:
             return False
     return True
 
@@ -68,11 +68,11 @@ class HistoryCheck:
         self._last: Run | None = None
 
     def run(self, scenario: Scenario) -> Run:
-        """Run a scenario, and cache the run for ``judge``."""
+        """Run a scenario, and cache the run for ``check_history``."""
         self._last = run_scenario(scenario, self._subject)
         return self._last
 
-    def judge(self, scenario: Scenario) -> Run:
+    def check_history(self, scenario: Scenario) -> Run:
         """Check the history of a scenario, reusing the cached run if possible."""
         run = self._last
         if run is None or run.scenario != scenario:
@@ -80,7 +80,7 @@ class HistoryCheck:
         factory = at_newest(self._subject.factory)
         # The checker has one model, so only ``log_check`` covers a history of two releases.
         if not run.promise and not scenario.upgrades and ignores_stamps(run.log, factory):
-            result = judge(run.history, factory)
+            result = check_history(run.history, factory)
             if result.verdict == "no":
                 run.promise, run.text = properties.LINEARIZABLE, result.reason
                 run.lines[-1].wrong = True

@@ -1,8 +1,8 @@
 """Wrappers that check every call to the user's state machine in a simulated cluster.
 
-``Hosted`` wraps each node's state machine, which must match the reference in result and state after
-every log entry. Each command is prefixed with a unique number, so that the exactly-once checks can
-distinguish identical commands.
+``InstrumentedMachine`` wraps each node's state machine, which must match the reference in result
+and state after every log entry. Each command is prefixed with a unique number, so that the
+exactly-once checks can distinguish identical commands.
 """
 
 from __future__ import annotations
@@ -15,14 +15,20 @@ from jepsen_like.harness.invariant import Invariant
 from jepsen_like.harness.log_entries import Adoption, Command, LogEntry, Migration, Timers
 from jepsen_like.harness.machine_calls import (
     Answer,
-    SlowReading,
+    LazySnapshotReader,
     call,
-    chunks_of,
-    restored,
-    state_of,
+    restore_machine,
+    snapshot_bytes,
+    snapshot_chunks,
 )
 from jepsen_like.harness.oracle import Oracle
-from jepsen_like.harness.properties import Asked, Broken, beside, display, keep
+from jepsen_like.harness.properties import (
+    PropertyViolation,
+    RequestText,
+    display,
+    require,
+    side_by_side,
+)
 from jepsen_like.harness.reference import Reference
 from paxos.core.errors import MachineIncompatible
 from paxos.core.ids import Slot
@@ -38,13 +44,13 @@ NO_OP = b"\xff" * _NUMBER_BYTES
 """A command that the wrappers do not pass to the user's state machine."""
 
 
-def numbered(number: int, command: bytes) -> bytes:
+def add_number(number: int, command: bytes) -> bytes:
     """Return ``command`` prefixed with ``number``."""
     return number.to_bytes(_NUMBER_BYTES, "big") + command
 
 
-def unnumbered(data: bytes) -> tuple[int, bytes]:
-    """Split the output of ``numbered`` into the number and the command."""
+def split_number(data: bytes) -> tuple[int, bytes]:
+    """Split the output of ``add_number`` into the number and the command."""
     return int.from_bytes(data[:_NUMBER_BYTES], "big"), data[_NUMBER_BYTES:]
 
 
@@ -55,7 +61,7 @@ class Position(NamedTuple):
     is_restoring: bool
 
 
-class Hosted:
+class InstrumentedMachine:
     """The state machine of one incarnation of a node, checked against the reference.
 
     Args:
@@ -75,14 +81,14 @@ class Hosted:
         self._reference = reference
         self._machine = reference.factory()
         self._version = 1
-        self._past = ""  # text for failure reports that mentions a restore
-        self._reading: SlowReading | None = None  # advances one chunk per log entry
+        self._restore_label = ""  # text for failure reports that mentions a restore
+        self._snapshot_reader: LazySnapshotReader | None = None  # advances one chunk per log entry
 
     def apply(self, data: bytes, at: Stamp) -> bytes:
         """Apply a command, and compare the result and state with the reference."""
         if data == NO_OP:
             return b""
-        number, command = unnumbered(data)
+        number, command = split_number(data)
         return self._run(Command(number, command, self._oracle.time.shifted(at))).unwrap()
 
     def due(self) -> int | None:
@@ -99,7 +105,7 @@ class Hosted:
             due = self._machine.due() if isinstance(self._machine, Timed) else None
             return None if due is None else int(due)
         except Exception as error:  # noqa: BLE001 - a replica also continues without timers
-            self._crashed("due()", error)
+            self._on_crash("due()", error)
             return None
 
     def pass_time(self, at: Stamp) -> None:
@@ -109,150 +115,172 @@ class Hosted:
             self._run(Timers(at))
 
     def _run(self, entry: LogEntry) -> Answer:
-        before = state_of(self._machine)
+        before = snapshot_bytes(self._machine)
         answer = entry.run(self._machine)
         is_command = isinstance(entry, Command)
         if answer.error is not None:
-            self._failed(entry, answer.error)
+            self._on_error(entry, answer.error)
         self._version = entry.at.version
-        after = state_of(self._machine)
+        after = snapshot_bytes(self._machine)
         if answer.failed and is_command:
             text = "{} rejected {} ({}), but its state changed from {} to {}"
-            why = answer.data.decode()
-            facts: tuple[object, ...] = (self._node, entry, why, *beside(before, after))
-            keep(after == before, properties.FAILURE_CHANGES_NOTHING, text, *facts)
-        right = self._oracle.run(self._reference, entry)
-        broken = properties.SNAPSHOT_IS_ALL if self._past else properties.SAME_RUN_SAME_STATE
-        expected = self._reference.log[self.applied].entry
+            reason = answer.data.decode()
+            args: tuple[object, ...] = (self._node, entry, reason, *side_by_side(before, after))
+            require(after == before, properties.FAILURE_CHANGES_NOTHING, text, *args)
+        expected = self._oracle.run(self._reference, entry)
+        property_name = (
+            properties.SNAPSHOT_COMPLETE if self._restore_label else properties.SAME_STATE
+        )
+        expected_entry = self._reference.log[self.applied].entry
         text = "{}{} runs {} where a standalone machine with the same log runs {}"
-        keep(entry.key == expected.key, broken, text, self._node, self._past, entry, expected)
+        require(
+            entry.key == expected_entry.key,
+            property_name,
+            text,
+            self._node,
+            self._restore_label,
+            entry,
+            expected_entry,
+        )
         self.applied += 1
-        self._compare(entry, answer, right.answer)
+        self._compare(entry, answer, expected.answer)
         text = "after {}, {}{} has the snapshot {}; a standalone machine with the same log has {}"
-        facts = (entry, self._node, self._past, *beside(after, right.state))
-        keep(after == right.state, broken, text, *facts)
+        args = (entry, self._node, self._restore_label, *side_by_side(after, expected.state))
+        require(after == expected.state, property_name, text, *args)
         invariant = self._oracle.subject.invariant
         if invariant is not None and self._is_current() and not isinstance(entry, Adoption):
-            self._ask_invariant(invariant, entry, after)
-        self._read_on()
+            self._check_invariant(invariant, entry, after)
+        self._read_next_chunk()
         return answer
 
-    def _failed(self, entry: LogEntry, error: Exception) -> None:
+    def _on_error(self, entry: LogEntry, error: Exception) -> None:
         if isinstance(error, MachineIncompatible):
-            raise Broken(properties.CODE_IS_COMPATIBLE, f"{self._node} stops at {entry}: {error}")
+            raise PropertyViolation(
+                properties.CODE_IS_COMPATIBLE, f"{self._node} stops at {entry}: {error}"
+            )
         if isinstance(entry, Migration | Adoption):
             text = f"{entry} raised {type(error).__qualname__} on {self._node}"
-            raise Broken(properties.MIGRATION_WORKS, text) from error
+            raise PropertyViolation(properties.MIGRATION_WORKS, text) from error
         if isinstance(entry, Timers) or is_crash(error):
-            self._crashed(entry, error)
+            self._on_crash(entry, error)
 
     def _is_current(self) -> bool:
         """Whether the user's requirements apply. An older version may have the bug being fixed."""
         return self._reference is self._oracle.new and self._version == self._oracle.newest
 
-    def _crashed(self, what: object, error: Exception) -> None:
+    def _on_crash(self, what: object, error: Exception) -> None:
         if self._is_current():
-            self._oracle.crashed(what, error)
+            self._oracle.record_crash(what, error)
 
-    def _ask_invariant(self, invariant: Invariant, entry: LogEntry, state: bytes) -> None:
+    def _check_invariant(self, invariant: Invariant, entry: LogEntry, state: bytes) -> None:
         """Check that the user's invariant holds and does not modify the state."""
-        who = f"{self._node}{self._past}"
-        trouble = invariant.trouble(self._machine)
-        if trouble:
+        who = f"{self._node}{self._restore_label}"
+        violation = invariant.find_violation(self._machine)
+        if violation:
             text = "after {}, {} has the snapshot {}, and {} {}"
-            told = text.format(entry, who, display().state(state), invariant.name, trouble)
-            raise Broken(invariant.promise, told, text)
-        after = state_of(self._machine)
+            message = text.format(entry, who, display().state(state), invariant.name, violation)
+            raise PropertyViolation(invariant.property_name, message, text)
+        after = snapshot_bytes(self._machine)
         text = "{} was evaluated on {}, whose state changed from {} to {}"
-        facts = (invariant.name, who, *beside(state, after))
-        keep(after == state, properties.INVARIANT_CHANGES_NOTHING, text, *facts)
+        args = (invariant.name, who, *side_by_side(state, after))
+        require(after == state, properties.INVARIANT_CHANGES_NOTHING, text, *args)
 
-    def _read_on(self) -> None:
+    def _read_next_chunk(self) -> None:
         """Read one chunk of the pending snapshot, or start a new snapshot if it is finished."""
-        if self._reading is None or self._reading.read() is None:
-            self._reading = SlowReading(self._node, self._machine)
+        if self._snapshot_reader is None or self._snapshot_reader.read() is None:
+            self._snapshot_reader = LazySnapshotReader(self._node, self._machine)
 
-    def _compare(self, asked: object, answer: Answer | None, right: Answer | None) -> None:
+    def _compare(self, request: object, answer: Answer | None, expected: Answer | None) -> None:
         text = "{}{} answers {} with {}; a standalone machine with the same log returns {}"
-        facts = (self._node, self._past, asked, answer or "nothing", right or "nothing")
-        broken = properties.SNAPSHOT_IS_ALL if self._past else properties.SAME_RUN_SAME_ANSWERS
-        keep(answer == right, broken, text, *facts)
+        args = (
+            self._node,
+            self._restore_label,
+            request,
+            answer or "nothing",
+            expected or "nothing",
+        )
+        property_name = (
+            properties.SNAPSHOT_COMPLETE if self._restore_label else properties.SAME_RESULTS
+        )
+        require(answer == expected, property_name, text, *args)
 
     def query(self, query: bytes) -> bytes:
         """Run a query, and check that it does not modify the state."""
-        right, change = self._reference.query, properties.QUERY_CHANGES_NOTHING
-        answer = self._look(self._machine.query, right, query, change)
+        expected, property_name = self._reference.query, properties.QUERY_CHANGES_NOTHING
+        answer = self._checked_read(self._machine.query, expected, query, property_name)
         if answer is None:
-            text = f"query returned None for {Asked(query)}"
-            raise Broken(properties.RESULTS_ARE_BYTES, text)
+            text = f"query returned None for {RequestText(query)}"
+            raise PropertyViolation(properties.RESULTS_ARE_BYTES, text)
         return answer
 
     def watch(self, query: bytes) -> bytes | None:
         """Poll a watch, and check that it does not modify the state."""
         if not isinstance(self._machine, Watchable):
             raise CommandFailed("this release of the state machine has no watches")
-        right, change = self._reference.watch, properties.WATCH_CHANGES_NOTHING
-        return self._look(self._machine.watch, right, query, change)
+        expected, property_name = self._reference.watch, properties.WATCH_CHANGES_NOTHING
+        return self._checked_read(self._machine.watch, expected, query, property_name)
 
-    def _look(
+    def _checked_read(
         self,
-        verb: Callable[[bytes], bytes | None],
+        method: Callable[[bytes], bytes | None],
         reference: Callable[[bytes, int], Answer | None],
         query: bytes,
-        promise: str,
+        property_name: str,
     ) -> bytes | None:
-        before = state_of(self._machine)
-        answer = call(verb, query)
+        before = snapshot_bytes(self._machine)
+        answer = call(method, query)
         if answer is not None and answer.error is not None and answer.crashed:
-            self._crashed(Asked(query), answer.error)
-        after = state_of(self._machine)
+            self._on_crash(RequestText(query), answer.error)
+        after = snapshot_bytes(self._machine)
         text = "{} ran the query {}, and its state changed from {} to {}"
-        facts = (self._node, Asked(query), *beside(before, after))
-        keep(before == after, promise, text, *facts)
-        self._compare(Asked(query), answer, reference(query, self.applied))
+        args = (self._node, RequestText(query), *side_by_side(before, after))
+        require(before == after, property_name, text, *args)
+        self._compare(RequestText(query), answer, reference(query, self.applied))
         return None if answer is None else answer.unwrap()
 
     def snapshot(self) -> Iterable[bytes]:
         """Take a snapshot, and check while it is read that later commands do not affect it."""
-        reading = SlowReading(self._node, self._machine)
-        return iter(reading.read, None)
+        reader = LazySnapshotReader(self._node, self._machine)
+        return iter(reader.read, None)
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Restore a snapshot that the node has read from its disk or from a peer."""
-        self.applied = self._reference.applied(self._position().slot)
+        self.applied = self._reference.entries_through(self._position().slot)
         if self.applied:
             self._version = self._reference.log[self.applied - 1].entry.at.version
-        self._replace(list(chunks))
+        self._restore_from(list(chunks))
 
-    def _replace(self, kept: list[bytes]) -> None:
+    def _restore_from(self, chunks: list[bytes]) -> None:
         """Restore a new state machine from a snapshot, and check that the snapshot round-trips."""
-        machine = restored(self._blank, list(kept))
-        before, after = b"".join(kept), state_of(machine)
+        machine = restore_machine(self._new_machine, list(chunks))
+        before, after = b"".join(chunks), snapshot_bytes(machine)
         text = "{} was restored from the snapshot {}, but its snapshot is now {}"
         same = before == after
-        keep(same, properties.SNAPSHOT_IS_ALL, text, self._node, *beside(before, after))
+        require(same, properties.SNAPSHOT_COMPLETE, text, self._node, *side_by_side(before, after))
         self._machine = machine
-        self._reading = None
-        self._past = ", restored from its snapshot,"
+        self._snapshot_reader = None
+        self._restore_label = ", restored from its snapshot,"
 
-    def _blank(self) -> StateMachine:
+    def _new_machine(self) -> StateMachine:
         """Return a new state machine, as a node has it just before it restores a snapshot."""
         return self._reference.factory()
 
-    def renew(self) -> bytes:
+    def round_trip_snapshot(self) -> bytes:
         """Replace the state machine with one restored from its snapshot; return the snapshot."""
-        chunks, due = chunks_of(self._machine), self.next_timer()
-        self._replace(chunks)
+        chunks, due = snapshot_chunks(self._machine), self.next_timer()
+        self._restore_from(chunks)
         text = "{}'s next timer was due at {}, but it is due at {} after a restore"
         restored_due = self.next_timer()
-        keep(restored_due == due, properties.SNAPSHOT_IS_ALL, text, self._node, due, restored_due)
+        require(
+            restored_due == due, properties.SNAPSHOT_COMPLETE, text, self._node, due, restored_due
+        )
         return b"".join(chunks)
 
 
 class LogModel:
     """The simulator's model of the state machine, which returns the results in the oracle's log.
 
-    ``Hosted`` has already compared them with the reference.
+    ``InstrumentedMachine`` has already compared them with the reference.
     """
 
     def __init__(self, oracle: Oracle) -> None:
@@ -262,7 +290,7 @@ class LogModel:
         """Return the logged result of a command."""
         if data == NO_OP:
             return b""
-        answer = self._oracle.outcomes(unnumbered(data)[0])[0].answer
+        answer = self._oracle.outcomes(split_number(data)[0])[0].answer
         if answer.failed:
             raise CommandFailed(self.canonical(answer.data).decode())
         return answer.data

@@ -25,52 +25,54 @@ class Invariant:
 
     Attributes:
         name: The function's name, for failure reports.
-        promise: The name of the property that it checks.
+        property_name: The name of the property that it checks.
     """
 
-    def __init__(self, holds: Holds) -> None:
-        name = getattr(holds, "__name__", type(holds).__name__)
+    def __init__(self, predicate: Holds) -> None:
+        name = getattr(predicate, "__name__", type(predicate).__name__)
         self.name = "the invariant" if name == "<lambda>" else name
-        self.promise = f"{self.name} holds after every command"
-        self._holds = holds
-        self._annotation = _parameter_annotation(holds)
+        self.property_name = f"{self.name} holds after every command"
+        self._predicate = predicate
+        self._annotation = _parameter_annotation(predicate)
 
-    def trouble(self, machine: object) -> str:
+    def find_violation(self, machine: object) -> str:
         """Evaluate the invariant. Return a description of the violation, or "" if it holds."""
-        given = machine
-        if isinstance(machine, typed.Machine) and _names(self._annotation, type(machine.state)):
-            given = machine.state
+        argument = machine
+        if isinstance(machine, typed.Machine) and _is_state_class(
+            self._annotation, type(machine.state)
+        ):
+            argument = machine.state
         try:
-            answer = self._holds(given)
+            answer = self._predicate(argument)
         except Exception as error:  # noqa: BLE001 - any exception is a violation
             # Drop the "+ where ..." lines that pytest's assertion rewriting adds.
             lines = [line.strip() for line in str(error).splitlines()]
-            said = [line for line in lines if line and not line.startswith("+")]
-            text = ": ".join([f"raises {type(error).__qualname__}", *said[:LINES_MAX]])
-            return text + _hint(given, error)
+            message_lines = [line for line in lines if line and not line.startswith("+")]
+            text = ": ".join([f"raises {type(error).__qualname__}", *message_lines[:LINES_MAX]])
+            return text + _hint(argument, error)
         return "" if answer is None or answer else f"returns {answer!r}"
 
 
-def _parameter_annotation(holds: Holds) -> object:
+def _parameter_annotation(predicate: Holds) -> object:
     try:
-        return next(iter(inspect.signature(holds).parameters.values())).annotation
+        return next(iter(inspect.signature(predicate).parameters.values())).annotation
     except (StopIteration, TypeError, ValueError):  # a builtin, or no parameter
         return None
 
 
-def _names(annotation: object, state: type) -> bool:
+def _is_state_class(annotation: object, state: type) -> bool:
     """Return whether an annotation, which may be an unevaluated string, is the state class."""
     if isinstance(annotation, str):
         return annotation.strip("'\"").rpartition(".")[2] == state.__name__
     return annotation is state
 
 
-def _hint(given: object, error: Exception) -> str:
+def _hint(argument: object, error: Exception) -> str:
     if (
-        isinstance(given, typed.Machine)
+        isinstance(argument, typed.Machine)
         and isinstance(error, AttributeError)
-        and error.obj is given
+        and error.obj is argument
     ):
-        state = type(given.state).__name__
+        state = type(argument.state).__name__
         return f" (use machine.state, or annotate the parameter as {state} to receive the state)"
     return ""

@@ -6,8 +6,8 @@ from typing import NamedTuple
 
 from jepsen_like.harness import properties
 from jepsen_like.harness.machine_calls import Answer, call
-from jepsen_like.harness.properties import Asked, Broken
-from paxos.core.state_machine import Described, Stamp, StateMachine, migrate, pass_time
+from jepsen_like.harness.properties import PropertyViolation, RequestText
+from paxos.core.state_machine import HasSchema, Stamp, StateMachine, migrate, pass_time
 
 NO_RESULT = Answer(b"", False)
 
@@ -28,11 +28,11 @@ class Command(NamedTuple):
         """Apply the command."""
         answer = call(machine.apply, self.data, self.at)
         if answer is None:
-            raise Broken(properties.RESULTS_ARE_BYTES, f"apply returned None for {self}")
+            raise PropertyViolation(properties.RESULTS_ARE_BYTES, f"apply returned None for {self}")
         return answer
 
     def __str__(self) -> str:
-        return str(Asked(self.data))
+        return str(RequestText(self.data))
 
 
 class Timers(NamedTuple):
@@ -85,7 +85,7 @@ class Adoption(NamedTuple):
 
     def run(self, machine: StateMachine) -> Answer:
         """Switch the state machine."""
-        assert isinstance(machine, Described)
+        assert isinstance(machine, HasSchema)
         return call(machine.adopt, self.at.version, self.schema) or NO_RESULT
 
     def __str__(self) -> str:

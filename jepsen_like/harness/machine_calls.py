@@ -6,9 +6,9 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
 from jepsen_like.harness import properties
-from jepsen_like.harness.properties import Broken, beside, display, keep
-from paxos.core.hooks import ordinary
-from paxos.core.recursion import even_recursion_budget
+from jepsen_like.harness.properties import PropertyViolation, display, require, side_by_side
+from paxos.core.hooks import as_exception
+from paxos.core.recursion import set_recursion_budget
 from paxos.core.results import describe_failure
 from paxos.core.state_machine import StateMachine
 from paxos.errors import is_crash
@@ -49,73 +49,73 @@ class Answer:
         return display().result(self.request, self.data)
 
 
-def state_of(machine: StateMachine) -> bytes:
+def snapshot_bytes(machine: StateMachine) -> bytes:
     """Return the snapshot of a state machine as one byte string.
 
     Raises:
-        Broken: Taking the snapshot failed.
+        PropertyViolation: Taking the snapshot failed.
     """
-    return b"".join(chunks_of(machine))
+    return b"".join(snapshot_chunks(machine))
 
 
-def chunks_of(machine: StateMachine) -> list[bytes]:
+def snapshot_chunks(machine: StateMachine) -> list[bytes]:
     """Return the snapshot of a state machine as a list of chunks.
 
     Raises:
-        Broken: ``snapshot`` raised, or produced a chunk that is not bytes.
+        PropertyViolation: ``snapshot`` raised, or produced a chunk that is not bytes.
     """
     try:
         chunks = list(machine.snapshot())
     except Exception as error:
-        raise Broken(properties.SNAPSHOT_WORKS, f"snapshot raised {error!r}") from error
+        raise PropertyViolation(properties.SNAPSHOT_WORKS, f"snapshot raised {error!r}") from error
     for chunk in chunks:
         text = "snapshot returned a chunk that is {!r}, not bytes"
-        keep(isinstance(chunk, bytes), properties.SNAPSHOT_WORKS, text, chunk)
+        require(isinstance(chunk, bytes), properties.SNAPSHOT_WORKS, text, chunk)
     return chunks
 
 
-def restored(factory: Factory, chunks: Iterable[bytes]) -> StateMachine:
+def restore_machine(factory: Factory, chunks: Iterable[bytes]) -> StateMachine:
     """Return a new state machine, restored from ``chunks``.
 
     Raises:
-        Broken: ``restore`` raised.
+        PropertyViolation: ``restore`` raised.
     """
     machine = factory()
     try:
         machine.restore(chunks)
     except Exception as error:
         text = f"restore raised {error!r} on the output of snapshot"
-        raise Broken(properties.SNAPSHOT_WORKS, text) from error
+        raise PropertyViolation(properties.SNAPSHOT_WORKS, text) from error
     return machine
 
 
-def call(verb: Callable[..., bytes | None], *arguments: object) -> Answer | None:
+def call(method: Callable[..., bytes | None], *arguments: object) -> Answer | None:
     """Call a state machine method as the executor does, turning exceptions into failed results.
 
     Every call gets the same available recursion depth, as it does on a replica. A result of None is
     returned unchanged.
 
     Raises:
-        Broken: The method returned something other than bytes or None.
+        PropertyViolation: The method returned something other than bytes or None.
     """
     request = arguments[0] if isinstance(arguments[0], bytes) else b""
-    counter, taken = even_recursion_budget()
+    counter, borrowed = set_recursion_budget()
     try:
-        result = verb(*arguments)
+        result = method(*arguments)
     except BaseException as error:  # noqa: BLE001 - a replica also turns it into the result
-        failure = ordinary(error)
+        failure = as_exception(error)
         return Answer(describe_failure(error), True, request, failure)
     finally:
-        counter.value += taken
+        counter.value += borrowed
     if result is None:
         return None
     text = "{} returned {!r}, which is not bytes"
-    name = getattr(verb, "__name__", "it")
-    keep(isinstance(result, bytes), properties.RESULTS_ARE_BYTES, text, name, result)
+    name = getattr(method, "__name__", "it")
+    require(isinstance(result, bytes), properties.RESULTS_ARE_BYTES, text, name, result)
     return Answer(result, False, request)
 
 
-class SlowReading:
+class LazySnapshotReader:
     """Reads a snapshot one chunk at a time, as a node does while it keeps applying commands.
 
     Args:
@@ -125,29 +125,31 @@ class SlowReading:
 
     def __init__(self, name: str, machine: StateMachine) -> None:
         self._name = name
-        self._right = chunks_of(machine)
-        self._taken: list[bytes] = []
+        self._expected = snapshot_chunks(machine)
+        self._chunks_read: list[bytes] = []
         try:
             self._chunks = iter(machine.snapshot())
         except Exception as error:
-            raise Broken(properties.SNAPSHOT_WORKS, f"snapshot raised {error!r}") from error
+            raise PropertyViolation(
+                properties.SNAPSHOT_WORKS, f"snapshot raised {error!r}"
+            ) from error
 
     def read(self) -> bytes | None:
         """Return the next chunk, or None at the end.
 
         Raises:
-            Broken: The chunks differ from the state at the time of the ``snapshot`` call, or end
-                early.
+            PropertyViolation: The chunks differ from the state at the time of the ``snapshot``
+                call, or end early.
         """
         try:
             chunk = next(self._chunks, None)
         except Exception as error:
             text = f"reading a snapshot of {self._name} after further commands raised {error!r}"
-            raise Broken(properties.SNAPSHOT_STANDS_STILL, text) from error
+            raise PropertyViolation(properties.SNAPSHOT_ISOLATED, text) from error
         if chunk is not None:
-            self._taken.append(chunk)
+            self._chunks_read.append(chunk)
         text = "a snapshot of {} was {} when read immediately, but {} when read later"
-        right = self._right if chunk is None else self._right[: len(self._taken)]
-        facts = (self._name, *beside(b"".join(self._right), b"".join(self._taken)))
-        keep(self._taken == right, properties.SNAPSHOT_STANDS_STILL, text, *facts)
+        expected = self._expected if chunk is None else self._expected[: len(self._chunks_read)]
+        args = (self._name, *side_by_side(b"".join(self._expected), b"".join(self._chunks_read)))
+        require(self._chunks_read == expected, properties.SNAPSHOT_ISOLATED, text, *args)
         return chunk

@@ -9,7 +9,7 @@ import re
 from dataclasses import dataclass
 from pathlib import Path
 
-EXAMPLES_MANY = 1_000_000
+EXAMPLES_UNLIMITED = 1_000_000
 """An effectively unlimited number of examples, used with a time budget."""
 
 
@@ -64,7 +64,7 @@ def read_budget(text: str) -> Budget:
     if unit == "s":
         if float(number) <= 0:
             raise ValueError("the time budget must be greater than 0 seconds")
-        return Budget(EXAMPLES_MANY, float(number))
+        return Budget(EXAMPLES_UNLIMITED, float(number))
     if "." in number or int(number) == 0:
         raise ValueError(f"the number of examples must be a positive integer, not {number}")
     return Budget(int(number), None)

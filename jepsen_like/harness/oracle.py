@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from jepsen_like.harness import properties
-from jepsen_like.harness.crashes import Crash, crash_of
+from jepsen_like.harness.crashes import Crash, describe_crash
 from jepsen_like.harness.fast_forward import FastForward
 from jepsen_like.harness.log_entries import Command, LogEntry, Logged
 from jepsen_like.harness.machine_calls import Answer
-from jepsen_like.harness.properties import Broken, beside, keep
+from jepsen_like.harness.properties import PropertyViolation, require, side_by_side
 from jepsen_like.harness.reference import Reference
 from jepsen_like.harness.subject import Subject
-from jepsen_like.sim.exception_site import raised_by
+from jepsen_like.sim.exception_site import exception_site
 from paxos.core.ids import Slot
 from paxos.core.state_machine import supported_versions
 
@@ -44,7 +44,7 @@ class Oracle:
         self._references = list(dict.fromkeys((self.new, self.old)))
 
     @property
-    def furthest(self) -> Reference:
+    def most_advanced(self) -> Reference:
         """The reference that has applied the most, or the new one if both have applied as much."""
         return max(self._references, key=lambda each: (len(each.steps), bool(each.log)))
 
@@ -58,35 +58,39 @@ class Oracle:
 
     def outcomes(self, key: object) -> list[Logged]:
         """Return the outcome of a log entry in each release that has applied it."""
-        return [each.log[each.place[key]] for each in self._references if key in each.place]
+        return [
+            each.log[each.index_by_key[key]]
+            for each in self._references
+            if key in each.index_by_key
+        ]
 
     def queries(self, query: bytes, slot: Slot) -> list[Answer | None]:
         """Return the result of a query at ``slot`` in each release that can have served it."""
-        return [each.query(query, each.applied(slot)) for each in self._serving(slot)]
+        return [each.query(query, each.entries_through(slot)) for each in self._references_at(slot)]
 
     def watches(self, query: bytes, slot: Slot) -> list[Answer | None]:
         """Return the result of a watch at ``slot`` in each release that can have served it."""
-        return [each.watch(query, each.applied(slot)) for each in self._serving(slot)]
+        return [each.watch(query, each.entries_through(slot)) for each in self._references_at(slot)]
 
     def last_watch(self, query: bytes) -> Answer | None:
         """Return the result of a watch at the end of the log."""
-        return self.furthest.watch(query, len(self.furthest.log))
+        return self.most_advanced.watch(query, len(self.most_advanced.log))
 
-    def _serving(self, slot: Slot) -> Iterable[Reference]:
-        steps = self.furthest.stepped(slot)
-        return (each for each in self._references if each.stepped(slot) == steps)
+    def _references_at(self, slot: Slot) -> Iterable[Reference]:
+        steps = self.most_advanced.steps_through(slot)
+        return (each for each in self._references if each.steps_through(slot) == steps)
 
-    def crashed(self, what: object, error: Exception) -> None:
+    def record_crash(self, what: object, error: Exception) -> None:
         """Record that ``what`` raised an unexpected exception.
 
         Raises:
-            Broken: The subject must not raise such exceptions.
+            PropertyViolation: The subject must not raise such exceptions.
         """
         text = f"{what} raised {type(error).__qualname__}"
         if self.subject.fail_on_exception:
-            raise Broken(properties.NO_CRASH, text) from error
-        if raised_by(error) not in self.crashes:
-            self.crashes[raised_by(error)] = crash_of(text, error)
+            raise PropertyViolation(properties.NO_CRASH, text) from error
+        if exception_site(error) not in self.crashes:
+            self.crashes[exception_site(error)] = describe_crash(text, error)
 
     def upgrade_coverage(self) -> tuple[int, int]:
         """Return the numbers of successful commands before and after the upgrade."""
@@ -98,11 +102,11 @@ class Oracle:
             if each.entry.at.version == self.newest
         )
 
-    def finished(self) -> None:
+    def check_final(self) -> None:
         """Check, at the end of the run, that the new code has applied the whole log."""
         for logged in self.old.steps[len(self.new.steps) :]:
             text = f"the old code runs {logged.entry}, but the new code does not{_HINT}"
-            raise Broken(properties.RELEASES_AGREE, text)
+            raise PropertyViolation(properties.RELEASES_AGREE, text)
 
 
 _HINT = "; a change of behavior needs a new version of the state machine"
@@ -113,12 +117,16 @@ def _successes(log: Iterable[Logged]) -> int:
 
 
 def _compare_releases(old: Logged, new: Logged) -> None:
-    promise = properties.RELEASES_AGREE
+    property_name = properties.RELEASES_AGREE
     text = "the old code runs {} where the new code runs {}" + _HINT
-    keep(old.entry.key == new.entry.key, promise, text, old.entry, new.entry)
+    require(old.entry.key == new.entry.key, property_name, text, old.entry, new.entry)
     # Replicas do not compare the text of a CommandFailed, so a release may reword it.
     rejected = all(each.answer.failed and not each.answer.crashed for each in (old, new))
     text = "the old code answers {} with {}, but the new code with {}" + _HINT
-    keep(rejected or old.answer == new.answer, promise, text, old.entry, old.answer, new.answer)
+    require(
+        rejected or old.answer == new.answer, property_name, text, old.entry, old.answer, new.answer
+    )
     text = "after {}, the old code has {}, but the new code has {}" + _HINT
-    keep(old.state == new.state, promise, text, old.entry, *beside(old.state, new.state))
+    require(
+        old.state == new.state, property_name, text, old.entry, *side_by_side(old.state, new.state)
+    )

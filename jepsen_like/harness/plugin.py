@@ -77,20 +77,20 @@ def pytest_configure(config: pytest.Config) -> None:
     if config.getoption("paxos_report") is not None:
         from jepsen_like import report
 
-        trouble = report.available()
-        if trouble:
-            raise pytest.UsageError(f"--paxos-report: {trouble}")
+        problem = report.available()
+        if problem:
+            raise pytest.UsageError(f"--paxos-report: {problem}")
 
 
 def pytest_report_header(config: pytest.Config) -> str | None:
     """Show the given options in the header, so that the run can be reproduced from its output."""
     given = {name: config.getoption(name) for name in _OPTIONS}
-    words = [
+    parts = [
         f"{name.removeprefix('paxos_')} {value}"
         for name, value in given.items()
         if value is not None
     ]
-    return f"cluster tests: {', '.join(words)}" if words else None
+    return f"cluster tests: {', '.join(parts)}" if parts else None
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
@@ -126,12 +126,12 @@ def pytest_runtest_makereport(
 
     excinfo = call.excinfo
     if excinfo is None:
-        result.sections.append(("cluster test", failure_text.sum_up(test.tally)))
+        result.sections.append(("cluster test", failure_text.summarize(test.tally)))
     elif isinstance(excinfo.value, ClusterTestFailed):
-        shown: Any = excinfo.getrepr(style="value")
-        if shown.reprcrash is not None:
-            shown.reprcrash.message = str(excinfo.value)
-        result.longrepr = shown
+        failure_repr: Any = excinfo.getrepr(style="value")
+        if failure_repr.reprcrash is not None:
+            failure_repr.reprcrash.message = str(excinfo.value)
+        result.longrepr = failure_repr
 
 
 def _cluster_test(item: pytest.Item) -> ClusterTest | None:

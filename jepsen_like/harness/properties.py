@@ -11,11 +11,11 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import NamedTuple
 
-from jepsen_like.sim.exception_site import raised_by
+from jepsen_like.sim.exception_site import exception_site
 from paxos.core.errors import Abort
 from paxos.testing.display import Display
 
-STATE_OF_ITS_OWN = "every state machine has a state of its own"
+NO_SHARED_STATE = "every state machine has a state of its own"
 DETERMINISTIC = "apply and snapshot are deterministic"
 RESULTS_ARE_BYTES = "results are bytes"
 NO_CRASH = "the state machine raises no exception but CommandFailed"
@@ -23,62 +23,62 @@ FAILURE_CHANGES_NOTHING = "a command that fails leaves the state as it was"
 QUERY_CHANGES_NOTHING = "a query leaves the state as it was"
 WATCH_CHANGES_NOTHING = "a watch leaves the state as it was"
 INVARIANT_CHANGES_NOTHING = "an invariant leaves the state as it was"
-SNAPSHOT_IS_ALL = "a snapshot is the whole state"
+SNAPSHOT_COMPLETE = "a snapshot is the whole state"
 RESTORE_REPLACES = "restore replaces the whole state"
 SNAPSHOT_WORKS = "snapshot and restore never fail"
-SAME_RUN_SAME_ANSWERS = "the same commands give the same answers"
-SAME_RUN_SAME_STATE = "the same commands give the same state"
-SAME_EVERYWHERE = "answers and state are the same in every process, at any time, anywhere"
+SAME_RESULTS = "the same commands give the same answers"
+SAME_STATE = "the same commands give the same state"
+SAME_ACROSS_PROCESSES = "answers and state are the same in every process, at any time, anywhere"
 ARGUMENTS_UNTOUCHED = "apply and restore leave what they are given as it was"
-SNAPSHOT_STANDS_STILL = "a snapshot shows the moment at which it was asked for"
-DONE_STAYS_DONE = "what a client was told is what the log says"
+SNAPSHOT_ISOLATED = "a snapshot shows the moment at which it was asked for"
+RESPONSES_MATCH_LOG = "what a client was told is what the log says"
 LINEARIZABLE = "linearizable: every answer fits one order of all operations"
-WATCHES_TELL = "a watch tells what there is to tell"
-HEALED_CLUSTER_WORKS = "a healed cluster does what it is asked"
+WATCHES_DELIVER = "a watch tells what there is to tell"
+LIVENESS = "a healed cluster does what it is asked"
 RELEASES_AGREE = "the old and the new code agree until a new version takes effect"
 CODE_IS_COMPATIBLE = "the code can run what is in the log"
 MIGRATION_WORKS = "a migration never fails"
 UPGRADE_COMPLETES = "the new version takes effect once every node runs the new code"
 
-_SAME_RUN = (SAME_RUN_SAME_ANSWERS, SAME_RUN_SAME_STATE, SNAPSHOT_IS_ALL)
+_RELATED = (SAME_RESULTS, SAME_STATE, SNAPSHOT_COMPLETE)
 
 
-def alike(one: str, other: str) -> bool:
+def are_related(one: str, other: str) -> bool:
     """Return whether two properties are equal, or so related that one bug can violate either.
 
     For example, a node that diverges after a restore may also diverge without one. Shrinking shows
     whether the restore is needed.
     """
-    return one == other or (one in _SAME_RUN and other in _SAME_RUN)
+    return one == other or (one in _RELATED and other in _RELATED)
 
 
-class Broken(Abort):
+class PropertyViolation(Abort):
     """A property was violated.
 
     This is an ``Abort`` because it is often raised inside ``apply``, where the replica turns any
     other exception into a command result.
 
     Attributes:
-        promise: The name of the property.
+        property_name: The name of the property.
         text: A description of the violation.
     """
 
-    def __init__(self, promise: str, text: str, way: str = "") -> None:
-        super().__init__(f"{promise}: {text}")
-        self.promise = promise
+    def __init__(self, property_name: str, text: str, failure_mode: str = "") -> None:
+        super().__init__(f"{property_name}: {text}")
+        self.property_name = property_name
         self.text = text
-        self._way = way
+        self._failure_mode = failure_mode
 
     @property
-    def way(self) -> str:
+    def failure_mode(self) -> str:
         """The failure mode, which distinguishes different bugs that violate one property."""
-        return self._way if self.__cause__ is None else raised_by(self.__cause__)
+        return self._failure_mode if self.__cause__ is None else exception_site(self.__cause__)
 
 
-def keep(condition: bool, promise: str, text: str, *facts: object) -> None:
-    """Raise ``Broken`` unless ``condition`` holds."""
+def require(condition: bool, property_name: str, text: str, *args: object) -> None:
+    """Raise ``PropertyViolation`` unless ``condition`` holds."""
     if not condition:
-        raise Broken(promise, text.format(*facts), text)
+        raise PropertyViolation(property_name, text.format(*args), text)
 
 
 # --- formatting -----------------------------------------------------------------------------------
@@ -93,13 +93,13 @@ _FORMAT: ContextVar[tuple[Describe | None, Display]] = ContextVar(
 
 
 @contextmanager
-def described_by(describe: Describe | None, others: Display = _AS_BYTES) -> Iterator[None]:
-    """Within this context, format requests with ``describe``, and all else with ``others``."""
-    before = _FORMAT.set((describe, others))
+def use_formatters(describe: Describe | None, fallback: Display = _AS_BYTES) -> Iterator[None]:
+    """Within this context, format requests with ``describe``, and all else with ``fallback``."""
+    token = _FORMAT.set((describe, fallback))
     try:
         yield
     finally:
-        _FORMAT.reset(before)
+        _FORMAT.reset(token)
 
 
 def display() -> Display:
@@ -107,23 +107,23 @@ def display() -> Display:
     return _FORMAT.get()[1]
 
 
-class Asked(NamedTuple):
+class RequestText(NamedTuple):
     """A command or query, formatted with the user's ``describe`` function if there is one."""
 
     data: bytes
 
     def __str__(self) -> str:
-        describe, others = _FORMAT.get()
+        describe, fallback = _FORMAT.get()
         if describe is None:
-            return others.request(self.data)
+            return fallback.request(self.data)
         try:
             text = str(describe(self.data))
         except Exception as error:  # noqa: BLE001 - a command may be malformed on purpose
-            return f"{others.request(self.data)} (not described: {type(error).__qualname__})"
+            return f"{fallback.request(self.data)} (not described: {type(error).__qualname__})"
         return f'"{text}"' if text.isprintable() else repr(text)
 
 
-class Beside(NamedTuple):
+class SnapshotDiff(NamedTuple):
     """A snapshot that is formatted to show where it first differs from ``other``."""
 
     data: bytes
@@ -133,6 +133,6 @@ class Beside(NamedTuple):
         return display().difference(self.data, self.other)
 
 
-def beside(one: bytes, other: bytes) -> tuple[Beside, Beside]:
+def side_by_side(one: bytes, other: bytes) -> tuple[SnapshotDiff, SnapshotDiff]:
     """Wrap two snapshots so that formatting them shows where they differ."""
-    return Beside(one, other), Beside(other, one)
+    return SnapshotDiff(one, other), SnapshotDiff(other, one)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from bisect import bisect_right
 
 from jepsen_like.harness.log_entries import Command, LogEntry, Logged, Timers
-from jepsen_like.harness.machine_calls import Answer, Factory, call, state_of
+from jepsen_like.harness.machine_calls import Answer, Factory, call, snapshot_bytes
 from paxos.core.ids import Slot
 from paxos.core.state_machine import StateMachine, Watchable
 
@@ -23,7 +23,7 @@ class Reference:
         log: The entries, in order.
         steps: The commands and timers in ``log``. Every release must have the same ones, whereas
             its migrations depend on the version at which it starts.
-        place: The index in ``log`` of each entry, by its key.
+        index_by_key: The index in ``log`` of each entry, by its key.
     """
 
     def __init__(self, factory: Factory) -> None:
@@ -31,40 +31,40 @@ class Reference:
         self.machine = factory()
         self.log: list[Logged] = []
         self.steps: list[Logged] = []
-        self.place: dict[object, int] = {}
+        self.index_by_key: dict[object, int] = {}
 
     def run(self, entry: LogEntry) -> Logged:
         """Return the outcome of an entry, applying the entry if it is not in the log yet."""
-        if entry.key not in self.place:
+        if entry.key not in self.index_by_key:
             answer = entry.run(self.machine)
-            self.place[entry.key] = len(self.log)
-            self.log.append(Logged(entry, answer, state_of(self.machine)))
+            self.index_by_key[entry.key] = len(self.log)
+            self.log.append(Logged(entry, answer, snapshot_bytes(self.machine)))
             if isinstance(entry, Command | Timers):
                 self.steps.append(self.log[-1])
-        return self.log[self.place[entry.key]]
+        return self.log[self.index_by_key[entry.key]]
 
     def state(self) -> bytes:
         """Return the state at the end of the log."""
-        return self.log[-1].state if self.log else state_of(self.machine)
+        return self.log[-1].state if self.log else snapshot_bytes(self.machine)
 
-    def applied(self, slot: Slot) -> int:
+    def entries_through(self, slot: Slot) -> int:
         """Return the number of entries in the log up to and including ``slot``."""
         return bisect_right(self.log, slot, key=_slot_of)
 
-    def stepped(self, slot: Slot) -> int:
+    def steps_through(self, slot: Slot) -> int:
         """Return the number of ``steps`` up to and including ``slot``."""
         return bisect_right(self.steps, slot, key=_slot_of)
 
     def query(self, query: bytes, through: int) -> Answer | None:
         """Return the result of a query after the first ``through`` entries."""
-        return call(self._after(through).query, query)
+        return call(self._machine_after(through).query, query)
 
     def watch(self, query: bytes, through: int) -> Answer | None:
         """Return the result of a watch after the first ``through`` entries, or None."""
-        machine = self._after(through)
+        machine = self._machine_after(through)
         return call(machine.watch, query) if isinstance(machine, Watchable) else None
 
-    def _after(self, through: int) -> StateMachine:
+    def _machine_after(self, through: int) -> StateMachine:
         if through == len(self.log):
             return self.machine
         machine = self.factory()

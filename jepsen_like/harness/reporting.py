@@ -1,7 +1,7 @@
 """HTML reports and saved scenarios for failed cluster tests.
 
-This module converts a ``Run`` to ``Facts``, which ``jepsen_like.report`` renders. It reruns the
-scenario with tracing enabled to get the message diagram.
+This module converts a ``Run`` to ``ReportData``, which ``jepsen_like.report`` renders. It reruns
+the scenario with tracing enabled to get the message diagram.
 """
 
 from __future__ import annotations
@@ -17,10 +17,10 @@ from jepsen_like.harness.runner import run_scenario
 from jepsen_like.harness.subject import Subject
 from jepsen_like.history import NEMESIS, Entry
 from jepsen_like.report import trace
-from jepsen_like.report.facts import Facts, Step
+from jepsen_like.report.facts import ReportData, Step
 from paxos.testing.display import TypedDisplay
 
-ARROWS_LINES = 600
+DIAGRAM_LINES = 600
 """The number of trailing trace lines used for the message diagram."""
 
 
@@ -40,16 +40,16 @@ def write(directory: Path, title: str, run: Run, replay: str, subject: Subject) 
     directory.mkdir(parents=True, exist_ok=True)
     name = re.sub(r"\W+", "-", title).strip("-")
     page, scenario = directory / f"{name}.html", directory / f"{name}.json"
-    report.write(facts_of(title, run, replay, subject), page)
+    report.write(build_report_data(title, run, replay, subject), page)
     text = json.dumps(run.scenario.document(), indent=1)
     scenario.write_text(text + "\n", encoding="utf-8")
     return str(page), str(scenario)
 
 
-def _readable(history: list[Entry]) -> list[Entry]:
+def _decode_history(history: list[Entry]) -> list[Entry]:
     """Decode the requests and results in the history of a typed state machine."""
-    shown = display()
-    if not isinstance(shown, TypedDisplay):
+    formatter = display()
+    if not isinstance(formatter, TypedDisplay):
         return history
     requests: dict[int | str, bytes] = {}  # the latest request of each process
     readable = []
@@ -58,18 +58,18 @@ def _readable(history: list[Entry]) -> list[Entry]:
         if entry.process != NEMESIS:
             data = value.encode("latin-1")
             if entry.type == "ok":
-                value = shown.result(requests[entry.process], data)
+                value = formatter.result(requests[entry.process], data)
             else:
-                requests[entry.process], value = data, shown.request(data)
+                requests[entry.process], value = data, formatter.request(data)
         readable.append(entry._replace(value=value))
     return readable
 
 
-def facts_of(title: str, run: Run, replay: str, subject: Subject) -> Facts:
+def build_report_data(title: str, run: Run, replay: str, subject: Subject) -> ReportData:
     """Build the report data for a run."""
     lines: list[str] = []
     run_scenario(run.scenario, subject, lines.append)
-    story = [
+    steps = [
         Step(
             line.time_s,
             line.who,
@@ -78,14 +78,14 @@ def facts_of(title: str, run: Run, replay: str, subject: Subject) -> Facts:
         )
         for line in run.lines
     ]
-    return Facts(
+    return ReportData(
         title=f"{title} on a simulated cluster",
         verdict="no" if run.promise else "yes",
         sentence=f"{run.promise}: {run.text}" if run.promise else "All properties hold.",
         replay=replay,
-        story=story,
-        arrows=trace.read(lines, last=ARROWS_LINES).arrows,
-        history=_readable(run.history),
+        story=steps,
+        arrows=trace.read(lines, last=DIAGRAM_LINES).arrows,
+        history=_decode_history(run.history),
         bands=run.bands,
         slots=run.slots,
         effects=dict(sorted(run.tally.effects.items())),

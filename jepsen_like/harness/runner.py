@@ -12,15 +12,15 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 
 from jepsen_like.harness import properties
-from jepsen_like.harness.crashes import crash_of
+from jepsen_like.harness.crashes import describe_crash
 from jepsen_like.harness.deployment import Deployment
-from jepsen_like.harness.faults import Faults
-from jepsen_like.harness.instrumented_machine import MACHINE, NO_OP, numbered
-from jepsen_like.harness.log_check import Witness
+from jepsen_like.harness.faults import FaultInjector
+from jepsen_like.harness.instrumented_machine import MACHINE, NO_OP, add_number
+from jepsen_like.harness.log_check import LogChecker
 from jepsen_like.harness.log_entries import Command, Migration, Timers
 from jepsen_like.harness.machine_calls import Answer
 from jepsen_like.harness.oracle import Oracle
-from jepsen_like.harness.properties import Asked, Broken, beside, display
+from jepsen_like.harness.properties import PropertyViolation, RequestText, display, side_by_side
 from jepsen_like.harness.run import APPLY, QUERY, WATCH, Line, Run, Tally
 from jepsen_like.harness.scenario import (
     Ask,
@@ -34,10 +34,10 @@ from jepsen_like.harness.scenario import (
     Wait,
     Watch,
 )
-from jepsen_like.harness.simulator_plan import plan_of
+from jepsen_like.harness.simulator_plan import build_plan
 from jepsen_like.harness.subject import Subject
 from jepsen_like.history import NEMESIS, Entry
-from jepsen_like.sim.client_driver import Caller
+from jepsen_like.sim.client_driver import ClientDriver
 from jepsen_like.sim.invariants import NAMES, Violation
 from jepsen_like.sim.node import SimNode
 from jepsen_like.sim.world import Sink, World
@@ -50,16 +50,16 @@ GAP_S = 0.01
 """The delay after a non-blocking step: a few network round trips."""
 WAIT_S = 2.0
 """How long a blocking request may delay the next step: enough for an election and a retry."""
-SOON_S = 0.2
+SHORT_TIMEOUT_S = 0.2
 """The timeout of a request whose ``patience`` is "gives up"."""
-PATIENCE_S = 3600.0
+TIMEOUT_S = 3600.0
 """The timeout of all other requests, which is longer than any run."""
-PROGRESS_S = 10.0
+STALL_TIMEOUT_S = 10.0
 """A healed cluster is considered stuck after this long without progress.
 
 An election takes about one second.
 """
-LAST_TIMERS = 3
+FINAL_TIMERS = 3
 """How many of the timers that remain after the last step are fired."""
 _LEVELS = {
     "linearizable": Level.LINEARIZABLE,
@@ -79,8 +79,8 @@ class _Operation:
     floor: Slot
     line: Line
     number: int = 0  # the command number
-    latest: bool = False  # whether it is a linearizable read
-    ended: bool = False
+    linearizable: bool = False  # whether it is a linearizable read
+    is_done: bool = False
 
 
 def run_scenario(scenario: Scenario, subject: Subject, sink: Sink | None = None) -> Run:
@@ -93,18 +93,20 @@ def run_scenario(scenario: Scenario, subject: Subject, sink: Sink | None = None)
     """
     runner = _Runner(scenario, subject, sink)
     try:
-        runner.play()
-    except Broken as broken:
-        runner.break_off(broken.promise, broken.text, broken.way, broken.__cause__)
+        runner.run()
+    except PropertyViolation as violation:
+        runner.record_violation(
+            violation.property_name, violation.text, violation.failure_mode, violation.__cause__
+        )
     except (Violation, MachineIncompatible) as error:
         # The simulator wraps an exception from a running node, but not from one that starts.
         if isinstance(error, Violation) and not isinstance(error.__cause__, MachineIncompatible):
             name = f"invariant {error.number}: {NAMES[error.number]}"
-            runner.break_off(name, error.text, error.rule)
+            runner.record_violation(name, error.text, error.rule)
         else:
             cause = error.__cause__ if isinstance(error, Violation) else error
-            runner.break_off(properties.CODE_IS_COMPATIBLE, f"a node stops: {cause}", "")
-    return runner.sum_up()
+            runner.record_violation(properties.CODE_IS_COMPATIBLE, f"a node stops: {cause}", "")
+    return runner.finish()
 
 
 class _Runner:
@@ -112,60 +114,62 @@ class _Runner:
 
     def __init__(self, scenario: Scenario, subject: Subject, sink: Sink | None) -> None:
         self._scenario = scenario
-        self._world = World(scenario.seed, plan_of(scenario), sink)
+        self._world = World(scenario.seed, build_plan(scenario), sink)
         self._oracle = Oracle(subject, upgrade=scenario.upgrades)
-        self._witness = Witness(self._oracle)
+        self._checker = LogChecker(self._oracle)
         self._deployment = Deployment(self._world, self._oracle)
         self._cluster = self._deployment.cluster
-        self._faults = Faults(self._cluster)
+        self._faults = FaultInjector(self._cluster)
         numbers = range(1, scenario.clients + 1)
-        self._callers = [Caller(self._world, n, self._cluster.endpoints) for n in numbers]
+        self._clients = [ClientDriver(self._world, n, self._cluster.endpoints) for n in numbers]
         self._operations: list[_Operation] = []
         self._run = Run(scenario, tally=Tally(runs=1))
         self._line = Line(0, self._world.now, "cluster", "starts")
         self._run.lines.append(self._line)
-        self._led = ""
-        self._noted: set[object] = set()  # the log entries that were considered for the report
+        self._last_leader = ""
+        self._reported_keys: set[object] = (
+            set()
+        )  # the log entries that were considered for the report
         self._at_end = False
 
     # --- the cluster ---
 
-    def play(self) -> None:
+    def run(self) -> None:
         """Start the cluster, run all steps, then heal the faults and run the final checks.
 
         Raises:
-            Broken: A property of the state machine was violated.
+            PropertyViolation: A property of the state machine was violated.
             Violation: An invariant of the protocol was violated.
         """
         self._cluster.start()
-        self._until(WAIT_S, lambda: self._faults.leader() is not None)
+        self._run_until(WAIT_S, lambda: self._faults.leader() is not None)
         if self._scenario.upgrades:
             self._write_first_batch()
-        self._note_leader()
+        self._record_leader()
         for number, step in enumerate(self._scenario.steps, 1):
             self._step(number, step)
-            self._note_leader()
+            self._record_leader()
         self._heal()
 
     def _write_first_batch(self) -> None:
         """Let the old code start the log. A cluster with an empty log would skip the upgrade."""
-        ended: list[Outcome] = []
-        self._callers[0].submit(MACHINE, [NO_OP], PATIENCE_S, [ended.append])
-        self._callers[0].leave()
-        self._until(PATIENCE_S, lambda: bool(ended))
+        outcomes: list[Outcome] = []
+        self._clients[0].submit(MACHINE, [NO_OP], TIMEOUT_S, [outcomes.append])
+        self._clients[0].flush()
+        self._run_until(TIMEOUT_S, lambda: bool(outcomes))
 
-    def _note_leader(self) -> None:
+    def _record_leader(self) -> None:
         leader = self._faults.leader()
-        leads = "" if leader is None else str(leader.voter)
-        if leads not in ("", self._led):
-            self._led = leads
-            self._line.results.append(f"{leads} leads")
+        name = "" if leader is None else str(leader.voter)
+        if name not in ("", self._last_leader):
+            self._last_leader = name
+            self._line.results.append(f"{name} leads")
 
-    def _note_log(self) -> None:
+    def _record_log_events(self) -> None:
         """Add the log entries that no client submitted to the current step of the report."""
-        entries = [each.entry for each in self._oracle.furthest.log]
-        new = [entry for entry in entries if entry.key not in self._noted]
-        self._noted.update(entry.key for entry in new)
+        entries = [each.entry for each in self._oracle.most_advanced.log]
+        new = [entry for entry in entries if entry.key not in self._reported_keys]
+        self._reported_keys.update(entry.key for entry in new)
         timers = [entry.at.slot for entry in new if isinstance(entry, Timers)]
         if timers:
             later = f" and {len(timers) - 1} later slots" if len(timers) > 1 else ""
@@ -178,12 +182,12 @@ class _Runner:
             and self._scenario.upgrades
         ]
 
-    def _until(self, longest_s: float, reached: Callable[[], bool]) -> bool:
-        """Advance time until ``reached()`` is true. Return False after ``longest_s`` seconds."""
+    def _run_until(self, timeout_s: float, condition: Callable[[], bool]) -> bool:
+        """Advance time until ``condition()`` is true. Return False after ``timeout_s`` seconds."""
         world = self._world
-        stop = world.now + longest_s
-        world.at(stop, _nothing)
-        while not reached():
+        stop = world.now + timeout_s
+        world.at(stop, _no_op)
+        while not condition():
             if world.now >= stop:
                 return False
             world.step()
@@ -193,14 +197,14 @@ class _Runner:
 
     def _step(self, number: int, step: Step) -> None:
         if isinstance(step, Ask):
-            self._ask(number, step)
+            self._submit(number, step)
         elif isinstance(step, Read):
             self._read(number, step)
         elif isinstance(step, Watch):
             self._watch(number, step)
         elif isinstance(step, Wait):
-            self._line = self._say(number, "nemesis", f"{step.milliseconds} ms pass")
-            self._until(step.milliseconds / 1000, _never)
+            self._line = self._add_line(number, "nemesis", f"{step.milliseconds} ms pass")
+            self._run_until(step.milliseconds / 1000, _never)
         elif isinstance(step, Snapshot):
             self._snapshot(number, step)
         elif isinstance(step, NextTimer):
@@ -209,20 +213,20 @@ class _Runner:
             self._upgrade(number, self._faults.node(step.node))
         else:
             with self._fault(number, "nemesis"):
-                self._line.text = self._faults.strike(step)
+                self._line.text = self._faults.inject(step)
 
     @contextmanager
     def _fault(self, number: int, who: str) -> Iterator[None]:
         """Record the fault injected in this context, and whether an operation was in flight."""
-        before = self._faults.struck.copy()
-        self._line = self._say(number, who, "")
-        waiting = any(not operation.ended for operation in self._operations)
+        before = self._faults.injected.copy()
+        self._line = self._add_line(number, who, "")
+        has_pending = any(not operation.is_done for operation in self._operations)
         yield
-        struck = self._faults.struck - before
+        injected = self._faults.injected - before
         self._run.history.append(self._entry(NEMESIS, "info", "fault", self._line.text))
-        if waiting:
-            self._run.tally.in_flight.update(struck)
-        self._until(GAP_S, _never)
+        if has_pending:
+            self._run.tally.in_flight.update(injected)
+        self._run_until(GAP_S, _never)
 
     def _snapshot(self, number: int, step: Snapshot) -> None:
         node = self._faults.node(step.node)
@@ -234,17 +238,17 @@ class _Runner:
             self._line.text = (
                 f"{name}'s state machine is replaced by a fresh one, restored from its snapshot"
             )
-            hosted = self._deployment.hosted(node)
-            self._line.results.append(display().state(hosted.renew()))
-            self._faults.struck["snapshot"] += hosted.applied > 0
+            machine = self._deployment.machine_on(node)
+            self._line.results.append(display().state(machine.round_trip_snapshot()))
+            self._faults.injected["snapshot"] += machine.applied > 0
 
     def _next_timer(self, number: int) -> None:
-        self._line = self._say(number, "nemesis", "time advances to the next timer")
-        entries = len(self._oracle.furthest.log)
+        self._line = self._add_line(number, "nemesis", "time advances to the next timer")
+        entries = len(self._oracle.most_advanced.log)
         delay_us = self._deployment.next_timer_us()
         if delay_us is not None:
             self._oracle.time.jump(self._cluster.invariants.ledger.chosen_through, delay_us)
-            self._until(WAIT_S, lambda: len(self._oracle.furthest.log) > entries)
+            self._run_until(WAIT_S, lambda: len(self._oracle.most_advanced.log) > entries)
         else:
             self._line.results.append("there is none")
 
@@ -253,48 +257,48 @@ class _Runner:
             self._line.text = f"{node.voter} restarts with the new code"
             self._deployment.deploy(node)
             self._faults.restart(node)
-        if not self._deployment.outdated():
-            self._until(WAIT_S, self._is_upgraded)
+        if not self._deployment.outdated_nodes():
+            self._run_until(WAIT_S, self._is_upgraded)
 
     def _is_upgraded(self) -> bool:
         all_up = all(node.up for node in self._cluster.nodes)
-        return all_up and not self._deployment.not_in_force()
+        return all_up and not self._deployment.pending_activation()
 
-    def _ask(self, number: int, step: Ask) -> None:
-        caller, what = self._callers[step.client - 1], f"submits {Asked(step.command)}"
+    def _submit(self, number: int, step: Ask) -> None:
+        caller, what = self._clients[step.client - 1], f"submits {RequestText(step.command)}"
         operation = self._begin(number, step.client, APPLY, step.command, what, step.patience)
         operation.number = number
-        data = numbered(number, step.command)
-        caller.submit(MACHINE, [data], _patience_s(step.patience), [self._on_end(operation)])
-        self._leave(caller, operation, step.patience)
+        data = add_number(number, step.command)
+        caller.submit(MACHINE, [data], _timeout_s(step.patience), [self._make_callback(operation)])
+        self._send(caller, operation, step.patience)
 
     def _read(self, number: int, step: Read) -> None:
-        caller, level = self._callers[step.client - 1], _LEVELS[step.level]
-        how = "" if level is Level.LINEARIZABLE else f" ({step.level})"
-        what = f"queries {Asked(step.query)}{how}"
+        caller, level = self._clients[step.client - 1], _LEVELS[step.level]
+        suffix = "" if level is Level.LINEARIZABLE else f" ({step.level})"
+        what = f"queries {RequestText(step.query)}{suffix}"
         f = QUERY if level is Level.LINEARIZABLE else f"{step.level} {QUERY}"
         operation = self._begin(number, step.client, f, step.query, what, step.patience)
-        operation.latest = level is Level.LINEARIZABLE
-        if not operation.latest:
+        operation.linearizable = level is Level.LINEARIZABLE
+        if not operation.linearizable:
             operation.floor = caller.seen_through if level is Level.SESSION else 0
-        patience_s = _patience_s(step.patience)
-        caller.read(level, MACHINE, step.query, patience_s, self._on_end(operation))
-        self._leave(caller, operation, step.patience)
+        timeout_s = _timeout_s(step.patience)
+        caller.read(level, MACHINE, step.query, timeout_s, self._make_callback(operation))
+        self._send(caller, operation, step.patience)
 
     def _watch(self, number: int, step: Watch) -> None:
-        caller, what = self._callers[step.client - 1], f"watches {Asked(step.query)}"
+        caller, what = self._clients[step.client - 1], f"watches {RequestText(step.query)}"
         operation = self._begin(number, step.client, WATCH, step.query, what, "waits")
-        caller.watch(MACHINE, step.query, PATIENCE_S, self._on_end(operation))
-        self._leave(caller, operation, "goes on")
+        caller.watch(MACHINE, step.query, TIMEOUT_S, self._make_callback(operation))
+        self._send(caller, operation, "goes on")
 
     def _begin(
-        self, number: int, client: int, f: str, text: bytes, what: str, patience: Patience
+        self, number: int, client: int, f: str, text: bytes, what: str, wait_mode: Patience
     ) -> _Operation:
         name = f"c{client}"
-        ways = {"waits": "", "goes on": " without waiting", "gives up": " with a 0.2 s timeout"}
-        self._line = self._say(number, name, f"{name} {what}{ways[patience]}")
+        suffixes = {"waits": "", "goes on": " without waiting", "gives up": " with a 0.2 s timeout"}
+        self._line = self._add_line(number, name, f"{name} {what}{suffixes[wait_mode]}")
         process = self._free_process(client)
-        operation = _Operation(name, process, f, text, self._witness.begins(), self._line)
+        operation = _Operation(name, process, f, text, self._checker.min_slot(), self._line)
         self._operations.append(operation)
         value = text.decode("latin-1")
         self._run.history.append(self._entry(process, "invoke", f, value))
@@ -302,43 +306,43 @@ class _Runner:
 
     def _free_process(self, client: int) -> int:
         """Return an idle process ID. A client needs one for each of its concurrent requests."""
-        busy = {operation.process for operation in self._operations if not operation.ended}
+        busy = {operation.process for operation in self._operations if not operation.is_done}
         process, clients = client - 1, self._scenario.clients
         while process in busy:
             process += clients
         return process
 
-    def _leave(self, caller: Caller, operation: _Operation, patience: Patience) -> None:
-        caller.leave()
-        if patience == "waits":
-            self._until(WAIT_S, lambda: operation.ended)
+    def _send(self, caller: ClientDriver, operation: _Operation, wait_mode: Patience) -> None:
+        caller.flush()
+        if wait_mode == "waits":
+            self._run_until(WAIT_S, lambda: operation.is_done)
         else:
-            self._until(GAP_S, _never)
+            self._run_until(GAP_S, _never)
 
     # --- responses ---
 
-    def _on_end(self, operation: _Operation) -> Callable[[Outcome], None]:
-        return lambda outcome: self._ends(operation, outcome)
+    def _make_callback(self, operation: _Operation) -> Callable[[Outcome], None]:
+        return lambda outcome: self._on_outcome(operation, outcome)
 
-    def _ends(self, operation: _Operation, outcome: Outcome) -> None:
-        operation.ended = True
+    def _on_outcome(self, operation: _Operation, outcome: Outcome) -> None:
+        operation.is_done = True
         if isinstance(outcome, Done | Failed):
             answer = _answer(operation.text, outcome)
             text = f"{answer}, in slot {outcome.slot}"
-            operation.line.results.append(self._when(operation, text))
+            operation.line.results.append(self._with_timing(operation, text))
             self._record(operation, "fail" if answer.failed else "ok", answer.data)
-            self._judge(operation, outcome.slot, answer)
+            self._check_response(operation, outcome.slot, answer)
             return
-        known = isinstance(outcome, Refused)
-        text = f"{'refused' if known else 'outcome unknown'}: {outcome.reason}"
-        operation.line.results.append(self._when(operation, text))
-        asks = operation.f == APPLY
-        if asks and known:
-            self._witness.refused(operation.number, operation.text)
-        self._run.tally.unknown += asks and not known
-        self._record(operation, "fail" if known else "info", None, outcome.reason)
+        is_refused = isinstance(outcome, Refused)
+        text = f"{'refused' if is_refused else 'outcome unknown'}: {outcome.reason}"
+        operation.line.results.append(self._with_timing(operation, text))
+        is_command = operation.f == APPLY
+        if is_command and is_refused:
+            self._checker.record_refusal(operation.number, operation.text)
+        self._run.tally.unknown += is_command and not is_refused
+        self._record(operation, "fail" if is_refused else "info", None, outcome.reason)
 
-    def _when(self, operation: _Operation, text: str) -> str:
+    def _with_timing(self, operation: _Operation, text: str) -> str:
         if self._line is operation.line:
             return text
         when = "at the end" if self._at_end else f"during step {self._line.number}"
@@ -353,101 +357,108 @@ class _Runner:
         text = value.decode("latin-1")
         self._run.history.append(self._entry(operation.process, type_, operation.f, text, error))
 
-    def _judge(self, operation: _Operation, slot: Slot, answer: Answer) -> None:
-        tally, witness = self._run.tally, self._witness
+    def _check_response(self, operation: _Operation, slot: Slot, answer: Answer) -> None:
+        tally, checker = self._run.tally, self._checker
         client, text, floor = operation.client, operation.text, operation.floor
         if operation.f == APPLY:
             tally.commands += 1
             tally.refusals += answer.failed
-            witness.done(client, operation.number, text, floor, slot, answer)
+            checker.check_command(client, operation.number, text, floor, slot, answer)
         elif operation.f != WATCH:
             tally.reads += 1
             tally.reads_of_writes += self._last_command_slot() > 0
-            witness.read(client, text, floor, slot, answer, latest=operation.latest)
+            checker.check_read(
+                client, text, floor, slot, answer, linearizable=operation.linearizable
+            )
         else:
             tally.told += 1
-            witness.told(client, text, slot, answer)
+            checker.check_watch(client, text, slot, answer)
 
     # --- final checks ---
 
     def _heal(self) -> None:
         self._at_end = True
-        self._line = self._say(0, "nemesis", "all faults end, and pending requests complete")
+        self._line = self._add_line(0, "nemesis", "all faults end, and pending requests complete")
         self._faults.heal()
         self._converge()
-        for node in self._deployment.outdated():
+        for node in self._deployment.outdated_nodes():
             self._upgrade(0, node)
             self._converge()
         if self._scenario.upgrades:
-            if not self._until(PROGRESS_S, self._is_upgraded):
-                text = f"after {PROGRESS_S:.0f} s without faults, {self._deployment.not_in_force()}"
-                raise Broken(properties.UPGRADE_COMPLETES, text)
+            if not self._run_until(STALL_TIMEOUT_S, self._is_upgraded):
+                text = (
+                    f"after {STALL_TIMEOUT_S:.0f} s without faults,"
+                    f" {self._deployment.pending_activation()}"
+                )
+                raise PropertyViolation(properties.UPGRADE_COMPLETES, text)
             self._converge()
-        for _ in range(LAST_TIMERS):
+        for _ in range(FINAL_TIMERS):
             if self._deployment.next_timer_us() is not None:
                 self._next_timer(0)
                 self._converge()
-        self._oracle.finished()
-        self._cluster.judge(self._cluster.nodes)
-        self._judge_states()
-        self._witness.finished()
+        self._oracle.check_final()
+        self._cluster.check_final_state(self._cluster.nodes)
+        self._check_states()
+        self._checker.check_final()
 
     def _converge(self) -> None:
         progress = -1
-        while self._lacking():
+        while self._pending_work():
             before, progress = progress, self._progress()
             if progress == before:
-                self._judge_watches()
-                text = f"no progress for {PROGRESS_S:.0f} s: {self._lacking()}"
-                raise Broken(properties.HEALED_CLUSTER_WORKS, text)
-            self._until(PROGRESS_S, lambda: not self._lacking())
+                self._check_watches()
+                text = f"no progress for {STALL_TIMEOUT_S:.0f} s: {self._pending_work()}"
+                raise PropertyViolation(properties.LIVENESS, text)
+            self._run_until(STALL_TIMEOUT_S, lambda: not self._pending_work())
 
-    def _lacking(self) -> str:
+    def _pending_work(self) -> str:
         """Describe the outstanding work, or return "" if there is none.
 
         A pending watch is outstanding only if there is an event for it to receive.
         """
         for operation in self._operations:
-            if not operation.ended and not (operation.f == WATCH and self._quiet(operation)):
-                return f"{operation.client} waits for {Asked(operation.text)}"
+            if not operation.is_done and not (
+                operation.f == WATCH and self._has_no_event(operation)
+            ):
+                return f"{operation.client} waits for {RequestText(operation.text)}"
         # Just after a power cut, all nodes are equal but have not yet reapplied the log.
-        log, nodes = self._oracle.furthest.log, self._cluster.nodes
+        log, nodes = self._oracle.most_advanced.log, self._cluster.nodes
         last = log[-1].entry.at.slot if log else 0
         for node in nodes:
             if node.replica.executor.applied_through < last:
                 return f"{node.voter} has not reapplied slot {last}"
-        return self._cluster.lacking(nodes)
+        return self._cluster.convergence_gap(nodes)
 
-    def _quiet(self, watch: _Operation) -> bool:
+    def _has_no_event(self, watch: _Operation) -> bool:
         return self._oracle.last_watch(watch.text) is None
 
-    def _judge_watches(self) -> None:
+    def _check_watches(self) -> None:
         for operation in self._operations:
-            if operation.f == WATCH and not operation.ended:
-                self._witness.still_watches(operation.client, operation.text)
+            if operation.f == WATCH and not operation.is_done:
+                self._checker.check_pending_watch(operation.client, operation.text)
 
     def _progress(self) -> int:
         # Later slots do not count, because a periodic timer fills slots forever.
         last, nodes = self._last_command_slot(), self._cluster.nodes
         applied = sum(min(node.replica.executor.applied_through, last) for node in nodes)
-        return applied + sum(operation.ended for operation in self._operations)
+        return applied + sum(operation.is_done for operation in self._operations)
 
     def _last_command_slot(self) -> Slot:
-        entries = (logged.entry for logged in reversed(self._oracle.furthest.log))
+        entries = (logged.entry for logged in reversed(self._oracle.most_advanced.log))
         return next((entry.at.slot for entry in entries if isinstance(entry, Command)), 0)
 
-    def _judge_states(self) -> None:
-        right = self._oracle.new.state()
+    def _check_states(self) -> None:
+        expected = self._oracle.new.state()
         for node in self._cluster.nodes:
-            state = b"".join(self._deployment.hosted(node).snapshot())
+            state = b"".join(self._deployment.machine_on(node).snapshot())
             text = "{} ends with the snapshot {}; a standalone machine with the same log has {}"
-            facts = (node.voter, *beside(state, right))
-            properties.keep(state == right, properties.SAME_RUN_SAME_STATE, text, *facts)
+            args = (node.voter, *side_by_side(state, expected))
+            properties.require(state == expected, properties.SAME_STATE, text, *args)
 
     # --- recording ---
 
-    def _say(self, number: int, who: str, text: str) -> Line:
-        self._note_log()
+    def _add_line(self, number: int, who: str, text: str) -> Line:
+        self._record_log_events()
         line = Line(number, self._world.now, who, text)
         self._run.lines.append(line)
         return line
@@ -458,34 +469,34 @@ class _Runner:
         time = int(self._world.now * 1e9)
         return Entry(process, type_, f, None, value, time, error)  # type: ignore[arg-type]
 
-    def break_off(
-        self, promise: str, text: str, way: str, cause: BaseException | None = None
+    def record_violation(
+        self, property_name: str, text: str, failure_mode: str, cause: BaseException | None = None
     ) -> None:
         """Record the violation that ends the run."""
-        self._run.promise, self._run.text, self._run.way = promise, text, way
+        self._run.promise, self._run.text, self._run.way = property_name, text, failure_mode
         if cause is not None:
-            self._run.traceback = crash_of(text, cause).traceback
+            self._run.traceback = describe_crash(text, cause).traceback
         self._line.wrong = True
         self._run.slots = self._deployment.slots()
 
-    def sum_up(self) -> Run:
+    def finish(self) -> Run:
         """Complete and return the ``Run``."""
         run, effects = self._run, self._world.effects
-        self._note_log()
-        run.log = self._oracle.furthest.log
+        self._record_log_events()
+        run.log = self._oracle.most_advanced.log
         run.tally.timers = sum(isinstance(logged.entry, Timers) for logged in run.log)
         run.tally.crashes = self._oracle.crashes
         run.tally.before_upgrade, run.tally.after_upgrade = self._oracle.upgrade_coverage()
         run.bands = sorted(self._faults.bands, key=lambda band: band.start_s)
         run.tally.deliveries = self._world.deliveries
-        struck = self._faults.struck
-        struck.update({name: effects[name] for name in self._scenario.weather})
-        run.tally.effects = +struck  # drop zero counts
+        injected = self._faults.injected
+        injected.update({name: effects[name] for name in self._scenario.weather})
+        run.tally.effects = +injected  # drop zero counts
         return run
 
 
-def _patience_s(patience: Patience) -> float:
-    return SOON_S if patience == "gives up" else PATIENCE_S
+def _timeout_s(wait_mode: Patience) -> float:
+    return SHORT_TIMEOUT_S if wait_mode == "gives up" else TIMEOUT_S
 
 
 def _answer(request: bytes, outcome: Done | Failed) -> Answer:
@@ -494,7 +505,7 @@ def _answer(request: bytes, outcome: Done | Failed) -> Answer:
     return Answer(outcome.reason.encode(errors="surrogateescape"), True)
 
 
-def _nothing() -> None:
+def _no_op() -> None:
     """Do nothing. Scheduling this event makes the simulation stop at a given time."""
 
 

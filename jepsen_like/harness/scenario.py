@@ -51,7 +51,7 @@ Mode = Literal["drop", "hold", "break"]
 """How a cut link behaves: it drops messages, holds them until healed, or closes connections."""
 Weather = Literal["loss", "duplication", "delay", "reordering"]
 """A network fault that affects a fraction of all messages throughout the scenario."""
-WEATHERS: tuple[Weather, ...] = get_args(Weather)
+NETWORK_FAULTS: tuple[Weather, ...] = get_args(Weather)
 
 
 class BadScenario(PaxosError):
@@ -191,7 +191,7 @@ Step = (
     | Upgrade
 )
 
-WORDS: Mapping[str, type[Step]] = {
+STEP_TYPES: Mapping[str, type[Step]] = {
     "ask": Ask,
     "read": Read,
     "watch": Watch,
@@ -208,7 +208,7 @@ WORDS: Mapping[str, type[Step]] = {
     "next timer": NextTimer,
     "upgrade": Upgrade,
 }
-_NAMES = {kind: word for word, kind in WORDS.items()}
+_NAMES = {kind: name for name, kind in STEP_TYPES.items()}
 _CHOICES: Mapping[str, tuple[str, ...]] = {
     "patience": get_args(Patience),
     "level": get_args(LevelName),
@@ -217,7 +217,7 @@ _CHOICES: Mapping[str, tuple[str, ...]] = {
 }
 
 
-def word_of(step: Step) -> str:
+def step_name(step: Step) -> str:
     """Return the name of a step's type, as used in saved scenarios."""
     return _NAMES[type(step)]
 
@@ -273,7 +273,7 @@ class Scenario:
 def _as_list(step: Step) -> list[Any]:
     values = (getattr(step, field.name) for field in fields(step))
     plain = [value.decode("latin-1") if isinstance(value, bytes) else value for value in values]
-    return [word_of(step), *plain]
+    return [step_name(step), *plain]
 
 
 # --- reading -------------------------------------------------------------------------------------
@@ -311,8 +311,8 @@ def _from_token(token: str) -> Scenario:
         raise BadScenario(f"the token is truncated or mistyped: {error}") from error
     if not isinstance(packed, list) or len(packed) < 4:
         raise BadScenario("the token is truncated")
-    nodes, clients, weather, seed, *steps = packed
-    return _check(nodes, clients, weather, seed, steps)
+    nodes, clients, network_faults, seed, *steps = packed
+    return _check(nodes, clients, network_faults, seed, steps)
 
 
 def _parse(text: str) -> Any:
@@ -335,22 +335,26 @@ def _from_document(document: Any) -> Scenario:
     )
 
 
-def _check(nodes: Any, clients: Any, weather: Any, seed: Any, steps: Any) -> Scenario:
+def _check(nodes: Any, clients: Any, network_faults: Any, seed: Any, steps: Any) -> Scenario:
     _require_number("nodes", nodes, 1, NODES_MAX)
     _require_number("clients", clients, 1, CLIENTS_MAX)
     _require_number("seed", seed, 0, 2**63)
-    if not isinstance(weather, list) or not all(each in WEATHERS for each in weather):
-        raise BadScenario(f"weather must be a list of {', '.join(WEATHERS)}, not {weather!r}")
+    if not isinstance(network_faults, list) or not all(
+        each in NETWORK_FAULTS for each in network_faults
+    ):
+        raise BadScenario(
+            f"weather must be a list of {', '.join(NETWORK_FAULTS)}, not {network_faults!r}"
+        )
     if not isinstance(steps, list):
         raise BadScenario(f"steps must be a list, not {steps!r}")
     read = tuple(_read_step(step, nodes, clients) for step in steps)
-    return Scenario(nodes, clients, read, tuple(weather), seed)
+    return Scenario(nodes, clients, read, tuple(network_faults), seed)
 
 
 def _read_step(packed: Any, nodes: int, clients: int) -> Step:
-    if not isinstance(packed, list) or not packed or packed[0] not in WORDS:
+    if not isinstance(packed, list) or not packed or packed[0] not in STEP_TYPES:
         raise BadScenario(f"unknown step: {packed!r}")
-    kind = WORDS[packed[0]]
+    kind = STEP_TYPES[packed[0]]
     names = [field.name for field in fields(kind)]
     if len(packed) != len(names) + 1:
         raise BadScenario(f"{packed[0]!r} takes {', '.join(names) or 'no fields'}, not {packed!r}")
@@ -380,6 +384,6 @@ def _read_field(name: str, value: Any, nodes: int, clients: int) -> Any:
     return value
 
 
-def _require_number(name: str, value: Any, least: int, most: int) -> None:
-    if type(value) is not int or not least <= value <= most:
-        raise BadScenario(f"{name} must be an integer from {least} to {most}, not {value!r}")
+def _require_number(name: str, value: Any, low: int, high: int) -> None:
+    if type(value) is not int or not low <= value <= high:
+        raise BadScenario(f"{name} must be an integer from {low} to {high}, not {value!r}")

@@ -31,7 +31,7 @@ class _OutOfTimeError(BaseException):
     """The time budget is used up. As a ``BaseException``, it stops Hypothesis immediately."""
 
 
-class _BrokenError(Exception):
+class _ViolationFoundError(Exception):
     """Signals to Hypothesis that a scenario violates a property."""
 
 
@@ -46,23 +46,23 @@ class Stage(NamedTuple):
     derive: Callable[[Scenario], Scenario]
     run: Callable[[Scenario], Run]
 
-    def try_out(self, scenario: Scenario) -> Run:
+    def evaluate(self, scenario: Scenario) -> Run:
         """Derive this stage's scenario and run it."""
         return self.run(self.derive(scenario))
 
 
-class Found(NamedTuple):
+class SmallestFailure(NamedTuple):
     """The smallest failing run that was found.
 
     Attributes:
         run: The failing run.
-        tried: The number of scenarios run up to the first failure.
-        shrunk: The number of additional runs used for shrinking.
+        search_runs: The number of scenarios run up to the first failure.
+        shrink_runs: The number of additional runs used for shrinking.
     """
 
     run: Run
-    tried: int
-    shrunk: int
+    search_runs: int
+    shrink_runs: int
 
 
 @dataclass(slots=True)
@@ -70,50 +70,50 @@ class _Search:
     """The state of a search in progress."""
 
     stages: Sequence[Stage]
-    simpler: Callable[[Scenario], Iterable[Scenario]]
+    simplify: Callable[[Scenario], Iterable[Scenario]]
     seconds: float | None
     tally: Tally = field(default_factory=Tally)
     best: Run | None = None
     stage: Stage | None = None  # the stage that reproduces ``best``
-    known: dict[Scenario, bool] = field(default_factory=dict)  # True if the scenario failed
-    tried: int = 0
-    shrunk: int = 0
-    began: float = field(default_factory=time.monotonic)
-    found: float = 0.0
+    results: dict[Scenario, bool] = field(default_factory=dict)  # True if the scenario failed
+    search_runs: int = 0
+    shrink_runs: int = 0
+    started_at: float = field(default_factory=time.monotonic)
+    found_at: float = 0.0
 
-    def consider(self, scenario: Scenario) -> bool:
+    def fails(self, scenario: Scenario) -> bool:
         """Return whether a generated scenario violates a property. The result is cached."""
-        if scenario in self.known:
-            return self.known[scenario]
-        self.tried += 1
-        broken = self.known[scenario] = self._try(scenario)
-        return broken
+        if scenario in self.results:
+            return self.results[scenario]
+        self.search_runs += 1
+        failed = self.results[scenario] = self._run_stages(scenario)
+        return failed
 
-    def _try(self, scenario: Scenario) -> bool:
+    def _run_stages(self, scenario: Scenario) -> bool:
         for stage in self.stages:
-            run = stage.try_out(scenario)
+            run = stage.evaluate(scenario)
             if stage is self.stages[0]:
                 self.tally.add(run.tally)  # count the original scenario, not derived ones
             if run.promise:
-                self.found = time.monotonic()
+                self.found_at = time.monotonic()
                 self.best, self.stage = self._simplest(run, stage)
                 return True
         return False
 
-    def _simplest(self, found: Run, stage: Stage) -> tuple[Run, Stage]:
+    def _simplest(self, failure: Run, stage: Stage) -> tuple[Run, Stage]:
         """Try to reproduce a cluster failure with a simpler scenario; return the run and stage."""
         cluster, resumed = self.stages[:2]
         if stage in (cluster, resumed):
-            for simpler in self.simpler(found.scenario):
-                run = cluster.run(simpler)
-                if _is_same(run, found):
+            for candidate in self.simplify(failure.scenario):
+                run = cluster.run(candidate)
+                if _is_same(run, failure):
                     return run, cluster
             stage = cluster  # the derived scenario can now run as it is
-        return found, stage
+        return failure, stage
 
-    def hurry(self) -> None:
+    def check_deadline(self) -> None:
         """Raise ``_OutOfTimeError`` if the time budget is used up."""
-        if self.seconds is not None and time.monotonic() - self.began > self.seconds:
+        if self.seconds is not None and time.monotonic() - self.started_at > self.seconds:
             raise _OutOfTimeError
 
     def shrink(self, sources: Sources) -> None:
@@ -123,17 +123,17 @@ class _Search:
         assert stage is not None
         runs: dict[Scenario, Run | None] = {best.scenario: best}
 
-        def breaks(scenario: Scenario) -> bool:
-            looked_at = stage.derive(scenario)
-            if looked_at not in runs:
-                if time.monotonic() - self.found > SHRINK_S:
+        def still_fails(scenario: Scenario) -> bool:
+            derived = stage.derive(scenario)
+            if derived not in runs:
+                if time.monotonic() - self.found_at > SHRINK_S:
                     return False
-                self.shrunk += 1
-                run = stage.run(looked_at)
-                runs[looked_at] = run if _is_same(run, best) else None
-            return runs[looked_at] is not None
+                self.shrink_runs += 1
+                run = stage.run(derived)
+                runs[derived] = run if _is_same(run, best) else None
+            return runs[derived] is not None
 
-        smallest = shrink(best.scenario, breaks, sources)
+        smallest = shrink(best.scenario, still_fails, sources)
         self.best = runs[stage.derive(smallest)]
 
 
@@ -141,7 +141,7 @@ def _is_same(one: Run, other: Run) -> bool:
     """Return whether two runs appear to fail because of the same bug."""
     if one.promise == other.promise and one.way and other.way:
         return one.way == other.way
-    return properties.alike(one.promise, other.promise)
+    return properties.are_related(one.promise, other.promise)
 
 
 def search(
@@ -149,10 +149,10 @@ def search(
     strategy: st.SearchStrategy[Scenario],
     sources: Sources,
     stages: Sequence[Stage],
-    simpler: Callable[[Scenario], Iterable[Scenario]],
+    simplify: Callable[[Scenario], Iterable[Scenario]],
     examples: int | None,
     options: Options,
-) -> tuple[Found | None, Tally]:
+) -> tuple[SmallestFailure | None, Tally]:
     """Search for a scenario that violates a property, and shrink it.
 
     Args:
@@ -160,7 +160,7 @@ def search(
         strategy: Generates scenarios.
         sources: The strategies for commands, queries and watches, used for shrinking.
         stages: The checks to run on each scenario, in order. The first runs it unchanged.
-        simpler: Returns simpler variants of a scenario that may reproduce its failure.
+        simplify: Returns simpler variants of a scenario that may reproduce its failure.
         examples: The number of scenarios, or None for the Hypothesis profile's setting. A budget in
             ``options`` takes precedence.
         options: The seed and the budget.
@@ -168,28 +168,30 @@ def search(
     Returns:
         The smallest failure or None, and the statistics of all runs up to the first failure.
     """
-    under_way = _Search(stages, simpler, options.budget.seconds)
+    state = _Search(stages, simplify, options.budget.seconds)
 
     def explore(scenario: Scenario) -> None:
-        under_way.hurry()
-        if under_way.consider(scenario):
-            raise _BrokenError
+        state.check_deadline()
+        if state.fails(scenario):
+            raise _ViolationFoundError
 
     explore.__name__ = explore.__qualname__ = re.sub(r"\W", "_", f"explore {name}")
     test = hypothesis.given(strategy)(explore)
     try:
-        _settle(test, options.budget.examples or examples, options)()
-    except (_BrokenError, _OutOfTimeError):
+        _apply_settings(test, options.budget.examples or examples, options)()
+    except (_ViolationFoundError, _OutOfTimeError):
         pass  # the result is recorded in the _Search object
-    if under_way.best is not None:
-        under_way.shrink(sources)
-    found = under_way.best
+    if state.best is not None:
+        state.shrink(sources)
+    found = state.best
     if found is None:
-        return None, under_way.tally
-    return Found(found, under_way.tried, under_way.shrunk), under_way.tally
+        return None, state.tally
+    return SmallestFailure(found, state.search_runs, state.shrink_runs), state.tally
 
 
-def _settle(test: Callable[[], None], examples: int | None, options: Options) -> Callable[[], None]:
+def _apply_settings(
+    test: Callable[[], None], examples: int | None, options: Options
+) -> Callable[[], None]:
     """Apply the active Hypothesis profile and the options, and silence Hypothesis's output."""
     profile = settings()
     seeded = options.seed is not None

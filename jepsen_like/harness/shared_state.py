@@ -21,8 +21,8 @@ ITEMS_MAX: Final = 200
 A change beyond these limits cannot be named in the failure report.
 """
 
-_NO_STATE = (type, ModuleType, FunctionType, staticmethod, classmethod, property)
-_IMMUTABLE = (*_NO_STATE, type(None), int, float, str, bytes, tuple, frozenset)
+_STATELESS_TYPES = (type, ModuleType, FunctionType, staticmethod, classmethod, property)
+_IMMUTABLE = (*_STATELESS_TYPES, type(None), int, float, str, bytes, tuple, frozenset)
 
 
 class SharedState:
@@ -35,19 +35,21 @@ class SharedState:
     def __init__(self, machine: object) -> None:
         own = {id(value): type(value) for value in _attributes(machine).values()}
         self._kinds = list(dict.fromkeys([type(machine), *own.values()]))
-        self._before = self._pictures()
+        self._before = self._fingerprints()
 
-    def changed(self) -> str:
+    def find_change(self) -> str:
         """Describe a shared value that changed since the fingerprint was taken, or return ""."""
-        after = self._pictures().items()
-        return next((name for name, picture in after if picture != self._before.get(name)), "")
+        after = self._fingerprints().items()
+        return next(
+            (name for name, fingerprint in after if fingerprint != self._before.get(name)), ""
+        )
 
-    def _pictures(self) -> dict[str, object]:
-        things = (thing for kind in self._kinds for thing in _reached_by(kind))
-        return {name: _picture(value, DEPTH_MAX) for name, value in things}
+    def _fingerprints(self) -> dict[str, object]:
+        items = (item for kind in self._kinds for item in _class_state(kind))
+        return {name: _fingerprint(value, DEPTH_MAX) for name, value in items}
 
 
-def kept_by_both(one: object, other: object) -> str:
+def find_shared_attribute(one: object, other: object) -> str:
     """Describe a mutable attribute value that two instances share, or return ""."""
     others = _attributes(other)
     for name, value in _attributes(one).items():
@@ -56,43 +58,47 @@ def kept_by_both(one: object, other: object) -> str:
     return ""
 
 
-def _attributes(thing: object) -> dict[str, Any]:
-    return dict(getattr(thing, "__dict__", {}))
+def _attributes(item: object) -> dict[str, Any]:
+    return dict(getattr(item, "__dict__", {}))
 
 
-def _reached_by(kind: type) -> Iterator[tuple[str, object]]:
+def _class_state(kind: type) -> Iterator[tuple[str, object]]:
     """Yield (description, value) for each value that all instances of a class share."""
     for cls in kind.__mro__:
         if cls.__module__.partition(".")[0] in sys.stdlib_module_names:
             continue
         for name, value in list(vars(cls).items()):
             if isinstance(value, FunctionType):
-                yield from _behind(f"{cls.__name__}.{name}", value)
-            elif not name.startswith("__") and not isinstance(value, _NO_STATE):
+                yield from _function_state(f"{cls.__name__}.{name}", value)
+            elif not name.startswith("__") and not isinstance(value, _STATELESS_TYPES):
                 yield f"the attribute {name!r} of the class {cls.__name__}", value
 
 
-def _behind(method: str, function: FunctionType) -> Iterator[tuple[str, object]]:
+def _function_state(method: str, function: FunctionType) -> Iterator[tuple[str, object]]:
     for parameter in inspect.signature(function).parameters.values():
         if parameter.default is not parameter.empty:
             yield f"the default of {parameter.name!r} in {method}()", parameter.default
     for name in function.__code__.co_names:
         value = function.__globals__.get(name)
-        if value is not None and not isinstance(value, _NO_STATE):
+        if value is not None and not isinstance(value, _STATELESS_TYPES):
             yield f"the global variable {name!r} of {function.__module__}", value
 
 
-def _picture(value: Any, depth: int) -> object:
+def _fingerprint(value: Any, depth: int) -> object:
     """Return a fingerprint that compares equal as long as ``value`` is unchanged."""
-    if isinstance(value, _NO_STATE) or depth == 0:
+    if isinstance(value, _STATELESS_TYPES) or depth == 0:
         return id(value)
     if isinstance(value, Mapping):
-        return (len(value), _all(value.keys(), depth), _all(value.values(), depth))
+        return (
+            len(value),
+            _fingerprint_all(value.keys(), depth),
+            _fingerprint_all(value.values(), depth),
+        )
     if isinstance(value, list | tuple | set | frozenset):
-        return (len(value), _all(value, depth))
+        return (len(value), _fingerprint_all(value, depth))
     attributes = _attributes(value)
-    return (id(value), _picture(attributes, depth - 1)) if attributes else repr(value)
+    return (id(value), _fingerprint(attributes, depth - 1)) if attributes else repr(value)
 
 
-def _all(values: Iterable[Any], depth: int) -> list[object]:
-    return [_picture(each, depth - 1) for each in islice(values, ITEMS_MAX)]
+def _fingerprint_all(values: Iterable[Any], depth: int) -> list[object]:
+    return [_fingerprint(each, depth - 1) for each in islice(values, ITEMS_MAX)]

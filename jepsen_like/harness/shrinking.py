@@ -31,7 +31,7 @@ from jepsen_like.harness.scenario import (
     Watch,
 )
 
-Breaks = Callable[[Scenario], bool]
+FailurePredicate = Callable[[Scenario], bool]
 """Returns whether a scenario still violates the property."""
 Sources = Mapping[type[Step], st.SearchStrategy[bytes] | None]
 """The strategy that generates the payload of each step type."""
@@ -41,52 +41,52 @@ PAIRS_STEPS_MAX = 12
 
 Trying every pair then takes at most 66 runs.
 """
-TEXT_EXAMPLES = 100
+PAYLOAD_EXAMPLES = 100
 """The number of alternative payloads tried for the remaining steps."""
 
 
-def shrink(scenario: Scenario, breaks: Breaks, sources: Sources) -> Scenario:
+def shrink(scenario: Scenario, fails: FailurePredicate, sources: Sources) -> Scenario:
     """Return the smallest failing scenario that can be found.
 
     Args:
         scenario: A failing scenario.
-        breaks: Runs a candidate and returns whether it still fails.
+        fails: Runs a candidate and returns whether it still fails.
         sources: The strategies that generate alternative payloads.
     """
-    smaller = _shorten(scenario, breaks)
+    smaller = _shorten(scenario, fails)
     # Hypothesis prefers fewer draws, so a payload that may be kept is rarely replaced. Allow that
     # only if replacing all of them loses the failure.
-    worded = _reword(smaller, breaks, sources, may_keep=False)
-    worded = worded or _reword(smaller, breaks, sources, may_keep=True) or smaller
-    return smaller if worded == smaller else _shorten(worded, breaks)
+    candidate = _shrink_payloads(smaller, fails, sources, may_keep=False)
+    candidate = candidate or _shrink_payloads(smaller, fails, sources, may_keep=True) or smaller
+    return smaller if candidate == smaller else _shorten(candidate, fails)
 
 
-def _shorten(scenario: Scenario, breaks: Breaks) -> Scenario:
+def _shorten(scenario: Scenario, fails: FailurePredicate) -> Scenario:
     """Remove steps and simplify, one change at a time, while the scenario still fails."""
-    scenario = _drop_steps(scenario, breaks)
-    again = True
-    while again:
-        again = False
-        for simpler in _simpler(scenario):
-            if breaks(simpler):
-                scenario, again = _drop_steps(simpler, breaks), True
+    scenario = _drop_steps(scenario, fails)
+    improved = True
+    while improved:
+        improved = False
+        for simpler in _simplifications(scenario):
+            if fails(simpler):
+                scenario, improved = _drop_steps(simpler, fails), True
                 break
     return scenario
 
 
-def _drop_steps(scenario: Scenario, breaks: Breaks) -> Scenario:
+def _drop_steps(scenario: Scenario, fails: FailurePredicate) -> Scenario:
     length = max(1, len(scenario.steps) // 2)
     while True:
-        scenario, dropped = _drop_groups(scenario, length, breaks)
+        scenario, dropped = _drop_groups(scenario, length, fails)
         if length == 1 and not dropped:
-            shorter = _drop_pair(scenario, breaks)
+            shorter = _drop_pair(scenario, fails)
             if shorter is None:
                 return scenario
             scenario = shorter
         length = max(1, length // 2)
 
 
-def _drop_pair(scenario: Scenario, breaks: Breaks) -> Scenario | None:
+def _drop_pair(scenario: Scenario, fails: FailurePredicate) -> Scenario | None:
     """Remove two steps that can only be removed together. Return None if there is no such pair."""
     steps = scenario.steps
     if len(steps) > PAIRS_STEPS_MAX:
@@ -94,19 +94,19 @@ def _drop_pair(scenario: Scenario, breaks: Breaks) -> Scenario | None:
     for one, other in itertools.combinations(range(len(steps)), 2):
         kept = steps[:one] + steps[one + 1 : other] + steps[other + 1 :]
         shorter = replace(scenario, steps=kept)
-        if breaks(shorter):
+        if fails(shorter):
             return shorter
     return None
 
 
-def _drop_groups(scenario: Scenario, length: int, breaks: Breaks) -> tuple[Scenario, bool]:
+def _drop_groups(scenario: Scenario, length: int, fails: FailurePredicate) -> tuple[Scenario, bool]:
     """Remove groups of steps, starting at the end, since steps after the failure are irrelevant."""
     start, dropped = len(scenario.steps) - length, False
     while start > -length:
         steps = scenario.steps
         kept = steps[: max(start, 0)] + steps[max(start + length, 0) :]
         shorter = replace(scenario, steps=kept)
-        if len(kept) < len(steps) and breaks(shorter):
+        if len(kept) < len(steps) and fails(shorter):
             scenario, dropped = shorter, True
         start -= length
     return scenario, dropped
@@ -115,23 +115,23 @@ def _drop_groups(scenario: Scenario, length: int, breaks: Breaks) -> tuple[Scena
 # --- single simplifications -----------------------------------------------------------------------
 
 
-def _simpler(scenario: Scenario) -> Iterator[Scenario]:
+def _simplifications(scenario: Scenario) -> Iterator[Scenario]:
     """Yield scenarios with one simplification each, the most valuable first."""
     steps = scenario.steps
-    plain = tuple(_plain(step) for step in steps)
-    yield from _if_other(scenario, Scenario(1, 1, plain))
+    plain = tuple(_simplest_step(step) for step in steps)
+    yield from _if_different(scenario, Scenario(1, 1, plain))
     if scenario.upgrades:
         before = [step for step in plain if not isinstance(step, Upgrade)]
-        yield from _if_other(scenario, Scenario(1, 1, (*before, Upgrade(1))))
+        yield from _if_different(scenario, Scenario(1, 1, (*before, Upgrade(1))))
     for nodes in range(1, scenario.nodes):
-        folded = tuple(_fold(step, nodes, scenario.clients) for step in steps)
-        yield replace(scenario, nodes=nodes, steps=folded)
+        renumbered = tuple(_renumber(step, nodes, scenario.clients) for step in steps)
+        yield replace(scenario, nodes=nodes, steps=renumbered)
     for clients in range(1, scenario.clients):
-        folded = tuple(_fold(step, scenario.nodes, clients) for step in steps)
-        yield replace(scenario, clients=clients, steps=folded)
+        renumbered = tuple(_renumber(step, scenario.nodes, clients) for step in steps)
+        yield replace(scenario, clients=clients, steps=renumbered)
     for index in range(len(scenario.weather)):
-        weather = scenario.weather
-        yield replace(scenario, weather=weather[:index] + weather[index + 1 :])
+        network_faults = scenario.weather
+        yield replace(scenario, weather=network_faults[:index] + network_faults[index + 1 :])
     if scenario.seed:
         yield replace(scenario, seed=0)
     for index, step in enumerate(steps):
@@ -139,20 +139,20 @@ def _simpler(scenario: Scenario) -> Iterator[Scenario]:
             yield replace(scenario, steps=(*steps[:index], simpler, *steps[index + 1 :]))
 
 
-def _if_other(one: Scenario, other: Scenario) -> Iterator[Scenario]:
+def _if_different(one: Scenario, other: Scenario) -> Iterator[Scenario]:
     if other != one:
         yield other
 
 
-def _plain(step: Step) -> Step:
+def _simplest_step(step: Step) -> Step:
     """Return the simplest form of a step."""
-    simplest = _fold(step, 1, 1)
+    simplest = _renumber(step, 1, 1)
     while (simpler := next(_simpler_step(simplest), None)) is not None:
         simplest = simpler
     return simplest
 
 
-def _fold(step: Step, nodes: int, clients: int) -> Step:
+def _renumber(step: Step, nodes: int, clients: int) -> Step:
     """Renumber a step's node or client to fit the given numbers of nodes and clients."""
     if isinstance(step, Ask | Read | Watch):
         return replace(step, client=1 + (step.client - 1) % clients)
@@ -183,29 +183,33 @@ def _simpler_step(step: Step) -> Iterator[Step]:
 # --- payloads -------------------------------------------------------------------------------------
 
 
-def _reword(
-    scenario: Scenario, breaks: Breaks, sources: Sources, *, may_keep: bool
+def _shrink_payloads(
+    scenario: Scenario, fails: FailurePredicate, sources: Sources, *, may_keep: bool
 ) -> Scenario | None:
     """Use Hypothesis to find the simplest failing payloads for the same steps, or return None."""
-    texts = [_text(step) for step in scenario.steps]
-    drawn = st.tuples(
+    payloads = [_payload(step) for step in scenario.steps]
+    strategy = st.tuples(
         *(
-            st.none() if text is None else _other(sources.get(type(step)), text, may_keep)
-            for step, text in zip(scenario.steps, texts, strict=True)
+            st.none()
+            if payload is None
+            else _payload_strategy(sources.get(type(step)), payload, may_keep)
+            for step, payload in zip(scenario.steps, payloads, strict=True)
         )
     )
     best: Scenario | None = None
 
-    def explore(texts: tuple[bytes | None, ...]) -> None:
+    def explore(payloads: tuple[bytes | None, ...]) -> None:
         nonlocal best
-        steps = zip(scenario.steps, texts, strict=True)
-        worded = replace(scenario, steps=tuple(_say(step, text) for step, text in steps))
-        if breaks(worded):
-            best = worded
-            raise _StillBreaksError
+        steps = zip(scenario.steps, payloads, strict=True)
+        candidate = replace(
+            scenario, steps=tuple(_with_payload(step, payload) for step, payload in steps)
+        )
+        if fails(candidate):
+            best = candidate
+            raise _StillFailsError
 
-    quietly = settings(
-        max_examples=TEXT_EXAMPLES,
+    quiet_settings = settings(
+        max_examples=PAYLOAD_EXAMPLES,
         database=None,
         deadline=None,
         derandomize=True,
@@ -216,33 +220,33 @@ def _reword(
         verbosity=Verbosity.quiet,
     )
     try:
-        quietly(hypothesis.given(drawn)(explore))()
-    except _StillBreaksError:
+        quiet_settings(hypothesis.given(strategy)(explore))()
+    except _StillFailsError:
         pass  # Hypothesis re-raises it for the smallest example
     return best
 
 
-class _StillBreaksError(Exception):
+class _StillFailsError(Exception):
     """Signals to Hypothesis that the scenario still fails with these payloads."""
 
 
-def _other(
-    source: st.SearchStrategy[bytes] | None, text: bytes, may_keep: bool
+def _payload_strategy(
+    source: st.SearchStrategy[bytes] | None, payload: bytes, may_keep: bool
 ) -> st.SearchStrategy[bytes]:
     if source is None:
-        return st.just(text)
-    return source | st.just(text) if may_keep else source
+        return st.just(payload)
+    return source | st.just(payload) if may_keep else source
 
 
-def _text(step: Step) -> bytes | None:
+def _payload(step: Step) -> bytes | None:
     if isinstance(step, Ask):
         return step.command
     return step.query if isinstance(step, Read | Watch) else None
 
 
-def _say(step: Step, text: bytes | None) -> Step:
-    if text is None:
+def _with_payload(step: Step, payload: bytes | None) -> Step:
+    if payload is None:
         return step
     if isinstance(step, Ask):
-        return replace(step, command=text)
-    return replace(step, query=text) if isinstance(step, Read | Watch) else step
+        return replace(step, command=payload)
+    return replace(step, query=payload) if isinstance(step, Read | Watch) else step

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from jepsen_like.harness.scenario import Scenario
-from jepsen_like.sim.plan import Plan, draw_plan
+from jepsen_like.sim.plan import Plan, generate_plan
 from paxos.core.limits import Limits, Timing
 
 _TIMING = Timing(
@@ -16,11 +16,11 @@ _TIMING = Timing(
 )
 
 
-def plan_of(scenario: Scenario) -> Plan:
+def build_plan(scenario: Scenario) -> Plan:
     """Return a simulator plan that contains only the faults named in the scenario."""
-    weather, majority = scenario.weather, scenario.nodes // 2 + 1
+    network_faults, majority = scenario.weather, scenario.nodes // 2 + 1
     return replace(
-        draw_plan(0),
+        generate_plan(0),
         nodes=scenario.nodes,
         phase1=majority,
         phase2=majority,
@@ -35,11 +35,11 @@ def plan_of(scenario: Scenario) -> Plan:
         edge_config=False,
         faults=(),
         churn=(),
-        loss=0.1 if "loss" in weather else 0.0,
-        duplication=0.2 if "duplication" in weather else 0.0,
-        spikes=0.05 if "delay" in weather else 0.0,
-        overtaking=0.3 if "reordering" in weather else 0.0,
-        replays=0.03 if "duplication" in weather else 0.0,
+        loss=0.1 if "loss" in network_faults else 0.0,
+        duplication=0.2 if "duplication" in network_faults else 0.0,
+        spikes=0.05 if "delay" in network_faults else 0.0,
+        overtaking=0.3 if "reordering" in network_faults else 0.0,
+        replays=0.03 if "duplication" in network_faults else 0.0,
         corruption=0.0,
         drift=0.0,
         outbox_bytes=1_000_000,

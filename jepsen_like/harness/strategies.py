@@ -15,8 +15,8 @@ from hypothesis import strategies as st
 from jepsen_like.harness.scenario import (
     CLIENTS_MAX,
     LEADER,
+    NETWORK_FAULTS,
     NODES_MAX,
-    WEATHERS,
     Ask,
     ClockJump,
     Cut,
@@ -39,11 +39,11 @@ from jepsen_like.harness.scenario import (
     Wait,
     Watch,
 )
-from paxos.testing.typed_requests import Request, encoded
+from paxos.testing.typed_requests import Request, encode_request
 
 FAULTS = (
     *("snapshot", "restart", "kill", "power cut", "partition", "pause", "clock jump"),
-    *WEATHERS,
+    *NETWORK_FAULTS,
 )
 """All fault types.
 
@@ -82,7 +82,7 @@ _COIN = st.booleans()
 _ANY_CLIENT = st.integers(0, CLIENTS_MAX - 1)
 _ANY_NODE = st.integers(0, NODES_MAX)
 _SEED = st.integers(0, 255)
-_PATIENCE = st.sampled_from(get_args(Patience))
+_WAIT_MODE = st.sampled_from(get_args(Patience))
 _LEVEL = st.sampled_from(get_args(LevelName))
 _SHAPE = st.sampled_from(get_args(Shape))
 _MODE = st.sampled_from(get_args(Mode))
@@ -120,17 +120,17 @@ def scenarios(
     """
     nodes = draw(st.integers(1, nodes_max))
     clients = draw(st.integers(1, clients_max))
-    left_out = {fault for fault in FAULTS if fault not in faults or draw(_COIN)}
-    asked = {"ask": commands, "read": queries, "watch": watches}
+    omitted = {fault for fault in FAULTS if fault not in faults or draw(_COIN)}
+    sources = {"ask": commands, "read": queries, "watch": watches}
     kinds = [
         kind
         for kind, fault in _KINDS
-        if fault not in left_out and asked.get(kind, commands) is not None
+        if fault not in omitted and sources.get(kind, commands) is not None
     ]
-    step = _steps(kinds + _TIMER_KINDS if timers else kinds, asked, nodes, clients)
+    step = _steps(kinds + _TIMER_KINDS if timers else kinds, sources, nodes, clients)
     round_ = st.lists(step, max_size=ROUND_STEPS_MAX)
     rounds = draw(st.lists(round_, min_size=ROUNDS_MIN, max_size=ROUNDS_MAX))
-    steps: list[Step] = [Ask(1, encoded(draw(commands))) for _ in range(warm_up)]
+    steps: list[Step] = [Ask(1, encode_request(draw(commands))) for _ in range(warm_up)]
     steps += [step for steps in rounds for step in steps]
     if upgrade:
         steps = _with_upgrades(draw, steps, nodes)
@@ -138,7 +138,7 @@ def scenarios(
         nodes,
         clients,
         tuple(steps),
-        tuple(each for each in WEATHERS if each not in left_out and draw(_COIN)),
+        tuple(each for each in NETWORK_FAULTS if each not in omitted and draw(_COIN)),
         draw(_SEED),
     )
 
@@ -157,28 +157,28 @@ def _with_upgrades(draw: st.DrawFn, steps: Sequence[Step], nodes: int) -> list[S
 def _steps(
     draw: st.DrawFn,
     kinds: Sequence[str],
-    asked: dict[str, st.SearchStrategy[Request] | None],
+    sources: dict[str, st.SearchStrategy[Request] | None],
     nodes: int,
     clients: int,
 ) -> Step:
     kind = kinds[draw(st.integers(0, len(kinds) - 1))]
-    asks = asked.get(kind)
-    if asks is not None:
+    source = sources.get(kind)
+    if source is not None:
         client = 1 + draw(_ANY_CLIENT) % clients
-        text = encoded(draw(asks))
+        text = encode_request(draw(source))
         if kind == "watch":
             return Watch(client, text)
-        patience = draw(_PATIENCE)
+        wait_mode = draw(_WAIT_MODE)
         if kind == "ask":
-            return Ask(client, text, patience)
-        return Read(client, text, draw(_LEVEL), patience)
+            return Ask(client, text, wait_mode)
+        return Read(client, text, draw(_LEVEL), wait_mode)
     plain: dict[str, Step] = {"power cut": PowerCut(), "mend": Mend(), "next timer": NextTimer()}
     if kind in plain:
         return plain[kind]
     if kind == "wait":
         return Wait(draw(_WAIT_MS))
-    which = draw(_ANY_NODE)
-    node = LEADER if which == NODES_MAX else 1 + which % nodes
+    index = draw(_ANY_NODE)
+    node = LEADER if index == NODES_MAX else 1 + index % nodes
     if kind == "cut":
         shape = draw(_SHAPE)
         return Cut(node, shape, draw(_MODE))

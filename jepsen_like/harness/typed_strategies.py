@@ -21,10 +21,10 @@ from hypothesis import strategies as st
 
 from jepsen_like.harness.scenario import Ask, Read, Step, Watch
 from jepsen_like.harness.shrinking import Sources
-from paxos.testing.typed_requests import command_schemas, encoded, request_classes
+from paxos.testing.typed_requests import command_schemas, encode_request, request_classes
 from statemachines import typed
 from statemachines.typed.names import declared_fields, is_record
-from statemachines.typed.serialization import unwrapped
+from statemachines.typed.serialization import unwrap_annotation
 
 ITEMS_MAX = 3
 """The maximum length of a generated collection."""
@@ -72,7 +72,7 @@ def outdated_commands(
 
 def _requests_of(classes: Iterable[type]) -> st.SearchStrategy[bytes] | None:
     strategies = [values_of(each) for each in classes]
-    return st.one_of(strategies).map(encoded) if strategies else None
+    return st.one_of(strategies).map(encode_request) if strategies else None
 
 
 def values_of(annotation: Any) -> st.SearchStrategy[Any]:
@@ -81,7 +81,7 @@ def values_of(annotation: Any) -> st.SearchStrategy[Any]:
     Raises:
         TypeError: No strategy can be derived for the annotation.
     """
-    annotation = unwrapped(annotation)
+    annotation = unwrap_annotation(annotation)
     kind, inner = get_origin(annotation), get_args(annotation)
     if kind is Literal:
         return st.sampled_from(inner)

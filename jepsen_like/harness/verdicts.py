@@ -13,7 +13,7 @@ class ClusterTestFailed(AssertionError):
     """The base class of cluster test failures."""
 
 
-class PromiseBroken(ClusterTestFailed):
+class PropertyViolated(ClusterTestFailed):
     """A property was violated. The message describes the shortest failing scenario found.
 
     Attributes:
@@ -25,5 +25,10 @@ class PromiseBroken(ClusterTestFailed):
         self.run = run
 
 
-class ProvedNothing(ClusterTestFailed):
+class InsufficientCoverage(ClusterTestFailed):
     """No property was violated, but coverage was too low for the test to be conclusive."""
+
+
+# Names from earlier releases.
+PromiseBroken = PropertyViolated
+ProvedNothing = InsufficientCoverage

@@ -16,24 +16,24 @@ from typing import Any
 from jepsen_like.checkers.fencing import check_fencing
 from jepsen_like.checkers.leases import check_elections, check_leases
 from jepsen_like.checkers.linearizability import Budget, check
-from jepsen_like.checkers.staleness import check_ages, check_outboxes
+from jepsen_like.checkers.staleness import check_outboxes, check_staleness
 from jepsen_like.checkers.tasks import check_each_task, check_queue
 from jepsen_like.checkers.transactions import check_transactions
-from jepsen_like.checkers.watches import Judgement
+from jepsen_like.checkers.watches import CheckResult
 from jepsen_like.history import Entry, read_history
 from jepsen_like.live.coverage import (
-    BESIDE,
+    SECONDARY_REQUIREMENTS,
     Counts,
-    Evidence,
+    Coverage,
     count,
     count_between,
-    settled_keys,
-    shortfalls,
+    coverage_gaps,
+    keys_with_final_read,
 )
-from jepsen_like.live.run import CALM, CALM_AGAIN, FINAL, Load, Run
+from jepsen_like.live.run import AFTER_FAULTS, BEFORE_FAULTS, FINAL, Load, Run
 from jepsen_like.verdict import Verdict, worst
 
-Judge = Callable[[Sequence[Entry], Budget], Judgement]
+Checker = Callable[[Sequence[Entry], Budget], CheckResult]
 
 CHECK_SECONDS = 120.0
 """The checker's time budget. ``Plan.key_operations`` keeps typical checks far below it."""
@@ -67,7 +67,7 @@ class Check:
 
 
 @dataclass(frozen=True, slots=True)
-class Judged:
+class Analysis:
     """The analysis of a live run.
 
     Attributes:
@@ -77,7 +77,7 @@ class Judged:
         checks: Each checker's result.
         history: The main history.
         counts: Statistics of the main history.
-        calm: Statistics of the fault-free phases, or None if there were none.
+        fault_free: Statistics of the fault-free phases, or None if there were none.
         keys: The number of keys used, and the number read at the end.
     """
 
@@ -87,7 +87,7 @@ class Judged:
     checks: tuple[Check, ...]
     history: Sequence[Entry]
     counts: Counts
-    calm: Counts | None
+    fault_free: Counts | None
     keys: tuple[int, int]
 
     def __bool__(self) -> bool:
@@ -95,7 +95,7 @@ class Judged:
         return self.verdict == "yes"
 
 
-def judge(run: Run, check_seconds: float = CHECK_SECONDS) -> Judged:
+def analyze(run: Run, check_seconds: float = CHECK_SECONDS) -> Analysis:
     """Analyze a run that has finished or was aborted.
 
     Args:
@@ -109,46 +109,50 @@ def judge(run: Run, check_seconds: float = CHECK_SECONDS) -> Judged:
         for each in _checks(load, entries, Budget(seconds=check_seconds))
     ]
     missing: list[str] = []
-    evidences = []
+    coverages = []
     for load, entries in zip(run.loads, histories, strict=True):
-        evidence = _evidence(run, load, entries)
-        evidences.append(evidence)
+        coverage = _collect_coverage(run, load, entries)
+        coverages.append(coverage)
         if load is run.loads[0]:
-            missing += shortfalls(evidence)
+            missing += coverage_gaps(coverage)
             missing += load.plan.workload.lacking(entries)
         else:
             name = load.plan.workload.name
-            gaps = shortfalls(evidence, BESIDE) + load.plan.workload.lacking(entries)
+            gaps = coverage_gaps(coverage, SECONDARY_REQUIREMENTS) + load.plan.workload.lacking(
+                entries
+            )
             missing += [f"{name}: {each}" for each in gaps]
-    if run.trouble:
-        missing.insert(0, run.trouble)
-    impossible = [f"invalid response: {each}" for load in run.loads for each in load.senseless]
-    impossible += run.findings
-    verdict, reason = _verdict(checks, impossible, missing)
+    if run.abort_reason:
+        missing.insert(0, run.abort_reason)
+    violations = [
+        f"invalid response: {each}" for load in run.loads for each in load.invalid_responses
+    ]
+    violations += run.anomalies
+    verdict, reason = _verdict(checks, violations, missing)
     if verdict == "yes" and run.plan.workload.asks != "leader":
         reason = checks[0].reason  # this workload allows stale reads: do not claim linearizability
-    first = evidences[0]
-    return Judged(
+    first = coverages[0]
+    return Analysis(
         verdict=verdict,
         reason=reason,
         warnings=tuple(missing),
         checks=tuple(checks),
         history=histories[0],
-        counts=first.whole,
-        calm=first.calm,
-        keys=(first.keys, first.keys_settled),
+        counts=first.total,
+        fault_free=first.fault_free,
+        keys=(first.keys, first.keys_read),
     )
 
 
 def _verdict(
-    checks: Sequence[Check], impossible: Sequence[str], missing: Sequence[str]
+    checks: Sequence[Check], violations: Sequence[str], missing: Sequence[str]
 ) -> tuple[Verdict, str]:
     """Return the verdict and its explanation."""
     for each in checks:
         if each.verdict == "no":
             return "no", f"{each.history}: {each.reason}"
-    if impossible:
-        return "no", impossible[0]
+    if violations:
+        return "no", violations[0]
     for each in checks:
         if each.verdict == "unknown":
             return "unknown", f"{each.history}: {each.reason}"
@@ -159,19 +163,25 @@ def _verdict(
     ), "all responses are consistent with one total order"
 
 
-def _quick(judged_by: Callable[[Sequence[Entry]], Judgement]) -> Judge:
+def _without_budget(checker: Callable[[Sequence[Entry]], CheckResult]) -> Checker:
     """Adapt a checker that does no search and therefore needs no budget."""
-    return lambda history, _: judged_by(history)
+    return lambda history, _: checker(history)
 
 
-WHOLE: Mapping[str, Mapping[str, Judge]] = {
-    "transactions": {"transactions": _quick(check_transactions)},
-    "locks": {"locks": _quick(check_fencing)},
-    "leases": {"leases": _quick(check_leases), "locks": _quick(check_fencing)},
-    "elections": {"elections": _quick(check_elections), "locks": _quick(check_fencing)},
-    "ages": {"ages": _quick(check_ages)},
-    "edges": {"ages": _quick(check_ages), "outboxes": _quick(check_outboxes)},
-    "tasks": {"tasks": _quick(check_queue), "task": check_each_task},
+UNKEYED_CHECKERS: Mapping[str, Mapping[str, Checker]] = {
+    "transactions": {"transactions": _without_budget(check_transactions)},
+    "locks": {"locks": _without_budget(check_fencing)},
+    "leases": {"leases": _without_budget(check_leases), "locks": _without_budget(check_fencing)},
+    "elections": {
+        "elections": _without_budget(check_elections),
+        "locks": _without_budget(check_fencing),
+    },
+    "ages": {"ages": _without_budget(check_staleness)},
+    "edges": {
+        "ages": _without_budget(check_staleness),
+        "outboxes": _without_budget(check_outboxes),
+    },
+    "tasks": {"tasks": _without_budget(check_queue), "task": check_each_task},
 }
 """The checkers for histories without keys, by model and checker name."""
 
@@ -182,11 +192,11 @@ def _checks(load: Load, entries: Sequence[Entry], budget: Budget) -> Iterator[Ch
     if workload.keyed:
         yield _check(name, workload.model, entries, budget)
         return
-    for model, judged_by in WHOLE[workload.model].items():
-        began = time.perf_counter()
-        told = judged_by(entries, budget)
-        seconds = time.perf_counter() - began
-        yield Check(name, model, told.verdict, told.reason, seconds, told.entry)
+    for model, checker in UNKEYED_CHECKERS[workload.model].items():
+        started_at = time.perf_counter()
+        result = checker(entries, budget)
+        seconds = time.perf_counter() - started_at
+        yield Check(name, model, result.verdict, result.reason, seconds, result.entry)
 
 
 def _check(name: str, model: str, entries: Sequence[Entry], budget: Budget) -> Check:
@@ -202,35 +212,39 @@ def _check(name: str, model: str, entries: Sequence[Entry], budget: Budget) -> C
     )
 
 
-def _evidence(run: Run, load: Load, entries: Sequence[Entry]) -> Evidence:
+def _collect_coverage(run: Run, load: Load, entries: Sequence[Entry]) -> Coverage:
     """Collect one load's coverage data. Only the main load's data includes the faults."""
     workload = load.plan.workload
-    spans = [(each.start_s, each.stop_s) for each in run.phases if each.name in (CALM, CALM_AGAIN)]
+    spans = [
+        (each.start_s, each.stop_s)
+        for each in run.phases
+        if each.name in (BEFORE_FAULTS, AFTER_FAULTS)
+    ]
     final = next((each.start_s for each in run.phases if each.name == FINAL), None)
     keys = {entry.key for entry in entries if entry.type == "invoke"}
-    settled = set() if final is None else settled_keys(entries, workload, final)
+    finally_read = set() if final is None else keys_with_final_read(entries, workload, final)
     main = load is run.loads[0]
-    return Evidence(
+    return Coverage(
         seconds=run.seconds,
-        whole=count(entries, workload),
-        calm=count_between(entries, workload, spans) if spans else None,
+        total=count(entries, workload),
+        fault_free=count_between(entries, workload, spans) if spans else None,
         keys=len(keys),
-        keys_settled=len(keys & settled),
+        keys_read=len(keys & finally_read),
         effects={kind: run.effects[kind] for kind in run.plan.kinds} if main else {},
         in_flight=dict(run.in_flight) if main else {},
-        details={kind: dict(told) for kind, told in run.details.items()} if main else {},
+        details={kind: dict(counters) for kind, counters in run.details.items()} if main else {},
     )
 
 
 # --- result.json ---------------------------------------------------------------------------------
 
 
-def result_document(run: Run, judged: Judged) -> dict[str, Any]:
+def result_document(run: Run, analysis: Analysis) -> dict[str, Any]:
     """Return the contents of ``result.json``."""
-    plan, counts, calm = run.plan, judged.counts, judged.calm
+    plan, counts, fault_free = run.plan, analysis.counts, analysis.fault_free
     return {
-        "verdict": judged.verdict,
-        "reason": judged.reason,
+        "verdict": analysis.verdict,
+        "reason": analysis.reason,
         "workload": plan.workload.name,
         "model": plan.workload.model,
         "machine": plan.machine,
@@ -241,23 +255,27 @@ def result_document(run: Run, judged: Judged) -> dict[str, Any]:
         "ok": counts.ok,
         "fail": counts.fail,
         "info": counts.info,
-        "done": counts.answered,
+        "done": counts.completed,
         "observed": counts.observed,
         "calm": None
-        if calm is None
+        if fault_free is None
         else {
-            "operations": calm.operations,
-            "done": calm.answered,
-            "share": round(calm.answered / calm.operations, 4) if calm.operations else 0.0,
+            "operations": fault_free.operations,
+            "done": fault_free.completed,
+            "share": round(fault_free.completed / fault_free.operations, 4)
+            if fault_free.operations
+            else 0.0,
         },
-        "keys": judged.keys[0],
-        "keys_read_at_the_end": judged.keys[1],
+        "keys": analysis.keys[0],
+        "keys_read_at_the_end": analysis.keys[1],
         "faults": {kind: run.effects[kind] for kind in plan.kinds},
         "faults_in_flight": {kind: run.in_flight[kind] for kind in plan.kinds},
         "faults_on_the_leader": {kind: run.leader_effects[kind] for kind in plan.kinds},
-        "fault_counts": {kind: dict(told) for kind, told in run.details.items() if told},
-        "not_proved": list(judged.warnings),
-        "checks": [_check_document(each) for each in judged.checks],
+        "fault_counts": {
+            kind: dict(counters) for kind, counters in run.details.items() if counters
+        },
+        "not_proved": list(analysis.warnings),
+        "checks": [_check_document(each) for each in analysis.checks],
     }
 
 

@@ -29,9 +29,9 @@ from paxos.storage.segment_format import (
     decode_segment_header,
     is_zero,
 )
-from paxos.storage.snapshots import SnapshotSpoilt, snapshot_name
+from paxos.storage.snapshots import SnapshotCorrupt, snapshot_name
 
-Aim = Literal["decided", "snapshot", "anywhere", "end"]
+TargetKind = Literal["decided", "snapshot", "anywhere", "end"]
 """The target of corruption.
 
 "decided" is a decided slot's record that no snapshot covers. "snapshot" is a snapshot file.
@@ -45,7 +45,7 @@ The minimum is 4, because a shorter random sequence might equal the original byt
 """
 
 
-class Place(NamedTuple):
+class ByteRange(NamedTuple):
     """A byte range in a file. ``decided`` is whether it lies within a decided slot's record."""
 
     file: Path
@@ -63,68 +63,69 @@ class Batch(NamedTuple):
 
 
 @dataclass(slots=True)
-class Hit:
+class Corruption:
     """An overwritten byte range and the bytes written."""
 
-    place: Place
+    byte_range: ByteRange
     data: bytes
 
-    def stands(self) -> bool:
+    def is_present(self) -> bool:
         """Return whether the file still exists and contains the corrupt bytes."""
-        place = self.place
+        byte_range = self.byte_range
         try:
-            with place.file.open("rb") as file:
-                file.seek(place.offset)
-                return file.read(place.length) == self.data
+            with byte_range.file.open("rb") as file:
+                file.seek(byte_range.offset)
+                return file.read(byte_range.length) == self.data
         except FileNotFoundError:
             return False
 
 
-def hit(place: Place, rng: random.Random) -> Hit:
+def corrupt(byte_range: ByteRange, rng: random.Random) -> Corruption:
     """Overwrite a byte range with random bytes, even if the file is in use.
 
     Raises:
         FileNotFoundError: The file no longer exists.
     """
-    descriptor = os.open(place.file, os.O_RDWR)
+    descriptor = os.open(byte_range.file, os.O_RDWR)
     try:
-        before = os.pread(descriptor, place.length, place.offset)
-        while (data := rng.randbytes(place.length)) == before:
+        before = os.pread(descriptor, byte_range.length, byte_range.offset)
+        while (data := rng.randbytes(byte_range.length)) == before:
             pass
-        os.pwrite(descriptor, data, place.offset)
+        os.pwrite(descriptor, data, byte_range.offset)
         os.fsync(descriptor)
     finally:
         os.close(descriptor)
-    return Hit(place, data)
+    return Corruption(byte_range, data)
 
 
-def find_place(
-    directory: Path, aim: Aim, decided_through: Slot, rng: random.Random
-) -> Place | None:
-    """Return a random range of intact data to corrupt, or None if ``aim`` has no target.
+def pick_range(
+    directory: Path, target: TargetKind, decided_through: Slot, rng: random.Random
+) -> ByteRange | None:
+    """Return a random range of intact data to corrupt, or None if ``target`` has no target.
 
     Args:
         directory: A data directory with a segmented log.
-        aim: The type of target.
+        target: The type of target.
         decided_through: The node's decided watermark.
         rng: The source of randomness.
     """
     snapshots = sorted(directory.glob("snapshot-*.snap"))
-    if aim == "snapshot":
-        return _place_in(rng.sample(snapshots, len(snapshots)), rng)
+    if target == "snapshot":
+        return _range_in_file(rng.sample(snapshots, len(snapshots)), rng)
     batches = list(find_batches(directory))
-    if aim == "decided":
+    if target == "decided":
         above = latest_snapshot(directory)
-        # The last batch may contain a Paxos promise, so it is corrupted only if ``aim`` is "end".
-        return _decided_place(batches[:-1], above, decided_through, rng)
-    if aim == "end":
-        return _aimed(batches[-1:], decided_through, rng)
+        # The last batch may contain a Paxos promise, so it is corrupted only if ``set_targets`` is
+        # "end".
+        return _decided_range(batches[:-1], above, decided_through, rng)
+    if target == "end":
+        return _range_in_batch(batches[-1:], decided_through, rng)
     segments = sorted({batch.file for batch in batches})
     chosen = rng.choice([*segments, *snapshots, directory / IDENTITY_NAME])
     if chosen not in segments:
-        return _place_in([chosen], rng)
-    inside = [batch for batch in batches if batch.file == chosen]
-    return _aimed(rng.sample(inside, len(inside)), decided_through, rng)
+        return _range_in_file([chosen], rng)
+    candidates = [batch for batch in batches if batch.file == chosen]
+    return _range_in_batch(rng.sample(candidates, len(candidates)), decided_through, rng)
 
 
 def latest_snapshot(directory: Path) -> Slot:
@@ -160,9 +161,11 @@ def _batches_of(path: Path, descriptor: int) -> Iterator[Batch]:
             offset += BLOCK  # skip a block of an already corrupt batch
 
 
-def _aimed(batches: Sequence[Batch], decided_through: Slot, rng: random.Random) -> Place | None:
+def _range_in_batch(
+    batches: Sequence[Batch], decided_through: Slot, rng: random.Random
+) -> ByteRange | None:
     """Return a random range inside the first intact batch."""
-    batch = next((each for each in batches if each.header.matches(body_of(each))), None)
+    batch = next((each for each in batches if each.header.matches(read_body(each))), None)
     if batch is None:
         return None
     written = SECTOR + batch.header.length
@@ -170,34 +173,34 @@ def _aimed(batches: Sequence[Batch], decided_through: Slot, rng: random.Random) 
     offset = batch.offset + rng.randrange(written - length + 1)
     decided = any(
         each.offset <= offset and offset + length <= each.offset + each.length
-        for each in records_of(batch, 0, decided_through)
+        for each in record_ranges(batch, 0, decided_through)
     )
-    return Place(batch.file, offset, length, decided)
+    return ByteRange(batch.file, offset, length, decided)
 
 
-def _decided_place(
+def _decided_range(
     batches: Sequence[Batch], above: Slot, through: Slot, rng: random.Random
-) -> Place | None:
+) -> ByteRange | None:
     for batch in rng.sample(batches, len(batches)):
-        records = list(records_of(batch, above, through))
+        records = list(record_ranges(batch, above, through))
         if records:
             record = rng.choice(records)
             length = min(rng.choice(LENGTHS), record.length)
             offset = record.offset + rng.randrange(record.length - length + 1)
-            return Place(record.file, offset, length, True)
+            return ByteRange(record.file, offset, length, True)
     return None
 
 
-def body_of(batch: Batch) -> bytes:
+def read_body(batch: Batch) -> bytes:
     """Return the bytes that follow a batch's header."""
     with batch.file.open("rb") as file:
         file.seek(batch.offset + SECTOR)
         return file.read(batch.header.length)
 
 
-def records_of(batch: Batch, above: Slot, through: Slot) -> Iterator[Place]:
+def record_ranges(batch: Batch, above: Slot, through: Slot) -> Iterator[ByteRange]:
     """Yield the ranges of the records that hold values for slots in (above, through]."""
-    body = body_of(batch)
+    body = read_body(batch)
     if batch.header.flags & CONTINUES or not batch.header.matches(body):
         return
     records, _ = read_records(body)
@@ -205,27 +208,27 @@ def records_of(batch: Batch, above: Slot, through: Slot) -> Iterator[Place]:
     for record in records:
         length = len(frame_record(record))
         if isinstance(record, AcceptedRecord | DecidedRecord) and above < record.slot <= through:
-            yield Place(batch.file, offset, length, True)
+            yield ByteRange(batch.file, offset, length, True)
         offset += length
 
 
-def _place_in(files: Sequence[Path], rng: random.Random) -> Place | None:
+def _range_in_file(files: Sequence[Path], rng: random.Random) -> ByteRange | None:
     """Return a random range inside the first intact file."""
-    file = next((each for each in files if _is_sound(each)), None)
+    file = next((each for each in files if _is_intact(each)), None)
     if file is None:
         return None
     size = file.stat().st_size
     length = min(rng.choice(LENGTHS), size)
-    return Place(file, rng.randrange(size - length + 1), length, False)
+    return ByteRange(file, rng.randrange(size - length + 1), length, False)
 
 
-def _is_sound(file: Path) -> bool:
+def _is_intact(file: Path) -> bool:
     name = snapshot_name(file.name)
     if name is None:
         return True  # the identity file is intact, since the node is running
     try:
         for _ in read_snapshot_file(file.parent, name):
             pass
-    except (SnapshotSpoilt, DataDamaged, LookupError):
+    except (SnapshotCorrupt, DataDamaged, LookupError):
         return False  # corrupt, or unverifiable without the identity file
     return True

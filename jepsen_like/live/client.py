@@ -12,7 +12,7 @@ from typing import Any, NamedTuple, Protocol
 
 from jepsen_like.history import EntryType
 from jepsen_like.live.generator import Op
-from jepsen_like.workload.base import AnswerSenseless, Reply, Request, Workload
+from jepsen_like.workload.base import InvalidResponse, Reply, Request, Workload
 from paxos.client.client import Answer, Client
 from paxos.core.client_events import Done
 from paxos.errors import OutcomeUnknown, RequestFailed, RequestRefused
@@ -21,34 +21,34 @@ MACHINE = "tested"
 """The name under which the test cluster hosts the workload's state machine."""
 
 
-def hosted_as(workload: Workload) -> str:
+def machine_name(workload: Workload) -> str:
     """Return the state machine's name. Edges replicate only the machine named "config"."""
     return "config" if workload.asks == "edges" else MACHINE
 
 
-class Ending(NamedTuple):
-    """An operation's outcome. ``senseless`` marks a response that no correct cluster sends."""
+class OperationOutcome(NamedTuple):
+    """An operation's outcome. ``is_invalid`` marks a response that no correct cluster sends."""
 
     type: EntryType
     value: Any
     error: str | None = None
-    senseless: bool = False
+    is_invalid: bool = False
 
 
-class Asker(Protocol):
+class Executor(Protocol):
     """An executor of operations, one at a time."""
 
-    async def ask(self, op: Op) -> Ending:
+    async def enqueue(self, op: Op) -> OperationOutcome:
         """Execute an operation."""
 
 
-class ClientAsker:
+class ClientExecutor:
     """Executes operations through a cluster client.
 
     Args:
         client: The client.
         workload: Encodes requests and decodes responses.
-        patience: Returns the timeout in seconds for an operation starting now, or None for the
+        get_timeout: Returns the timeout in seconds for an operation starting now, or None for the
             client's default.
         edges: One client per edge, for workloads that use edges.
     """
@@ -57,38 +57,36 @@ class ClientAsker:
         self,
         client: Client,
         workload: Workload,
-        patience: Callable[[], float | None] = lambda: None,
+        get_timeout: Callable[[], float | None] = lambda: None,
         edges: Sequence[Client] = (),
     ) -> None:
         self._edges = edges
-        self._machine = hosted_as(workload)
+        self._machine = machine_name(workload)
         self._client = client
         self._workload = workload
-        self._patience = patience
+        self._get_timeout = get_timeout
 
-    async def ask(self, op: Op) -> Ending:
+    async def enqueue(self, op: Op) -> OperationOutcome:
         """Execute an operation and classify its outcome."""
         request = self._workload.request(op.f, op.key, op.value)
-        wishes = op.value if self._workload.asks != "leader" and isinstance(op.value, dict) else {}
-        client = self._client if wishes.get("edge") is None else self._edges[wishes["edge"]]
+        options = op.value if self._workload.asks != "leader" and isinstance(op.value, dict) else {}
+        client = self._client if options.get("edge") is None else self._edges[options["edge"]]
         try:
-            answer = await self._answer(client, request, wishes.get("max_age"))
+            answer = await self._send(client, request, options.get("max_age"))
         except RequestFailed as failure:
             reason = failure.reason
-            return ending_of(op, lambda: self._workload.refusal(op.f, reason))
+            return decode_outcome(op, lambda: self._workload.refusal(op.f, reason))
         except OutcomeUnknown as unknown:
-            return Ending("info", op.value, unknown.reason or "outcome unknown")
+            return OperationOutcome("info", op.value, unknown.reason or "outcome unknown")
         except RequestRefused as refused:
-            return Ending("fail", op.value, refused.reason or "refused")
-        ending = ending_of(op, lambda: self._workload.reply(op.f, op.value, answer.data))
-        if ending.type == "ok" and answer.age is not None:
-            return ending._replace(value=ending.value | {"age": answer.age})
-        return ending
+            return OperationOutcome("fail", op.value, refused.reason or "refused")
+        outcome = decode_outcome(op, lambda: self._workload.reply(op.f, op.value, answer.data))
+        if outcome.type == "ok" and answer.age is not None:
+            return outcome._replace(value=outcome.value | {"age": answer.age})
+        return outcome
 
-    async def _answer(
-        self, client: Client, request: Request, max_age: float | None
-    ) -> Done | Answer:
-        machine, timeout = self._machine, self._patience()
+    async def _send(self, client: Client, request: Request, max_age: float | None) -> Done | Answer:
+        machine, timeout = self._machine, self._get_timeout()
         if request.kind == "command":
             return await client.submit(machine, request.data, timeout=timeout)
         if request.kind == "query":
@@ -102,13 +100,13 @@ WATCH_TIMEOUT_S = 1.0
 """Time that a watch waits for an event before its process moves on."""
 
 
-def ending_of(op: Op, reply: Callable[[], Reply]) -> Ending:
+def decode_outcome(op: Op, reply: Callable[[], Reply]) -> OperationOutcome:
     """Return the outcome of an operation, given a function that decodes its response."""
     try:
-        happened, value, error = reply()
-    except AnswerSenseless as senseless:
+        took_effect, value, error = reply()
+    except InvalidResponse as invalid:
         # The operation took effect, but its result is unknown.
-        return Ending("info", op.value, f"invalid response: {senseless}", senseless=True)
-    if happened:
-        return Ending("ok", value)
-    return Ending("fail", op.value, error)
+        return OperationOutcome("info", op.value, f"invalid response: {invalid}", is_invalid=True)
+    if took_effect:
+        return OperationOutcome("ok", value)
+    return OperationOutcome("fail", op.value, error)

@@ -23,7 +23,7 @@ import transports
 from jepsen_like.live.edges import LiveEdges, open_edges
 from jepsen_like.live.gateways import LiveGateways, open_gateways
 from jepsen_like.live.namespaces import open_namespaces
-from jepsen_like.live.network import Direct, Network, Party, node_party, site_party
+from jepsen_like.live.network import DirectNetwork, Endpoint, Network, node_endpoint, site_endpoint
 from jepsen_like.live.proxy import open_proxy
 from jepsen_like.live.reaper import Reaper
 from paxos import cluster as cluster_file
@@ -37,7 +37,7 @@ from paxos.errors import NoReplicaReachable
 from paxos.operations.join_directory import NewNode
 from paxos.runtime.options import NodeOptions
 from paxos.testing.processes import (
-    CommandFor,
+    CommandFactory,
     ReplicaProcesses,
     free_base_port,
     replica_processes,
@@ -76,15 +76,15 @@ The limits must be small too, because a node reports a full disk whenever the la
 might not fit.
 """
 
-SMALL_SERVING = NodeOptions(disk_retry_s=0.2)
+TEST_NODE_OPTIONS = NodeOptions(disk_retry_s=0.2)
 
-YOUNG = 1_000
+SNAPSHOT_INTERVAL = 1_000
 """Slots between snapshots in runs that exercise log compaction."""
 
 
-def aged(limits: Limits) -> Limits:
+def with_frequent_snapshots(limits: Limits) -> Limits:
     """Return limits under which a short run takes many snapshots and compacts its logs."""
-    return replace(limits, snapshot_entries=YOUNG, kept_entries=YOUNG // 4)
+    return replace(limits, snapshot_entries=SNAPSHOT_INTERVAL, kept_entries=SNAPSHOT_INTERVAL // 4)
 
 
 class ClusterFailed(Exception):
@@ -103,33 +103,35 @@ class LiveCluster:
         sites: int,
         files: dict[NodeId, Path],
         *,
-        heals: bool = False,
+        self_healing: bool = False,
     ) -> None:
-        self._heals = heals  # whether the nodes replace themselves
+        self._self_healing = self_healing  # whether the nodes replace themselves
         self.file = file
         """The cluster file at bootstrap, with the nodes' original listen addresses."""
         self.processes = processes
         self.network = network
         self.network_kind: NetworkKind = network_kind
-        self.sites: tuple[Party, ...] = tuple(site_party(site) for site in range(sites))
+        self.sites: tuple[Endpoint, ...] = tuple(site_endpoint(site) for site in range(sites))
         self.edges: LiveEdges | None = None
         self.gateways: LiveGateways | None = None
-        self._present: dict[NodeId, NodeEntry] = {entry.id: entry for entry in file.nodes}
+        self._entries: dict[NodeId, NodeEntry] = {entry.id: entry for entry in file.nodes}
         self._files = files  # each node's cluster file
-        self._homes: dict[NodeId, Path] = {}  # directories created for nodes that joined
-        self._lost: dict[NodeId, str] = {}
+        self._joined_directories: dict[
+            NodeId, Path
+        ] = {}  # directories created for nodes that joined
+        self._exit_reports: dict[NodeId, str] = {}
 
     # --- nodes ------------------------------------------------------------------------------------
 
     @property
     def nodes(self) -> tuple[NodeId, ...]:
         """The existing nodes: members, and nodes that are joining or were just removed."""
-        return tuple(sorted(self._present))
+        return tuple(sorted(self._entries))
 
     @property
     def urls(self) -> dict[NodeId, str]:
         """The listen URL of each node."""
-        return {node: self._present[node].url for node in self.nodes}
+        return {node: self._entries[node].url for node in self.nodes}
 
     def file_of(self, node: NodeId) -> Path:
         """Return the path of a node's cluster file."""
@@ -137,21 +139,21 @@ class LiveCluster:
 
     def data_directory(self, node: NodeId) -> Path:
         """Return a node's data directory."""
-        return self._files[node].parent / self._present[node].data
+        return self._files[node].parent / self._entries[node].data
 
-    def adopt(self, new: NewNode) -> None:
+    def add_node(self, new: NewNode) -> None:
         """Register a new node whose directory exists but whose process has not started."""
         node = new.entry.id
-        self._present[node] = new.entry
+        self._entries[node] = new.entry
         self._files[node] = new.file.path
-        self._homes[node] = new.file.path.parent
+        self._joined_directories[node] = new.file.path.parent
 
     async def wipe(self, node: NodeId) -> None:
         """Kill a node and permanently delete its data."""
         if node in self.processes.running:
             await self.processes.kill(node)
-        shutil.rmtree(self._homes.get(node) or self.data_directory(node))
-        del self._present[node]
+        shutil.rmtree(self._joined_directories.get(node) or self.data_directory(node))
+        del self._entries[node]
 
     # --- clients ----------------------------------------------------------------------------------
 
@@ -172,15 +174,15 @@ class LiveCluster:
             rng: Randomness for jitter and the session.
             near: The node to use for follower reads, or None to read from the leader.
         """
-        now = replace(self.file, nodes=tuple(self._present[node] for node in self.nodes))
+        current = replace(self.file, nodes=tuple(self._entries[node] for node in self.nodes))
         if self.network_kind == "direct":
-            opening = service.open_client(now, timeout=timeout, rng=rng, near=near)
+            context = service.open_client(current, timeout=timeout, rng=rng, near=near)
         else:
             transport = _SiteTransport(self, self.sites[site])
-            opening = service.open_client(
-                now, timeout=timeout, transport_for=lambda _: transport, rng=rng, near=near
+            context = service.open_client(
+                current, timeout=timeout, transport_for=lambda _: transport, rng=rng, near=near
             )
-        async with opening as client:
+        async with context as client:
             yield client
 
     # --- status -----------------------------------------------------------------------------------
@@ -192,34 +194,38 @@ class LiveCluster:
         """Return each node's status, or None for a node that does not respond."""
         answers: dict[NodeId, dict[str, Any] | None] = dict.fromkeys(self.nodes)
 
-        async def ask(node: NodeId) -> None:
-            url = self._present[node].url
+        async def fetch_status(node: NodeId) -> None:
+            url = self._entries[node].url
             try:
-                told = await service.node_status(url, cluster=self.file.cluster, timeout=timeout)
+                status = await service.node_status(url, cluster=self.file.cluster, timeout=timeout)
             except NoReplicaReachable:
                 return
             # Otherwise a replacement node has reused the address.
-            if told["node"] == node or self._heals:
-                answers[node] = told
+            if status["node"] == node or self._self_healing:
+                answers[node] = status
 
         async with trio.open_nursery() as nursery:
             for node in self.processes.running:
                 if node in answers:
-                    nursery.start_soon(ask, node)
+                    nursery.start_soon(fetch_status, node)
         return answers
 
     @property
-    def ended_alone(self) -> dict[NodeId, str]:
+    def unexpected_exits(self) -> dict[NodeId, str]:
         """The exit status and log tail of each node that exited unexpectedly."""
-        ended = {node: self.processes.ended(node) for node in self.processes.running}
-        now = {n: self._last_words(n, status) for n, status in ended.items() if status is not None}
-        return self._lost | now
+        exit_codes = {node: self.processes.exit_status(node) for node in self.processes.running}
+        current = {
+            n: self._exit_report(n, status)
+            for n, status in exit_codes.items()
+            if status is not None
+        }
+        return self._exit_reports | current
 
-    def note_lost(self, node: NodeId, status: int) -> None:
+    def record_exit(self, node: NodeId, status: int) -> None:
         """Record an unexpected exit. Called by the code that reaped the process."""
-        self._lost[node] = self._last_words(node, status)
+        self._exit_reports[node] = self._exit_report(node, status)
 
-    def _last_words(self, node: NodeId, status: int) -> str:
+    def _exit_report(self, node: NodeId, status: int) -> str:
         return (
             f"node {node} exited unexpectedly with status {status}\n{self.processes.log_tail(node)}"
         )
@@ -242,12 +248,12 @@ class LiveCluster:
             while True:
                 statuses = await self.statuses()
                 leader = leader_of(statuses)
-                if leader is not None and _is_followed(leader, statuses):
+                if leader is not None and _has_majority(leader, statuses):
                     return leader
                 await trio.sleep(POLL_S)
-        raise ClusterFailed(f"no leader within {timeout:g} s: {_described(statuses)}")
+        raise ClusterFailed(f"no leader within {timeout:g} s: {_format_statuses(statuses)}")
 
-    async def wait_equal(
+    async def wait_converged(
         self,
         timeout: float,  # noqa: ASYNC109 - raises an error with the cluster's state
     ) -> str:
@@ -270,7 +276,9 @@ class LiveCluster:
                         break
                     return str(digests.pop())
                 await trio.sleep(POLL_S)
-        raise ClusterFailed(f"the nodes did not converge to one state: {_described(statuses)}")
+        raise ClusterFailed(
+            f"the nodes did not converge to one state: {_format_statuses(statuses)}"
+        )
 
 
 def leader_of(statuses: Mapping[NodeId, dict[str, Any] | None]) -> NodeId | None:
@@ -287,42 +295,42 @@ def _ballot(status: Mapping[str, Any]) -> tuple[int, ...]:
     return tuple(int(part) for part in str(status["ballot"]).split("."))
 
 
-def _is_followed(leader: NodeId, statuses: Mapping[NodeId, dict[str, Any] | None]) -> bool:
+def _has_majority(leader: NodeId, statuses: Mapping[NodeId, dict[str, Any] | None]) -> bool:
     own = statuses[leader]
-    following = [s for s in statuses.values() if own and s and s["leader"] == own["node"]]
-    return 2 * len(following) > len(statuses)
+    followers = [s for s in statuses.values() if own and s and s["leader"] == own["node"]]
+    return 2 * len(followers) > len(statuses)
 
 
-def _described(statuses: Mapping[NodeId, dict[str, Any] | None]) -> str:
+def _format_statuses(statuses: Mapping[NodeId, dict[str, Any] | None]) -> str:
     rows = []
     for node, status in statuses.items():
         if status is None:
             rows.append(f"node {node} does not respond")
         else:
             names = ("role", "ballot", "applied_through", "digest")
-            told = ", ".join(f"{name} {str(status[name])[:16]}" for name in names)
-            rows.append(f"node {node}: {told}, peers {status['peers']}")
+            details = ", ".join(f"{name} {str(status[name])[:16]}" for name in names)
+            rows.append(f"node {node}: {details}, peers {status['peers']}")
     return "; ".join(rows) or "no node was queried"
 
 
 class _SiteTransport:
     """A transport that routes every known address of a node through one site's links."""
 
-    def __init__(self, cluster: LiveCluster, site: Party) -> None:
+    def __init__(self, cluster: LiveCluster, site: Endpoint) -> None:
         network = cluster.network
-        self.doors: dict[str, str] = {}
+        self.routes: dict[str, str] = {}
         for entry in cluster.file.nodes:
             scheme, node = _scheme(entry.url), entry.id
-            door = _url(scheme, network.address(site, node))
-            diallers = [node_party(other) for other in cluster.nodes]
-            known = [network.listen_address(node), *(network.address(d, node) for d in diallers)]
-            self.doors.update((_url(scheme, address), door) for address in known)
-        self._below = transports.transport_for(door)
-        self.schemes = self._below.schemes
+            route = _url(scheme, network.address(site, node))
+            dialers = [node_endpoint(other) for other in cluster.nodes]
+            known = [network.listen_address(node), *(network.address(d, node) for d in dialers)]
+            self.routes.update((_url(scheme, address), route) for address in known)
+        self._inner = transports.transport_for(route)
+        self.schemes = self._inner.schemes
 
     async def connect(self, url: str, doorbell: Poller, nursery: trio.Nursery) -> Channel:
         """Connect to the node through the site's link."""
-        return await self._below.connect(self.doors[url], doorbell, nursery)
+        return await self._inner.connect(self.routes[url], doorbell, nursery)
 
     def listen(self, *_: Any) -> Any:
         """Raise, because clients do not accept connections."""
@@ -373,10 +381,10 @@ async def open_cluster(
         gateways: Number of etcd gateways.
 
     Raises:
-        NotHere: This machine does not support the network type.
+        NetworkUnsupported: This machine does not support the network type.
         ReplicaProcessFailed: A node did not start.
     """
-    file = cluster_file.found(
+    file = cluster_file.bootstrap_cluster(
         directory / "cluster",
         replicas=replicas,
         machines={**DEFAULT_MACHINES, **machines} if program == "peers" else machines,
@@ -385,9 +393,9 @@ async def open_cluster(
     )
     file = replace(file, timing=timing or file.timing)
     if program == "node":
-        file = replace(file, limits=SMALL_LIMITS, serving=SMALL_SERVING)
+        file = replace(file, limits=SMALL_LIMITS, serving=TEST_NODE_OPTIONS)
     if network == "direct":
-        file = replace(file, limits=aged(file.limits))
+        file = replace(file, limits=with_frequent_snapshots(file.limits))
     logs = directory / "logs"
     logs.mkdir(parents=True, exist_ok=True)
     async with AsyncExitStack() as stack:
@@ -395,37 +403,37 @@ async def open_cluster(
         rng = rng or random.Random(secrets.randbits(64))
         if network == "namespaces":
             namespaces = stack.enter_context(_guarded_namespaces(tuple(file.urls), reaper))
-            file = _listening(file, namespaces)
-            between: Network = namespaces
+            file = _with_listen_addresses(file, namespaces)
+            links: Network = namespaces
         elif network == "direct":
-            between = Direct(_places(file))
+            links = DirectNetwork(_addresses(file))
         else:
-            places = _places(file)
-            parties = [site_party(site) for site in range(sites)]
-            between = await stack.enter_async_context(open_proxy(places, parties, rng))
-        files = _split(file) if program == "peers" else _write_node_files(file, between)
+            addresses = _addresses(file)
+            endpoints = [site_endpoint(site) for site in range(sites)]
+            links = await stack.enter_async_context(open_proxy(addresses, endpoints, rng))
+        files = _split_directories(file) if program == "peers" else _write_node_files(file, links)
         processes = await stack.enter_async_context(
             replica_processes(
-                _command(program, file, files, between),
+                _command(program, file, files, links),
                 logs,
-                started=reaper.guard,
-                asked=program == "node",
+                on_start=reaper.register,
+                accepts_requests=program == "node",
             )
         )
         await processes.start_all(tuple(file.urls))
         cluster = LiveCluster(
-            file, processes, between, network, sites, files, heals=program == "peers"
+            file, processes, links, network, sites, files, self_healing=program == "peers"
         )
         if with_edges:
-            doors = [_SiteTransport(cluster, site).doors for site in cluster.sites]
-            opening = open_edges(file, doors, logs / "edges", reaper.guard)
-            cluster.edges = await stack.enter_async_context(opening)
+            routes = [_SiteTransport(cluster, site).routes for site in cluster.sites]
+            context = open_edges(file, routes, logs / "edges", reaper.register)
+            cluster.edges = await stack.enter_async_context(context)
         if gateways:
             # The bootstrap file lacks the addresses that namespaces assign.
             config = file.path.with_name("gateways.toml")
             config.write_text(cluster_file.dump(file), encoding="utf-8")
             cluster.gateways = await stack.enter_async_context(
-                open_gateways(gateways, config, logs / "gateways", reaper.guard)
+                open_gateways(gateways, config, logs / "gateways", reaper.register)
             )
         yield cluster
 
@@ -433,15 +441,15 @@ async def open_cluster(
 @contextmanager
 def _guarded_namespaces(nodes: Sequence[NodeId], reaper: Reaper) -> Iterator[Network]:
     with open_namespaces(nodes) as namespaces:
-        reaper.at_end(namespaces.removal())
+        reaper.add_cleanup(namespaces.cleanup_commands())
         yield namespaces
 
 
-def _places(file: ClusterFile) -> dict[NodeId, tuple[str, int]]:
+def _addresses(file: ClusterFile) -> dict[NodeId, tuple[str, int]]:
     return {node: ("127.0.0.1", int(url.rpartition(":")[2])) for node, url in file.urls.items()}
 
 
-def _listening(file: ClusterFile, network: Network) -> ClusterFile:
+def _with_listen_addresses(file: ClusterFile, network: Network) -> ClusterFile:
     """Return the cluster file with the listen addresses that the network assigns."""
     nodes = [
         replace(entry, url=_url(_scheme(entry.url), network.listen_address(entry.id)))
@@ -458,7 +466,7 @@ def _write_node_files(file: ClusterFile, network: Network) -> dict[NodeId, Path]
             entry
             if entry.id == me
             else replace(
-                entry, url=_url(_scheme(entry.url), network.address(node_party(me), entry.id))
+                entry, url=_url(_scheme(entry.url), network.address(node_endpoint(me), entry.id))
             )
             for entry in file.nodes
         ]
@@ -469,7 +477,7 @@ def _write_node_files(file: ClusterFile, network: Network) -> dict[NodeId, Path]
     return paths
 
 
-def _split(file: ClusterFile) -> dict[NodeId, Path]:
+def _split_directories(file: ClusterFile) -> dict[NodeId, Path]:
     """Give each node a directory of its own, with its log and the cluster file."""
     paths = {}
     for entry in file.nodes:
@@ -482,7 +490,7 @@ def _split(file: ClusterFile) -> dict[NodeId, Path]:
 
 def _command(
     program: Program, file: ClusterFile, files: Mapping[NodeId, Path], network: Network
-) -> CommandFor:
+) -> CommandFactory:
     def command_for(node: NodeId) -> Sequence[str]:
         if program == "serve":
             command = serve_command(files[node])(node)
@@ -490,7 +498,7 @@ def _command(
             command = [
                 *(sys.executable, "-m", "paxos.cli", "serve", "--data", str(files[node].parent)),
                 *("--url", file.urls[node], "--peers", ",".join(file.urls.values())),
-                *(f"--machine={name}={made}" for name, made in file.machines.items()),
+                *(f"--machine={name}={spec}" for name, spec in file.machines.items()),
             ]
         else:
             own = [sys.executable, "-m", "jepsen_like.live.node"]

@@ -25,107 +25,107 @@ from typing import Any, ClassVar
 
 import trio
 
-from jepsen_like.live.bit_rot import Aim, Hit, find_place, hit
+from jepsen_like.live.bit_rot import Corruption, TargetKind, corrupt, pick_range
 from jepsen_like.live.cluster import ClusterFailed
-from jepsen_like.live.fault import End, OfOneNode, Spell, Stage, Target
-from jepsen_like.live.member_faults import new_directory, new_url, operator, start_new
+from jepsen_like.live.fault import ActiveFault, Cleanup, FaultContext, SingleNodeFault, Target
+from jepsen_like.live.member_faults import admin_handle, new_directory, new_url, start_new_node
 from paxos.core.ids import NodeId
 from paxos.errors import NoReplicaReachable
-from paxos.exception_groups import plain_errors
-from paxos.operations.join_directory import take_up
+from paxos.exception_groups import unwrap_groups
+from paxos.operations.join_directory import load_directory
 from paxos.storage.base import DataDamaged
 from paxos.storage.scrub import scrub
 from paxos.testing.processes import ReplicaProcessFailed
 
 POLL_S = 0.05
-AGAIN_S = 0.2
+RETRY_DELAY_S = 0.2
 FINISH_TIMEOUT_S = 60.0
 """Time limit for repairing or replacing a node after all other faults have ended."""
 
 _COMMAND = re.compile(r"(paxos member replace \d+ --url) URL NEW_DIR(?:ECTORY)?\b")
 
 
-def named_command(said: str) -> str | None:
+def find_replace_command(output: str) -> str | None:
     """Return the replacement command in a node's error output, or None if there is none."""
-    found = _COMMAND.findall(said)
+    found = _COMMAND.findall(output)
     return f"{found[-1]} URL NEW_DIR" if found else None
 
 
 @dataclass(frozen=True, slots=True)
-class Damage(OfOneNode):
-    """Overwrites one byte range in a node's data directory for each of ``aims``."""
+class CorruptDisk(SingleNodeFault):
+    """Overwrites one byte range in a node's data directory for each of ``regions``."""
 
-    aims: tuple[Aim, ...] = ("decided",)
+    regions: tuple[TargetKind, ...] = ("decided",)
     target: Target = "any"
     kind: ClassVar[str] = "damage"
 
-    async def strike(self, stage: Stage, spell: Spell, node: NodeId) -> End:
+    async def inject(self, context: FaultContext, active: ActiveFault, node: NodeId) -> Cleanup:
         """Corrupt the data, and return a function that completes the recovery."""
-        spell.target += f": {', '.join(dict.fromkeys(self.aims))}"
-        spell.needs_health = True
-        rotten = _CorruptedNode(stage, spell, node)
-        spell.during, spell.end = rotten.recover, rotten.finish
-        await stage.strike_under_load(spell)
-        await rotten.rot(self.aims)
-        return rotten.finish
+        active.target += f": {', '.join(dict.fromkeys(self.regions))}"
+        active.ends_last = True
+        victim = _CorruptedNode(context, active, node)
+        active.follow_up, active.end = victim.recover, victim.finish
+        await context.inject_under_load(active)
+        await victim.corrupt_and_kill(self.regions)
+        return victim.finish
 
 
 @dataclass(slots=True)
 class _CorruptedNode:
     """A corrupted node, tracked until it is repaired or replaced."""
 
-    stage: Stage
-    spell: Spell
+    context: FaultContext
+    active: ActiveFault
     node: NodeId
-    hits: list[Hit] = field(default_factory=list)
-    may_stop: bool = field(default=False, init=False)
+    corruptions: list[Corruption] = field(default_factory=list)
+    may_refuse_start: bool = field(default=False, init=False)
     command: str | None = field(default=None, init=False)
-    successor: tuple[str, Path] | None = field(default=None, init=False)
-    well: bool = field(default=False, init=False)
-    trouble: str = field(default="", init=False)
+    replacement: tuple[str, Path] | None = field(default=None, init=False)
+    is_recovered: bool = field(default=False, init=False)
+    last_error: str = field(default="", init=False)
 
     # --- corruption -------------------------------------------------------------------------------
 
-    async def rot(self, aims: Sequence[Aim]) -> None:
+    async def corrupt_and_kill(self, regions: Sequence[TargetKind]) -> None:
         """Corrupt the data, kill the process and scrub the directory."""
-        cluster = self.stage.cluster
+        cluster = self.context.cluster
         status = (await cluster.statuses()).get(self.node)
         through = status["decided_through"] if status else 0
-        if "end" in aims:
+        if "end" in regions:
             # Kill the node first, or it would append further batches.
             await cluster.processes.kill(self.node)
-        await trio.to_thread.run_sync(self._hit, aims, through)
-        if "end" not in aims:
+        await trio.to_thread.run_sync(self._overwrite, regions, through)
+        if "end" not in regions:
             await cluster.processes.kill(self.node)
-        await trio.to_thread.run_sync(self._look)
+        await trio.to_thread.run_sync(self._scrub)
 
-    def _hit(self, aims: Sequence[Aim], decided_through: int) -> None:
-        directory, rng = self.stage.cluster.data_directory(self.node), self.stage.rng
-        for aim in aims:
+    def _overwrite(self, regions: Sequence[TargetKind], decided_through: int) -> None:
+        directory, rng = self.context.cluster.data_directory(self.node), self.context.rng
+        for region in regions:
             try:
-                place = find_place(directory, aim, decided_through, rng)
-                if place is not None:
-                    self.hits.append(hit(place, rng))
+                byte_range = pick_range(directory, region, decided_through, rng)
+                if byte_range is not None:
+                    self.corruptions.append(corrupt(byte_range, rng))
             except FileNotFoundError:
                 continue  # the node has just removed it
 
-    def _look(self) -> None:
+    def _scrub(self) -> None:
         """Count the corruption that a scrub finds, and decide if the node may refuse to start."""
-        spell = self.spell
-        standing = [each for each in self.hits if each.stands()]
-        met = standing
+        active = self.active
+        present = [each for each in self.corruptions if each.is_present()]
+        detected = present
         try:
-            damage = scrub(self.stage.cluster.data_directory(self.node)).damage
+            report = scrub(self.context.cluster.data_directory(self.node)).damage
         except DataDamaged:
-            self.may_stop = True
+            self.may_refuse_start = True
         else:
-            self.may_stop = damage is not None and damage.hides_promise
-            found = " ".join(() if damage is None else damage.findings)
-            met = [each for each in standing if each.place.file.name in found]
-        spell.effects = spell.counts["damages"] = len(met)
-        spell.counts["inside decided records"] = sum(each.place.decided for each in met)
-        if len(met) < len(self.hits):
-            spell.counts["never met"] = len(self.hits) - len(met)
+            self.may_refuse_start = report is not None and report.hides_promise
+            found = " ".join(() if report is None else report.findings)
+            detected = [each for each in present if each.byte_range.file.name in found]
+        active.effects = active.counts["damages"] = len(detected)
+        active.counts["inside decided records"] = sum(each.byte_range.decided for each in detected)
+        if len(detected) < len(self.corruptions):
+            active.counts["never met"] = len(self.corruptions) - len(detected)
 
     # --- repair -----------------------------------------------------------------------------------
 
@@ -135,13 +135,13 @@ class _CorruptedNode:
         Raises:
             ClusterFailed: The node refused to start without cause, or gave no replacement command.
         """
-        while not self.well:
+        while not self.is_recovered:
             if self.command is not None:
                 await self._replace(self.command)
-            elif self.node in self.stage.cluster.processes.running:
-                await self._wait_mended()
-            elif self.stage.is_killed(self.node):
-                await trio.sleep(AGAIN_S)
+            elif self.node in self.context.cluster.processes.running:
+                await self._wait_repaired()
+            elif self.context.is_killed(self.node):
+                await trio.sleep(RETRY_DELAY_S)
             else:
                 await self._start()
 
@@ -153,72 +153,76 @@ class _CorruptedNode:
         """
         with trio.move_on_after(FINISH_TIMEOUT_S):
             await self.recover()
-        if not self.well:
-            raise ClusterFailed(f"{self.spell.target}: did not recover: {self.trouble}")
+        if not self.is_recovered:
+            raise ClusterFailed(f"{self.active.target}: did not recover: {self.last_error}")
 
     async def _start(self) -> None:
         try:
             with trio.CancelScope(shield=True):
-                await self.stage.cluster.processes.start(self.node)
+                await self.context.cluster.processes.start(self.node)
         except ReplicaProcessFailed as failure:
-            if self.stage.is_killed(self.node):
+            if self.context.is_killed(self.node):
                 return
-            self.command = named_command(str(failure))
+            self.command = find_replace_command(str(failure))
             if self.command is None:
                 raise ClusterFailed(f"the corrupted {failure}") from failure
-            if not self.may_stop:
+            if not self.may_refuse_start:
                 raise ClusterFailed(
                     f"identity and promises were intact, but {failure}"
                 ) from failure
 
-    async def _wait_mended(self) -> None:
+    async def _wait_repaired(self) -> None:
         while True:
-            told = await self.stage.cluster.statuses()
-            status = told.get(self.node)
-            goal = max((each["decided_through"] for each in told.values() if each), default=0)
-            self.trouble = ailment(status)
-            if status is not None and not self.trouble:
+            statuses = await self.context.cluster.statuses()
+            status = statuses.get(self.node)
+            target_slot = max(
+                (each["decided_through"] for each in statuses.values() if each), default=0
+            )
+            self.last_error = health_problem(status)
+            if status is not None and not self.last_error:
                 break
             await trio.sleep(POLL_S)
         # A repaired node must also catch up with the slots decided so far.
-        while (status := (await self.stage.cluster.statuses()).get(self.node)) is None or status[
+        while (status := (await self.context.cluster.statuses()).get(self.node)) is None or status[
             "applied_through"
-        ] < goal:
-            self.trouble = f"the node has not applied slot {goal}: {ailment(status)}"
+        ] < target_slot:
+            self.last_error = (
+                f"the node has not applied slot {target_slot}: {health_problem(status)}"
+            )
             await trio.sleep(POLL_S)
-        self.spell.counts["mended"] += self.spell.effects
-        self.well = True
+        self.active.counts["mended"] += self.active.effects
+        self.is_recovered = True
 
     # --- replacing --------------------------------------------------------------------------------
 
     async def _replace(self, command: str) -> None:
         """Run the node's replacement command, and start the new node when prompted."""
-        cluster = self.stage.cluster
-        if self.successor is None:
+        cluster = self.context.cluster
+        if self.replacement is None:
             url = new_url(cluster)
-            self.successor = (url, new_directory(cluster, url))
-        url, directory = self.successor
-        words = shlex.split(command.replace(" URL ", f" {url} "))
-        words = [sys.executable, "-m", "paxos.cli", *words[1:-1], str(directory)]
+            self.replacement = (url, new_directory(cluster, url))
+        url, directory = self.replacement
+        args = shlex.split(command.replace(" URL ", f" {url} "))
+        args = [sys.executable, "-m", "paxos.cli", *args[1:-1], str(directory)]
         newest = max(node for node in cluster.nodes if node != self.node)
-        with plain_errors():
-            done = await self._run(words, cluster.file_of(newest), directory)
-        if done or await self._is_gone():
+        with unwrap_groups():
+            done = await self._run(args, cluster.file_of(newest), directory)
+        if done or await self._is_removed():
             with trio.CancelScope(shield=True):
                 await cluster.wipe(self.node)
-            self.spell.counts["replaced"] += 1
-            self.spell.counts["lost with a node"] += self.spell.effects
-            self.well = True
+            self.active.counts["replaced"] += 1
+            self.active.counts["lost with a node"] += self.active.effects
+            self.is_recovered = True
         else:
-            await trio.sleep(AGAIN_S)
+            await trio.sleep(RETRY_DELAY_S)
 
-    async def _run(self, words: list[str], config: Path, directory: Path) -> bool:
+    async def _run(self, args: list[str], config: Path, directory: Path) -> bool:
         """Run a command with one member's cluster file, and return whether it succeeded."""
         env = {**os.environ, "PAXOS_CONFIG": str(config)}
-        said = bytearray()
+        output = bytearray()
         run = partial(
             trio.run_process,
-            words,
+            args,
             stdin=b"",
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
@@ -228,25 +232,25 @@ class _CorruptedNode:
         async with trio.open_nursery() as nursery:
             process: trio.Process = await nursery.start(run)
             assert process.stdout is not None
-            async for more in process.stdout:
-                said += more
-                if b"paxos serve " in said:
-                    new = take_up(self.stage.cluster.file, directory)
+            async for chunk in process.stdout:
+                output += chunk
+                if b"paxos serve " in output:
+                    new = load_directory(self.context.cluster.file, directory)
                     if new is not None:
-                        await start_new(self.stage, new)
-        self.trouble = said.decode(errors="replace").strip()
+                        await start_new_node(self.context, new)
+        self.last_error = output.decode(errors="replace").strip()
         return process.returncode == 0
 
-    async def _is_gone(self) -> bool:
+    async def _is_removed(self) -> bool:
         """Return whether the node was removed, even if the command reported a failure."""
         try:
-            latest = await operator(self.stage.cluster).survey()
+            latest = await admin_handle(self.context.cluster).survey()
         except NoReplicaReachable:
             return False
         return latest.governing.configuration.member(self.node) is None
 
 
-def ailment(status: dict[str, Any] | None) -> str:
+def health_problem(status: dict[str, Any] | None) -> str:
     """Describe why a node is not a healthy voter, or return "" if it is one."""
     if status is None:
         return "the node does not respond"

@@ -12,14 +12,14 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from jepsen_like.history import NEMESIS, Entry
-from jepsen_like.workload.base import ANSWERED, Workload
+from jepsen_like.workload.base import REJECTED_PREFIX, Workload
 
-CALM_SHARE_MIN = 0.9
+FAULT_FREE_SHARE_MIN = 0.9
 """More than this fraction of the operations in calm phases must complete."""
 
 
 @dataclass(frozen=True, slots=True)
-class Demands:
+class Requirements:
     """Minimum operation counts.
 
     Attributes:
@@ -33,13 +33,13 @@ class Demands:
     observed_min: int = 20
 
 
-DAMAGES = 20
+CORRUPTIONS_MIN = 20
 """The minimum number of corruptions in a run of a minute or more.
 
 Shorter runs need proportionally fewer.
 """
 
-DAMAGES_PER_SECOND = 1 / 3
+CORRUPTIONS_PER_SECOND = 1 / 3
 DECIDED_SHARE_MIN = 0.5
 """Minimum fraction of corruptions that must lie inside decided records."""
 
@@ -47,8 +47,8 @@ CHURN = ("add", "remove", "replace", "replace-wiped", "of the leader")
 CHURN_ALL_S = 45.0
 """The run duration from which every type of membership change in ``CHURN`` is required."""
 
-USUAL = Demands()
-BESIDE = Demands(done_min=20, done_per_second_min=0.2, observed_min=5)
+DEFAULT_REQUIREMENTS = Requirements()
+SECONDARY_REQUIREMENTS = Requirements(done_min=20, done_per_second_min=0.2, observed_min=5)
 """The requirements for the secondary load (``Workload.beside``), which runs at a lower rate."""
 
 
@@ -61,7 +61,7 @@ class Counts:
         ok: Operations that took effect.
         fail: Operations that certainly did not take effect.
         info: Operations with an unknown outcome, including those that never ended.
-        answered: Operations that the state machine accepted or rejected.
+        completed: Operations that the state machine accepted or rejected.
         observed: Operations that observed another operation's write.
     """
 
@@ -69,82 +69,92 @@ class Counts:
     ok: int = 0
     fail: int = 0
     info: int = 0
-    answered: int = 0
+    completed: int = 0
     observed: int = 0
 
 
 @dataclass(frozen=True, slots=True)
-class Evidence:
+class Coverage:
     """The coverage data of a run.
 
     Attributes:
         seconds: The duration of the load.
-        whole: Counts for the whole history.
-        calm: Counts for operations started in calm phases, or None if there were no such phases.
+        total: Counts for the whole history.
+        fault_free: Counts for operations started in calm phases, or None if there were no such
+            phases.
         keys: Number of keys used.
-        keys_settled: Number of keys read at the end.
+        keys_read: Number of keys read at the end.
         effects: Number of effects per requested fault type.
         in_flight: Number of those effects that occurred with operations in flight.
         details: Additional counters, by fault type and name.
     """
 
     seconds: float
-    whole: Counts
-    calm: Counts | None
+    total: Counts
+    fault_free: Counts | None
     keys: int
-    keys_settled: int
+    keys_read: int
     effects: Mapping[str, int] = field(default_factory=dict)
     in_flight: Mapping[str, int] = field(default_factory=dict)
     details: Mapping[str, Mapping[str, int]] = field(default_factory=dict)
 
 
-def shortfalls(evidence: Evidence, demands: Demands = USUAL) -> list[str]:
+def coverage_gaps(
+    coverage: Coverage, requirements: Requirements = DEFAULT_REQUIREMENTS
+) -> list[str]:
     """Return one sentence for each coverage requirement that the run missed."""
     missing = []
-    wanted = max(demands.done_min, round(evidence.seconds * demands.done_per_second_min))
-    if evidence.whole.answered < wanted:
-        missing.append(f"only {evidence.whole.answered} operations completed; {wanted} required")
-    if evidence.whole.observed < demands.observed_min:
-        saw = f"only {evidence.whole.observed} operations observed a write"
-        missing.append(f"{saw}; {demands.observed_min} required")
-    missing += _calm_shortfalls(evidence.calm)
-    for kind, effects in evidence.effects.items():
+    required = max(
+        requirements.done_min, round(coverage.seconds * requirements.done_per_second_min)
+    )
+    if coverage.total.completed < required:
+        missing.append(f"only {coverage.total.completed} operations completed; {required} required")
+    if coverage.total.observed < requirements.observed_min:
+        text = f"only {coverage.total.observed} operations observed a write"
+        missing.append(f"{text}; {requirements.observed_min} required")
+    missing += _fault_free_gaps(coverage.fault_free)
+    for kind, effects in coverage.effects.items():
         if not effects:
             missing.append(f"the fault {kind} had no effect")
-        elif not evidence.in_flight.get(kind, 0):
+        elif not coverage.in_flight.get(kind, 0):
             missing.append(f"the fault {kind} had no effect while operations were in flight")
-    if "damage" in evidence.effects:
-        missing += _damage_shortfalls(evidence.details.get("damage", {}), evidence.seconds)
-    if "churn" in evidence.effects and evidence.seconds >= CHURN_ALL_S:
-        told = evidence.details.get("churn", {})
+    if "damage" in coverage.effects:
+        missing += _corruption_gaps(coverage.details.get("damage", {}), coverage.seconds)
+    if "churn" in coverage.effects and coverage.seconds >= CHURN_ALL_S:
+        counters = coverage.details.get("churn", {})
         missing += [
-            f"no membership change of type {name!r}" for name in CHURN if not told.get(name)
+            f"no membership change of type {name!r}" for name in CHURN if not counters.get(name)
         ]
-    if not evidence.keys or evidence.keys_settled < evidence.keys:
-        missing.append(f"{evidence.keys_settled} of {evidence.keys} keys were read at the end")
+    if not coverage.keys or coverage.keys_read < coverage.keys:
+        missing.append(f"{coverage.keys_read} of {coverage.keys} keys were read at the end")
     return missing
 
 
-def _damage_shortfalls(told: Mapping[str, int], seconds: float) -> list[str]:
+def _corruption_gaps(counters: Mapping[str, int], seconds: float) -> list[str]:
     missing = []
-    damages, decided = told.get("damages", 0), told.get("inside decided records", 0)
-    wanted = max(1, round(min(DAMAGES, seconds * DAMAGES_PER_SECOND)))
-    if damages < wanted:
-        missing.append(f"only {damages} corruptions were injected; {wanted} required")
-    if decided < DECIDED_SHARE_MIN * damages:
-        missing.append(f"only {decided} of {damages} corruptions were inside decided records")
-    cured = told.get("mended", 0) + told.get("lost with a node", 0)
-    if cured < damages:
-        missing.append(f"only {cured} of {damages} corruptions were repaired or on a replaced node")
+    corruptions, decided = counters.get("damages", 0), counters.get("inside decided records", 0)
+    required = max(1, round(min(CORRUPTIONS_MIN, seconds * CORRUPTIONS_PER_SECOND)))
+    if corruptions < required:
+        missing.append(f"only {corruptions} corruptions were injected; {required} required")
+    if decided < DECIDED_SHARE_MIN * corruptions:
+        missing.append(f"only {decided} of {corruptions} corruptions were inside decided records")
+    repaired = counters.get("mended", 0) + counters.get("lost with a node", 0)
+    if repaired < corruptions:
+        missing.append(
+            f"only {repaired} of {corruptions} corruptions were repaired or on a replaced node"
+        )
     return missing
 
 
-def _calm_shortfalls(calm: Counts | None) -> list[str]:
-    if calm is None or not calm.operations:
+def _fault_free_gaps(fault_free: Counts | None) -> list[str]:
+    if fault_free is None or not fault_free.operations:
         return ["no operation began in a calm phase"]
-    if calm.answered <= CALM_SHARE_MIN * calm.operations:
-        done = f"only {calm.answered} of {calm.operations} operations in calm phases completed"
-        return [f"{done}; more than {CALM_SHARE_MIN:.0%} required"]
+    if fault_free.completed <= FAULT_FREE_SHARE_MIN * fault_free.operations:
+        done = (
+            f"only {fault_free.completed} of {fault_free.operations} operations in"
+            " calm phases completed"
+        )
+        return [f"{done}; more than {FAULT_FREE_SHARE_MIN:.0%} required"]
     return []
 
 
@@ -171,30 +181,32 @@ def count_between(
 
 def pairs(history: Sequence[Entry]) -> list[tuple[Entry, Entry | None]]:
     """Pair each invocation with its completion (or None), in invocation order."""
-    begun: dict[int | str, int] = {}
+    pending: dict[int | str, int] = {}
     found: list[tuple[Entry, Entry | None]] = []
     for entry in history:
         if entry.process == NEMESIS:
             continue
         if entry.type == "invoke":
-            begun[entry.process] = len(found)
+            pending[entry.process] = len(found)
             found.append((entry, None))
         else:
-            position = begun.pop(entry.process)
+            position = pending.pop(entry.process)
             found[position] = (found[position][0], entry)
     return found
 
 
-def was_answered(entry: Entry | None) -> bool:
+def has_response(entry: Entry | None) -> bool:
     """Return whether the state machine accepted or rejected the operation."""
     if entry is None:
         return False
     if entry.type == "fail":
-        return entry.error is None or entry.error.startswith(ANSWERED)
+        return entry.error is None or entry.error.startswith(REJECTED_PREFIX)
     return entry.type == "ok"
 
 
-def settled_keys(history: Sequence[Entry], workload: Workload, since_s: float) -> set[str | None]:
+def keys_with_final_read(
+    history: Sequence[Entry], workload: Workload, since_s: float
+) -> set[str | None]:
     """Return the keys with a conclusive final operation started after ``since_s``."""
     since, (final, _) = int(since_s * 1e9), workload.final
     return {
@@ -212,7 +224,7 @@ def _count(operations: Sequence[tuple[Entry, Entry | None]], workload: Workload)
         ok=kinds.count("ok"),
         fail=kinds.count("fail"),
         info=kinds.count("info"),
-        answered=sum(was_answered(end) for end in ends),
+        completed=sum(has_response(end) for end in ends),
         observed=sum(
             end is not None and end.type == "ok" and workload.observed(end.f, end.value)
             for end in ends

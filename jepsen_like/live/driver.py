@@ -15,12 +15,12 @@ from typing import Any
 import trio
 
 from jepsen_like.history import Entry
-from jepsen_like.live.client import Asker, Ending
-from jepsen_like.live.generator import Context, Ended, Generator, Op, Pending
+from jepsen_like.live.client import Executor, OperationOutcome
+from jepsen_like.live.generator import Completion, Context, Generator, Op, Pending
 from jepsen_like.live.recorder import Clock, Recorder
 from jepsen_like.workload.base import Workload
 
-Connect = Callable[[int], AbstractAsyncContextManager[Asker]]
+Connect = Callable[[int], AbstractAsyncContextManager[Executor]]
 """Opens the operation executor for a thread number. Called again for each new process."""
 
 WAIT_MIN_S = 0.0005
@@ -50,7 +50,7 @@ class Driver:
     ) -> None:
         self.keys: list[str | None] = []
         """Every key used so far, in order of first use."""
-        self.senseless: list[str] = []
+        self.invalid_responses: list[str] = []
         """Descriptions of responses that no correct cluster sends."""
         self._workload = workload
         self._threads = threads
@@ -61,9 +61,9 @@ class Driver:
         self._number = 1
         self._process = list(range(threads))  # each thread's current process
         self._free: dict[int, None] = dict.fromkeys(range(threads))  # idle threads
-        self._known: dict[str | None, Any] = {}
-        self._ended: dict[str | None, dict[int, Ended]] = {}
-        self._news = trio.Event()  # an operation ended
+        self._key_states: dict[str | None, Any] = {}
+        self._completed: dict[str | None, dict[int, Completion]] = {}
+        self._operation_done = trio.Event()  # an operation ended
         self._channels: list[trio.MemorySendChannel[Op]] = []
 
     async def run(self, nursery: trio.Nursery) -> None:
@@ -80,14 +80,14 @@ class Driver:
             The generator's final state.
         """
         while True:
-            self._news = trio.Event()
+            self._operation_done = trio.Event()
             step, generator = generator.next(self._rng, self._context())
             if isinstance(step, Op):
                 self._begin(step)
             elif isinstance(step, Pending):
                 await self._wait(step.until_s)
             elif len(self._free) < self._threads:
-                await self._news.wait()
+                await self._operation_done.wait()
             else:
                 return generator
 
@@ -99,51 +99,51 @@ class Driver:
             number=self._number,
             free=tuple(sorted(self._process[thread] for thread in self._free)),
             busy=self._threads - len(self._free),
-            known=self._known,
-            ended=self._ended,
+            key_states=self._key_states,
+            completed=self._completed,
         )
 
     def _begin(self, op: Op) -> None:
         thread = op.process % self._threads
         del self._free[thread]
         self._number += 1
-        if op.key not in self._ended:
+        if op.key not in self._completed:
             self.keys.append(op.key)
-            self._ended[op.key] = {}
+            self._completed[op.key] = {}
         self._channels[thread].send_nowait(op)
 
     async def _wait(self, until_s: float) -> None:
         with trio.move_on_after(max(WAIT_MIN_S, until_s - self._clock.seconds())):
-            await self._news.wait()
+            await self._operation_done.wait()
 
     # --- threads ---
 
     async def _work(self, thread: int, operations: trio.MemoryReceiveChannel[Op]) -> None:
         while True:
-            async with self._connect(thread) as asker:
+            async with self._connect(thread) as executor:
                 async for op in operations:
-                    if not await self._carry_out(thread, asker, op):
+                    if not await self._execute(thread, executor, op):
                         break
                 else:
                     return
 
-    async def _carry_out(self, thread: int, asker: Asker, op: Op) -> bool:
+    async def _execute(self, thread: int, executor: Executor, op: Op) -> bool:
         """Execute an operation, and return whether its process number can be reused."""
-        began = self._recorder.invoke(op.process, op.f, op.key, op.value)
-        ending = await asker.ask(op)
-        entry = self._recorder.end(began, ending.type, ending.value, ending.error)
-        self._note(op, ending, entry)
-        goes_on = ending.type != "info"
-        if not goes_on:
+        invocation = self._recorder.invoke(op.process, op.f, op.key, op.value)
+        outcome = await executor.enqueue(op)
+        entry = self._recorder.end(invocation, outcome.type, outcome.value, outcome.error)
+        self._record(op, outcome, entry)
+        is_reusable = outcome.type != "info"
+        if not is_reusable:
             self._process[thread] += self._threads
         self._free[thread] = None
-        self._news.set()
-        return goes_on
+        self._operation_done.set()
+        return is_reusable
 
-    def _note(self, op: Op, ending: Ending, entry: Entry) -> None:
-        self._ended[op.key][op.process] = Ended(op.number, entry)
-        if ending.senseless:
-            self.senseless.append(str(ending.error))
+    def _record(self, op: Op, outcome: OperationOutcome, entry: Entry) -> None:
+        self._completed[op.key][op.process] = Completion(op.number, entry)
+        if outcome.is_invalid:
+            self.invalid_responses.append(str(outcome.error))
         if entry.type == "ok":
-            known = self._known.get(op.key)
-            self._known[op.key] = self._workload.learn(known, op.f, op.value, entry.value)
+            key_state = self._key_states.get(op.key)
+            self._key_states[op.key] = self._workload.learn(key_state, op.f, op.value, entry.value)

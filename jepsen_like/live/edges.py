@@ -20,16 +20,16 @@ from paxos import cluster as cluster_file
 from paxos import service
 from paxos.cluster import ClusterFile
 from paxos.edge.follower import MACHINE
-from paxos.edge.relay_proxy import COPY, RelayProxy
+from paxos.edge.relay_proxy import COPY_TARGET, RelayProxy
 from paxos.errors import RequestRefused
-from paxos.exception_groups import plain_errors
+from paxos.exception_groups import unwrap_groups
 from paxos.testing.processes import ReplicaProcesses, free_base_port, replica_processes
-from statemachines.config_copy.requests import about_query, decode_about
+from statemachines.config_copy.requests import decode_status, status_query
 from statemachines.edge_config.client import EdgeConfigClient
 from transports import address
 
 POLL_S = 0.1
-FRESH_S = 10.0
+STALENESS_MAX_S = 10.0
 """The maximum staleness that the workload allows for a connected edge."""
 
 
@@ -42,84 +42,84 @@ class LiveEdges:
         self.urls = urls
 
     @property
-    def ended_alone(self) -> list[str]:
+    def unexpected_exits(self) -> list[str]:
         """The exit status and log tail of each edge that exited unexpectedly."""
         return [
             f"edge {edge} exited unexpectedly with status {status}\n{self.processes.log_tail(edge)}"
             for edge in self.processes.running
-            if (status := self.processes.ended(edge)) is not None
+            if (status := self.processes.exit_status(edge)) is not None
         ]
 
-    async def wait_level(self) -> None:
+    async def wait_synced(self) -> None:
         """Wait until every edge is connected to the cluster and has no pending writes."""
         for url in self.urls:
             async with service.open_client([url]) as edge:
                 while True:
                     try:
-                        about = await edge.read(MACHINE, about_query(), max_age=FRESH_S)
+                        status = await edge.read(MACHINE, status_query(), max_age=STALENESS_MAX_S)
                     except RequestRefused:
                         continue  # the edge has not reached the cluster yet
-                    if not decode_about(about.data).waiting:
+                    if not decode_status(status.data).pending_count:
                         break
                     await trio.sleep(POLL_S)
 
-    async def arrived(self) -> dict[str, list[int]]:
+    async def uploaded_writes(self) -> dict[str, list[int]]:
         """Return the edge writes that were applied or saved as conflicts, including duplicates."""
         applied: list[int] = []
-        kept: list[int] = []
+        conflicts: list[int] = []
         async with service.open_client(self._file) as client:
             async for item in EdgeConfigClient(client).items(SCOPE):
                 if item.key.startswith(OFFERS):
                     applied += [int(item.value)] * item.version
                 elif "/conflicts/" in item.key and item.value.isdigit():
-                    kept += [int(item.value)] * item.version
-        return {"applied": applied, "kept": kept}
+                    conflicts += [int(item.value)] * item.version
+        return {"applied": applied, "kept": conflicts}
 
 
 @asynccontextmanager
 async def open_edges(
     file: ClusterFile,
-    doors: Sequence[Mapping[str, str]],
+    routes: Sequence[Mapping[str, str]],
     logs: Path,
-    started: Callable[[int], None],
+    on_start: Callable[[int], None],
 ) -> AsyncIterator[LiveEdges]:
     """Run one edge per site for the duration of the context.
 
     Args:
         file: The cluster file. Edge data is stored next to it.
-        doors: For each site, a map from each node URL to the proxy URL of that site's link.
+        routes: For each site, a map from each node URL to the proxy URL of that site's link.
         logs: The directory for the edges' logs.
-        started: Called with the PID of each new process.
+        on_start: Called with the PID of each new process.
 
     Raises:
         ReplicaProcessFailed: An edge did not start.
     """
-    sites, port = range(len(doors)), free_base_port(len(doors))
+    sites, port = range(len(routes)), free_base_port(len(routes))
     urls = [f"tcp://127.0.0.1:{port + site}" for site in sites]
-    homes = [file.path.with_name(f"edge-{site}") for site in sites]
+    directories = [file.path.with_name(f"edge-{site}") for site in sites]
 
     def command_for(site: int) -> list[str]:
         return [
-            *(sys.executable, "-m", "paxos.cli", "edge", "--upstream", f"{homes[site]}.toml"),
-            *("--scope", SCOPE, "--data", str(homes[site]), "--listen", urls[site]),
+            *(sys.executable, "-m", "paxos.cli", "edge", "--upstream", f"{directories[site]}.toml"),
+            *("--scope", SCOPE, "--data", str(directories[site]), "--listen", urls[site]),
         ]
 
     await trio.Path(logs).mkdir()
-    with plain_errors():
+    with unwrap_groups():
         async with trio.open_nursery() as nursery:
-            for home, ways in zip(homes, doors, strict=True):
-                proxy = await nursery.start(_passage(ways).run, "tcp://127.0.0.1:0")
-                serving = replace(file.serving, connect_proxy=proxy.replace("tcp", "http"))
-                text = cluster_file.dump(replace(file, serving=serving))
-                await trio.Path(f"{home}.toml").write_text(text, encoding="utf-8")
-            async with replica_processes(command_for, logs, started=started) as processes:
+            for directory, site_routes in zip(directories, routes, strict=True):
+                proxy = await nursery.start(_relay_proxy(site_routes).run, "tcp://127.0.0.1:0")
+                options = replace(file.serving, connect_proxy=proxy.replace("tcp", "http"))
+                text = cluster_file.dump(replace(file, serving=options))
+                await trio.Path(f"{directory}.toml").write_text(text, encoding="utf-8")
+            async with replica_processes(command_for, logs, on_start=on_start) as processes:
                 await processes.start_all(sites)
                 yield LiveEdges(file, processes, urls)
             nursery.cancel_scope.cancel()
 
 
-def _passage(doors: Mapping[str, str]) -> RelayProxy:
+def _relay_proxy(routes: Mapping[str, str]) -> RelayProxy:
     async def dial(scheme: str, url: str, _: address.Address, limit_s: float) -> trio.SocketStream:
-        return await address.dial(url, address.parse(doors[url], scheme), limit_s)
+        return await address.dial(url, address.parse(routes[url], scheme), limit_s)
 
-    return RelayProxy(COPY, doors.keys, lambda scheme: partial(dial, scheme))
+    return RelayProxy(COPY_TARGET, routes.keys, lambda scheme: partial(dial, scheme))

@@ -15,11 +15,11 @@ from typing import Any
 import trio
 
 from jepsen_like.live import etcd_operations
-from jepsen_like.live.client import WATCH_TIMEOUT_S, Ending, ending_of
+from jepsen_like.live.client import WATCH_TIMEOUT_S, OperationOutcome, decode_outcome
 from jepsen_like.live.etcd_operations import Json
 from jepsen_like.live.generator import Op
 from jepsen_like.live.json_connection import ConnectionLost, JsonConnection
-from jepsen_like.workload.base import AnswerSenseless
+from jepsen_like.workload.base import InvalidResponse
 
 Address = tuple[str, int]
 
@@ -67,7 +67,7 @@ class OpenWatch:
             self._stream = None
 
 
-class EtcdAsker:
+class EtcdExecutor:
     """Executes each operation at a random gateway that accepts connections.
 
     Args:
@@ -95,7 +95,7 @@ class EtcdAsker:
         while self._idle:
             self._idle.popitem()[1].close()
 
-    async def ask(self, op: Op) -> Ending:
+    async def enqueue(self, op: Op) -> OperationOutcome:
         """Execute an operation and classify its outcome."""
         reason = "timed out"
         try:
@@ -104,25 +104,31 @@ class EtcdAsker:
             ):
                 return await (self._next_events(op) if op.f == "watch" else self._call(op))
         except Rejected as rejected:
-            return Ending("fail", op.value, str(rejected))
+            return OperationOutcome("fail", op.value, str(rejected))
         except ConnectionLost as lost:
             reason = f"no result: {lost}"
-        except AnswerSenseless as invalid:
-            return Ending("info", op.value, f"invalid response: {invalid}", senseless=True)
-        return Ending("fail" if op.f in ("read", "watch") else "info", op.value, reason)
+        except InvalidResponse as invalid:
+            return OperationOutcome(
+                "info", op.value, f"invalid response: {invalid}", is_invalid=True
+            )
+        return OperationOutcome("fail" if op.f in ("read", "watch") else "info", op.value, reason)
 
-    async def _call(self, op: Op) -> Ending:
+    async def _call(self, op: Op) -> OperationOutcome:
         address, connection = await self._connect()
         self._idle[address] = connection  # ``_connect`` closes it if this call does not finish
         status = await connection.post(*etcd_operations.request(op.f, op.key, op.value))
         response = _parse(await connection.read_body())
         if status == 200:
-            return ending_of(op, lambda: etcd_operations.reply(op.f, op.key, op.value, response))
+            return decode_outcome(
+                op, lambda: etcd_operations.reply(op.f, op.key, op.value, response)
+            )
         message = str(response.get("message", response))
         has_no_effect = response.get("code") in REJECTION_CODES or message == NO_LEADER
-        return Ending("fail" if has_no_effect or op.f == "read" else "info", op.value, message)
+        return OperationOutcome(
+            "fail" if has_no_effect or op.f == "read" else "info", op.value, message
+        )
 
-    async def _next_events(self, op: Op) -> Ending:
+    async def _next_events(self, op: Op) -> OperationOutcome:
         after = op.value["from"]
         stream = self._watch.take(after) or await self._open_watch(after)
         results: list[Json] = []
@@ -140,7 +146,7 @@ class EtcdAsker:
                 raise Rejected(f"the watch was canceled: {results[-1]}")
         else:
             self._watch.offer(stream, reply.value["through"])
-        return Ending("ok", reply.value)
+        return OperationOutcome("ok", reply.value)
 
     async def _open_watch(self, after: int) -> JsonConnection:
         _, stream = await self._connect()
@@ -179,5 +185,5 @@ def _parse(text: bytes) -> Json:
     except ValueError:
         document = None
     if not isinstance(document, dict):
-        raise AnswerSenseless(f"{text!r} is not a JSON object")
+        raise InvalidResponse(f"{text!r} is not a JSON object")
     return document

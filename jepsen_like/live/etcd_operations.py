@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from jepsen_like.workload import config, transactions
-from jepsen_like.workload.base import AnswerSenseless, Reply
+from jepsen_like.workload.base import InvalidResponse, Reply
 
 Json = dict[str, Any]
 
@@ -49,7 +49,7 @@ def reply(f: str, key: str | None, value: Any, response: Json) -> Reply:
     """Decode the response to ``request(f, key, value)``.
 
     Raises:
-        AnswerSenseless: The response is malformed, or has a key or value that was never written.
+        InvalidResponse: The response is malformed, or has a key or value that was never written.
     """
     try:
         revision = int(response["header"]["revision"])
@@ -64,7 +64,7 @@ def reply(f: str, key: str | None, value: Any, response: Json) -> Reply:
         if f == "read":
             return Reply(True, _number(kvs[0]) if kvs else None)
     except (KeyError, TypeError, ValueError) as error:
-        raise AnswerSenseless(f"{f} returned {response}: {error!r}") from error
+        raise InvalidResponse(f"{f} returned {response}: {error!r}") from error
     return Reply(False) if f == "cas" and not succeeded else Reply(True, value)
 
 
@@ -79,7 +79,7 @@ def watch_reply(after: int, results: Sequence[Json]) -> Reply:
     Like etcd's clients, the workload resumes after the revision of the last event.
 
     Raises:
-        AnswerSenseless: A response is malformed, or has a key or value that was never written.
+        InvalidResponse: A response is malformed, or has a key or value that was never written.
     """
     try:
         events = [
@@ -92,7 +92,7 @@ def watch_reply(after: int, results: Sequence[Json]) -> Reply:
             for event in result.get("events", ())
         ]
     except (KeyError, TypeError, ValueError) as error:
-        raise AnswerSenseless(f"watch returned {results}: {error!r}") from error
+        raise InvalidResponse(f"watch returned {results}: {error!r}") from error
     if not events and any("compact_revision" in result for result in results):
         return Reply(True, {"events": [], "through": None, "compacted": True})
     through = events[-1][0] if events else after
@@ -133,4 +133,4 @@ def _name(kv: Json) -> str:
 
 
 def _number(kv: Json) -> int | None:
-    return config.value_number(b64decode(kv["value"]))
+    return config.decode_number(b64decode(kv["value"]))

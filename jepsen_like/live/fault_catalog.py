@@ -5,21 +5,21 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Mapping, Sequence
 
-from jepsen_like.live.bit_rot import Aim
+from jepsen_like.live.bit_rot import TargetKind
 from jepsen_like.live.cluster import NetworkKind, Program
-from jepsen_like.live.corruption_faults import Damage
+from jepsen_like.live.corruption_faults import CorruptDisk
 from jepsen_like.live.fault import Fault, Target
 from jepsen_like.live.injected_faults import ClockJump, ClockRate, DiskFull, FailedSync, SlowSync
-from jepsen_like.live.link_faults import BadWeather, ClientCut, EdgeReboot, Partition
+from jepsen_like.live.link_faults import ClientCut, DegradeLinks, EdgeReboot, Partition
 from jepsen_like.live.member_faults import Churn
-from jepsen_like.live.network import Cut, Weather
+from jepsen_like.live.network import CutMode, LinkConditions
 from jepsen_like.live.partitions import shapes_for
 from jepsen_like.live.process_faults import Kill, KillAll, KillGateway, Pause, RestartStorm
 from jepsen_like.live.wipe_fault import Wipe
 from jepsen_like.sim.partitions import ONE_WAY
 from jepsen_like.workload.base import Workload
 
-Draw = Callable[[random.Random, int], Fault]
+FaultFactory = Callable[[random.Random, int], Fault]
 """Generates a fault with random parameters, given the number of nodes."""
 
 
@@ -33,21 +33,23 @@ def _kill_any(rng: random.Random, nodes: int) -> Fault:
 
 def _partition(rng: random.Random, nodes: int) -> Fault:
     shape = rng.choice(shapes_for(nodes))
-    how: Cut = "hold" if shape in ONE_WAY else rng.choice(("hold", "reset"))
-    return Partition(shape, how, clients=rng.random() < 0.3)
+    mode: CutMode = "hold" if shape in ONE_WAY else rng.choice(("hold", "reset"))
+    return Partition(shape, mode, clients=rng.random() < 0.3)
 
 
 def _delay(rng: random.Random, nodes: int) -> Fault:
     delay_s = rng.choice((0.02, 0.1, 0.3))
-    return BadWeather("delay", Weather(delay_s=delay_s, jitter_s=delay_s), _target(rng))
+    return DegradeLinks("delay", LinkConditions(delay_s=delay_s, jitter_s=delay_s), _target(rng))
 
 
 def _loss(rng: random.Random, nodes: int) -> Fault:
-    return BadWeather("loss", Weather(loss=rng.choice((0.02, 0.1, 0.3))), "all")
+    return DegradeLinks("loss", LinkConditions(loss=rng.choice((0.02, 0.1, 0.3))), "all")
 
 
 def _bandwidth(rng: random.Random, nodes: int) -> Fault:
-    return BadWeather("bandwidth", Weather(bytes_per_s=rng.choice((2_000, 20_000))), _target(rng))
+    return DegradeLinks(
+        "bandwidth", LinkConditions(bytes_per_s=rng.choice((2_000, 20_000))), _target(rng)
+    )
 
 
 def _client_cut(rng: random.Random, nodes: int) -> Fault:
@@ -62,20 +64,20 @@ def _clock_rate(rng: random.Random, nodes: int) -> Fault:
     return ClockRate(rng.choice((0.5, 0.8, 1.25, 2.0)), _target(rng))
 
 
-def _damage(*aims: Aim) -> Draw:
+def _corruption(*regions: TargetKind) -> FaultFactory:
     """Return a function that creates a random corruption fault.
 
-    The fault corrupts each target in ``aims``, and also several records of decided slots.
+    The fault corrupts each target in ``regions``, and also several records of decided slots.
     """
 
-    def draw(rng: random.Random, nodes: int) -> Fault:
-        beside: list[Aim] = ["decided"]
-        return Damage((*aims, *beside * rng.randint(6, 8)), _target(rng))
+    def create(rng: random.Random, nodes: int) -> Fault:
+        extra: list[TargetKind] = ["decided"]
+        return CorruptDisk((*regions, *extra * rng.randint(6, 8)), _target(rng))
 
-    return draw
+    return create
 
 
-DRAWS: Mapping[str, Sequence[Draw]] = {
+FACTORIES: Mapping[str, Sequence[FaultFactory]] = {
     "kill": (lambda rng, nodes: Kill("leader"), _kill_any),
     "kill-all": (lambda rng, nodes: KillAll(),),
     "kill-gateway": (lambda rng, nodes: KillGateway(),),
@@ -103,11 +105,11 @@ DRAWS: Mapping[str, Sequence[Draw]] = {
     ),
     "wipe": (lambda rng, nodes: Wipe("leader"), lambda rng, nodes: Wipe()),
     "damage": (
-        _damage("decided"),
-        _damage("decided"),
-        _damage("snapshot", "snapshot"),
-        _damage("anywhere", "anywhere"),
-        _damage("end"),
+        _corruption("decided"),
+        _corruption("decided"),
+        _corruption("snapshot", "snapshot"),
+        _corruption("anywhere", "anywhere"),
+        _corruption("end"),
     ),
 }
 """The equally likely variants of each fault type.
@@ -115,7 +117,7 @@ DRAWS: Mapping[str, Sequence[Draw]] = {
 For example, half of all kills target the leader.
 """
 
-KINDS: tuple[str, ...] = tuple(DRAWS)
+KINDS: tuple[str, ...] = tuple(FACTORIES)
 """All fault types, as named in a run's options."""
 
 LANES: Mapping[str, Sequence[str]] = {
@@ -130,7 +132,7 @@ LANES: Mapping[str, Sequence[str]] = {
 Faults in the same lane run sequentially, and different lanes run concurrently.
 """
 
-LENGTHS_S: Mapping[str, tuple[float, float]] = {
+DURATIONS_S: Mapping[str, tuple[float, float]] = {
     "kill": (0.1, 0.6),
     "kill-all": (0.1, 0.4),
     "kill-gateway": (0.1, 0.6),
@@ -142,9 +144,9 @@ LENGTHS_S: Mapping[str, tuple[float, float]] = {
     "damage": (0.0, 0.2),
     "wipe": (0.0, 0.2),
 }
-"""(minimum, maximum) duration per fault type. Other types use ``LENGTH_S``."""
+"""(minimum, maximum) duration per fault type. Other types use ``DEFAULT_DURATION_S``."""
 
-LENGTH_S = (0.8, 2.5)
+DEFAULT_DURATION_S = (0.8, 2.5)
 PERIODS_S: Mapping[str, tuple[float, float]] = {
     "processes": (1.1, 1.9),
     "links": (3.5, 6.0),
@@ -158,37 +160,40 @@ Link faults are the least frequent. During a long partition there may be no lead
 other lanes cannot target one.
 """
 
-CALM_S = 0.1
+GAP_MIN_S = 0.1
 """Minimum gap between faults in a lane, even if the run is behind schedule."""
 
-INSIDE_KINDS = frozenset({*LANES["inside"], "failed-sync"})
+IN_PROCESS_KINDS = frozenset({*LANES["inside"], "failed-sync"})
 PROXY_KINDS = frozenset({"delay", "bandwidth"})
 DIRECT_KINDS = frozenset(LANES["years"])
 """Faults that add or remove nodes. They need the direct network, where links cannot be cut."""
 
-WITH_WIPE = ("wipe", "kill", "kill-all", "kill-gateway", "restart-storm", "pause")
+WIPE_COMPATIBLE = ("wipe", "kill", "kill-all", "kill-gateway", "restart-storm", "pause")
 """The faults that work on plain ``paxos serve`` processes whose node IDs change."""
 
 NODES_MIN = 3
 """Minimum cluster size that tolerates the permanent loss of a node."""
 
 
-def network_for(kinds: Sequence[str], asked: NetworkKind) -> NetworkKind:
+def network_for(kinds: Sequence[str], requested: NetworkKind) -> NetworkKind:
     """Return the network type to use: "direct" replaces "proxy" if the faults require it."""
-    return "direct" if asked == "proxy" and not DIRECT_KINDS.isdisjoint(kinds) else asked
+    return "direct" if requested == "proxy" and not DIRECT_KINDS.isdisjoint(kinds) else requested
 
 
-def refusal(kinds: Sequence[str], network: NetworkKind, nodes: int = NODES_MIN) -> str:
+def validate_faults(kinds: Sequence[str], network: NetworkKind, nodes: int = NODES_MIN) -> str:
     """Explain why these faults do not suit the network or cluster size, or return ""."""
     for kind in kinds:
-        if kind not in DRAWS:
+        if kind not in FACTORIES:
             return f"unknown fault {kind!r}; choose from: {', '.join(KINDS)}"
         if kind in DIRECT_KINDS and network != "direct":
             return f"{kind!r} is not supported on this network, which cannot add nodes"
         if kind in DIRECT_KINDS and nodes < NODES_MIN:
             return f"{kind!r} needs {NODES_MIN} nodes: it destroys one node's data"
-        if "wipe" in kinds and kind not in WITH_WIPE:
-            return f"{kind!r} cannot be combined with 'wipe'; these can: {', '.join(WITH_WIPE[1:])}"
+        if "wipe" in kinds and kind not in WIPE_COMPATIBLE:
+            return (
+                f"{kind!r} cannot be combined with 'wipe'; these can:"
+                f" {', '.join(WIPE_COMPATIBLE[1:])}"
+            )
         if kind in LANES["links"] and network == "direct":
             return f"{kind!r} cannot be combined with 'churn' or 'damage': nodes connect directly"
         if kind in PROXY_KINDS and network != "proxy":
@@ -196,7 +201,9 @@ def refusal(kinds: Sequence[str], network: NetworkKind, nodes: int = NODES_MIN) 
     return ""
 
 
-def misfit(workload: Workload, kinds: Sequence[str], network: NetworkKind, gateways: int) -> str:
+def validate_workload(
+    workload: Workload, kinds: Sequence[str], network: NetworkKind, gateways: int
+) -> str:
     """Explain why the workload does not suit these faults or the network, or return ""."""
     if workload.is_timed and "clock-rate" in kinds:
         return f"{workload.name!r} checks timing, which 'clock-rate' distorts; omit that fault"
@@ -218,4 +225,4 @@ def program_for(kinds: Sequence[str]) -> Program:
 
 def needs_node_program(kinds: Sequence[str]) -> bool:
     """Return whether faults of these kinds need nodes with fault points."""
-    return any(kind in INSIDE_KINDS for kind in kinds)
+    return any(kind in IN_PROCESS_KINDS for kind in kinds)

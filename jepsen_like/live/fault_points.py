@@ -55,96 +55,96 @@ class DiskFaults:
 class FaultyDisk:
     """A ``Disk`` wrapper that injects faults."""
 
-    def __init__(self, below: Disk, faults: DiskFaults) -> None:
-        self._below = below
+    def __init__(self, inner: Disk, faults: DiskFaults) -> None:
+        self._inner = inner
         self._faults = faults
 
     @property
     def sync_method(self) -> str:
         """See ``Disk``."""
-        return f"{self._below.sync_method}, with fault points"
+        return f"{self._inner.sync_method}, with fault points"
 
     def random_bytes(self, size: int) -> bytes:
         """See ``Disk``."""
-        return self._below.random_bytes(size)
+        return self._inner.random_bytes(size)
 
     def make_directory(self, path: Path) -> None:
         """See ``Disk``."""
-        self._below.make_directory(path)
+        self._inner.make_directory(path)
 
     def names(self, directory: Path) -> list[str]:
         """See ``Disk``."""
-        return self._below.names(directory)
+        return self._inner.names(directory)
 
     def read(self, path: Path, offset: int = 0, length: int | None = None) -> bytes:
         """See ``Disk``."""
-        return self._below.read(path, offset, length)
+        return self._inner.read(path, offset, length)
 
     def size(self, path: Path) -> int:
         """See ``Disk``."""
-        return self._below.size(path)
+        return self._inner.size(path)
 
     def uncache(self, path: Path) -> None:
         """See ``Disk``."""
-        self._below.uncache(path)
+        self._inner.uncache(path)
 
     def create(self, path: Path) -> File:
         """See ``Disk``."""
-        return _FaultyFile(self._below.create(path), self._faults)
+        return _FaultyFile(self._inner.create(path), self._faults)
 
     def rename(self, old: Path, new: Path) -> None:
         """See ``Disk``."""
-        self._below.rename(old, new)
+        self._inner.rename(old, new)
 
     def remove(self, path: Path) -> None:
         """See ``Disk``."""
-        self._below.remove(path)
+        self._inner.remove(path)
 
     def truncate(self, path: Path, size: int) -> None:
         """See ``Disk``."""
-        self._below.truncate(path, size)
+        self._inner.truncate(path, size)
 
     def sync_directory(self, directory: Path) -> None:
         """See ``Disk``."""
         self._faults.before_sync()
-        self._below.sync_directory(directory)
+        self._inner.sync_directory(directory)
 
     def free_bytes(self, directory: Path) -> int:
         """See ``Disk``."""
-        return 0 if self._faults.full else self._below.free_bytes(directory)
+        return 0 if self._faults.full else self._inner.free_bytes(directory)
 
     def lock(self, directory: Path) -> Lock:
         """See ``Disk``."""
-        return self._below.lock(directory)
+        return self._inner.lock(directory)
 
     def holder(self, directory: Path) -> int | None:
         """See ``Disk``."""
-        return self._below.holder(directory)
+        return self._inner.holder(directory)
 
 
 class _FaultyFile:
     """A file of a ``FaultyDisk``. Log files always start empty, so the initial size is 0."""
 
-    def __init__(self, below: File, faults: DiskFaults) -> None:
-        self._below = below
+    def __init__(self, inner: File, faults: DiskFaults) -> None:
+        self._inner = inner
         self._faults = faults
         self._size = 0
 
     def write(self, buffers: Sequence[bytes], offset: int) -> int:
         self._before_write(buffers, offset)
-        return self._below.write(buffers, offset)
+        return self._inner.write(buffers, offset)
 
     def write_durably(self, buffers: Sequence[bytes], offset: int) -> int:
         self._before_write(buffers, offset)
         self._faults.before_sync()
-        return self._below.write_durably(buffers, offset)
+        return self._inner.write_durably(buffers, offset)
 
     def sync(self) -> None:
         self._faults.before_sync()
-        self._below.sync()
+        self._inner.sync()
 
     def close(self) -> None:
-        self._below.close()
+        self._inner.close()
 
     def _before_write(self, buffers: Sequence[bytes], offset: int) -> None:
         end = offset + sum(map(len, buffers))
@@ -210,19 +210,19 @@ class FaultPoints:
         self.disk = DiskFaults()
         self.clock = FaultyClock()
 
-    def change(self, wish: Mapping[str, Any]) -> dict[str, Any]:
+    def apply(self, request: Mapping[str, Any]) -> dict[str, Any]:
         """Apply a request, and return the fault counters and clock readings."""
         before = self.clock.wall_us()
-        if "disk_full" in wish:
-            self.disk.full = bool(wish["disk_full"])
-        if "sync_delay_s" in wish:
-            self.disk.sync_delay_s = float(wish["sync_delay_s"])
-        if "sync_fails" in wish:
-            self.disk.sync_fails = bool(wish["sync_fails"])
-        if "clock_rate" in wish:
-            self.clock.set_rate(float(wish["clock_rate"]))
-        if "wall_jump_s" in wish:
-            self.clock.jump(float(wish["wall_jump_s"]))
+        if "disk_full" in request:
+            self.disk.full = bool(request["disk_full"])
+        if "sync_delay_s" in request:
+            self.disk.sync_delay_s = float(request["sync_delay_s"])
+        if "sync_fails" in request:
+            self.disk.sync_fails = bool(request["sync_fails"])
+        if "clock_rate" in request:
+            self.clock.set_rate(float(request["clock_rate"]))
+        if "wall_jump_s" in request:
+            self.clock.jump(float(request["wall_jump_s"]))
         return {
             "counts": dict(self.disk.counts),
             "monotonic_s": self.clock.current_time(),

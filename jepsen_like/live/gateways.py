@@ -40,7 +40,7 @@ class LiveGateways:
         return self._exits + [
             self._describe_exit(gateway, status)
             for gateway in self.processes.running
-            if (status := self.processes.ended(gateway)) is not None
+            if (status := self.processes.exit_status(gateway)) is not None
         ]
 
     def _describe_exit(self, gateway: int, status: int) -> str:
@@ -50,7 +50,7 @@ class LiveGateways:
 
 @asynccontextmanager
 async def open_gateways(
-    count: int, config: Path, logs: Path, started: Callable[[int], None]
+    count: int, config: Path, logs: Path, on_start: Callable[[int], None]
 ) -> AsyncIterator[LiveGateways]:
     """Run gateways for the duration of the context.
 
@@ -58,7 +58,7 @@ async def open_gateways(
         count: The number of gateways.
         config: The cluster file.
         logs: The directory for the gateways' logs.
-        started: Called with the PID of each new process.
+        on_start: Called with the PID of each new process.
 
     Raises:
         ReplicaProcessFailed: A gateway did not start.
@@ -70,6 +70,6 @@ async def open_gateways(
         return [*PROGRAM, "--config", str(config), "--listen", f"{HOST}:{ports[gateway]}"]
 
     await trio.Path(logs).mkdir()
-    async with replica_processes(command_for, logs, started=started) as processes:
+    async with replica_processes(command_for, logs, on_start=on_start) as processes:
         await processes.start_all(range(count))
         yield LiveGateways(processes, ports)

@@ -46,7 +46,7 @@ class Done(NamedTuple):
 DONE = Done()
 
 
-class Ended(NamedTuple):
+class Completion(NamedTuple):
     """A completed operation and its history entry."""
 
     number: int
@@ -61,16 +61,16 @@ class Context(NamedTuple):
         number: The number for the next operation.
         free: The idle processes, in ascending order.
         busy: Number of processes with an operation in flight.
-        known: What the workload has learned about each key. See ``Workload.learn``.
-        ended: The last completed operation, by key and process.
+        key_states: What the workload has learned about each key. See ``Workload.learn``.
+        completed: The last completed operation, by key and process.
     """
 
     now_s: float
     number: int
     free: tuple[int, ...]
     busy: int
-    known: Mapping[str | None, Any]
-    ended: Mapping[str | None, Mapping[int, Ended]]
+    key_states: Mapping[str | None, Any]
+    completed: Mapping[str | None, Mapping[int, Completion]]
 
 
 class Generator(Protocol):
@@ -87,7 +87,7 @@ Step = tuple[Op | Pending | Done, Generator]
 
 
 @dataclass(frozen=True, slots=True)
-class Draws:
+class RandomOps:
     """An endless stream of workload operations on one key."""
 
     workload: Workload
@@ -102,37 +102,37 @@ class Draws:
 
 
 def _view(key: str | None, context: Context) -> View:
-    ended = context.ended.get(key, {})
-    last = {process: each.entry for process, each in ended.items()}
-    return View(key, context.number, context.free, context.known.get(key), last)
+    completed = context.completed.get(key, {})
+    last = {process: each.entry for process, each in completed.items()}
+    return View(key, context.number, context.free, context.key_states.get(key), last)
 
 
 @dataclass(frozen=True, slots=True)
-class Finally:
+class FinalOp:
     """A workload's final operation on one key, repeated until it is conclusive.
 
-    Attempts run one at a time. ``asked`` is the number and process of the last attempt.
+    Attempts run one at a time. ``last_attempt`` is the number and process of the last attempt.
     """
 
     workload: Workload
     key: str | None
-    asked: tuple[int, int] | None = None
+    last_attempt: tuple[int, int] | None = None
 
     def next(self, rng: Random, context: Context) -> Step:
         """Start an attempt, unless the last one is in flight or was conclusive."""
-        if self.asked is not None:
-            number, process = self.asked
-            ended = context.ended.get(self.key, {}).get(process)
-            if ended is None or ended.number != number:
+        if self.last_attempt is not None:
+            number, process = self.last_attempt
+            completed = context.completed.get(self.key, {}).get(process)
+            if completed is None or completed.number != number:
                 return Pending(), self
-            if self.workload.settled(ended.entry):
+            if self.workload.settled(completed.entry):
                 return DONE, self
         if not context.free:
             return Pending(), self
-        op = self._draw(rng, context)
-        return op, replace(self, asked=(op.number, op.process))
+        op = self._next_op(rng, context)
+        return op, replace(self, last_attempt=(op.number, op.process))
 
-    def _draw(self, rng: Random, context: Context) -> Op:
+    def _next_op(self, rng: Random, context: Context) -> Op:
         if self.workload.closing is not None:
             process, f, value = self.workload.closing(rng, _view(self.key, context))
         else:
@@ -146,25 +146,25 @@ class Finally:
 
 @dataclass(frozen=True, slots=True)
 class Limit:
-    """At most ``count`` operations from the generator ``of``."""
+    """At most ``count`` operations from the generator ``source``."""
 
     count: int
-    of: Generator
+    source: Generator
 
     def next(self, rng: Random, context: Context) -> Step:
         """Delegate, and count each operation."""
         if self.count <= 0:
             return DONE, self
-        step, after = self.of.next(rng, context)
-        return step, Limit(self.count - isinstance(step, Op), after)
+        step, successor = self.source.next(rng, context)
+        return step, Limit(self.count - isinstance(step, Op), successor)
 
 
 @dataclass(frozen=True, slots=True)
 class TimeLimit:
-    """Generates operations from the generator ``of`` until ``seconds`` after the first call."""
+    """Generates operations from the generator ``source`` until ``seconds`` after the first call."""
 
     seconds: float
-    of: Generator
+    source: Generator
     until_s: float | None = None
 
     def next(self, rng: Random, context: Context) -> Step:
@@ -172,33 +172,33 @@ class TimeLimit:
         until = context.now_s + self.seconds if self.until_s is None else self.until_s
         if context.now_s >= until:
             return DONE, replace(self, until_s=until)
-        step, after = self.of.next(rng, context)
+        step, successor = self.source.next(rng, context)
         if isinstance(step, Pending):
             step = Pending(min(step.until_s, until))
-        return step, TimeLimit(self.seconds, after, until)
+        return step, TimeLimit(self.seconds, successor, until)
 
 
 @dataclass(frozen=True, slots=True)
 class Stagger:
-    """A rate limit on the generator ``of``.
+    """A rate limit on the generator ``source``.
 
     Operations start at random intervals that average ``interval_s``. After a stall, the generator
     catches up by at most ``CATCH_UP_S``, so no long burst follows.
     """
 
     interval_s: float
-    of: Generator
+    source: Generator
     at_s: float = 0.0
 
     def next(self, rng: Random, context: Context) -> Step:
         """Delegate if the next operation is due."""
         if context.now_s < self.at_s:
             return Pending(self.at_s), self
-        step, after = self.of.next(rng, context)
+        step, successor = self.source.next(rng, context)
         at = self.at_s
         if isinstance(step, Op):
             at = max(at, context.now_s - CATCH_UP_S) + rng.expovariate(1 / self.interval_s)
-        return step, Stagger(self.interval_s, after, at)
+        return step, Stagger(self.interval_s, successor, at)
 
 
 # --- combinators ---------------------------------------------------------------------------------
@@ -208,47 +208,47 @@ class Stagger:
 class Mix:
     """A uniform random mix of generators, which is done when all of them are."""
 
-    of: Sequence[Generator]
+    sources: Sequence[Generator]
 
     def next(self, rng: Random, context: Context) -> Step:
         """Poll the generators in random order until one returns an operation."""
-        parts: list[Generator | None] = list(self.of)
+        parts: list[Generator | None] = list(self.sources)
         until = math.inf
         for position in rng.sample(range(len(parts)), len(parts)):
             part = parts[position]
             assert part is not None
-            step, after = part.next(rng, context)
-            parts[position] = None if isinstance(step, Done) else after
+            step, successor = part.next(rng, context)
+            parts[position] = None if isinstance(step, Done) else successor
             if isinstance(step, Op):
-                return step, Mix(_present(parts))
+                return step, Mix(_without_none(parts))
             if isinstance(step, Pending):
                 until = min(until, step.until_s)
-        left = _present(parts)
-        return (Pending(until) if left else DONE), Mix(left)
+        remaining = _without_none(parts)
+        return (Pending(until) if remaining else DONE), Mix(remaining)
 
 
 @dataclass(frozen=True, slots=True)
 class Phases:
     """Generators in sequence. Each starts when the previous one has no operation in flight."""
 
-    of: Sequence[Generator]
+    sources: Sequence[Generator]
 
     def next(self, rng: Random, context: Context) -> Step:
         """Poll the first generator that is not done."""
-        left = tuple(self.of)
-        while left:
-            step, after = left[0].next(rng, context)
+        remaining = tuple(self.sources)
+        while remaining:
+            step, successor = remaining[0].next(rng, context)
             if not isinstance(step, Done):
-                return step, Phases((after, *left[1:]))
-            left = left[1:]
-            if left and context.busy:
+                return step, Phases((successor, *remaining[1:]))
+            remaining = remaining[1:]
+            if remaining and context.busy:
                 # Keep an empty generator in front until the last operation has ended.
-                return Pending(), Phases((Mix(()), *left))
+                return Pending(), Phases((Mix(()), *remaining))
         return DONE, self
 
 
 @dataclass(frozen=True, slots=True)
-class Rotation:
+class KeyRotation:
     """An endless sequence of keys, each replaced by a new one when its generator is done.
 
     This limits the number of operations per key, however long the history is.
@@ -256,32 +256,32 @@ class Rotation:
     Attributes:
         width: Number of keys in use at a time.
         make: Creates the generator for a key.
-        begun: Number of keys so far. They are named k0, k1, ...
+        key_count: Number of keys so far. They are named k0, k1, ...
         active: The generators of the current keys.
     """
 
     width: int
     make: Callable[[str], Generator]
-    begun: int = 0
+    key_count: int = 0
     active: tuple[Generator, ...] = ()
 
     def next(self, rng: Random, context: Context) -> Step:
         """Poll the current keys' generators in random order."""
-        begun, active = self.begun, list(self.active)
+        key_count, active = self.key_count, list(self.active)
         while len(active) < self.width:
-            active.append(self.make(f"k{begun}"))
-            begun += 1
+            active.append(self.make(f"k{key_count}"))
+            key_count += 1
         until = math.inf
         for position in rng.sample(range(self.width), self.width):
             step, active[position] = active[position].next(rng, context)
             while isinstance(step, Done):
-                step, active[position] = self.make(f"k{begun}").next(rng, context)
-                begun += 1
+                step, active[position] = self.make(f"k{key_count}").next(rng, context)
+                key_count += 1
             if isinstance(step, Op):
-                return step, replace(self, begun=begun, active=tuple(active))
+                return step, replace(self, key_count=key_count, active=tuple(active))
             until = min(until, step.until_s)
-        return Pending(until), replace(self, begun=begun, active=tuple(active))
+        return Pending(until), replace(self, key_count=key_count, active=tuple(active))
 
 
-def _present(parts: Sequence[Generator | None]) -> tuple[Generator, ...]:
+def _without_none(parts: Sequence[Generator | None]) -> tuple[Generator, ...]:
     return tuple(part for part in parts if part is not None)

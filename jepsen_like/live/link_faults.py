@@ -12,9 +12,16 @@ from typing import ClassVar, Literal
 
 import trio
 
-from jepsen_like.live.fault import Spell, Stage, named
-from jepsen_like.live.network import FAIR, Cut, Link, Party, Weather, node_party
-from jepsen_like.live.partitions import between, draw
+from jepsen_like.live.fault import ActiveFault, FaultContext, format_nodes
+from jepsen_like.live.network import (
+    NORMAL_CONDITIONS,
+    CutMode,
+    Endpoint,
+    Link,
+    LinkConditions,
+    node_endpoint,
+)
+from jepsen_like.live.partitions import links_between, random_partition
 from paxos.core.ids import NodeId
 
 
@@ -23,144 +30,155 @@ class Partition:
     """Partitions the nodes in a given shape, and optionally cuts some client links too."""
 
     shape: str = "halves"
-    how: Cut = "hold"
+    mode: CutMode = "hold"
     clients: bool = False
     kind: ClassVar[str] = "partition"
 
-    async def begin(self, stage: Stage) -> Spell | None:
+    async def begin(self, context: FaultContext) -> ActiveFault | None:
         """Inject the fault."""
-        cluster = stage.cluster
-        nodes = [node_party(node) for node in cluster.nodes]
-        leading = await cluster.leader()
-        leader = None if leading is None else node_party(leading)
-        links = draw(self.shape, nodes, leader, stage.rng)
+        cluster = context.cluster
+        nodes = [node_endpoint(node) for node in cluster.nodes]
+        leader_id = await cluster.leader()
+        leader = None if leader_id is None else node_endpoint(leader_id)
+        links = random_partition(self.shape, nodes, leader, context.rng)
         if not links:
             return None
-        target = f"{self.shape}, {self.how}: {_told(links)}"
+        target = f"{self.shape}, {self.mode}: {_format_links(links)}"
         return await _cut(
-            stage, self.kind, links + self._of_clients(stage), self.how, target, leader
+            context, self.kind, links + self._client_links(context), self.mode, target, leader
         )
 
-    def _of_clients(self, stage: Stage) -> list[Link]:
+    def _client_links(self, context: FaultContext) -> list[Link]:
         """Return client links to cut, so that each site reaches only some of the nodes."""
         if not self.clients:
             return []
-        nodes = [node_party(node) for node in stage.cluster.nodes]
-        lost = {site: stage.rng.sample(nodes, len(nodes) // 2) for site in stage.cluster.sites}
-        return [link for site, nodes in lost.items() for link in between([site], nodes)]
+        nodes = [node_endpoint(node) for node in context.cluster.nodes]
+        unreachable = {
+            site: context.rng.sample(nodes, len(nodes) // 2) for site in context.cluster.sites
+        }
+        return [
+            link for site, nodes in unreachable.items() for link in links_between([site], nodes)
+        ]
 
 
 @dataclass(frozen=True, slots=True)
 class ClientCut:
     """Cuts the links between one client site and some of the nodes."""
 
-    how: Cut = "hold"
+    mode: CutMode = "hold"
     kind: ClassVar[str] = "client-cut"
 
-    async def begin(self, stage: Stage) -> Spell | None:
+    async def begin(self, context: FaultContext) -> ActiveFault | None:
         """Inject the fault."""
-        cluster = stage.cluster
-        leading = await cluster.leader()
-        nodes = [node_party(node) for node in cluster.nodes]
-        site = stage.rng.choice(cluster.sites)
-        lost = stage.rng.sample(nodes, stage.rng.randint(1, len(nodes)))
-        if leading is not None and node_party(leading) not in lost:
+        cluster = context.cluster
+        leader_id = await cluster.leader()
+        nodes = [node_endpoint(node) for node in cluster.nodes]
+        site = context.rng.choice(cluster.sites)
+        unreachable = context.rng.sample(nodes, context.rng.randint(1, len(nodes)))
+        if leader_id is not None and node_endpoint(leader_id) not in unreachable:
             # Most clients use only the leader, so cutting other links rarely has an effect.
-            lost[0] = node_party(leading)
-        links = between([site], lost)
-        leader = None if leading is None else node_party(leading)
-        target = f"{self.how}: {site} from {', '.join(lost)}"
-        return await _cut(stage, self.kind, links, self.how, target, leader)
+            unreachable[0] = node_endpoint(leader_id)
+        links = links_between([site], unreachable)
+        leader = None if leader_id is None else node_endpoint(leader_id)
+        target = f"{self.mode}: {site} from {', '.join(unreachable)}"
+        return await _cut(context, self.kind, links, self.mode, target, leader)
 
 
 @dataclass(frozen=True, slots=True)
 class EdgeReboot:
     """Isolates a site, then kills its edge, which must restart while offline."""
 
-    how: Cut = "hold"
+    mode: CutMode = "hold"
     kind: ClassVar[str] = "edge-reboot"
 
-    async def begin(self, stage: Stage) -> Spell | None:
+    async def begin(self, context: FaultContext) -> ActiveFault | None:
         """Inject the fault."""
-        cluster = stage.cluster
-        edge = stage.rng.randrange(len(cluster.sites))
-        if cluster.edges is None or cluster.edges.processes.ended(edge) is not None:
+        cluster = context.cluster
+        edge = context.rng.randrange(len(cluster.sites))
+        if cluster.edges is None or cluster.edges.processes.exit_status(edge) is not None:
             return None
         processes, site = cluster.edges.processes, cluster.sites[edge]
-        links = between([site], [node_party(node) for node in cluster.nodes])
-        spell = await _cut(stage, self.kind, links, self.how, f"{self.how}: {site}", None)
-        await trio.sleep(stage.rng.uniform(0.2, 1.0))  # let pending writes accumulate
+        links = links_between([site], [node_endpoint(node) for node in cluster.nodes])
+        active = await _cut(context, self.kind, links, self.mode, f"{self.mode}: {site}", None)
+        await trio.sleep(context.rng.uniform(0.2, 1.0))  # let pending writes accumulate
         await processes.kill(edge)
         await processes.start(edge)
-        return spell
+        return active
 
 
 async def _cut(
-    stage: Stage, kind: str, links: Sequence[Link], how: Cut, target: str, leader: Party | None
-) -> Spell:
-    network = stage.cluster.network
-    spell = Spell(kind, target, (), any(leader in link for link in links))
-    await stage.strike_under_load(spell)
-    before = network.seen(links)
-    network.cut(links, how)
+    context: FaultContext,
+    kind: str,
+    links: Sequence[Link],
+    mode: CutMode,
+    target: str,
+    leader: Endpoint | None,
+) -> ActiveFault:
+    network = context.cluster.network
+    active = ActiveFault(kind, target, (), any(leader in link for link in links))
+    await context.inject_under_load(active)
+    before = network.counters(links)
+    network.cut(links, mode)
 
     async def end() -> None:
-        now = network.seen(links)
-        spell.effects = int(now.withheld > before.withheld or now.broken > before.broken)
-        network.repair(links, how)
+        now = network.counters(links)
+        active.effects = int(now.blocked > before.blocked or now.broken > before.broken)
+        network.repair(links, mode)
         await trio.lowlevel.checkpoint()
 
-    spell.end = end
-    return spell
+    active.end = end
+    return active
 
 
-def _told(links: Sequence[Link]) -> str:
+def _format_links(links: Sequence[Link]) -> str:
     """Format links compactly. A pair that is cut in both directions is shown as ``a|b``."""
     cut = dict.fromkeys(links)
     texts = []
     for link in cut:
-        back = Link(link.to, link.sender)
-        if back not in cut:
+        reverse = Link(link.to, link.sender)
+        if reverse not in cut:
             texts.append(str(link))
-        elif link < back:
+        elif link < reverse:
             texts.append(f"{link.sender}|{link.to}")
     return " ".join(texts)
 
 
 @dataclass(frozen=True, slots=True)
-class BadWeather:
+class DegradeLinks:
     """Adds delay, loss or a bandwidth limit to one node's peer links, or to all of them."""
 
     kind: str
-    weather: Weather
+    conditions: LinkConditions
     target: Literal["leader", "any", "all"] = "all"
 
-    async def begin(self, stage: Stage) -> Spell | None:
+    async def begin(self, context: FaultContext) -> ActiveFault | None:
         """Inject the fault."""
-        network, cluster = stage.cluster.network, stage.cluster
-        nodes = [node_party(node) for node in cluster.nodes]
+        network, cluster = context.cluster.network, context.cluster
+        nodes = [node_endpoint(node) for node in cluster.nodes]
         chosen: list[NodeId] = list(cluster.nodes)
         leader = None
         if self.target != "all":
-            chosen, leader = await stage.choose(self.target)
+            chosen, leader = await context.choose(self.target)
         links = [
             Link(a, b)
             for a in nodes
             for b in nodes
-            if a != b and {a, b} & {node_party(node) for node in chosen}
+            if a != b and {a, b} & {node_endpoint(node) for node in chosen}
         ]
         if not links:
             return None
         on_leader = self.target == "all" or leader in chosen
-        spell = Spell(self.kind, f"links of {named(chosen)}", tuple(chosen), on_leader)
-        before = network.seen(links)
-        await stage.strike_under_load(spell)
-        network.set_weather(links, self.weather)
+        active = ActiveFault(
+            self.kind, f"links of {format_nodes(chosen)}", tuple(chosen), on_leader
+        )
+        before = network.counters(links)
+        await context.inject_under_load(active)
+        network.set_conditions(links, self.conditions)
 
         async def end() -> None:
-            spell.effects = int(network.seen(links).disturbed > before.disturbed)
-            network.set_weather(links, FAIR)
+            active.effects = int(network.counters(links).degraded > before.degraded)
+            network.set_conditions(links, NORMAL_CONDITIONS)
             await trio.lowlevel.checkpoint()
 
-        spell.end = end
-        return spell
+        active.end = end
+        return active

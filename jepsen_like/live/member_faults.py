@@ -16,21 +16,21 @@ from typing import ClassVar, Literal
 import trio
 
 from jepsen_like.live.cluster import ClusterFailed, LiveCluster
-from jepsen_like.live.fault import Spell, Stage, Target, named
+from jepsen_like.live.fault import ActiveFault, FaultContext, Target, format_nodes
 from paxos.client.admin.requests import AdminRefused
 from paxos.core.config import Configuration, Member
 from paxos.core.ids import NodeId
 from paxos.errors import NoReplicaReachable, OutcomeUnknown
-from paxos.exception_groups import plain_errors
+from paxos.exception_groups import unwrap_groups
 from paxos.operations import live as operated
-from paxos.operations.changes import Changes, Joining, NotInTime
+from paxos.operations.changes import CatchUpTimeout, Changes, JoinRequest
 from paxos.operations.join_directory import NewNode
 from paxos.operations.membership_plans import PlanRefused
 from paxos.testing.processes import ReplicaProcessFailed, free_base_port
 
 Step = Literal["add", "remove", "replace", "replace-wiped"]
 
-SPREAD = 2
+EXTRA_NODES_MAX = 2
 """The maximum number of nodes by which the cluster may exceed its size at bootstrap.
 
 The cluster never shrinks below its size at bootstrap.
@@ -39,14 +39,14 @@ The cluster never shrinks below its size at bootstrap.
 REQUEST_TIMEOUT_S = 10.0
 """Timeout of one change request, which limits the wait for a leader that has crashed."""
 
-PATIENCE_S = 20.0
+JOIN_TIMEOUT_S = 20.0
 """Time for a new node to start and catch up before the whole change is retried."""
 
-AGAIN_S = 0.1
+RETRY_DELAY_S = 0.1
 FINISH_TIMEOUT_S = 60.0
 """Time limit for completing a started change after all other faults have ended."""
 
-NOT_NOW = (AdminRefused, NoReplicaReachable, NotInTime, OutcomeUnknown, PlanRefused)
+RETRYABLE_ERRORS = (AdminRefused, NoReplicaReachable, CatchUpTimeout, OutcomeUnknown, PlanRefused)
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,35 +57,35 @@ class Churn:
     target: Target = "any"
     kind: ClassVar[str] = "churn"
 
-    async def begin(self, stage: Stage) -> Spell | None:
+    async def begin(self, context: FaultContext) -> ActiveFault | None:
         """Start the change."""
-        cluster = stage.cluster
-        step = fitting(self.step, len(cluster.nodes), len(cluster.file.nodes))
+        cluster = context.cluster
+        step = allowed_step(self.step, len(cluster.nodes), len(cluster.file.nodes))
         if step == "add":
-            spell: Spell | None = Spell(self.kind, "", ())
+            active: ActiveFault | None = ActiveFault(self.kind, "", ())
         else:
-            spell = await stage.hold(self.kind, self.target)
-        if spell is None:
+            active = await context.reserve(self.kind, self.target)
+        if active is None:
             return None
-        old = next(iter(spell.parties), None)
+        old = next(iter(active.nodes), None)
         url = new_url(cluster)
-        await stage.strike_under_load(spell)
+        await context.inject_under_load(active)
         if step == "replace-wiped" and old is not None:
             # Half of the replacements reuse the lost machine's address.
-            url = stage.rng.choice((url, cluster.urls[old]))
+            url = context.rng.choice((url, cluster.urls[old]))
             await cluster.wipe(old)
-        change = _Change(stage, spell, step, old, Joining(url, new_directory(cluster, url)))
-        spell.target = f"{step} {named(spell.parties)}".rstrip()
-        spell.needs_health = True
-        spell.during, spell.end = change.carry_out, change.finish
-        return spell
+        change = _Change(context, active, step, old, JoinRequest(url, new_directory(cluster, url)))
+        active.target = f"{step} {format_nodes(active.nodes)}".rstrip()
+        active.ends_last = True
+        active.follow_up, active.end = change.execute, change.finish
+        return active
 
 
-def fitting(step: Step, nodes: int, founded: int) -> Step:
+def allowed_step(step: Step, nodes: int, initial_size: int) -> Step:
     """Return ``step``, or its opposite if the cluster size would leave the allowed range."""
-    if step == "add" and nodes >= founded + SPREAD:
+    if step == "add" and nodes >= initial_size + EXTRA_NODES_MAX:
         return "remove"
-    if step == "remove" and nodes <= founded:
+    if step == "remove" and nodes <= initial_size:
         return "add"
     return step
 
@@ -103,49 +103,49 @@ def new_directory(cluster: LiveCluster, url: str) -> Path:
     return cluster.file.path.parent / f"joined-{url.rpartition(':')[2]}"
 
 
-def operator(cluster: LiveCluster) -> operated.LiveCluster:
+def admin_handle(cluster: LiveCluster) -> operated.LiveCluster:
     """Return an administrative handle for the cluster, with the URLs of all nodes."""
     urls: Sequence[str] = tuple(cluster.urls.values())
     return operated.LiveCluster(urls, cluster.file.cluster, REQUEST_TIMEOUT_S)
 
 
-async def start_new(stage: Stage, new: NewNode) -> None:
+async def start_new_node(context: FaultContext, new: NewNode) -> None:
     """Start a newly joined node, unless it was already started."""
-    cluster, node = stage.cluster, new.entry.id
+    cluster, node = context.cluster, new.entry.id
     if node in cluster.nodes:
         return
-    cluster.adopt(new)
-    stage.held[node] += 1  # a kill during startup would look like a startup failure
+    cluster.add_node(new)
+    context.reserved[node] += 1  # a kill during startup would look like a startup failure
     try:
         with trio.CancelScope(shield=True):
             await cluster.processes.start(node)
     except ReplicaProcessFailed:
-        if not stage.is_killed(node):
+        if not context.is_killed(node):
             raise
     finally:
-        stage.held[node] -= 1
+        context.reserved[node] -= 1
 
 
 @dataclass(slots=True)
 class _Change:
     """A membership change and its retry state."""
 
-    stage: Stage
-    spell: Spell
+    context: FaultContext
+    active: ActiveFault
     step: Step
     old: NodeId | None
-    joining: Joining
-    trouble: str = field(default="no response", init=False)
+    joining: JoinRequest
+    last_error: str = field(default="no response", init=False)
 
-    async def carry_out(self) -> None:
+    async def execute(self) -> None:
         """Retry the change until it completes."""
-        while not self.spell.effects:
+        while not self.active.effects:
             try:
-                with plain_errors():
-                    await self._try()
-            except NOT_NOW as error:
-                self.trouble = str(error)
-                await trio.sleep(AGAIN_S)
+                with unwrap_groups():
+                    await self._attempt()
+            except RETRYABLE_ERRORS as error:
+                self.last_error = str(error)
+                await trio.sleep(RETRY_DELAY_S)
 
     async def finish(self) -> None:
         """Complete the change within ``FINISH_TIMEOUT_S``.
@@ -154,16 +154,16 @@ class _Change:
             ClusterFailed: The timeout expired.
         """
         with trio.move_on_after(FINISH_TIMEOUT_S):
-            await self.carry_out()
-        if not self.spell.effects:
-            raise ClusterFailed(f"{self.spell.target} did not complete: {self.trouble}")
+            await self.execute()
+        if not self.active.effects:
+            raise ClusterFailed(f"{self.active.target} did not complete: {self.last_error}")
 
-    async def _try(self) -> None:
-        cluster = self.stage.cluster
-        running = operator(cluster)
-        latest = (await running.survey()).governing.configuration
+    async def _attempt(self) -> None:
+        cluster = self.context.cluster
+        admin = admin_handle(cluster)
+        latest = (await admin.survey()).governing.configuration
         async with trio.open_nursery() as nursery:
-            changes = Changes(running, _Starter(self.stage, nursery), PATIENCE_S)
+            changes = Changes(admin, _Starter(self.context, nursery), JOIN_TIMEOUT_S)
             if self.old is None:
                 await changes.add(cluster.file, [self.joining])
             elif latest.member(self.old) is None:
@@ -173,29 +173,29 @@ class _Change:
             else:
                 await changes.replace(cluster.file, {self.old: self.joining})
             with trio.CancelScope(shield=True):
-                await self._note_done()
+                await self._record_success()
 
-    async def _note_done(self) -> None:
-        cluster, spell = self.stage.cluster, self.spell
+    async def _record_success(self) -> None:
+        cluster, active = self.context.cluster, self.active
         if self.old in cluster.nodes:
             assert self.old is not None
             await cluster.wipe(self.old)
-        spell.effects = 1
-        spell.counts[self.step] += 1
-        if spell.on_leader:
-            spell.counts["of the leader"] += 1
+        active.effects = 1
+        active.counts[self.step] += 1
+        if active.on_leader:
+            active.counts["of the leader"] += 1
 
 
 @dataclass(slots=True)
 class _Starter:
     """A ``Watcher`` that starts joining nodes, as an operator would when prompted."""
 
-    stage: Stage
+    context: FaultContext
     nursery: trio.Nursery
 
     def joined(self, node: NewNode) -> None:
         """See ``Watcher``."""
-        self.nursery.start_soon(partial(start_new, self.stage, node))
+        self.nursery.start_soon(partial(start_new_node, self.context, node))
 
     def waiting(self, member: Member, reason: str) -> None:
         """See ``Watcher``."""

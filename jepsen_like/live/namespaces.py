@@ -18,14 +18,14 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from jepsen_like.live.network import (
-    FAIR,
-    Cut,
+    NORMAL_CONDITIONS,
+    CutMode,
+    Endpoint,
     Link,
-    NotHere,
-    Party,
-    Seen,
-    Weather,
-    node_party,
+    LinkConditions,
+    LinkCounters,
+    NetworkUnsupported,
+    node_endpoint,
 )
 from paxos.core.ids import NodeId
 
@@ -33,11 +33,11 @@ PORT = 7001
 """The port of every node. Each node has a separate IP address."""
 
 TOOLS = ("ip", "iptables")
-_NOTE = re.compile(r"/\* (\S+->\S+) (cut|loss) \*/")
+_RULE_COMMENT = re.compile(r"/\* (\S+->\S+) (cut|loss) \*/")
 _NAMES = re.compile(r"\bjl(\d+)(?:n\d+|b)\b")
 
 
-def missing() -> str:
+def unsupported_reason() -> str:
     """Explain why this machine cannot use network namespaces, or return "" if it can."""
     if not sys.platform.startswith("linux"):
         return "network namespaces require Linux"
@@ -49,27 +49,27 @@ def missing() -> str:
     return ""
 
 
-def sweep() -> list[str]:
+def remove_stale() -> list[str]:
     """Remove the namespaces and links left by dead runs, and return their names."""
     names = _run("ip", "netns", "list") + _run("ip", "-brief", "link", "show")
-    left: dict[str, int] = {match[0]: int(match[1]) for match in _NAMES.finditer(names)}
-    gone = [name for name, run in left.items() if not Path(f"/proc/{run}").exists()]
-    for name in gone:
-        for command in _removal(name):
+    owners: dict[str, int] = {match[0]: int(match[1]) for match in _NAMES.finditer(names)}
+    stale = [name for name, run in owners.items() if not Path(f"/proc/{run}").exists()]
+    for name in stale:
+        for command in _cleanup_commands(name):
             # Deleting a namespace also deletes its link, so this command may fail.
             subprocess.run(command, check=False, capture_output=True)
-    return gone
+    return stale
 
 
-def _removal(name: str) -> list[list[str]]:
+def _cleanup_commands(name: str) -> list[list[str]]:
     return [["ip", "netns", "delete", name], ["ip", "link", "delete", name]]
 
 
 def _run(*command: str) -> str:
-    done = subprocess.run(command, check=False, capture_output=True, text=True)
-    if done.returncode:
-        raise NotHere(f"{' '.join(command)}: {done.stderr.strip()}")
-    return done.stdout
+    result = subprocess.run(command, check=False, capture_output=True, text=True)
+    if result.returncode:
+        raise NetworkUnsupported(f"{' '.join(command)}: {result.stderr.strip()}")
+    return result.stdout
 
 
 class Namespaces:
@@ -81,11 +81,11 @@ class Namespaces:
     """
 
     def __init__(self, nodes: Sequence[NodeId], run: int) -> None:
-        self._nodes = {node_party(node): node for node in nodes}
+        self._nodes = {node_endpoint(node): node for node in nodes}
         self._run = run
         self._subnet = f"10.{200 + run % 50}.{run // 50 % 256}"
-        self._cuts: Counter[tuple[Link, Cut]] = Counter()
-        self._weather: dict[Link, Weather] = {}
+        self._cuts: Counter[tuple[Link, CutMode]] = Counter()
+        self._conditions: dict[Link, LinkConditions] = {}
         self._packets: Counter[tuple[str, str]] = Counter()  # by link and fault type
 
     # --- lifecycle --------------------------------------------------------------------------------
@@ -95,15 +95,15 @@ class Namespaces:
         """The names of all namespaces and of the bridge."""
         return [*(self._name(node) for node in self._nodes.values()), f"jl{self._run}b"]
 
-    def removal(self) -> list[list[str]]:
+    def cleanup_commands(self) -> list[list[str]]:
         """Return the commands that remove the network. They are safe to repeat."""
-        return [command for name in self.names for command in _removal(name)]
+        return [command for name in self.names for command in _cleanup_commands(name)]
 
-    def make(self) -> None:
+    def create(self) -> None:
         """Create the bridge, namespaces and links.
 
         Raises:
-            NotHere: The kernel lacks support, or the user lacks permission.
+            NetworkUnsupported: The kernel lacks support, or the user lacks permission.
         """
         bridge = f"jl{self._run}b"
         _run("ip", "link", "add", bridge, "type", "bridge")
@@ -114,91 +114,91 @@ class Namespaces:
             _run("ip", "netns", "add", name)
             _run("ip", "link", "add", name, "type", "veth", "peer", "eth0", "netns", name)
             _run("ip", "link", "set", name, "master", bridge, "up")
-            inside = ("ip", "-n", name)
-            _run(*inside, "address", "add", f"{self._subnet}.{node}/24", "dev", "eth0")
-            _run(*inside, "link", "set", "eth0", "up")
-            _run(*inside, "link", "set", "lo", "up")
+            in_namespace = ("ip", "-n", name)
+            _run(*in_namespace, "address", "add", f"{self._subnet}.{node}/24", "dev", "eth0")
+            _run(*in_namespace, "link", "set", "eth0", "up")
+            _run(*in_namespace, "link", "set", "lo", "up")
             for chain in ("INPUT", "OUTPUT"):
                 # Some kernels create a chain and its counters only on first use.
                 self._iptables(node, "-P", chain, "ACCEPT")
 
     def remove(self) -> None:
         """Remove the bridge, namespaces and links."""
-        for command in self.removal():
+        for command in self.cleanup_commands():
             subprocess.run(command, check=False, capture_output=True)
 
     # --- faults -----------------------------------------------------------------------------------
 
-    def cut(self, links: Iterable[Link], how: Cut) -> None:
+    def cut(self, links: Iterable[Link], mode: CutMode) -> None:
         """See ``Network``.
 
         Only nodes have a packet filter, so a link is cut at its receiver, or at its sender if the
         receiver is a client.
         """
         for link in links:
-            self._cuts[link, how] += 1
-            if self._cuts[link, how] == 1:
-                self._filter("-I", link, how)
+            self._cuts[link, mode] += 1
+            if self._cuts[link, mode] == 1:
+                self._filter("-I", link, mode)
 
-    def repair(self, links: Iterable[Link], how: Cut) -> None:
+    def repair(self, links: Iterable[Link], mode: CutMode) -> None:
         """See ``Network``."""
         for link in links:
-            if self._cuts[link, how]:
-                self._cuts[link, how] -= 1
-                if not self._cuts[link, how]:
-                    self._filter("-D", link, how)
+            if self._cuts[link, mode]:
+                self._cuts[link, mode] -= 1
+                if not self._cuts[link, mode]:
+                    self._filter("-D", link, mode)
 
-    def set_weather(self, links: Iterable[Link], weather: Weather) -> None:
+    def set_conditions(self, links: Iterable[Link], conditions: LinkConditions) -> None:
         """See ``Network``. Only packet loss is supported; other faults require the proxy."""
-        if weather.delay_s or weather.jitter_s or weather.bytes_per_s:
-            raise NotHere(
+        if conditions.delay_s or conditions.jitter_s or conditions.bytes_per_s:
+            raise NetworkUnsupported(
                 "delay and bandwidth limits need the proxy network: iptables can only drop"
                 " packets, and the kernel's netem may be missing"
             )
         for link in links:
-            before = self._weather.pop(link, FAIR)
+            before = self._conditions.pop(link, NORMAL_CONDITIONS)
             if before.loss:
                 self._filter("-D", link, f"loss {before.loss}")
-            if weather.loss:
-                self._weather[link] = weather
-                self._filter("-I", link, f"loss {weather.loss}")
+            if conditions.loss:
+                self._conditions[link] = conditions
+                self._filter("-I", link, f"loss {conditions.loss}")
 
     def heal(self) -> None:
         """See ``Network``."""
-        for (link, how), count in list(self._cuts.items()):
-            self.repair([link] * count, how)
-        self.set_weather(list(self._weather), FAIR)
+        for (link, mode), count in list(self._cuts.items()):
+            self.repair([link] * count, mode)
+        self.set_conditions(list(self._conditions), NORMAL_CONDITIONS)
 
-    def seen(self, links: Iterable[Link]) -> Seen:
+    def counters(self, links: Iterable[Link]) -> LinkCounters:
         """See ``Network``. The unit is packets, and rejected packets count as withheld."""
         links = list(links)
-        for place in {self._place(link)[:2] for link in links}:
-            self._collect(*place)
-        return Seen(
-            withheld=sum(self._packets[str(link), "cut"] for link in links),
-            disturbed=sum(self._packets[str(link), "loss"] for link in links),
+        for location in {self._rule_location(link)[:2] for link in links}:
+            self._collect(*location)
+        return LinkCounters(
+            blocked=sum(self._packets[str(link), "cut"] for link in links),
+            degraded=sum(self._packets[str(link), "loss"] for link in links),
         )
 
-    def _filter(self, action: str, link: Link, how: str) -> None:
+    def _filter(self, action: str, link: Link, mode: str) -> None:
         """Insert a rule at the head of its chain, or delete it."""
-        node, chain, peer = self._place(link)
+        node, chain, peer = self._rule_location(link)
         if action == "-D":
             self._collect(node, chain)
         address = ("-s" if chain == "INPUT" else "-d", self._address(peer))
-        note = ("-m", "comment", "--comment", f"{link} {'loss' if 'loss' in how else 'cut'}")
-        if how == "reset":
+        comment = ("-m", "comment", "--comment", f"{link} {'loss' if 'loss' in mode else 'cut'}")
+        if mode == "reset":
             # Exempt RST packets, which must reach the other end.
             tcp = ("-p", "tcp", "!", "--tcp-flags", "RST", "RST")
-            what = [*tcp, "-j", "REJECT", "--reject-with", "tcp-reset"]
-        elif how == "hold":
-            what = ["-j", "DROP"]
+            target = [*tcp, "-j", "REJECT", "--reject-with", "tcp-reset"]
+        elif mode == "hold":
+            target = ["-j", "DROP"]
         else:
-            share = how.partition(" ")[2]
-            chance = ("-m", "statistic", "--mode", "random", "--probability", share)
-            what = [*chance, "-j", "DROP"]
-        self._iptables(node, action, chain, *address, *note, *what)
+            share = mode.partition(" ")[2]
+            sampling = ("-m", "statistic", "--mode", "random", "--probability", share)
+            target = [*sampling, "-j", "DROP"]
+        self._iptables(node, action, chain, *address, *comment, *target)
 
-    def _place(self, link: Link) -> tuple[NodeId, str, Party]:
+    def _rule_location(self, link: Link) -> tuple[NodeId, str, Endpoint]:
         """Return the node, chain and remote party for a link's filter rule."""
         if link.to in self._nodes:
             return self._nodes[link.to], "INPUT", link.sender
@@ -210,9 +210,9 @@ class Namespaces:
     def _collect(self, node: NodeId, chain: str) -> None:
         """Collect and reset the rules' packet counters, which are lost when a rule is deleted."""
         for line in self._iptables(node, "-nvxL", chain, "-Z").splitlines():
-            noted = _NOTE.search(line)
-            if noted is not None:
-                self._packets[noted[1], noted[2]] += int(line.split()[0])
+            comment = _RULE_COMMENT.search(line)
+            if comment is not None:
+                self._packets[comment[1], comment[2]] += int(line.split()[0])
 
     # --- addresses --------------------------------------------------------------------------------
 
@@ -220,7 +220,7 @@ class Namespaces:
         """See ``Network``."""
         return ("ip", "netns", "exec", self._name(node))
 
-    def address(self, dialler: Party, node: NodeId) -> tuple[str, int]:
+    def address(self, dialer: Endpoint, node: NodeId) -> tuple[str, int]:
         """See ``Network``."""
         return self.listen_address(node)
 
@@ -231,8 +231,8 @@ class Namespaces:
     def _name(self, node: NodeId) -> str:
         return f"jl{self._run}n{node}"
 
-    def _address(self, party: Party) -> str:
-        node = self._nodes.get(party)
+    def _address(self, endpoint: Endpoint) -> str:
+        node = self._nodes.get(endpoint)
         return f"{self._subnet}.{254 if node is None else node}"
 
 
@@ -241,15 +241,15 @@ def open_namespaces(nodes: Sequence[NodeId]) -> Iterator[Namespaces]:
     """Create the network for the duration of the context.
 
     Raises:
-        NotHere: This machine does not support it.
+        NetworkUnsupported: This machine does not support it.
     """
-    why = missing()
-    if why:
-        raise NotHere(why)
-    sweep()
+    reason = unsupported_reason()
+    if reason:
+        raise NetworkUnsupported(reason)
+    remove_stale()
     network = Namespaces(nodes, os.getpid())
     try:
-        network.make()
+        network.create()
         yield network
     finally:
         network.remove()

@@ -15,36 +15,38 @@ from typing import Any
 import trio
 
 from jepsen_like.live.cluster import ClusterFailed, LiveCluster
-from jepsen_like.live.fault import Fault, Spell, Stage
+from jepsen_like.live.fault import ActiveFault, Fault, FaultContext
 from jepsen_like.live.fault_catalog import (
-    CALM_S,
-    DRAWS,
+    DEFAULT_DURATION_S,
+    DURATIONS_S,
+    FACTORIES,
+    GAP_MIN_S,
     LANES,
-    LENGTH_S,
-    LENGTHS_S,
     PERIODS_S,
-    Draw,
+    FaultFactory,
     needs_node_program,
-    refusal,
+    validate_faults,
 )
-from jepsen_like.live.injected_faults import make_wish
+from jepsen_like.live.injected_faults import set_faults
 from jepsen_like.report.facts import Band
 from paxos.core.ids import NodeId
-from paxos.exception_groups import plain_errors
+from paxos.exception_groups import unwrap_groups
 
 LEADER_TIMEOUT_S = 1.0
 """Maximum wait for a leader between faults. Another active fault may prevent an election."""
 
-CLEAN_WISH = {"disk_full": False, "sync_delay_s": 0.0, "sync_fails": False, "clock_rate": 1.0}
+NO_FAULTS = {"disk_full": False, "sync_delay_s": 0.0, "sync_fails": False, "clock_rate": 1.0}
 
 
-def deal(deck: list[tuple[str, Draw]], effects: Mapping[str, int]) -> tuple[str, Draw]:
+def pick_next(
+    queue: list[tuple[str, FaultFactory]], effects: Mapping[str, int]
+) -> tuple[str, FaultFactory]:
     """Remove and return the next fault, preferring a type that has had no effect yet.
 
     This lets even a short run exercise every requested type.
     """
-    position = next((i for i, (kind, _) in enumerate(deck) if not effects.get(kind, 0)), 0)
-    return deck.pop(position)
+    position = next((i for i, (kind, _) in enumerate(queue) if not effects.get(kind, 0)), 0)
+    return queue.pop(position)
 
 
 def _ignore(_: str, __: Any) -> None:
@@ -59,7 +61,7 @@ class Nemesis:
         kinds: The enabled fault types, from the catalog.
         seed: Determines the order and timing of faults.
         in_flight: Returns the number of operations in flight.
-        note: Called with a name and a JSON value when a fault starts or ends.
+        on_event: Called with a name and a JSON value when a fault starts or ends.
         clock: Returns the seconds since the run began.
 
     Attributes:
@@ -80,12 +82,12 @@ class Nemesis:
         seed: int,
         *,
         in_flight: Callable[[], int] = lambda: 0,
-        note: Callable[[str, Any], None] = _ignore,
+        on_event: Callable[[str, Any], None] = _ignore,
         clock: Callable[[], float] | None = None,
     ) -> None:
-        why = refusal(kinds, cluster.network_kind, len(cluster.nodes))
-        if why:
-            raise ValueError(why)
+        reason = validate_faults(kinds, cluster.network_kind, len(cluster.nodes))
+        if reason:
+            raise ValueError(reason)
         self.bands: list[Band] = []
         self.effects: Counter[str] = Counter(dict.fromkeys(kinds, 0))
         self.in_flight_effects: Counter[str] = Counter(dict.fromkeys(kinds, 0))
@@ -95,16 +97,16 @@ class Nemesis:
         self._kinds = tuple(kinds)
         self._seed = seed
         self._in_flight = in_flight
-        self._note = note
-        self._began = trio.current_time()
-        self._clock = clock or (lambda: trio.current_time() - self._began)
-        self._active: dict[int, tuple[Spell, float]] = {}  # active faults, by id()
-        self._held: Counter[NodeId] = Counter()  # nodes reserved by active faults
-        self._stage = self._new_stage(random.Random(f"{seed}/strikes"))
+        self._on_event = on_event
+        self._started_at = trio.current_time()
+        self._clock = clock or (lambda: trio.current_time() - self._started_at)
+        self._active: dict[int, tuple[ActiveFault, float]] = {}  # active faults, by id()
+        self._reserved: Counter[NodeId] = Counter()  # nodes reserved by active faults
+        self._context = self._new_context(random.Random(f"{seed}/strikes"))
 
     # --- faults -----------------------------------------------------------------------------------
 
-    async def torment(self) -> None:
+    async def run(self) -> None:
         """Inject faults until canceled. Call ``heal_all`` afterward.
 
         Cancellation waits for the current step, such as a node start, to complete.
@@ -112,24 +114,24 @@ class Nemesis:
         Raises:
             ReplicaProcessFailed: A node could not be restarted.
         """
-        with plain_errors():
+        with unwrap_groups():
             await self._run_lanes()
 
     async def _run_lanes(self) -> None:
         async with trio.open_nursery() as nursery:
             for lane, kinds in LANES.items():
-                asked = [kind for kind in kinds if kind in self._kinds]
-                if asked:
-                    nursery.start_soon(self._inject_faults, lane, asked)
+                enabled = [kind for kind in kinds if kind in self._kinds]
+                if enabled:
+                    nursery.start_soon(self._inject_faults, lane, enabled)
 
-    async def strike(self, fault: Fault, length_s: float) -> Spell | None:
-        """Inject one fault and end it after ``length_s``. Return None if it had no target."""
-        spell = await fault.begin(self._stage)
-        if spell is not None:
-            await spell.during()
-            await trio.sleep(length_s)
-            await self._end(spell)
-        return spell
+    async def inject(self, fault: Fault, duration_s: float) -> ActiveFault | None:
+        """Inject one fault and end it after ``duration_s``. Return None if it had no target."""
+        active = await fault.begin(self._context)
+        if active is not None:
+            await active.follow_up()
+            await trio.sleep(duration_s)
+            await self._end(active)
+        return active
 
     async def heal_all(self, timeout: float = 30.0) -> int:  # noqa: ASYNC109 - raises an error
         """End all faults, restore all nodes and links, and wait for a leader.
@@ -141,81 +143,85 @@ class Nemesis:
             ReplicaProcessFailed: A node could not be restarted.
             ClusterFailed: The healed cluster did not elect a leader in time.
         """
-        spells = [spell for spell, _ in self._active.values()]
-        for spell in spells:
-            if not spell.needs_health:
-                await self._end(spell)
+        faults = [active for active, _ in self._active.values()]
+        for active in faults:
+            if not active.ends_last:
+                await self._end(active)
         cluster, processes = self._cluster, self._cluster.processes
         cluster.network.heal()
-        await self._note_losses()
+        await self._record_exits()
         for node in processes.running:
             processes.resume(node)
             if needs_node_program(self._kinds):
-                await make_wish(self._stage, node, **CLEAN_WISH)
+                await set_faults(self._context, node, **NO_FAULTS)
         await processes.start_all(
-            node for node in cluster.nodes if node not in processes.running and not self._held[node]
+            node
+            for node in cluster.nodes
+            if node not in processes.running and not self._reserved[node]
         )
-        for spell in spells:
-            await self._end(spell)
+        for active in faults:
+            await self._end(active)
         return await cluster.wait_leader(timeout)
 
     async def _inject_faults(self, lane: str, kinds: Sequence[str]) -> None:
         rng = random.Random(f"{self._seed}/{lane}")
-        stage = self._new_stage(rng)
-        deck: list[tuple[str, Draw]] = []
+        context = self._new_context(rng)
+        queue: list[tuple[str, FaultFactory]] = []
         while True:
-            if not deck:
-                deck = [(kind, draw) for kind in kinds for draw in DRAWS[kind]]
-                rng.shuffle(deck)
-            kind, draw = deal(deck, self.in_flight_effects)
-            fault = draw(rng, len(self._cluster.nodes))
+            if not queue:
+                queue = [(kind, factory) for kind in kinds for factory in FACTORIES[kind]]
+                rng.shuffle(queue)
+            kind, factory = pick_next(queue, self.in_flight_effects)
+            fault = factory(rng, len(self._cluster.nodes))
             next_at = trio.current_time() + rng.uniform(*PERIODS_S[lane])
             with trio.CancelScope(shield=True):
-                spell = await fault.begin(stage)
-            if spell is not None:
-                await spell.during()
-            await trio.sleep(rng.uniform(*LENGTHS_S.get(kind, LENGTH_S)))
-            if spell is not None:
+                active = await fault.begin(context)
+            if active is not None:
+                await active.follow_up()
+            await trio.sleep(rng.uniform(*DURATIONS_S.get(kind, DEFAULT_DURATION_S)))
+            if active is not None:
                 with trio.CancelScope(shield=True):
-                    await self._end(spell)
-            await self._note_losses()
+                    await self._end(active)
+            await self._record_exits()
             try:
                 await self._cluster.wait_leader(LEADER_TIMEOUT_S)
             except ClusterFailed:
                 pass  # a fault in another lane prevents an election for now
-            await trio.sleep(max(CALM_S, next_at - trio.current_time()))
+            await trio.sleep(max(GAP_MIN_S, next_at - trio.current_time()))
 
-    def _new_stage(self, rng: random.Random) -> Stage:
-        return Stage(self._cluster, rng, self._in_flight, self._begin, self._held)
+    def _new_context(self, rng: random.Random) -> FaultContext:
+        return FaultContext(self._cluster, rng, self._in_flight, self._on_inject, self._reserved)
 
-    def _begin(self, spell: Spell) -> None:
-        self._active[id(spell)] = (spell, self._clock())
-        self._note(spell.kind, {"target": spell.target, "in_flight": spell.in_flight})
+    def _on_inject(self, active: ActiveFault) -> None:
+        self._active[id(active)] = (active, self._clock())
+        self._on_event(active.kind, {"target": active.target, "in_flight": active.in_flight})
 
-    async def _end(self, spell: Spell) -> None:
-        entry = self._active.pop(id(spell), None)
+    async def _end(self, active: ActiveFault) -> None:
+        entry = self._active.pop(id(active), None)
         if entry is None:
             return  # ``heal_all`` already ended it
-        await self._stage.end(spell)
-        kind = spell.kind
-        self.bands.append(Band(kind, spell.target, entry[1], self._clock(), spell.effects))
-        told = dict(spell.counts)
-        self._note(f"heal-{kind}", {"target": spell.target, "effects": spell.effects, **told})
-        self.details[kind].update(spell.counts)
-        self.effects[kind] += spell.effects
-        if spell.in_flight:
-            self.in_flight_effects[kind] += spell.effects
-        if spell.on_leader:
-            self.leader_effects[kind] += min(1, spell.effects)
+        await self._context.end(active)
+        kind = active.kind
+        self.bands.append(Band(kind, active.target, entry[1], self._clock(), active.effects))
+        counters = dict(active.counts)
+        self._on_event(
+            f"heal-{kind}", {"target": active.target, "effects": active.effects, **counters}
+        )
+        self.details[kind].update(active.counts)
+        self.effects[kind] += active.effects
+        if active.in_flight:
+            self.in_flight_effects[kind] += active.effects
+        if active.on_leader:
+            self.leader_effects[kind] += min(1, active.effects)
 
-    async def _note_losses(self) -> None:
+    async def _record_exits(self) -> None:
         """Record unexpected node exits.
 
         A node that a fault has reserved is skipped, because that fault handles the node's exit.
         """
         processes = self._cluster.processes
         for node in processes.running:
-            status = processes.ended(node)
-            if status is not None and not self._held[node]:
-                await processes.wait_end(node)
-                self._cluster.note_lost(node, status)
+            status = processes.exit_status(node)
+            if status is not None and not self._reserved[node]:
+                await processes.wait_exit(node)
+                self._cluster.record_exit(node, status)

@@ -1,7 +1,7 @@
 """The network interface of a live run: parties, directed links and link faults.
 
-``proxy`` and ``namespaces`` implement it with fault injection. ``Direct`` has no faults, but gives
-each node a single address, which membership changes require.
+``proxy`` and ``namespaces`` implement it with fault injection. ``DirectNetwork`` has no faults, but
+gives each node a single address, which membership changes require.
 """
 
 from __future__ import annotations
@@ -12,16 +12,16 @@ from typing import Literal, NamedTuple, Protocol
 
 from paxos.core.ids import NodeId
 
-Party = str
+Endpoint = str
 """A node ("n1") or a client site ("c0")."""
 
 
-def node_party(node: NodeId) -> Party:
+def node_endpoint(node: NodeId) -> Endpoint:
     """Return a node's party name."""
     return f"n{node}"
 
 
-def site_party(site: int) -> Party:
+def site_endpoint(site: int) -> Endpoint:
     """Return a client site's party name."""
     return f"c{site}"
 
@@ -29,14 +29,14 @@ def site_party(site: int) -> Party:
 class Link(NamedTuple):
     """One direction between two parties. A connection uses two links."""
 
-    sender: Party
-    to: Party
+    sender: Endpoint
+    to: Endpoint
 
     def __str__(self) -> str:
         return f"{self.sender}->{self.to}"
 
 
-Cut = Literal["hold", "reset"]
+CutMode = Literal["hold", "reset"]
 """The mode of a cut.
 
 ``hold`` silently blocks data until the link is restored. ``reset`` breaks connections immediately
@@ -45,7 +45,7 @@ and refuses new ones, always in both directions.
 
 
 @dataclass(frozen=True, slots=True)
-class Weather:
+class LinkConditions:
     """The conditions of a link: delay, loss and bandwidth.
 
     Attributes:
@@ -61,100 +61,100 @@ class Weather:
     bytes_per_s: float = 0.0
 
 
-FAIR = Weather()
+NORMAL_CONDITIONS = LinkConditions()
 
 
-class Seen(NamedTuple):
+class LinkCounters(NamedTuple):
     """Fault counters of links since the run began.
 
     Attributes:
-        withheld: Bytes (packets, with namespaces) blocked by a cut, plus blocked connection
+        blocked: Bytes (packets, with namespaces) blocked by a cut, plus blocked connection
             attempts.
         broken: Established connections broken by a cut.
-        disturbed: Bytes or packets delayed or dropped by ``Weather``.
+        degraded: Bytes or packets delayed or dropped by ``LinkConditions``.
     """
 
-    withheld: int = 0
+    blocked: int = 0
     broken: int = 0
-    disturbed: int = 0
+    degraded: int = 0
 
 
-class NotHere(Exception):
+class NetworkUnsupported(Exception):
     """This machine or network does not support an operation. The message states why."""
 
 
 class Network(Protocol):
     """A network with fault injection. Cuts nest: a link works once all its cuts are undone."""
 
-    def cut(self, links: Iterable[Link], how: Cut) -> None:
+    def cut(self, links: Iterable[Link], mode: CutMode) -> None:
         """Cut links.
 
         Raises:
-            NotHere: This network does not support cuts.
+            NetworkUnsupported: This network does not support cuts.
         """
 
-    def repair(self, links: Iterable[Link], how: Cut) -> None:
+    def repair(self, links: Iterable[Link], mode: CutMode) -> None:
         """Undo one cut of this mode on each link."""
 
-    def set_weather(self, links: Iterable[Link], weather: Weather) -> None:
-        """Set the conditions of links. ``FAIR`` restores normal conditions.
+    def set_conditions(self, links: Iterable[Link], conditions: LinkConditions) -> None:
+        """Set the conditions of links. ``NORMAL_CONDITIONS`` restores normal conditions.
 
         Raises:
-            NotHere: This network does not support the conditions.
+            NetworkUnsupported: This network does not support the conditions.
         """
 
     def heal(self) -> None:
         """Undo all cuts and restore normal conditions."""
 
-    def seen(self, links: Iterable[Link]) -> Seen:
+    def counters(self, links: Iterable[Link]) -> LinkCounters:
         """Return the summed fault counters of ``links``."""
 
     def prefix(self, node: NodeId) -> Sequence[str]:
         """Return the prefix for the command that starts a node."""
 
-    def address(self, dialler: Party, node: NodeId) -> tuple[str, int]:
-        """Return the address at which ``dialler`` reaches ``node``."""
+    def address(self, dialer: Endpoint, node: NodeId) -> tuple[str, int]:
+        """Return the address at which ``dialer`` reaches ``node``."""
 
     def listen_address(self, node: NodeId) -> tuple[str, int]:
         """Return a node's own listen address, which bypasses any proxy."""
 
 
-class Direct:
+class DirectNetwork:
     """A network without faults, in which all parties use the nodes' listen addresses.
 
     Args:
-        places: The listen address of each node.
+        addresses: The listen address of each node.
     """
 
-    def __init__(self, places: Mapping[NodeId, tuple[str, int]]) -> None:
-        self._places = dict(places)
+    def __init__(self, addresses: Mapping[NodeId, tuple[str, int]]) -> None:
+        self._addresses = dict(addresses)
 
-    def cut(self, links: Iterable[Link], how: Cut) -> None:
+    def cut(self, links: Iterable[Link], mode: CutMode) -> None:
         """See ``Network``."""
-        raise NotHere("the direct network cannot cut links")
+        raise NetworkUnsupported("the direct network cannot cut links")
 
-    def repair(self, links: Iterable[Link], how: Cut) -> None:
+    def repair(self, links: Iterable[Link], mode: CutMode) -> None:
         """See ``Network``."""
 
-    def set_weather(self, links: Iterable[Link], weather: Weather) -> None:
+    def set_conditions(self, links: Iterable[Link], conditions: LinkConditions) -> None:
         """See ``Network``."""
-        raise NotHere("the direct network cannot delay, drop or throttle traffic")
+        raise NetworkUnsupported("the direct network cannot delay, drop or throttle traffic")
 
     def heal(self) -> None:
         """See ``Network``."""
 
-    def seen(self, links: Iterable[Link]) -> Seen:
+    def counters(self, links: Iterable[Link]) -> LinkCounters:
         """See ``Network``."""
-        return Seen()
+        return LinkCounters()
 
     def prefix(self, node: NodeId) -> Sequence[str]:
         """See ``Network``."""
         return ()
 
-    def address(self, dialler: Party, node: NodeId) -> tuple[str, int]:
+    def address(self, dialer: Endpoint, node: NodeId) -> tuple[str, int]:
         """See ``Network``."""
-        return self._places[node]
+        return self._addresses[node]
 
     def listen_address(self, node: NodeId) -> tuple[str, int]:
         """See ``Network``."""
-        return self._places[node]
+        return self._addresses[node]

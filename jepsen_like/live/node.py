@@ -22,7 +22,7 @@ from paxos import cluster as cluster_file
 from paxos import service
 from paxos.cluster import ClusterFile
 from paxos.core.errors import PaxosError
-from paxos.exception_groups import plain_errors
+from paxos.exception_groups import unwrap_groups
 from paxos.logging import setup as log_setup
 from paxos.storage.disk import RealDisk
 from paxos.storage.segments import open_segments
@@ -43,7 +43,7 @@ def main(config_file: Path, node: int, segment_bytes: int) -> None:
     points = FaultPoints()
     try:
         cluster = cluster_file.load(config_file)
-        with plain_errors():
+        with unwrap_groups():
             trio.run(_serve, cluster, node, segment_bytes, points, clock=points.clock)
     except PaxosError as error:
         raise click.ClickException(f"{type(error).__name__}: {error}") from error
@@ -64,7 +64,7 @@ async def _serve(cluster: ClusterFile, node: int, segment_bytes: int, points: Fa
         ) as running,
         trio.open_nursery() as nursery,
     ):
-        _say(
+        _write_line(
             {
                 "event": "ready",
                 "node": running.id,
@@ -72,29 +72,29 @@ async def _serve(cluster: ClusterFile, node: int, segment_bytes: int, points: Fa
                 "applied_through": running.applied_through,
             }
         )
-        nursery.start_soon(_stop_when_told, nursery.cancel_scope)
-        await _take_wishes(points)
+        nursery.start_soon(_stop_on_signal, nursery.cancel_scope)
+        await _serve_fault_requests(points)
         nursery.cancel_scope.cancel()
 
 
-async def _stop_when_told(serving: trio.CancelScope) -> None:
+async def _stop_on_signal(scope: trio.CancelScope) -> None:
     with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
         async for _ in signals:
-            serving.cancel()
+            scope.cancel()
 
 
-async def _take_wishes(points: FaultPoints) -> None:
+async def _serve_fault_requests(points: FaultPoints) -> None:
     """Handle fault requests until standard input closes."""
-    said = b""
-    async with trio.lowlevel.FdStream(os.dup(sys.stdin.fileno())) as wishes:
-        async for more in wishes:
-            *lines, said = (said + more).split(b"\n")
+    buffer = b""
+    async with trio.lowlevel.FdStream(os.dup(sys.stdin.fileno())) as requests:
+        async for chunk in requests:
+            *lines, buffer = (buffer + chunk).split(b"\n")
             for line in lines:
-                wish: dict[str, Any] = json.loads(line)
-                _say({"number": wish.get("number"), **points.change(wish)})
+                request: dict[str, Any] = json.loads(line)
+                _write_line({"number": request.get("number"), **points.apply(request)})
 
 
-def _say(line: dict[str, Any]) -> None:
+def _write_line(line: dict[str, Any]) -> None:
     sys.stdout.write(json.dumps(line) + "\n")
     sys.stdout.flush()
 

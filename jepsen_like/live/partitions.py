@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Mapping, Sequence
 
-from jepsen_like.live.network import Link, Party
+from jepsen_like.live.network import Endpoint, Link
 from jepsen_like.sim import partitions
 from jepsen_like.sim.partitions import ONE_WAY
 
@@ -19,22 +19,22 @@ LEADER_SHARE = 0.7
 """Probability that a one-way partition targets the leader, if there is one."""
 
 
-def between(left: Sequence[Party], right: Sequence[Party]) -> list[Link]:
+def links_between(left: Sequence[Endpoint], right: Sequence[Endpoint]) -> list[Link]:
     """Return every link between two groups, both ways."""
-    return [Link(*link) for link in partitions.between(left, right)]
+    return [Link(*link) for link in partitions.links_between(left, right)]
 
 
-def draw(
-    shape: str, nodes: Sequence[Party], leader: Party | None, rng: random.Random
+def random_partition(
+    shape: str, nodes: Sequence[Endpoint], leader: Endpoint | None, rng: random.Random
 ) -> list[Link]:
     """Return the links that a random partition of this shape cuts."""
-    mixed = rng.sample(nodes, len(nodes))
+    shuffled = rng.sample(nodes, len(nodes))
     if leader and (shape == "leader" or (shape in ONE_WAY and rng.random() < LEADER_SHARE)):
-        mixed = [leader, *(node for node in mixed if node != leader)]
-    elif shape == "star" and mixed[0] == leader:
-        mixed.reverse()  # the center keeps its links, so it must not be the leader
+        shuffled = [leader, *(node for node in shuffled if node != leader)]
+    elif shape == "star" and shuffled[0] == leader:
+        shuffled.reverse()  # the center keeps its links, so it must not be the leader
     minority = rng.randint(1, max(1, (len(nodes) - 1) // 2))
-    return [Link(*link) for link in partitions.links(shape, mixed, minority)]
+    return [Link(*link) for link in partitions.links(shape, shuffled, minority)]
 
 
 def shapes_for(nodes: int) -> list[str]:

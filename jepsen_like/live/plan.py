@@ -8,27 +8,27 @@ from random import Random
 from typing import Literal
 
 from jepsen_like.live.generator import (
-    Draws,
-    Finally,
+    FinalOp,
     Generator,
+    KeyRotation,
     Limit,
     Mix,
-    Rotation,
+    RandomOps,
     Stagger,
 )
 from jepsen_like.workload.base import Workload
 
-CALM_SHARE = 0.1
+FAULT_FREE_SHARE = 0.1
 """Fraction of the run for each fault-free ("calm") phase, before and after the faults."""
 
-CALM_MIN_S = 1.0
+FAULT_FREE_MIN_S = 1.0
 
-IMPATIENT_EVERY = 3
-IMPATIENCE = 0.15
-"""The factor by which one in every ``IMPATIENT_EVERY`` threads shortens its timeout."""
+SHORT_TIMEOUT_EVERY = 3
+SHORT_TIMEOUT_FACTOR = 0.15
+"""The factor by which one in every ``SHORT_TIMEOUT_EVERY`` threads shortens its timeout."""
 
-BESIDE_THREADS = 3
-BESIDE_RATE_SHARE = 0.1
+SECONDARY_THREADS = 3
+SECONDARY_RATE_SHARE = 0.1
 """The secondary load's rate, as a fraction of the main load's."""
 
 HEAL_TIMEOUT_S = 30.0
@@ -76,16 +76,16 @@ class Plan:
     gateways: int = 0
 
     @property
-    def calm_s(self) -> float:
+    def fault_free_s(self) -> float:
         """The duration of each calm phase. Without faults, the whole run is one calm phase."""
         if not self.kinds:
             return self.seconds
-        return min(self.seconds / 3, max(CALM_MIN_S, CALM_SHARE * self.seconds))
+        return min(self.seconds / 3, max(FAULT_FREE_MIN_S, FAULT_FREE_SHARE * self.seconds))
 
     @property
     def faults_s(self) -> float:
         """The duration of the fault phase."""
-        return self.seconds - 2 * self.calm_s
+        return self.seconds - 2 * self.fault_free_s
 
     def timeout_of(self, thread: int) -> float:
         """Return a thread's operation timeout during the fault phase.
@@ -93,16 +93,16 @@ class Plan:
         Some threads time out before a failover can complete. This produces unknown outcomes, which
         are a common source of bugs.
         """
-        impatient = thread % IMPATIENT_EVERY == 0
-        return self.timeout_s * (IMPATIENCE if impatient else 1.0)
+        is_short = thread % SHORT_TIMEOUT_EVERY == 0
+        return self.timeout_s * (SHORT_TIMEOUT_FACTOR if is_short else 1.0)
 
     @property
-    def beside(self) -> Plan | None:
+    def secondary_load(self) -> Plan | None:
         """The plan of the secondary load, or None."""
         if self.workload.beside is None:
             return None
-        rate = self.rate * BESIDE_RATE_SHARE
-        return replace(self, workload=self.workload.beside, threads=BESIDE_THREADS, rate=rate)
+        rate = self.rate * SECONDARY_RATE_SHARE
+        return replace(self, workload=self.workload.beside, threads=SECONDARY_THREADS, rate=rate)
 
     def rng(self, purpose: str) -> Random:
         """Return an independent random stream for ``purpose``."""
@@ -111,12 +111,14 @@ class Plan:
     def load(self) -> Generator:
         """Return the endless generator of the load."""
         if not self.workload.keyed:
-            return Stagger(1 / self.rate, Draws(self.workload, None))
-        return Stagger(1 / self.rate, Rotation(self.keys, self._key_load))
+            return Stagger(1 / self.rate, RandomOps(self.workload, None))
+        return Stagger(1 / self.rate, KeyRotation(self.keys, self._key_load))
 
     def _key_load(self, key: str) -> Generator:
-        return Limit(self.key_operations or self.workload.key_operations, Draws(self.workload, key))
+        return Limit(
+            self.key_operations or self.workload.key_operations, RandomOps(self.workload, key)
+        )
 
-    def finals(self, keys: Sequence[str | None]) -> Generator:
+    def final_operations(self, keys: Sequence[str | None]) -> Generator:
         """Return a generator of the final operations on ``keys``."""
-        return Mix(tuple(Finally(self.workload, key) for key in keys))
+        return Mix(tuple(FinalOp(self.workload, key) for key in keys))

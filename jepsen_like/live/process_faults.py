@@ -13,7 +13,7 @@ from typing import ClassVar
 
 import trio
 
-from jepsen_like.live.fault import End, OfOneNode, Spell, Stage, Target
+from jepsen_like.live.fault import ActiveFault, Cleanup, FaultContext, SingleNodeFault, Target
 from paxos.core.ids import NodeId
 
 
@@ -25,9 +25,11 @@ class Kill:
     count: int = 1
     kind: ClassVar[str] = "kill"
 
-    async def begin(self, stage: Stage) -> Spell | None:
+    async def begin(self, context: FaultContext) -> ActiveFault | None:
         """Inject the fault."""
-        return await _killed(stage, await stage.hold(self.kind, self.target, self.count))
+        return await _inject_kill(
+            context, await context.reserve(self.kind, self.target, self.count)
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,9 +38,9 @@ class KillAll:
 
     kind: ClassVar[str] = "kill-all"
 
-    async def begin(self, stage: Stage) -> Spell | None:
+    async def begin(self, context: FaultContext) -> ActiveFault | None:
         """Inject the fault."""
-        return await _killed(stage, await stage.hold_all(self.kind))
+        return await _inject_kill(context, await context.reserve_all(self.kind))
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,88 +49,88 @@ class KillGateway:
 
     kind: ClassVar[str] = "kill-gateway"
 
-    async def begin(self, stage: Stage) -> Spell | None:
+    async def begin(self, context: FaultContext) -> ActiveFault | None:
         """Inject the fault."""
-        gateways = stage.cluster.gateways
+        gateways = context.cluster.gateways
         if gateways is None:
             return None
-        gateway = stage.rng.choice(gateways.processes.running)
-        spell = Spell(self.kind, f"gateway {gateway}", ())
-        await stage.strike_under_load(spell)
-        spell.effects = int(await gateways.kill(gateway))
+        gateway = context.rng.choice(gateways.processes.running)
+        active = ActiveFault(self.kind, f"gateway {gateway}", ())
+        await context.inject_under_load(active)
+        active.effects = int(await gateways.kill(gateway))
 
         async def end() -> None:
             await gateways.processes.start(gateway)
 
-        spell.end = end
-        return spell
+        active.end = end
+        return active
 
 
-async def _killed(stage: Stage, spell: Spell | None) -> Spell | None:
-    if spell is None:
+async def _inject_kill(context: FaultContext, active: ActiveFault | None) -> ActiveFault | None:
+    if active is None:
         return None
-    nodes, processes = spell.parties, stage.cluster.processes
-    await stage.strike_under_load(spell)
-    spell.effects = await _kill(stage, nodes)
+    nodes, processes = active.nodes, context.cluster.processes
+    await context.inject_under_load(active)
+    active.effects = await _kill(context, nodes)
 
     async def end() -> None:
         # A membership change may have removed a node in the meantime.
-        there = [node for node in nodes if node in stage.cluster.nodes]
-        await processes.start_all([node for node in there if node not in processes.running])
+        remaining = [node for node in nodes if node in context.cluster.nodes]
+        await processes.start_all([node for node in remaining if node not in processes.running])
 
-    spell.end = end
-    return spell
+    active.end = end
+    return active
 
 
-async def _kill(stage: Stage, nodes: Sequence[NodeId]) -> int:
+async def _kill(context: FaultContext, nodes: Sequence[NodeId]) -> int:
     """Kill nodes, and return the number whose exit status confirms the SIGKILL."""
-    killed, processes = 0, stage.cluster.processes
+    killed, processes = 0, context.cluster.processes
     nodes = [node for node in nodes if node in processes.running]
     for node, status in zip(nodes, await processes.kill(*nodes), strict=True):
         if status == -signal.SIGKILL:
             killed += 1
         else:
-            stage.cluster.note_lost(node, status)
+            context.cluster.record_exit(node, status)
     return killed
 
 
 @dataclass(frozen=True, slots=True)
-class RestartStorm(OfOneNode):
+class RestartStorm(SingleNodeFault):
     """Repeatedly kills one node during startup, to interrupt recovery at random points."""
 
     target: Target = "any"
     times: int = 4
     kind: ClassVar[str] = "restart-storm"
 
-    async def strike(self, stage: Stage, spell: Spell, node: NodeId) -> End:
+    async def inject(self, context: FaultContext, active: ActiveFault, node: NodeId) -> Cleanup:
         """Inject the fault, and return a function that ends it."""
-        processes = stage.cluster.processes
-        await stage.strike_under_load(spell)
+        processes = context.cluster.processes
+        await context.inject_under_load(active)
         for _ in range(self.times):
-            spell.effects += await _kill(stage, spell.parties)
-            with trio.move_on_after(stage.rng.uniform(0.1, 0.6)):
+            active.effects += await _kill(context, active.nodes)
+            with trio.move_on_after(context.rng.uniform(0.1, 0.6)):
                 await processes.start(node)
 
         async def end() -> None:
             # The last start may be incomplete, so restart once more and wait for it.
-            await _kill(stage, spell.parties)
+            await _kill(context, active.nodes)
             await processes.start(node)
 
         return end
 
 
 @dataclass(frozen=True, slots=True)
-class Pause(OfOneNode):
+class Pause(SingleNodeFault):
     """Sends SIGSTOP, then SIGCONT when the fault ends. The node resumes with stale state."""
 
     target: Target = "any"
     kind: ClassVar[str] = "pause"
 
-    async def strike(self, stage: Stage, spell: Spell, node: NodeId) -> End:
+    async def inject(self, context: FaultContext, active: ActiveFault, node: NodeId) -> Cleanup:
         """Inject the fault, and return a function that ends it."""
-        processes = stage.cluster.processes
-        await stage.strike_under_load(spell)
-        spell.effects = int(node in processes.running and await processes.pause(node))
+        processes = context.cluster.processes
+        await context.inject_under_load(active)
+        active.effects = int(node in processes.running and await processes.pause(node))
 
         async def end() -> None:
             if node in processes.running:

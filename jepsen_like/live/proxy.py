@@ -16,13 +16,21 @@ from contextlib import asynccontextmanager
 
 import trio
 
-from jepsen_like.live.network import FAIR, Cut, Link, Party, Seen, Weather, node_party
+from jepsen_like.live.network import (
+    NORMAL_CONDITIONS,
+    CutMode,
+    Endpoint,
+    Link,
+    LinkConditions,
+    LinkCounters,
+    node_endpoint,
+)
 from paxos.core.ids import NodeId
 
 HOST = "127.0.0.1"
 READ_BYTES = 64 * 1024
 
-HELD_BYTES_MAX = 1024 * 1024
+BUFFER_BYTES_MAX = 1024 * 1024
 """Buffer limit per connection and direction, above which the sender gets backpressure."""
 
 RESEND_FIRST_S = 0.2
@@ -40,52 +48,54 @@ class _DirectedLink:
     """A directed link: its cuts, conditions and counters."""
 
     def __init__(self, rng: random.Random) -> None:
-        self.cuts: Counter[Cut] = Counter()
-        self.weather = FAIR
-        self.withheld = 0
+        self.cuts: Counter[CutMode] = Counter()
+        self.conditions = NORMAL_CONDITIONS
+        self.blocked = 0
         self.broken = 0
-        self.disturbed = 0
+        self.degraded = 0
         self._rng = rng
         self._free_at = 0.0  # when a rate-limited link is next idle
         self._changed = trio.Event()
 
     @property
-    def held(self) -> bool:
+    def is_cut(self) -> bool:
         """Whether the link is cut."""
         return bool(self.cuts["hold"] or self.cuts["reset"])
 
-    def change(self) -> None:
+    def notify(self) -> None:
         """Wake the tasks that wait for the link's state to change."""
         self._changed.set()
         self._changed = trio.Event()
 
     async def wait_open(self) -> None:
         """Wait until the link is not cut."""
-        while self.held:
+        while self.is_cut:
             await self._changed.wait()
 
-    def due(self, size: int, now: float) -> float:
+    def delivery_time(self, size: int, now: float) -> float:
         """Return the delivery time for ``size`` bytes sent at ``now``."""
-        weather = self.weather
-        if weather is FAIR:
+        conditions = self.conditions
+        if conditions is NORMAL_CONDITIONS:
             return now
         at = now
-        if weather.bytes_per_s:
-            at = self._free_at = max(self._free_at, now) + size / weather.bytes_per_s
-        at += weather.delay_s + weather.jitter_s * self._rng.random()
-        at += self._resending_s(size)
+        if conditions.bytes_per_s:
+            at = self._free_at = max(self._free_at, now) + size / conditions.bytes_per_s
+        at += conditions.delay_s + conditions.jitter_s * self._rng.random()
+        at += self._retransmit_delay_s(size)
         if at > now:
-            self.disturbed += size
+            self.degraded += size
         return at
 
-    def _resending_s(self, size: int) -> float:
+    def _retransmit_delay_s(self, size: int) -> float:
         """Return the simulated retransmission delay for ``size`` bytes."""
-        loss, wait_s, total_s = self.weather.loss, RESEND_FIRST_S, 0.0
-        lost = 1 - (1 - loss) ** (1 + size // PACKET_BYTES)  # at least one packet is lost
-        while wait_s <= RESEND_MAX_S and self._rng.random() < lost:
+        loss, wait_s, total_s = self.conditions.loss, RESEND_FIRST_S, 0.0
+        loss_probability = 1 - (1 - loss) ** (
+            1 + size // PACKET_BYTES
+        )  # at least one packet is lost
+        while wait_s <= RESEND_MAX_S and self._rng.random() < loss_probability:
             total_s += wait_s
             wait_s *= 2
-            lost = loss
+            loss_probability = loss
         return total_s
 
 
@@ -93,9 +103,9 @@ class _Flow:
     """One direction of a connection, with a buffer of undelivered data."""
 
     def __init__(
-        self, way: _DirectedLink, source: trio.SocketStream, sink: trio.SocketStream
+        self, link: _DirectedLink, source: trio.SocketStream, sink: trio.SocketStream
     ) -> None:
-        self._way = way
+        self._link = link
         self._source = source
         self._sink = sink
         self._queue: deque[tuple[float, bytes]] = deque()
@@ -110,21 +120,21 @@ class _Flow:
             trio.BrokenResourceError: One side of the connection broke.
         """
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._take)
-            await self._give()
+            nursery.start_soon(self._read_loop)
+            await self._write_loop()
 
-    async def _take(self) -> None:
+    async def _read_loop(self) -> None:
         while True:
-            while self._bytes > HELD_BYTES_MAX:
+            while self._bytes > BUFFER_BYTES_MAX:
                 await self._wait()
             try:
                 data = await self._source.receive_some(READ_BYTES)
             except trio.BrokenResourceError:
                 # The sender died, but its buffered data is still delivered.
                 data = b""
-            if self._way.held:
-                self._way.withheld += len(data)
-            due = self._way.due(len(data), trio.current_time())
+            if self._link.is_cut:
+                self._link.blocked += len(data)
+            due = self._link.delivery_time(len(data), trio.current_time())
             self._last_due = max(due, self._last_due)
             self._queue.append((self._last_due, data))
             self._bytes += len(data)
@@ -132,14 +142,14 @@ class _Flow:
             if not data:
                 return
 
-    async def _give(self) -> None:
+    async def _write_loop(self) -> None:
         while True:
             while not self._queue:
                 await self._wait()
             due, data = self._queue[0]
             if due > trio.current_time():
                 await trio.sleep_until(due)
-            await self._way.wait_open()
+            await self._link.wait_open()
             self._queue.popleft()
             if not data:
                 await self._sink.send_eof()
@@ -161,13 +171,13 @@ class _LinkListener:
 
     def __init__(
         self,
-        there: _DirectedLink,
-        back: _DirectedLink,
+        forward: _DirectedLink,
+        reverse: _DirectedLink,
         listener: trio.SocketListener,
         target: tuple[str, int],
     ) -> None:
-        self._there = there
-        self._back = back
+        self._forward = forward
+        self._reverse = reverse
         self._listener = listener
         self._target = target
         self._open: dict[trio.CancelScope, bool] = {}  # True once both ends are connected
@@ -175,9 +185,11 @@ class _LinkListener:
 
     async def run(self, nursery: trio.Nursery) -> None:
         """Accept connections until canceled."""
-        await trio.serve_listeners(self._carry, [self._listener], handler_nursery=nursery)
+        await trio.serve_listeners(
+            self._handle_connection, [self._listener], handler_nursery=nursery
+        )
 
-    def break_all(self) -> int:
+    def reset_all(self) -> int:
         """Reset all connections, and return the number that were established."""
         broken = sum(self._open.values())
         for scope in self._open:
@@ -185,23 +197,26 @@ class _LinkListener:
             self._open[scope] = False
         return broken
 
-    async def _carry(self, near: trio.SocketStream) -> None:
-        streams = [near]
+    async def _handle_connection(self, downstream: trio.SocketStream) -> None:
+        streams = [downstream]
         with trio.CancelScope() as scope:
             self._open[scope] = False
             try:
-                if self._refusing:
-                    self._there.withheld += 1
+                if self._is_refusing:
+                    self._forward.blocked += 1
                     return
-                if self._there.held or self._back.held:
+                if self._forward.is_cut or self._reverse.is_cut:
                     # The handshake stalls until both directions work.
-                    self._there.withheld += 1
-                    await self._there.wait_open()
-                    await self._back.wait_open()
-                far = await trio.open_tcp_stream(*self._target)
-                streams.append(far)
+                    self._forward.blocked += 1
+                    await self._forward.wait_open()
+                    await self._reverse.wait_open()
+                upstream = await trio.open_tcp_stream(*self._target)
+                streams.append(upstream)
                 self._open[scope] = True
-                await _join(_Flow(self._there, near, far), _Flow(self._back, far, near))
+                await _join(
+                    _Flow(self._forward, downstream, upstream),
+                    _Flow(self._reverse, upstream, downstream),
+                )
             except (OSError, trio.BrokenResourceError, trio.ClosedResourceError):
                 # One end is gone. The other gets a reset below, as it would without a proxy.
                 pass
@@ -211,8 +226,8 @@ class _LinkListener:
                     _reset(stream)
 
     @property
-    def _refusing(self) -> bool:
-        return bool(self._there.cuts["reset"] or self._back.cuts["reset"])
+    def _is_refusing(self) -> bool:
+        return bool(self._forward.cuts["reset"] or self._reverse.cuts["reset"])
 
 
 async def _join(*flows: _Flow) -> None:
@@ -243,54 +258,56 @@ class FaultProxy:
         self._nodes = dict(nodes)
         self._rng = rng
         self._links: dict[Link, _DirectedLink] = {}
-        self._listeners: dict[tuple[Party, NodeId], _LinkListener] = {}
+        self._listeners: dict[tuple[Endpoint, NodeId], _LinkListener] = {}
 
-    async def _open(self, dialler: Party, node: NodeId) -> _LinkListener:
-        there, back = Link(dialler, node_party(node)), Link(node_party(node), dialler)
-        for link in (there, back):
+    async def _open(self, dialer: Endpoint, node: NodeId) -> _LinkListener:
+        forward, reverse = Link(dialer, node_endpoint(node)), Link(node_endpoint(node), dialer)
+        for link in (forward, reverse):
             self._links[link] = _DirectedLink(random.Random(self._rng.getrandbits(64)))
         listeners = await trio.open_tcp_listeners(0, host=HOST)
-        door = _LinkListener(self._links[there], self._links[back], listeners[0], self._nodes[node])
-        self._listeners[dialler, node] = door
-        return door
+        listener = _LinkListener(
+            self._links[forward], self._links[reverse], listeners[0], self._nodes[node]
+        )
+        self._listeners[dialer, node] = listener
+        return listener
 
     # --- faults -----------------------------------------------------------------------------------
 
-    def cut(self, links: Iterable[Link], how: Cut) -> None:
+    def cut(self, links: Iterable[Link], mode: CutMode) -> None:
         """See ``Network``."""
         for link in links:
-            way = self._links[link]
-            way.cuts[how] += 1
-            way.change()
-            if how == "reset":
-                way.broken += self._listener_for(link).break_all()
+            directed = self._links[link]
+            directed.cuts[mode] += 1
+            directed.notify()
+            if mode == "reset":
+                directed.broken += self._listener_for(link).reset_all()
 
-    def repair(self, links: Iterable[Link], how: Cut) -> None:
+    def repair(self, links: Iterable[Link], mode: CutMode) -> None:
         """See ``Network``."""
         for link in links:
-            way = self._links[link]
-            way.cuts[how] = max(0, way.cuts[how] - 1)
-            way.change()
+            directed = self._links[link]
+            directed.cuts[mode] = max(0, directed.cuts[mode] - 1)
+            directed.notify()
 
-    def set_weather(self, links: Iterable[Link], weather: Weather) -> None:
+    def set_conditions(self, links: Iterable[Link], conditions: LinkConditions) -> None:
         """See ``Network``."""
         for link in links:
-            self._links[link].weather = weather
+            self._links[link].conditions = conditions
 
     def heal(self) -> None:
         """See ``Network``."""
-        for way in self._links.values():
-            way.cuts.clear()
-            way.weather = FAIR
-            way.change()
+        for directed in self._links.values():
+            directed.cuts.clear()
+            directed.conditions = NORMAL_CONDITIONS
+            directed.notify()
 
-    def seen(self, links: Iterable[Link]) -> Seen:
+    def counters(self, links: Iterable[Link]) -> LinkCounters:
         """See ``Network``."""
-        ways = [self._links[link] for link in links]
-        return Seen(
-            sum(way.withheld for way in ways),
-            sum(way.broken for way in ways),
-            sum(way.disturbed for way in ways),
+        states = [self._links[link] for link in links]
+        return LinkCounters(
+            sum(directed.blocked for directed in states),
+            sum(directed.broken for directed in states),
+            sum(directed.degraded for directed in states),
         )
 
     # --- addresses --------------------------------------------------------------------------------
@@ -299,25 +316,25 @@ class FaultProxy:
         """See ``Network``."""
         return ()
 
-    def address(self, dialler: Party, node: NodeId) -> tuple[str, int]:
+    def address(self, dialer: Endpoint, node: NodeId) -> tuple[str, int]:
         """See ``Network``."""
-        door = self._listeners.get((dialler, node))
-        return (HOST, door.port) if door is not None else self._nodes[node]
+        listener = self._listeners.get((dialer, node))
+        return (HOST, listener.port) if listener is not None else self._nodes[node]
 
     def listen_address(self, node: NodeId) -> tuple[str, int]:
         """See ``Network``."""
         return self._nodes[node]
 
     def _listener_for(self, link: Link) -> _LinkListener:
-        for (dialler, node), door in self._listeners.items():
-            if {dialler, node_party(node)} == set(link):
-                return door
+        for (dialer, node), listener in self._listeners.items():
+            if {dialer, node_endpoint(node)} == set(link):
+                return listener
         raise KeyError(link)
 
 
 @asynccontextmanager
 async def open_proxy(
-    nodes: Mapping[NodeId, tuple[str, int]], sites: Sequence[Party], rng: random.Random
+    nodes: Mapping[NodeId, tuple[str, int]], sites: Sequence[Endpoint], rng: random.Random
 ) -> AsyncIterator[FaultProxy]:
     """Run a proxy for every link for the duration of the context.
 
@@ -329,10 +346,10 @@ async def open_proxy(
     proxy = FaultProxy(nodes, rng)
     async with trio.open_nursery() as nursery:
         for node in nodes:
-            diallers = [node_party(other) for other in nodes if other > node]
-            for dialler in (*diallers, *sites):
-                door = await proxy._open(dialler, node)  # this is the proxy's factory
-                nursery.start_soon(door.run, nursery)
+            dialers = [node_endpoint(other) for other in nodes if other > node]
+            for dialer in (*dialers, *sites):
+                listener = await proxy._open(dialer, node)  # this is the proxy's factory
+                nursery.start_soon(listener.run, nursery)
         try:
             yield proxy
         finally:

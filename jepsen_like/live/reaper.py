@@ -34,13 +34,13 @@ class Reaper:
         """The PID of the reaper process."""
         return self._process.pid
 
-    def guard(self, pid: int) -> None:
+    def register(self, pid: int) -> None:
         """Register a child process that the reaper kills if the harness dies."""
-        self._say({"guard": pid})
+        self._send({"guard": pid})
 
-    def at_end(self, commands: Iterable[Sequence[str]]) -> None:
+    def add_cleanup(self, commands: Iterable[Sequence[str]]) -> None:
         """Register commands to run if this process dies. They must be idempotent."""
-        self._say({"commands": [list(command) for command in commands]})
+        self._send({"commands": [list(command) for command in commands]})
 
     def __enter__(self) -> Reaper:
         return self
@@ -51,12 +51,12 @@ class Reaper:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        self._say({"bye": True})
+        self._send({"bye": True})
         assert self._process.stdin is not None
         self._process.stdin.close()
         self._process.wait()
 
-    def _say(self, line: dict[str, Any]) -> None:
+    def _send(self, line: dict[str, Any]) -> None:
         assert self._process.stdin is not None
         self._process.stdin.write(json.dumps(line).encode() + b"\n")
         self._process.stdin.flush()
@@ -64,18 +64,18 @@ class Reaper:
 
 def watch(lines: Iterable[bytes]) -> None:
     """Read messages until EOF, and clean up unless "bye" was received."""
-    guarded: dict[int, str] = {}
+    children: dict[int, str] = {}
     commands: list[list[str]] = []
     for line in lines:
-        said = json.loads(line)
-        if "guard" in said:
-            guarded[said["guard"]] = birth(said["guard"])
-        commands += said.get("commands", [])
-        if said.get("bye"):
+        message = json.loads(line)
+        if "guard" in message:
+            children[message["guard"]] = start_time(message["guard"])
+        commands += message.get("commands", [])
+        if message.get("bye"):
             return
-    for pid, born in guarded.items():
+    for pid, started_at in children.items():
         # Skip a PID that another process has reused.
-        if birth(pid) == born:
+        if start_time(pid) == started_at:
             try:
                 os.kill(pid, signal.SIGKILL)
             except ProcessLookupError:
@@ -84,7 +84,7 @@ def watch(lines: Iterable[bytes]) -> None:
         subprocess.run(command, check=False, capture_output=True)
 
 
-def birth(pid: int) -> str:
+def start_time(pid: int) -> str:
     """Return a process's start time, used to detect PID reuse, or "" if it is unknown."""
     try:
         stat = Path(f"/proc/{pid}/stat").read_text(encoding="ascii", errors="replace")

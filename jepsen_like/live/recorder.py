@@ -24,15 +24,15 @@ class Clock:
 
     def __init__(self, now_ns: Callable[[], int] = time.monotonic_ns) -> None:
         self._now_ns = now_ns
-        self._began_ns = now_ns()
+        self._start_ns = now_ns()
 
     def restart(self) -> None:
         """Reset the time to zero. Must be called before anything is recorded."""
-        self._began_ns = self._now_ns()
+        self._start_ns = self._now_ns()
 
     def ns(self) -> int:
         """Return nanoseconds since the run began."""
-        return self._now_ns() - self._began_ns
+        return self._now_ns() - self._start_ns
 
     def seconds(self) -> float:
         """Return seconds since the run began."""
@@ -50,23 +50,33 @@ class Recorder:
     def __init__(self, path: Path, clock: Clock) -> None:
         self.path = path
         self.entries: list[Entry] = []
-        self.under_way = 0  # number of operations in flight
+        self.in_flight = 0  # number of operations in flight
         self._clock = clock
         self._file: IO[str] = path.open("x", encoding="utf-8", newline="\n")
 
     def invoke(self, process: int, f: str, key: str | None, value: Any) -> Entry:
         """Record an invocation. Must be called before the request is sent."""
-        self.under_way += 1
+        self.in_flight += 1
         return self._add(Entry(process, "invoke", f, key, value, self._clock.ns()))
 
-    def end(self, began: Entry, kind: EntryType, value: Any, error: str | None = None) -> Entry:
+    def end(
+        self, invocation: Entry, kind: EntryType, value: Any, error: str | None = None
+    ) -> Entry:
         """Record an outcome. Must be called after the response is received."""
-        self.under_way -= 1
+        self.in_flight -= 1
         return self._add(
-            Entry(began.process, kind, began.f, began.key, value, self._clock.ns(), error)
+            Entry(
+                invocation.process,
+                kind,
+                invocation.f,
+                invocation.key,
+                value,
+                self._clock.ns(),
+                error,
+            )
         )
 
-    def note(self, f: str, value: Any) -> None:
+    def record_event(self, f: str, value: Any) -> None:
         """Record an event of the nemesis or of the run itself."""
         self._add(Entry(NEMESIS, "info", f, None, value, self._clock.ns()))
 

@@ -24,11 +24,11 @@ from random import Random
 
 import trio
 
-from jepsen_like.checkers.staleness import ARRIVED
-from jepsen_like.live.client import Asker, ClientAsker, hosted_as
+from jepsen_like.checkers.staleness import UPLOADS_ENTRY
+from jepsen_like.live.client import ClientExecutor, Executor, machine_name
 from jepsen_like.live.cluster import ClusterFailed, LiveCluster, open_cluster
 from jepsen_like.live.driver import Connect, Driver
-from jepsen_like.live.etcd_client import EtcdAsker, OpenWatch
+from jepsen_like.live.etcd_client import EtcdExecutor, OpenWatch
 from jepsen_like.live.fault_catalog import network_for, program_for
 from jepsen_like.live.gateways import LiveGateways
 from jepsen_like.live.generator import TimeLimit
@@ -38,13 +38,13 @@ from jepsen_like.live.recorder import Clock, Recorder
 from jepsen_like.report.facts import Band, Phase
 from paxos import service
 from paxos.client.client import Client
-from paxos.exception_groups import plain_errors
+from paxos.exception_groups import unwrap_groups
 from paxos.testing.processes import ReplicaProcessFailed
 
-CALM = "calm"
+BEFORE_FAULTS = "calm"
 FAULTS = "faults"
 HEAL = "heal"
-CALM_AGAIN = "calm again"
+AFTER_FAULTS = "calm again"
 FINAL = "final reads"
 
 SITES = 2
@@ -62,10 +62,10 @@ class Load:
     def __init__(self, plan: Plan, path: Path, clock: Clock) -> None:
         self.plan = plan
         self.recorder = Recorder(path, clock)
-        self.senseless: list[str] = []
-        self.among_faults = False
+        self.invalid_responses: list[str] = []
+        self.faults_active = False
         self._clock = clock
-        self._left = plan.load()
+        self._generator = plan.load()
         self._driver: Driver | None = None
         self._watch = OpenWatch()
 
@@ -78,7 +78,7 @@ class Load:
             connect = partial(self._etcd_client, cluster.gateways, choices)
         rng = plan.rng(f"load {plan.workload.name}")
         self._driver = Driver(plan.workload, plan.threads, connect, self.recorder, self._clock, rng)
-        self.senseless = self._driver.senseless
+        self.invalid_responses = self._driver.invalid_responses
         await self._driver.run(nursery)
 
     def close(self) -> None:
@@ -87,41 +87,41 @@ class Load:
         self.recorder.close()
 
     def _timeout_s(self, thread: int) -> float:
-        return self.plan.timeout_of(thread) if self.among_faults else self.plan.timeout_s
+        return self.plan.timeout_of(thread) if self.faults_active else self.plan.timeout_s
 
     @asynccontextmanager
-    async def _native_client(self, cluster: LiveCluster, thread: int) -> AsyncIterator[Asker]:
+    async def _native_client(self, cluster: LiveCluster, thread: int) -> AsyncIterator[Executor]:
         plan, near = self.plan, None
         if plan.workload.asks == "replicas":
             near = cluster.nodes[thread // SITES % len(cluster.nodes)]
-        openings: list[AbstractAsyncContextManager[Client]] = [
+        contexts: list[AbstractAsyncContextManager[Client]] = [
             cluster.open_client(thread % SITES, timeout=plan.timeout_s, near=near)
         ]
         for url in cluster.edges.urls if cluster.edges else ():
-            openings.append(service.open_client([url], timeout=plan.timeout_s))
+            contexts.append(service.open_client([url], timeout=plan.timeout_s))
         async with AsyncExitStack() as stack:
-            client, *edges = [await stack.enter_async_context(each) for each in openings]
-            yield ClientAsker(client, plan.workload, partial(self._timeout_s, thread), edges)
+            client, *edges = [await stack.enter_async_context(each) for each in contexts]
+            yield ClientExecutor(client, plan.workload, partial(self._timeout_s, thread), edges)
 
     @asynccontextmanager
     async def _etcd_client(
         self, gateways: LiveGateways, rng: Random, thread: int
-    ) -> AsyncIterator[Asker]:
+    ) -> AsyncIterator[Executor]:
         timeout_s = partial(self._timeout_s, thread)
-        with closing(EtcdAsker(gateways.addresses, self._watch, timeout_s, rng)) as asker:
-            yield asker
+        with closing(EtcdExecutor(gateways.addresses, self._watch, timeout_s, rng)) as executor:
+            yield executor
 
-    async def go_on(self, seconds: float) -> None:
+    async def run_for(self, seconds: float) -> None:
         """Run the load for ``seconds``, then wait for the operations in flight."""
         assert self._driver is not None
-        left = await self._driver.drive(TimeLimit(seconds, self._left))
-        assert isinstance(left, TimeLimit)
-        self._left = left.of
+        remaining = await self._driver.drive(TimeLimit(seconds, self._generator))
+        assert isinstance(remaining, TimeLimit)
+        self._generator = remaining.source
 
     async def finish(self) -> None:
         """Run the final operation on every key."""
         assert self._driver is not None
-        await self._driver.drive(self.plan.finals(tuple(self._driver.keys)))
+        await self._driver.drive(self.plan.final_operations(tuple(self._driver.keys)))
 
 
 class Run:
@@ -141,19 +141,19 @@ class Run:
         self.in_flight: Counter[str] = Counter()
         self.leader_effects: Counter[str] = Counter()
         self.details: dict[str, Counter[str]] = {}
-        self.trouble = ""
+        self.abort_reason = ""
         """The reason why the run ended early, or ""."""
-        self.findings: list[str] = []
+        self.anomalies: list[str] = []
         """Incorrect cluster behavior outside the history, such as an unexpected exit."""
         self._directory = directory
         self._progress = progress
-        self._present_phase = "start"
-        self._began_s: float | None = None  # start of the current phase
+        self._current_phase = "start"
+        self._phase_start_s: float | None = None  # start of the current phase
         clock = self._clock = Clock()
         self.loads = [Load(plan, directory / "history.jsonl", clock)]
-        if plan.beside is not None:
-            name = f"{plan.beside.workload.name}.jsonl"
-            self.loads.append(Load(plan.beside, directory / name, clock))
+        if plan.secondary_load is not None:
+            name = f"{plan.secondary_load.workload.name}.jsonl"
+            self.loads.append(Load(plan.secondary_load, directory / name, clock))
 
     @property
     def seconds(self) -> float:
@@ -161,7 +161,7 @@ class Run:
         return sum(each.stop_s - each.start_s for each in self.phases if each.name != FINAL)
 
     async def execute(self) -> None:
-        """Run all phases. SIGINT or SIGTERM ends the run early and sets ``trouble``.
+        """Run all phases. SIGINT or SIGTERM ends the run early and sets ``abort_reason``.
 
         Raises:
             ClusterFailed, ReplicaProcessFailed: The cluster failed to start.
@@ -170,26 +170,26 @@ class Run:
             for load in self.loads:
                 stack.callback(load.close)
             try:
-                with plain_errors():
+                with unwrap_groups():
                     async with trio.open_nursery() as nursery:
-                        await nursery.start(self._end_at_a_signal, nursery.cancel_scope)
+                        await nursery.start(self._cancel_on_signal, nursery.cancel_scope)
                         await self._execute()
                         nursery.cancel_scope.cancel()
             except (ClusterFailed, ReplicaProcessFailed) as failure:
                 if not self.phases:
                     raise
-                self.findings.append(f"the cluster did not recover: {failure}")
+                self.anomalies.append(f"the cluster did not recover: {failure}")
 
-    async def _end_at_a_signal(
+    async def _cancel_on_signal(
         self,
-        whole: trio.CancelScope,
+        scope: trio.CancelScope,
         task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
     ) -> None:
         with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
             task_status.started()
             async for number in signals:
-                self.trouble = f"interrupted by {signal.Signals(number).name}"
-                whole.cancel()
+                self.abort_reason = f"interrupted by {signal.Signals(number).name}"
+                scope.cancel()
 
     async def _execute(self) -> None:
         plan = self.plan
@@ -197,7 +197,7 @@ class Run:
             open_cluster(
                 self._directory,
                 replicas=plan.replicas,
-                machines={"config" if plan.gateways else hosted_as(plan.workload): plan.machine},
+                machines={"config" if plan.gateways else machine_name(plan.workload): plan.machine},
                 program=program_for(plan.kinds),
                 network=network_for(plan.kinds, plan.network),
                 transport=plan.transport,
@@ -210,24 +210,26 @@ class Run:
             self._clock.restart()
             for load in self.loads:
                 await load.start(cluster, nursery)
-            nursery.start_soon(self._tell_progress)
-            await self._go_through_phases(cluster)
-            await self._look_at_the_end(cluster)
+            nursery.start_soon(self._report_progress)
+            await self._run_phases(cluster)
+            await self._check_final_state(cluster)
             nursery.cancel_scope.cancel()
 
-    async def _go_through_phases(self, cluster: LiveCluster) -> None:
+    async def _run_phases(self, cluster: LiveCluster) -> None:
         plan = self.plan
-        with self._phase(CALM):
-            await self._all(partial(Load.go_on, seconds=plan.calm_s))
+        with self._phase(BEFORE_FAULTS):
+            await self._for_each_load(partial(Load.run_for, seconds=plan.fault_free_s))
         if plan.kinds:
             await self._inject_faults(cluster)
-            with self._phase(CALM_AGAIN):
-                await self._all(partial(Load.go_on, seconds=plan.calm_s))
+            with self._phase(AFTER_FAULTS):
+                await self._for_each_load(partial(Load.run_for, seconds=plan.fault_free_s))
         with self._phase(FINAL), trio.move_on_after(FINAL_TIMEOUT_S):
-            await self._all(Load.finish)
+            await self._for_each_load(Load.finish)
             if cluster.edges:
-                await cluster.edges.wait_level()
-                self.loads[0].recorder.note(ARRIVED, await cluster.edges.arrived())
+                await cluster.edges.wait_synced()
+                self.loads[0].recorder.record_event(
+                    UPLOADS_ENTRY, await cluster.edges.uploaded_writes()
+                )
 
     async def _inject_faults(self, cluster: LiveCluster) -> None:
         plan, recorder = self.plan, self.loads[0].recorder
@@ -235,8 +237,8 @@ class Run:
             cluster,
             plan.kinds,
             plan.seed,
-            in_flight=lambda: recorder.under_way,
-            note=recorder.note,
+            in_flight=lambda: recorder.in_flight,
+            on_event=recorder.record_event,
             clock=self._clock.seconds,
         )
         # Share the nemesis's objects, so that an aborted run keeps its counts.
@@ -244,42 +246,42 @@ class Run:
         self.in_flight, self.leader_effects = nemesis.in_flight_effects, nemesis.leader_effects
         self.details = nemesis.details
         with self._phase(FAULTS):
-            self._tell_of_faults(True)
+            self._set_faults_active(True)
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(nemesis.torment)
-                await self._all(partial(Load.go_on, seconds=plan.faults_s))
+                nursery.start_soon(nemesis.run)
+                await self._for_each_load(partial(Load.run_for, seconds=plan.faults_s))
                 nursery.cancel_scope.cancel()
-        self._tell_of_faults(False)
+        self._set_faults_active(False)
         with self._phase(HEAL):
             await nemesis.heal_all(HEAL_TIMEOUT_S)
             if cluster.edges:
                 # on timeout, the next phase reveals the problem
                 with trio.move_on_after(HEAL_TIMEOUT_S):
-                    await cluster.edges.wait_level()
+                    await cluster.edges.wait_synced()
 
-    def _tell_of_faults(self, there_are: bool) -> None:
+    def _set_faults_active(self, active: bool) -> None:
         for load in self.loads:
-            load.among_faults = there_are
+            load.faults_active = active
 
-    async def _look_at_the_end(self, cluster: LiveCluster) -> None:
+    async def _check_final_state(self, cluster: LiveCluster) -> None:
         """Check that no node exited unexpectedly and that all agree on state and membership."""
-        self.findings += cluster.ended_alone.values()
+        self.anomalies += cluster.unexpected_exits.values()
         if cluster.edges:
-            self.findings += cluster.edges.ended_alone
+            self.anomalies += cluster.edges.unexpected_exits
         if cluster.gateways:
-            self.findings += cluster.gateways.unexpected_exits
+            self.anomalies += cluster.gateways.unexpected_exits
         try:
-            await cluster.wait_equal(HEAL_TIMEOUT_S)
+            await cluster.wait_converged(HEAL_TIMEOUT_S)
         except ClusterFailed as failure:
-            self.findings.append(f"the cluster did not recover: {failure}")
+            self.anomalies.append(f"the cluster did not recover: {failure}")
         statuses = await cluster.statuses(HEAL_TIMEOUT_S)
         running = sorted(status["node"] if status else node for node, status in statuses.items())
         for node, status in statuses.items():
             members = status and [each["node"] for each in status["configuration"]["members"]]
             if members != running:
-                self.findings.append(f"node {node} reports the members {members}, not {running}")
+                self.anomalies.append(f"node {node} reports the members {members}, not {running}")
 
-    async def _all(self, step: Callable[[Load], Awaitable[None]]) -> None:
+    async def _for_each_load(self, step: Callable[[Load], Awaitable[None]]) -> None:
         async with trio.open_nursery() as nursery:
             for load in self.loads:
                 nursery.start_soon(step, load)
@@ -288,18 +290,20 @@ class Run:
     def _phase(self, name: str) -> Iterator[None]:
         """Record a phase's start and end, even if it is interrupted."""
         start = self._clock.seconds()
-        self._present_phase = name
-        self._began_s = start
+        self._current_phase = name
+        self._phase_start_s = start
         for load in self.loads:
-            load.recorder.note("phase", name)
+            load.recorder.record_event("phase", name)
         try:
             yield
         finally:
             self.phases.append(Phase(name, start, self._clock.seconds()))
-            self._began_s = None
+            self._phase_start_s = None
 
-    async def _tell_progress(self) -> None:
+    async def _report_progress(self) -> None:
         while True:
-            present = 0.0 if self._began_s is None else self._clock.seconds() - self._began_s
-            self._progress(self._present_phase, self.seconds + present)
+            elapsed_s = (
+                0.0 if self._phase_start_s is None else self._clock.seconds() - self._phase_start_s
+            )
+            self._progress(self._current_phase, self.seconds + elapsed_s)
             await trio.sleep(PROGRESS_INTERVAL_S)

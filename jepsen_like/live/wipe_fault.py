@@ -9,7 +9,7 @@ from typing import ClassVar
 import trio
 
 from jepsen_like.live.cluster import POLL_S, ClusterFailed, leader_of
-from jepsen_like.live.fault import Spell, Stage, Target
+from jepsen_like.live.fault import ActiveFault, FaultContext, Target
 from jepsen_like.live.member_faults import FINISH_TIMEOUT_S
 from paxos.core.ids import NodeId
 from paxos.testing.processes import ReplicaProcessFailed
@@ -25,45 +25,45 @@ class Wipe:
     target: Target = "any"
     kind: ClassVar[str] = "wipe"
 
-    async def begin(self, stage: Stage) -> Spell | None:
+    async def begin(self, context: FaultContext) -> ActiveFault | None:
         """Inject the fault."""
-        spell = await stage.hold(self.kind, self.target)
-        if spell is None:
+        active = await context.reserve(self.kind, self.target)
+        if active is None:
             return None
-        cluster, (node,) = stage.cluster, spell.parties
-        await stage.strike_under_load(spell)
+        cluster, (node,) = context.cluster, active.nodes
+        await context.inject_under_load(active)
         if node in cluster.processes.running:
             await cluster.processes.kill(node)
         shutil.rmtree(cluster.file_of(node).parent)
 
         async def heal() -> None:
             with trio.move_on_after(FINISH_TIMEOUT_S):
-                await _restart(stage, node)
-                spell.effects = spell.counts[spell.target] = 1
+                await _restart(context, node)
+                active.effects = active.counts[active.target] = 1
                 return
             log = cluster.processes.log_tail(node)
-            raise ClusterFailed(f"{spell.target} did not replace itself after a wipe\n{log}")
+            raise ClusterFailed(f"{active.target} did not replace itself after a wipe\n{log}")
 
-        spell.needs_health = True
-        spell.during = spell.end = heal
-        return spell
+        active.ends_last = True
+        active.follow_up = active.end = heal
+        return active
 
 
-async def _restart(stage: Stage, node: NodeId) -> None:
+async def _restart(context: FaultContext, node: NodeId) -> None:
     """Start a node unless it runs, and wait until it votes and its former self is gone."""
-    cluster = stage.cluster
+    cluster = context.cluster
     while True:
-        if node not in cluster.processes.running and not stage.is_killed(node):
+        if node not in cluster.processes.running and not context.is_killed(node):
             try:
                 await cluster.processes.start(node)
             except ReplicaProcessFailed:
-                if not stage.is_killed(node):
+                if not context.is_killed(node):
                     raise
         statuses = await cluster.statuses()
-        own, leading = statuses[node], statuses.get(leader_of(statuses) or 0)
-        if own and leading and leading["settled"]:
-            members = leading["configuration"]["members"]
+        status, leader_status = statuses[node], statuses.get(leader_of(statuses) or 0)
+        if status and leader_status and leader_status["settled"]:
+            members = leader_status["configuration"]["members"]
             voters = [each["node"] for each in members if each["part"] == "voter" and each["url"]]
-            if own["node"] in voters and len(voters) == len(members):
+            if status["node"] in voters and len(voters) == len(members):
                 return
         await trio.sleep(POLL_S)

@@ -1,20 +1,22 @@
 """Self-contained HTML reports of test runs.
 
-Fill in ``Facts`` and pass it to ``render`` or ``write``. jinja2 and matplotlib are imported only
-when a report is rendered, so code that just builds ``Facts`` does not need them.
+Fill in ``ReportData`` and pass it to ``render`` or ``write``. jinja2 and matplotlib are imported
+only when a report is rendered, so code that just builds ``ReportData`` does not need them.
 """
 
 from __future__ import annotations
 
 from pathlib import Path
 
-from jepsen_like.report.facts import Facts
+from jepsen_like.report.facts import Facts, ReportData
 from jepsen_like.report.libraries import ReportUnavailable, available, require
 
-__all__ = ["Facts", "ReportUnavailable", "available", "render", "write"]
+__all__ = ["ReportData", "ReportUnavailable", "available", "render", "write"]
+# Names from earlier releases.
+__all__ += ["Facts"]
 
 
-def render(facts: Facts) -> str:
+def render(facts: ReportData) -> str:
     """Render a report. The output is deterministic.
 
     Args:
@@ -33,7 +35,7 @@ def render(facts: Facts) -> str:
     return render_page(facts)
 
 
-def write(facts: Facts, path: Path | str) -> None:
+def write(facts: ReportData, path: Path | str) -> None:
     """Render a report and write it to a file in UTF-8.
 
     Args:

@@ -37,7 +37,7 @@ FAULTS_MAX = 10
 ROW, BAR, TOP = 28, 22, 26
 GAP = 12
 """The minimum distance between two events, in pixels."""
-CHAR = 6.7
+CHAR_WIDTH = 6.7
 """The width of one label character, in pixels."""
 
 Relation = Literal["before", "overlaps", "open", "this", "after"]
@@ -59,7 +59,7 @@ class Bar(NamedTuple):
         return self.operation.outcome == "info"
 
 
-class Told(NamedTuple):
+class TableRow(NamedTuple):
     """A row of the operations table. ``order`` is its one-based linearization position."""
 
     relation: Relation
@@ -86,10 +86,10 @@ class Window(NamedTuple):
         bars: The operations to draw.
         processes: The process of each row.
         ticks: The x coordinate and time label of each tick.
-        told: The table rows, in invocation order.
-        explained: The last operations of the longest linearization found.
-        explained_count: The full length of that linearization.
-        left_out: The number of omitted operations, by relation.
+        rows: The table rows, in invocation order.
+        linearized: The last operations of the longest linearization found.
+        linearized_count: The full length of that linearization.
+        omitted: The number of omitted operations, by relation.
         faults: The fault type of each row of strips.
         strips: The fault intervals to draw.
         left: The x coordinate at which the impossible operation starts.
@@ -104,10 +104,10 @@ class Window(NamedTuple):
     bars: Sequence[Bar]
     processes: Sequence[int | str]
     ticks: Sequence[tuple[float, str]]
-    told: Sequence[Told]
-    explained: Sequence[Operation]
-    explained_count: int
-    left_out: Mapping[Relation, int]
+    rows: Sequence[TableRow]
+    linearized: Sequence[Operation]
+    linearized_count: int
+    omitted: Mapping[Relation, int]
     faults: Sequence[str]
     strips: Sequence[Strip]
     left: float
@@ -116,25 +116,25 @@ class Window(NamedTuple):
     height: float
 
 
-EXPLAINED_SHOWN = 24
+LINEARIZED_MAX = 24
 
 
-def look(key: Key, explained: Sequence[int], bands: Sequence[Band]) -> Window | None:
+def lay_out_window(key: Key, linearized: Sequence[int], bands: Sequence[Band]) -> Window | None:
     """Lay out the timeline of a key's impossible operation, or return None if it has none."""
-    target = key.impossible
+    target = key.violation
     if target is None:
         return None
     related = [(_relation(each, target), each) for each in key.operations]
-    chosen, left_out = _choose(related)
-    order = {position: place for place, position in enumerate(explained, 1)}
-    told = [Told(relation, each, order.get(each.invoked_at)) for relation, each in chosen]
-    processes = sorted({each.process for _, each in chosen}, key=_process)
+    chosen, omitted = _choose(related)
+    order = {position: rank for rank, position in enumerate(linearized, 1)}
+    rows = [TableRow(relation, each, order.get(each.invoked_at)) for relation, each in chosen]
+    processes = sorted({each.process for _, each in chosen}, key=_process_order)
     labels = _labels(chosen)
-    spots, right = _spots([each for _, each in chosen], labels)
+    xs, right = _x_coordinates([each for _, each in chosen], labels)
     bars = [
         Bar(
-            spots[each.invoked_at],
-            (right if each.done_at is None else spots[each.done_at]) - spots[each.invoked_at],
+            xs[each.invoked_at],
+            (right if each.done_at is None else xs[each.done_at]) - xs[each.invoked_at],
             processes.index(each.process),
             labels[each.invoked_at],
             relation,
@@ -142,25 +142,25 @@ def look(key: Key, explained: Sequence[int], bands: Sequence[Band]) -> Window | 
         )
         for relation, each in chosen
     ]
-    meanwhile = _meanwhile(bands, chosen, target)
-    faults = list(dict.fromkeys(band.kind for band in meanwhile))[:FAULTS_MAX]
-    strips = _strips(meanwhile, faults, _clock(chosen, spots), right)
-    left, line = spots[target.invoked_at], right
-    if target.answered_at is not None and target.outcome != "info":
-        line = spots[target.answered_at]
+    overlapping = _overlapping_faults(bands, chosen, target)
+    faults = list(dict.fromkeys(band.kind for band in overlapping))[:FAULTS_MAX]
+    strips = _strips(overlapping, faults, _time_axis(chosen, xs), right)
+    left, line = xs[target.invoked_at], right
+    if target.completed_at is not None and target.outcome != "info":
+        line = xs[target.completed_at]
     by_position = {each.invoked_at: each for each in key.operations}
-    known = [by_position[position] for position in explained if position in by_position]
+    known = [by_position[position] for position in linearized if position in by_position]
     return Window(
         key,
         target,
         _origin(target, key.operations),
         bars,
         processes,
-        _ticks(chosen, spots),
-        told,
-        known[-EXPLAINED_SHOWN:],
+        _ticks(chosen, xs),
+        rows,
+        known[-LINEARIZED_MAX:],
         len(known),
-        left_out,
+        omitted,
         faults,
         strips,
         left,
@@ -170,7 +170,7 @@ def look(key: Key, explained: Sequence[int], bands: Sequence[Band]) -> Window | 
     )
 
 
-def _process(process: int | str) -> tuple[int, int, str]:
+def _process_order(process: int | str) -> tuple[int, int, str]:
     return (0, process, "") if isinstance(process, int) else (1, 0, process)
 
 
@@ -178,7 +178,7 @@ def _relation(each: Operation, target: Operation) -> Relation:
     """Classify an operation relative to ``target``, by history position rather than timestamp."""
     if each.invoked_at == target.invoked_at:
         return "this"
-    if target.answered_at is not None and each.invoked_at > target.answered_at:
+    if target.completed_at is not None and each.invoked_at > target.completed_at:
         return "after"
     if each.done_at is not None and each.done_at < target.invoked_at:
         return "before"
@@ -192,7 +192,7 @@ Related = list[tuple[Relation, Operation]]
 
 def _choose(related: Related) -> tuple[Related, dict[Relation, int]]:
     """Return the operations to show, in invocation order, and the omitted count per relation."""
-    room: dict[Relation, int] = {
+    limits: dict[Relation, int] = {
         "before": BEFORE_MAX,
         "overlaps": OVERLAPPING_MAX,
         "open": OPEN_MAX,
@@ -200,14 +200,14 @@ def _choose(related: Related) -> tuple[Related, dict[Relation, int]]:
         "after": AFTER_MAX,
     }
     chosen: Related = []
-    left_out: dict[Relation, int] = {}
-    for relation, most in room.items():
-        own = [pair for pair in related if pair[0] == relation]
-        kept = own[:most] if relation in ("after", "overlaps") else own[-most:]
+    omitted: dict[Relation, int] = {}
+    for relation, limit in limits.items():
+        group = [pair for pair in related if pair[0] == relation]
+        kept = group[:limit] if relation in ("after", "overlaps") else group[-limit:]
         chosen += kept
-        left_out[relation] = len(own) - len(kept)
+        omitted[relation] = len(group) - len(kept)
     chosen.sort(key=lambda pair: pair[1].invoked_at)
-    return chosen, left_out
+    return chosen, omitted
 
 
 # --- coordinates ---------------------------------------------------------------------------------
@@ -216,20 +216,20 @@ def _choose(related: Related) -> tuple[Related, dict[Relation, int]]:
 def text_width(text: str) -> float:
     """Estimate the width of a label in pixels."""
     wide = sum(unicodedata.east_asian_width(char) in "WF" for char in text)
-    return CHAR * (len(text) + wide)
+    return CHAR_WIDTH * (len(text) + wide)
 
 
 def _labels(chosen: Related) -> dict[int, str]:
     """Return the label of each bar, keyed by the history position of its invocation."""
-    marks = {"ok": "", "fail": "✗ ", "info": "? "}
+    symbols = {"ok": "", "fail": "✗ ", "info": "? "}
     return {
-        each.invoked_at: ("✖ " if relation == "this" else marks[each.outcome])
+        each.invoked_at: ("✖ " if relation == "this" else symbols[each.outcome])
         + escaping.label(each)
         for relation, each in chosen
     }
 
 
-def _spots(
+def _x_coordinates(
     operations: Sequence[Operation], labels: Mapping[int, str]
 ) -> tuple[dict[int, float], float]:
     """Return the x coordinate of each event, keyed by history position, and the right edge."""
@@ -239,45 +239,45 @@ def _spots(
         if each.done_at is not None:
             events.append((each.done_at, each, False))
     events.sort(key=lambda event: event[0])
-    spots: dict[int, float] = {}
+    xs: dict[int, float] = {}
     x = 4.0
-    for position, operation, begins in events:
-        if not begins:
-            least = spots[operation.invoked_at] + text_width(labels[operation.invoked_at]) + 14
-            x = max(x, least)
-        spots[position] = x
+    for position, operation, is_start in events:
+        if not is_start:
+            min_x = xs[operation.invoked_at] + text_width(labels[operation.invoked_at]) + 14
+            x = max(x, min_x)
+        xs[position] = x
         x += GAP
     right = x + GAP
     for each in operations:
         if each.done_at is None:
-            right = max(right, spots[each.invoked_at] + text_width(labels[each.invoked_at]) + 24)
-    return spots, right
+            right = max(right, xs[each.invoked_at] + text_width(labels[each.invoked_at]) + 24)
+    return xs, right
 
 
-def _ticks(chosen: Related, spots: Mapping[int, float]) -> list[tuple[float, str]]:
+def _ticks(chosen: Related, xs: Mapping[int, float]) -> list[tuple[float, str]]:
     """Return time ticks at invocations, spaced so that their labels do not overlap."""
     times = [each.start for _, each in chosen]
     decimals = 3 if max(times) - min(times) > NANOSECONDS // 10 else 6
     ticks: list[tuple[float, str]] = []
     for _, each in chosen:
-        x = spots[each.invoked_at]
-        if not ticks or x - ticks[-1][0] > 12 * CHAR:
+        x = xs[each.invoked_at]
+        if not ticks or x - ticks[-1][0] > 12 * CHAR_WIDTH:
             ticks.append((x, f"{each.start / NANOSECONDS:.{decimals}f} s"))
     return ticks
 
 
-def _clock(chosen: Related, spots: Mapping[int, float]) -> list[tuple[float, float]]:
+def _time_axis(chosen: Related, xs: Mapping[int, float]) -> list[tuple[float, float]]:
     """Return (time in seconds, x coordinate) for all events, in ascending order."""
-    points = [(each.start / NANOSECONDS, spots[each.invoked_at]) for _, each in chosen]
+    points = [(each.start / NANOSECONDS, xs[each.invoked_at]) for _, each in chosen]
     points += [
-        (each.stop / NANOSECONDS, spots[each.done_at])
+        (each.stop / NANOSECONDS, xs[each.done_at])
         for _, each in chosen
         if each.stop is not None and each.done_at is not None
     ]
     return sorted(points)
 
 
-def _meanwhile(bands: Sequence[Band], chosen: Related, target: Operation) -> list[Band]:
+def _overlapping_faults(bands: Sequence[Band], chosen: Related, target: Operation) -> list[Band]:
     """Return the faults that overlap the time range of the timeline, ordered by start time.
 
     Earlier operations with an unknown outcome do not extend the range, because they may be very
@@ -285,39 +285,39 @@ def _meanwhile(bands: Sequence[Band], chosen: Related, target: Operation) -> lis
     """
     starts = [each.start for relation, each in chosen if relation != "open"]
     first, last = min(starts) / NANOSECONDS, max(starts) / NANOSECONDS
-    here = target.start / NANOSECONDS
+    target_s = target.start / NANOSECONDS
     within = [band for band in bands if band.start_s <= last and band.stop_s >= first]
-    within.sort(key=lambda band: max(band.start_s - here, here - band.stop_s))
+    within.sort(key=lambda band: max(band.start_s - target_s, target_s - band.stop_s))
     return sorted(within[:BANDS_MAX], key=lambda band: band.start_s)
 
 
 def _strips(
     bands: Sequence[Band],
     faults: Sequence[str],
-    clock: Sequence[tuple[float, float]],
+    axis: Sequence[tuple[float, float]],
     right: float,
 ) -> list[Strip]:
     """Position the faults by interpolating between the events of the timeline."""
-    last = clock[-1][0]
-    times = [time for time, _ in clock]
+    last = axis[-1][0]
+    times = [time for time, _ in axis]
     strips = []
     for band in bands:
         if band.kind in faults:
-            x = _place(clock, times, band.start_s, 0.0)
-            end = right if band.stop_s > last else _place(clock, times, band.stop_s, right)
+            x = _interpolate(axis, times, band.start_s, 0.0)
+            end = right if band.stop_s > last else _interpolate(axis, times, band.stop_s, right)
             strips.append(Strip(x, max(6.0, end - x), faults.index(band.kind), band))
     return strips
 
 
-def _place(
-    clock: Sequence[tuple[float, float]], times: Sequence[float], time: float, early: float
+def _interpolate(
+    axis: Sequence[tuple[float, float]], times: Sequence[float], time: float, default: float
 ) -> float:
     after = bisect_right(times, time)
     if after == 0:
-        return early
-    if after == len(clock):
-        return clock[-1][1]
-    (start, x), (stop, next_x) = clock[after - 1], clock[after]
+        return default
+    if after == len(axis):
+        return axis[-1][1]
+    (start, x), (stop, next_x) = axis[after - 1], axis[after]
     share = (time - start) / (stop - start) if stop > start else 1.0
     return x + share * (next_x - x)
 
@@ -339,35 +339,37 @@ def _origin(target: Operation, operations: Iterable[Operation]) -> str:
     if not any(each.f in _WRITES for each in operations):
         return ""
     value = escaping.value_text(answer)
-    end = target.answered_at if target.answered_at is not None else target.invoked_at
+    end = target.completed_at if target.completed_at is not None else target.invoked_at
     possible = [each for each in writers if each.invoked_at < end]
     if not possible:
-        later = f" before this read; {_who(writers[0])} started later" if writers else ""
+        later = f" before this read; {_describe(writers[0])} started later" if writers else ""
         return f"No operation wrote {value}{later}."
     last = possible[-1]
     if last.outcome != "ok":
-        return f"The last writer of {value} is {_who(last)}, whose outcome is unknown."
-    since = [
+        return f"The last writer of {value} is {_describe(last)}, whose outcome is unknown."
+    overwrites = [
         each
         for each in operations
         if each.outcome == "ok"
         and (each.f in _WRITES or each.f == "cas")
-        and _before(last, each)
-        and _before(each, target)
+        and _precedes(last, each)
+        and _precedes(each, target)
     ]
-    text = f"The last writer of {value} is {_who(last)}"
-    if since:
-        times = "once" if len(since) == 1 else f"{len(since):,} times"
+    text = f"The last writer of {value} is {_describe(last)}"
+    if overwrites:
+        times = "once" if len(overwrites) == 1 else f"{len(overwrites):,} times"
         return f"{text}; the value was then overwritten {times} before this read began."
     return f"{text}."
 
 
-def _before(one: Operation, other: Operation) -> bool:
+def _precedes(one: Operation, other: Operation) -> bool:
     return one.done_at is not None and one.done_at < other.invoked_at
 
 
-def _who(operation: Operation) -> str:
-    return f"process {escaping.visible(str(operation.process))} with {escaping.label(operation)}"
+def _describe(operation: Operation) -> str:
+    return (
+        f"process {escaping.escape_text(str(operation.process))} with {escaping.label(operation)}"
+    )
 
 
 def _writes(operation: Operation, value: object) -> bool:

@@ -23,17 +23,17 @@ STEPS_MAX = 80
 GUTTER = 96
 """The width of the timestamp column on the left, in pixels."""
 LANE = 172
-SENT_ROW, CAME_ROW, STEP_ROW = 21, 13, 24
-CHAR = 6.7
+SENT_ROW, RECEIVED_ROW, STEP_ROW = 21, 13, 24
+CHAR_WIDTH = 6.7
 """The width of one character, in pixels."""
 NAME_CHARS = 12
 TEXT_CHARS = 64
 STEP_CHARS = 90
 
-Fate = Literal["arrived", "lost", "in flight"]
+DeliveryStatus = Literal["arrived", "lost", "in flight"]
 
 
-class Flight(NamedTuple):
+class MessageArrow(NamedTuple):
     """The arrow of one message. ``text`` is "" if an adjacent arrow has the same label."""
 
     sender: str
@@ -45,7 +45,7 @@ class Flight(NamedTuple):
     y: float
     to_x: float
     to_y: float
-    fate: Fate
+    fate: DeliveryStatus
     text: str
     full: str
 
@@ -55,7 +55,7 @@ class Flight(NamedTuple):
         return self.to_x >= self.x
 
 
-class Note(NamedTuple):
+class StepMarker(NamedTuple):
     """The marker of one step. ``x`` is None if the step belongs to no lane."""
 
     x: float | None
@@ -69,8 +69,8 @@ class Diagram(NamedTuple):
     """The layout of the diagram, and the numbers of omitted messages and lanes."""
 
     lanes: Sequence[tuple[str, float]]
-    flights: Sequence[Flight]
-    notes: Sequence[Note]
+    flights: Sequence[MessageArrow]
+    notes: Sequence[StepMarker]
     times: Sequence[tuple[float, str]]
     width: float
     height: float
@@ -86,56 +86,56 @@ class _Event(NamedTuple):
     step: int | None
 
 
-def lay_out(arrows: Sequence[Arrow], story: Sequence[Step]) -> Diagram | None:
+def lay_out(arrows: Sequence[Arrow], all_steps: Sequence[Step]) -> Diagram | None:
     """Lay out the messages around the violation, or return None if there are no messages."""
     drawable = [each for each in arrows if each.sender and each.to and each.sender != each.to]
     if not drawable:
         return None
-    chosen = _choose(drawable, story)
+    chosen = _choose(drawable, all_steps)
     names, lanes_left_out = _lanes(chosen)
     lanes = {name: GUTTER + LANE * (index + 0.5) for index, name in enumerate(names)}
     chosen = [each for each in chosen if each.sender in lanes and each.to in lanes]
-    left_out = len(drawable) - len(chosen)
-    steps = _steps(story, chosen, left_out)
-    events = _events(chosen, story, steps)
+    omitted = len(drawable) - len(chosen)
+    steps = _steps(all_steps, chosen, omitted)
+    events = _events(chosen, all_steps, steps)
     rows, times, height = _rows(events, chosen)
-    flights = _flights(chosen, lanes, rows, height)
+    flights = _lay_out_arrows(chosen, lanes, rows, height)
     notes = [
-        Note(
-            lanes.get(story[step].who),
+        StepMarker(
+            lanes.get(all_steps[step].who),
             y,
             step + 1,
-            escaping.visible(story[step].text, STEP_CHARS),
-            story[step].wrong,
+            escaping.escape_text(all_steps[step].text, STEP_CHARS),
+            all_steps[step].wrong,
         )
         for (kind, step, _), y in rows.items()
         if kind == "step"
     ]
-    labels = [(escaping.visible(name, NAME_CHARS), x) for name, x in lanes.items()]
-    ends = [(note.x or GUTTER) + CHAR * len(note.text) for note in notes]
-    ends += [flight.x + CHAR * len(flight.text) for flight in flights if flight.rightward]
+    labels = [(escaping.escape_text(name, NAME_CHARS), x) for name, x in lanes.items()]
+    ends = [(note.x or GUTTER) + CHAR_WIDTH * len(note.text) for note in notes]
+    ends += [flight.x + CHAR_WIDTH * len(flight.text) for flight in flights if flight.rightward]
     width = max([GUTTER + LANE * len(names), *ends]) + 40
-    return Diagram(labels, flights, notes, times, width, height, left_out, lanes_left_out)
+    return Diagram(labels, flights, notes, times, width, height, omitted, lanes_left_out)
 
 
-def _choose(arrows: Sequence[Arrow], story: Sequence[Step]) -> list[Arrow]:
+def _choose(arrows: Sequence[Arrow], all_steps: Sequence[Step]) -> list[Arrow]:
     """Return the last messages before the violation (or the end), and a few after it."""
     ordered = sorted(arrows, key=lambda each: each.sent_s)
-    wrong = [step.time_s for step in story if step.wrong]
-    cut = max(wrong, default=ordered[-1].sent_s)
-    before = [each for each in ordered if each.sent_s <= cut]
-    after = [each for each in ordered if each.sent_s > cut]
+    violation_times = [step.time_s for step in all_steps if step.wrong]
+    cutoff = max(violation_times, default=ordered[-1].sent_s)
+    before = [each for each in ordered if each.sent_s <= cutoff]
+    after = [each for each in ordered if each.sent_s > cutoff]
     return before[-BEFORE_MAX:] + after[:AFTER_MAX]
 
 
 def _lanes(arrows: Sequence[Arrow]) -> tuple[list[str], int]:
     """Return the lane names (nodes, then clients, then others) and the number omitted."""
-    busy: dict[str, int] = {}
+    traffic: dict[str, int] = {}
     for arrow in arrows:
         for name in (arrow.sender, arrow.to):
-            busy[name] = busy.get(name, 0) + 1
-    kept = sorted(busy, key=lambda name: -busy[name])[:LANES_MAX]
-    return sorted(kept, key=_lane_order), len(busy) - len(kept)
+            traffic[name] = traffic.get(name, 0) + 1
+    kept = sorted(traffic, key=lambda name: -traffic[name])[:LANES_MAX]
+    return sorted(kept, key=_lane_order), len(traffic) - len(kept)
 
 
 def _lane_order(name: str) -> tuple[int, int, str]:
@@ -143,19 +143,21 @@ def _lane_order(name: str) -> tuple[int, int, str]:
     return (2, 0, name) if found is None else ("nc".index(found[1]), int(found[2]), name)
 
 
-def _steps(story: Sequence[Step], arrows: Sequence[Arrow], left_out: int) -> list[int]:
+def _steps(all_steps: Sequence[Step], arrows: Sequence[Arrow], omitted: int) -> list[int]:
     """Return the indexes of the steps within the diagram's time range, and of the violation."""
     first = arrows[0].sent_s
     last = max(each.sent_s if each.received_s is None else each.received_s for each in arrows)
-    if left_out == 0:
-        first = min((step.time_s for step in story), default=first)
+    if omitted == 0:
+        first = min((step.time_s for step in all_steps), default=first)
     within = [
-        index for index, step in enumerate(story) if step.wrong or first <= step.time_s <= last
+        index for index, step in enumerate(all_steps) if step.wrong or first <= step.time_s <= last
     ]
     return within[-STEPS_MAX:]
 
 
-def _events(arrows: Sequence[Arrow], story: Sequence[Step], steps: Sequence[int]) -> list[_Event]:
+def _events(
+    arrows: Sequence[Arrow], all_steps: Sequence[Step], steps: Sequence[int]
+) -> list[_Event]:
     events: list[_Event] = []
     for index, arrow in enumerate(arrows):
         events.append(_Event(arrow.sent_s, index, 0, index, None))
@@ -163,26 +165,26 @@ def _events(arrows: Sequence[Arrow], story: Sequence[Step], steps: Sequence[int]
             received = max(arrow.sent_s, arrow.received_s)
             events.append(_Event(received, index, 1, index, None))
     for index in steps:
-        rank = float("inf") if story[index].wrong else -1.0
-        events.append(_Event(story[index].time_s, rank, index, None, index))
+        rank = float("inf") if all_steps[index].wrong else -1.0
+        events.append(_Event(all_steps[index].time_s, rank, index, None, index))
     events.sort(key=lambda event: event[:3])
     return events
 
 
-_Place = tuple[str, int, int]
+_EventKey = tuple[str, int, int]
 """Identifies an event: ("arrow", index, part) or ("step", index, 0)."""
 
 
 def _rows(
     events: Sequence[_Event], arrows: Sequence[Arrow]
-) -> tuple[dict[_Place, float], list[tuple[float, str]], float]:
+) -> tuple[dict[_EventKey, float], list[tuple[float, str]], float]:
     """Return the y coordinate of each event, the time labels, and the total height.
 
     Identical messages that one sender sends at the same time share a row.
     """
-    rows: dict[_Place, float] = {}
+    rows: dict[_EventKey, float] = {}
     times: list[tuple[float, str]] = []
-    y, before, told = 8.0, None, -1.0
+    y, before, labeled_time = 8.0, None, -1.0
     for event in events:
         burst = None
         if event.arrow is None:
@@ -192,39 +194,39 @@ def _rows(
             arrow = arrows[event.arrow]
             burst = (event.time, arrow.sender, arrow.text) if event.part == 0 else None
             if burst is None:
-                y += CAME_ROW
+                y += RECEIVED_ROW
             elif burst != before:
                 y += SENT_ROW
             rows["arrow", event.arrow, event.part] = y
         before = burst
-        if event.time != told and (not times or y - times[-1][0] >= SENT_ROW - 1):
+        if event.time != labeled_time and (not times or y - times[-1][0] >= SENT_ROW - 1):
             times.append((y, f"{event.time:.6f}"))
-            told = event.time
+            labeled_time = event.time
     return rows, times, y + 34
 
 
-def _flights(
-    arrows: Sequence[Arrow], lanes: dict[str, float], rows: dict[_Place, float], height: float
-) -> list[Flight]:
-    flights: list[Flight] = []
-    said: set[tuple[float, str, str]] = set()
+def _lay_out_arrows(
+    arrows: Sequence[Arrow], lanes: dict[str, float], rows: dict[_EventKey, float], height: float
+) -> list[MessageArrow]:
+    flights: list[MessageArrow] = []
+    labeled: set[tuple[float, str, str]] = set()
     for index, arrow in enumerate(arrows):
         x, to_x, y = lanes[arrow.sender], lanes[arrow.to], rows["arrow", index, 0]
-        fate: Fate = "arrived"
+        fate: DeliveryStatus = "arrived"
         if arrow.received_s is not None:
             to_y = rows["arrow", index, 1]
         else:
             fate = "in flight" if arrow.in_flight else "lost"
             to_x = x + (to_x - x) * (0.8 if arrow.in_flight else 0.45)
-            to_y = min(height - 12, y + CAME_ROW * 2)
-        full = escaping.visible(arrow.text, escaping.FULL_CHARS)
+            to_y = min(height - 12, y + RECEIVED_ROW * 2)
+        full = escaping.escape_text(arrow.text, escaping.FULL_CHARS)
         key = (y, arrow.sender, arrow.text)
         # A label that extends to the left must not overlap the timestamps.
-        room = TEXT_CHARS if to_x >= x else int((x - GUTTER) / CHAR)
-        text = "" if key in said else escaping.shorten(full, min(room, TEXT_CHARS))
-        said.add(key)
+        max_chars = TEXT_CHARS if to_x >= x else int((x - GUTTER) / CHAR_WIDTH)
+        text = "" if key in labeled else escaping.shorten(full, min(max_chars, TEXT_CHARS))
+        labeled.add(key)
         flights.append(
-            Flight(
+            MessageArrow(
                 arrow.sender,
                 arrow.to,
                 arrow.sent_s,

@@ -33,7 +33,7 @@ _HIDDEN = re.compile(
 )
 
 
-def visible(text: str, limit: int = FULL_CHARS) -> str:
+def escape_text(text: str, limit: int = FULL_CHARS) -> str:
     """Return ``text`` with invisible characters escaped, truncated to ``limit`` characters.
 
     Control characters and bidirectional overrides could make one operation look like another, and
@@ -63,11 +63,11 @@ def value_text(value: Any, limit: int = CELL_CHARS) -> str:
     if isinstance(value, str) and len(value) > limit:
         value = shorten(value, limit)
     elif isinstance(value, list | tuple | dict) and len(value) > ITEMS_MAX:
-        value = _cut(value)
-    return visible(_ENCODER.encode(value), limit)
+        value = _truncate(value)
+    return escape_text(_ENCODER.encode(value), limit)
 
 
-def _cut(value: Any) -> Any:
+def _truncate(value: Any) -> Any:
     """Truncate a container, and insert a marker with its original length."""
     half = ITEMS_MAX // 2
     if isinstance(value, dict):
@@ -81,7 +81,7 @@ def result_text(operation: Operation, limit: int = CELL_CHARS) -> str:
     Returns "" if the result only echoes the argument, as it does for a write.
     """
     if operation.outcome != "ok":
-        return visible(operation.error or "", limit)
+        return escape_text(operation.error or "", limit)
     value, answer = operation.value, operation.answer
     if value is not None and (answer is None or answer == value):
         return ""
@@ -95,7 +95,7 @@ def argument_text(operation: Operation, limit: int = CELL_CHARS) -> str:
 
 def label(operation: Operation) -> str:
     """Return a short label for an operation: name, argument and result."""
-    parts = [visible(operation.f, LABEL_CHARS)]
+    parts = [escape_text(operation.f, LABEL_CHARS)]
     argument = argument_text(operation, LABEL_CHARS)
     if argument:
         parts.append(argument)
@@ -106,17 +106,17 @@ def label(operation: Operation) -> str:
     return " ".join(parts)
 
 
-def number(value: float | str) -> str:
+def format_number(value: float | str) -> str:
     """Format a number with thousands separators. A string is escaped instead."""
     if isinstance(value, str):
-        return visible(value)
+        return escape_text(value)
     if isinstance(value, int):
         # A seed may exceed Python's digit limit for converting an int to decimal.
         return f"{value:,}" if abs(value) < 10**30 else hex(value)
     return f"{value:,.3f}".rstrip("0").rstrip(".") if abs(value) < 10**15 else f"{value:.6g}"
 
 
-def duration(nanoseconds: float) -> str:
+def format_duration(nanoseconds: float) -> str:
     """Format a duration in a suitable unit."""
     for unit, size in (("s", 1e9), ("ms", 1e6), ("µs", 1e3)):
         if nanoseconds >= size:

@@ -89,7 +89,7 @@ class Slots:
 
 
 @dataclass(frozen=True, slots=True)
-class Facts:
+class ReportData:
     """All data shown in a report.
 
     Attributes:
@@ -129,3 +129,7 @@ class Facts:
     effects: Mapping[str, int] = field(default_factory=dict)
     marks: Mapping[str, int] = field(default_factory=dict)
     counts: Mapping[str, int | float | str] = field(default_factory=dict)
+
+
+# Names from earlier releases.
+Facts = ReportData

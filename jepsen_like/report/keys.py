@@ -24,36 +24,36 @@ class Key(NamedTuple):
         counts: The number of operations by outcome.
         slowest: The highest latency of an ``ok`` operation in nanoseconds, or None if there is no
             such operation.
-        impossible: The first operation that cannot be linearized, or None.
+        violation: The first operation that cannot be linearized, or None.
     """
 
     name: str | None
     operations: Sequence[Operation]
     counts: Mapping[str, int]
     slowest: float | None
-    impossible: Operation | None
+    violation: Operation | None
 
 
-def index(operations: Iterable[Operation], impossible: Mapping[str | None, int]) -> list[Key]:
+def index(operations: Iterable[Operation], violations: Mapping[str | None, int]) -> list[Key]:
     """Group operations by key, and return the keys worst first.
 
     Args:
         operations: The operations, in invocation order.
-        impossible: For each non-linearizable key, the history position of the offending entry.
+        violations: For each non-linearizable key, the history position of the offending entry.
     """
     by_key: dict[str | None, list[Operation]] = {}
     for operation in operations:
         by_key.setdefault(operation.key, []).append(operation)
-    keys = [_key(name, own, impossible.get(name)) for name, own in by_key.items()]
-    return sorted(keys, key=_badness)
+    keys = [_key(name, group, violations.get(name)) for name, group in by_key.items()]
+    return sorted(keys, key=_severity)
 
 
 def _key(name: str | None, operations: Sequence[Operation], position: int | None) -> Key:
     latencies = _latencies(operations)
     found = None
     if position is not None:
-        at = (each for each in operations if position in (each.invoked_at, each.answered_at))
-        found = next(at, None)
+        matches = (each for each in operations if position in (each.invoked_at, each.completed_at))
+        found = next(matches, None)
     return Key(
         name,
         operations,
@@ -70,13 +70,13 @@ def _latencies(operations: Iterable[Operation]) -> list[int]:
     )
 
 
-def _badness(key: Key) -> tuple[bool, int, int, int, str]:
+def _severity(key: Key) -> tuple[bool, int, int, int, str]:
     counts = key.counts
-    sound = key.impossible is None
-    return sound, -counts["info"], -counts["fail"], -counts["operations"], key.name or ""
+    is_valid = key.violation is None
+    return is_valid, -counts["info"], -counts["fail"], -counts["operations"], key.name or ""
 
 
-class Kind(NamedTuple):
+class OperationStats(NamedTuple):
     """Statistics for one operation name: outcome counts, and latencies of ``ok`` operations."""
 
     f: str
@@ -84,11 +84,11 @@ class Kind(NamedTuple):
     quantiles: Sequence[float]
 
 
-SHARES = (0.5, 0.95, 0.99, 1.0)
-"""The quantiles reported in ``Kind.quantiles``."""
+QUANTILES = (0.5, 0.95, 0.99, 1.0)
+"""The quantiles reported in ``OperationStats.quantiles``."""
 
 
-def kinds(operations: Iterable[Operation]) -> list[Kind]:
+def kinds(operations: Iterable[Operation]) -> list[OperationStats]:
     """Return the statistics for each operation name, sorted by name."""
     by_name: dict[str, list[Operation]] = {}
     for operation in operations:
@@ -96,28 +96,28 @@ def kinds(operations: Iterable[Operation]) -> list[Kind]:
     return [_kind(f, by_name[f]) for f in sorted(by_name)]
 
 
-def _kind(f: str, operations: Sequence[Operation]) -> Kind:
+def _kind(f: str, operations: Sequence[Operation]) -> OperationStats:
     latencies = _latencies(operations)
-    quantiles = [quantile(latencies, share) for share in SHARES] if latencies else []
-    return Kind(f, tally(operations), quantiles)
+    quantiles = [quantile(latencies, share) for share in QUANTILES] if latencies else []
+    return OperationStats(f, tally(operations), quantiles)
 
 
 _NUMBER = re.compile(r"\d+")
 
 
-def errors(operations: Iterable[Operation], most: int) -> list[tuple[str, Outcome, int]]:
+def errors(operations: Iterable[Operation], limit: int) -> list[tuple[str, Outcome, int]]:
     """Return the errors of unsuccessful operations with their counts, most frequent first.
 
-    If there are more than ``most`` distinct messages, numbers in them are masked, so that messages
+    If there are more than ``limit`` distinct messages, numbers in them are masked, so that messages
     that differ only in a port or a timestamp are grouped together.
     """
-    said: Counter[tuple[str, Outcome]] = Counter(
+    counts: Counter[tuple[str, Outcome]] = Counter(
         (each.error or "", each.outcome) for each in operations if each.outcome != "ok"
     )
-    if len(said) > most:
-        alike: Counter[tuple[str, Outcome]] = Counter()
-        for (error, outcome), count in said.items():
-            alike[_NUMBER.sub("#", error), outcome] += count
-        said = alike
-    ordered = sorted(said.items(), key=lambda item: (-item[1], item[0]))
+    if len(counts) > limit:
+        grouped: Counter[tuple[str, Outcome]] = Counter()
+        for (error, outcome), count in counts.items():
+            grouped[_NUMBER.sub("#", error), outcome] += count
+        counts = grouped
+    ordered = sorted(counts.items(), key=lambda item: (-item[1], item[0]))
     return [(error, outcome, count) for (error, outcome), count in ordered]

@@ -9,7 +9,7 @@ from importlib.util import find_spec
 
 from paxos.core.errors import PaxosError
 
-NEEDED = ("jinja2", "matplotlib")
+REQUIRED = ("jinja2", "matplotlib")
 
 
 class ReportUnavailable(PaxosError):
@@ -18,7 +18,7 @@ class ReportUnavailable(PaxosError):
 
 def available() -> str | None:
     """Return None if reports can be rendered, or else a message that says what to install."""
-    missing = [name for name in NEEDED if find_spec(name) is None]
+    missing = [name for name in REQUIRED if find_spec(name) is None]
     if not missing:
         return None
     return f"a report needs {' and '.join(missing)}: pip install {' '.join(missing)}"
@@ -30,6 +30,6 @@ def require() -> None:
     Raises:
         ReportUnavailable: A library is missing.
     """
-    trouble = available()
-    if trouble is not None:
-        raise ReportUnavailable(trouble)
+    problem = available()
+    if problem is not None:
+        raise ReportUnavailable(problem)

@@ -33,7 +33,7 @@ class Operation(NamedTuple):
         start: The invocation time, in nanoseconds since the start of the run.
         stop: The completion time, or None if no completion was recorded.
         invoked_at: The position of the invocation in the history.
-        answered_at: The position of the completion, or None.
+        completed_at: The position of the completion, or None.
     """
 
     process: int | str
@@ -46,12 +46,12 @@ class Operation(NamedTuple):
     start: int
     stop: int | None
     invoked_at: int
-    answered_at: int | None
+    completed_at: int | None
 
     @property
     def done_at(self) -> int | None:
         """The history position of the completion, or None if the outcome is unknown."""
-        return None if self.outcome == "info" else self.answered_at
+        return None if self.outcome == "info" else self.completed_at
 
     @property
     def latency(self) -> int | None:
@@ -59,52 +59,59 @@ class Operation(NamedTuple):
         return None if self.stop is None else max(0, self.stop - self.start)
 
 
-class Paired(NamedTuple):
+class PairedHistory(NamedTuple):
     """The operations of a history.
 
     Attributes:
         operations: The operations, in invocation order.
-        stray: The number of unmatched entries.
-        timed: Whether the history has timestamps. Some formats record only the order.
+        unmatched: The number of unmatched entries.
+        has_timestamps: Whether the history has timestamps. Some formats record only the order.
     """
 
     operations: list[Operation]
-    stray: int
-    timed: bool
+    unmatched: int
+    has_timestamps: bool
 
 
-def pair(history: Sequence[Entry]) -> Paired:
+def pair(history: Sequence[Entry]) -> PairedHistory:
     """Pair each invocation with its completion, skipping nemesis entries."""
     answers: dict[int, tuple[int, Entry]] = {}  # keyed by invocation position
     waiting: dict[int | str, int] = {}
     invoked: list[int] = []
-    stray = 0
+    unmatched = 0
     for position, entry in enumerate(history):
         if entry.process == NEMESIS:
             continue
         if entry.type == "invoke":
-            stray += entry.process in waiting
+            unmatched += entry.process in waiting
             waiting[entry.process] = position
             invoked.append(position)
         else:
-            began = waiting.pop(entry.process, None)
-            if began is None:
-                stray += 1
+            start = waiting.pop(entry.process, None)
+            if start is None:
+                unmatched += 1
             else:
-                answers[began] = (position, entry)
+                answers[start] = (position, entry)
     operations = [_join(history, position, answers.get(position)) for position in invoked]
-    return Paired(operations, stray, len({entry.time for entry in history}) > 1)
+    return PairedHistory(operations, unmatched, len({entry.time for entry in history}) > 1)
 
 
 def _join(history: Sequence[Entry], position: int, answer: tuple[int, Entry] | None) -> Operation:
-    asked = history[position]
-    common = (asked.process, asked.f, asked.key, asked.value)
+    invocation = history[position]
+    common = (invocation.process, invocation.f, invocation.key, invocation.value)
     if answer is None:
-        return Operation(*common, None, None, "info", asked.time, None, position, None)
-    answered_at, said = answer
-    outcome: Outcome = "info" if said.type == "invoke" else said.type
+        return Operation(*common, None, None, "info", invocation.time, None, position, None)
+    completed_at, completion = answer
+    outcome: Outcome = "info" if completion.type == "invoke" else completion.type
     return Operation(
-        *common, said.value, said.error, outcome, asked.time, said.time, position, answered_at
+        *common,
+        completion.value,
+        completion.error,
+        outcome,
+        invocation.time,
+        completion.time,
+        position,
+        completed_at,
     )
 
 
@@ -120,7 +127,7 @@ def tally(operations: Iterable[Operation]) -> dict[str, int]:
 
 
 def counts(history: Sequence[Entry]) -> dict[str, int]:
-    """Count the operations of a history, in total and by outcome, for ``Facts.counts``."""
+    """Count the operations of a history, in total and by outcome, for ``ReportData.counts``."""
     return tally(pair(history).operations)
 
 
@@ -147,22 +154,22 @@ def bands(history: Sequence[Entry]) -> list[Band]:
             seconds = entry.time / NANOSECONDS
             found.append(Band(entry.f, target, seconds, last / NANOSECONDS, 0))
             continue
-        begun = active.get((entry.f.removeprefix(HEAL), target))
-        if begun:
-            place = begun.pop(0)
+        starts = active.get((entry.f.removeprefix(HEAL), target))
+        if starts:
+            index = starts.pop(0)
             effects = entry.value.get("effects", 0) if isinstance(entry.value, dict) else 0
-            found[place] = replace(found[place], stop_s=entry.time / NANOSECONDS, effects=effects)
+            found[index] = replace(found[index], stop_s=entry.time / NANOSECONDS, effects=effects)
     return found
 
 
 def phases(history: Sequence[Entry]) -> list[Phase]:
     """Return the phases that a live run recorded. Each phase lasts until the next one starts."""
-    begun = [entry for entry in history if entry.process == NEMESIS and entry.f == PHASE]
-    ends = [entry.time for entry in begun[1:]]
+    starts = [entry for entry in history if entry.process == NEMESIS and entry.f == PHASE]
+    ends = [entry.time for entry in starts[1:]]
     ends.append(max((entry.time for entry in history), default=0))
     return [
         Phase(str(entry.value), entry.time / NANOSECONDS, end / NANOSECONDS)
-        for entry, end in zip(begun, ends, strict=False)
+        for entry, end in zip(starts, ends, strict=False)
     ]
 
 

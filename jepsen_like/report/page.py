@@ -18,10 +18,10 @@ from typing import TYPE_CHECKING, Any
 
 from jepsen_like.report import escape as escaping
 from jepsen_like.report import keys, page_data, plots, views
-from jepsen_like.report.counterexample import look
+from jepsen_like.report.counterexample import lay_out_window
 from jepsen_like.report.diagram import lay_out
-from jepsen_like.report.facts import Facts
-from jepsen_like.report.operations import Paired, pair
+from jepsen_like.report.facts import ReportData
+from jepsen_like.report.operations import PairedHistory, pair
 
 if TYPE_CHECKING:
     from jinja2 import Environment
@@ -34,38 +34,38 @@ WINDOWS_MAX = 5
 KEYS_MAX = 100
 """The maximum number of keys in the static table, which is shown without JavaScript."""
 
-SIGNS = {"yes": "✓", "no": "✗", "unknown": "?"}
-WORDS = {"yes": "Passed", "no": "Violation", "unknown": "Unknown"}
+VERDICT_SYMBOLS = {"yes": "✓", "no": "✗", "unknown": "?"}
+VERDICT_LABELS = {"yes": "Passed", "no": "Violation", "unknown": "Unknown"}
 
 
-def render_page(facts: Facts) -> str:
+def render_page(data: ReportData) -> str:
     """Return the page as one HTML document."""
-    paired = pair(facts.history)
-    index = keys.index(paired.operations, facts.impossible)
-    script = _own("page.js")
+    paired = pair(data.history)
+    index = keys.index(paired.operations, data.impossible)
+    script = _read_asset("page.js")
     context: dict[str, Any] = {
-        "verdict": facts.verdict,
-        "verdict_sign": SIGNS[facts.verdict],
-        "verdict_word": WORDS[facts.verdict],
-        "title": escaping.visible(facts.title),
-        "sentence": escaping.visible(facts.sentence, escaping.TEXT_CHARS),
-        "warnings": [escaping.visible(text, escaping.TEXT_CHARS) for text in facts.warnings],
-        "replay": escaping.visible(facts.replay, escaping.TEXT_CHARS),
-        "figures": views.figures(facts.counts, paired.operations),
+        "verdict": data.verdict,
+        "verdict_sign": VERDICT_SYMBOLS[data.verdict],
+        "verdict_word": VERDICT_LABELS[data.verdict],
+        "title": escaping.escape_text(data.title),
+        "sentence": escaping.escape_text(data.sentence, escaping.TEXT_CHARS),
+        "warnings": [escaping.escape_text(text, escaping.TEXT_CHARS) for text in data.warnings],
+        "replay": escaping.escape_text(data.replay, escaping.TEXT_CHARS),
+        "figures": views.header_stats(data.counts, paired.operations),
         "policy": _policy(script),
-        "style": _safe(_own("page.css")),
+        "style": _safe(_read_asset("page.css")),
         "script": _safe(script),
-        "plot": _plot(facts, paired),
-        **_story(facts),
-        **_findings(facts, index, paired.timed),
-        **_faults(facts),
-        **_operations(facts, paired, index),
+        "plot": _plot(data, paired),
+        **_steps(data),
+        **_violations(data, index, paired.has_timestamps),
+        **_faults(data),
+        **_operations(data, paired, index),
     }
-    context["parts"] = [(anchor, name) for anchor, name, part in PARTS if context.get(part)]
+    context["parts"] = [(anchor, name) for anchor, name, part in SECTIONS if context.get(part)]
     return _environment().get_template("page.html").render(context)
 
 
-PARTS = (
+SECTIONS = (
     ("impossible", "Impossible operation", "windows"),
     ("story", "Steps", "story"),
     ("messages", "Messages", "diagram"),
@@ -81,79 +81,84 @@ A section is shown only if its variable is non-empty.
 """
 
 
-def _story(facts: Facts) -> dict[str, Any]:
-    diagram = lay_out(facts.arrows, facts.story)
-    steps, left_out = views.steps(facts.story)
+def _steps(data: ReportData) -> dict[str, Any]:
+    diagram = lay_out(data.arrows, data.story)
+    steps, omitted = views.steps(data.story)
     return {
         "story": steps,
-        "story_left_out": left_out,
+        "story_left_out": omitted,
         "diagram": None if diagram is None else views.diagram(diagram),
     }
 
 
-def _findings(facts: Facts, index: Sequence[keys.Key], timed: bool) -> dict[str, Any]:
+def _violations(data: ReportData, index: Sequence[keys.Key], timed: bool) -> dict[str, Any]:
     """Return the template variables for the operations that cannot be linearized.
 
     The keys of those operations come first in ``index``.
     """
-    wrong = [key for key in index if key.impossible is not None]
+    failed = [key for key in index if key.violation is not None]
     windows = [
-        look(key, facts.explained.get(key.name, ()), facts.bands) for key in wrong[:WINDOWS_MAX]
+        lay_out_window(key, data.explained.get(key.name, ()), data.bands)
+        for key in failed[:WINDOWS_MAX]
     ]
     return {
         "windows": [views.window(each, timed) for each in windows if each is not None],
-        "windows_left_out": len(wrong) - len(windows),
+        "windows_left_out": len(failed) - len(windows),
         "several_keys": len(index) > 1 or any(key.name is not None for key in index),
     }
 
 
-def _faults(facts: Facts) -> dict[str, Any]:
+def _faults(data: ReportData) -> dict[str, Any]:
     return {
-        "effects": views.tallies(facts.effects),
-        "marks": views.tallies(facts.marks),
-        "bands": views.bands(facts.bands),
-        "bands_count": len(facts.bands),
-        "slots": None if facts.slots is None else views.slots(facts.slots),
+        "effects": views.tallies(data.effects),
+        "marks": views.tallies(data.marks),
+        "bands": views.bands(data.bands),
+        "bands_count": len(data.bands),
+        "slots": None if data.slots is None else views.slots(data.slots),
     }
 
 
-def _operations(facts: Facts, paired: Paired, index: Sequence[keys.Key]) -> dict[str, Any]:
+def _operations(
+    data: ReportData, paired: PairedHistory, index: Sequence[keys.Key]
+) -> dict[str, Any]:
     errors = keys.errors(paired.operations, views.ERRORS_MAX)
     return {
-        "kinds": [views.kind(each, paired.timed) for each in keys.kinds(paired.operations)],
+        "kinds": [
+            views.kind(each, paired.has_timestamps) for each in keys.kinds(paired.operations)
+        ],
         "errors": [views.error(*each) for each in errors[: views.ERRORS_MAX]],
         "errors_left_out": max(0, len(errors) - views.ERRORS_MAX),
-        "stray": paired.stray,
-        "keys": [views.key(each, facts.verdict, paired.timed) for each in index[:KEYS_MAX]],
+        "stray": paired.unmatched,
+        "keys": [views.key(each, data.verdict, paired.has_timestamps) for each in index[:KEYS_MAX]],
         "keys_count": len(index),
-        "data": _safe(page_data.pack(index, paired.timed)) if index else None,
+        "data": _safe(page_data.pack(index, paired.has_timestamps)) if index else None,
     }
 
 
-_PLACE = re.compile(r"(LANE|PHASE)(\d+)")
+_PLACEHOLDER = re.compile(r"(LANE|PHASE)(\d+)")
 
 
-def _plot(facts: Facts, paired: Paired) -> plots.Plot | None:
+def _plot(data: ReportData, paired: PairedHistory) -> plots.Plot | None:
     """Draw the plot, and substitute the escaped names of faults and phases into it."""
     from markupsafe import escape
 
-    operations = paired.operations if paired.timed else []
-    plot = plots.draw(operations, facts.bands, facts.phases)
+    operations = paired.operations if paired.has_timestamps else []
+    plot = plots.draw(operations, data.bands, data.phases)
     if plot is None:
         return None
     names = {"LANE": plot.lanes, "PHASE": plot.phases}
 
     def fill(found: re.Match[str]) -> str:
-        return str(escape(escaping.visible(names[found[1]][int(found[2])], plots.NAME_CHARS)))
+        return str(escape(escaping.escape_text(names[found[1]][int(found[2])], plots.NAME_CHARS)))
 
-    return plot._replace(svg=_safe(_PLACE.sub(fill, plot.svg)))
+    return plot._replace(svg=_safe(_PLACEHOLDER.sub(fill, plot.svg)))
 
 
 # --- trusted content -----------------------------------------------------------------------------
 
 
 @cache
-def _own(name: str) -> str:
+def _read_asset(name: str) -> str:
     return (TEMPLATES / name).read_text(encoding="utf-8")
 
 

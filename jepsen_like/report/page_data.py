@@ -23,7 +23,7 @@ KEYS_MAX = 20_000
 OUTCOMES = ("ok", "fail", "info")
 
 
-class _Texts:
+class _StringTable:
     """A table of interned strings, referenced by index."""
 
     def __init__(self) -> None:
@@ -31,14 +31,14 @@ class _Texts:
         self.chars = 0
         self._numbers: dict[str, int] = {}
 
-    def number(self, text: str) -> int:
+    def intern(self, text: str) -> int:
         """Return the index of a string, adding the string if it is new."""
-        number = self._numbers.get(text)
-        if number is None:
-            number = self._numbers[text] = len(self.all)
+        index = self._numbers.get(text)
+        if index is None:
+            index = self._numbers[text] = len(self.all)
             self.all.append(text)
             self.chars += len(text) + 3
-        return number
+        return index
 
 
 def pack(keys: Sequence[Key], timed: bool = True) -> str:
@@ -58,33 +58,35 @@ def pack(keys: Sequence[Key], timed: bool = True) -> str:
     - the number of the key's operations that started during this one, or -1 if it has no end; this
       preserves the order of entries, which is more precise than the timestamps
     """
-    texts = _Texts()
+    texts = _StringTable()
     rows: list[str] = []
-    spent = 0
+    used = 0
     for key in keys[:KEYS_MAX]:
-        room = (CHARS_MAX - spent - texts.chars) // 44  # approximate size of an operation
-        row = json.dumps(_row(key, texts, max(0, room)), separators=(",", ":"), ensure_ascii=False)
-        spent += len(row)
+        capacity = (CHARS_MAX - used - texts.chars) // 44  # approximate size of an operation
+        row = json.dumps(
+            _row(key, texts, max(0, capacity)), separators=(",", ":"), ensure_ascii=False
+        )
+        used += len(row)
         rows.append(row)
     head = json.dumps(texts.all, separators=(",", ":"), ensure_ascii=False)
-    left_out = max(0, len(keys) - KEYS_MAX)
-    told = json.dumps(timed)
-    return _inert(
-        f'{{"texts":{head},"keys":[{",".join(rows)}],"left_out":{left_out},"timed":{told}}}'
+    omitted = max(0, len(keys) - KEYS_MAX)
+    timed_json = json.dumps(timed)
+    return _escape_for_script(
+        f'{{"texts":{head},"keys":[{",".join(rows)}],"left_out":{omitted},"timed":{timed_json}}}'
     )
 
 
-def _inert(text: str) -> str:
+def _escape_for_script(text: str) -> str:
     """Escape JSON so that it cannot close its script element or open another element."""
     return text.replace("&", "\\u0026").replace("<", "\\u003c").replace(">", "\\u003e")
 
 
-def _row(key: Key, texts: _Texts, room: int) -> list[Any]:
-    bad = -1
-    if key.impossible is not None:
-        bad = key.operations.index(key.impossible)
-    first, last = _slice(len(key.operations), bad, room)
-    name = "" if key.name is None else escaping.visible(key.name, escaping.CELL_CHARS)
+def _row(key: Key, texts: _StringTable, capacity: int) -> list[Any]:
+    violation = -1
+    if key.violation is not None:
+        violation = key.operations.index(key.violation)
+    first, last = _slice(len(key.operations), violation, capacity)
+    name = "" if key.name is None else escaping.escape_text(key.name, escaping.CELL_CHARS)
     counts = key.counts
     slowest = -1 if key.slowest is None else round(key.slowest / 1000)
     return [
@@ -94,28 +96,28 @@ def _row(key: Key, texts: _Texts, room: int) -> list[Any]:
         counts["fail"],
         counts["info"],
         slowest,
-        bad,
+        violation,
         first,
         _columns(key.operations, first, last, texts),
     ]
 
 
-def _slice(total: int, bad: int, room: int) -> tuple[int, int]:
-    """Return the range to include: everything, a window around ``bad``, or the last operations."""
-    if total <= room:
+def _slice(total: int, violation: int, capacity: int) -> tuple[int, int]:
+    """Return the range to include: everything, a window around ``violation``, or the end."""
+    if total <= capacity:
         return 0, total
-    if bad < 0:
-        return total - room, total
-    first = min(max(0, bad - room * 3 // 4), total - room)
-    return first, first + room
+    if violation < 0:
+        return total - capacity, total
+    first = min(max(0, violation - capacity * 3 // 4), total - capacity)
+    return first, first + capacity
 
 
 def _columns(
-    operations: Sequence[Operation], first: int, last: int, texts: _Texts
+    operations: Sequence[Operation], first: int, last: int, texts: _StringTable
 ) -> list[list[int]]:
     columns: list[list[int]] = [[] for _ in range(8)]
     before = 0
-    begun = [each.invoked_at for each in operations]
+    starts = [each.invoked_at for each in operations]
     for number in range(first, last):
         each = operations[number]
         start = round(each.start / 1000)
@@ -123,12 +125,12 @@ def _columns(
         values = (
             start - before,
             -1 if latency is None else round(latency / 1000),
-            texts.number(escaping.visible(str(each.process), escaping.LABEL_CHARS)),
-            texts.number(escaping.visible(each.f, escaping.LABEL_CHARS)),
+            texts.intern(escaping.escape_text(str(each.process), escaping.LABEL_CHARS)),
+            texts.intern(escaping.escape_text(each.f, escaping.LABEL_CHARS)),
             OUTCOMES.index(each.outcome),
-            texts.number(escaping.argument_text(each)),
-            texts.number(escaping.result_text(each)),
-            -1 if each.done_at is None else bisect_left(begun, each.done_at) - number - 1,
+            texts.intern(escaping.argument_text(each)),
+            texts.intern(escaping.result_text(each)),
+            -1 if each.done_at is None else bisect_left(starts, each.done_at) - number - 1,
         )
         for column, value in zip(columns, values, strict=True):
             column.append(value)

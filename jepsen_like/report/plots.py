@@ -27,7 +27,7 @@ POINTS_MAX = 3_000
 
 A longer history is drawn as a heat map with percentiles.
 """
-MARKED_MAX = 1_500
+MARKERS_MAX = 1_500
 """The maximum number of markers on a heat map, for each of the outcomes fail and unknown."""
 BANDS_MAX = 400
 """The maximum number of faults drawn. The page notes how many were omitted."""
@@ -43,7 +43,7 @@ COLUMNS, ROWS = 240, 64
 SLICES = 120
 """The number of time buckets for throughput and percentiles."""
 
-INK, FAINT, OK, FAIL, INFO, FAULT, GROUND = (
+FOREGROUND, GRID, OK, FAIL, INFO, FAULT, BACKGROUND = (
     "#010101",
     "#020202",
     "#030303",
@@ -53,18 +53,18 @@ INK, FAINT, OK, FAIL, INFO, FAULT, GROUND = (
     "#070707",
 )
 """Placeholder colors, replaced by CSS variables so that light and dark themes both work."""
-VARIABLES = {
-    INK: "var(--ink)",
-    FAINT: "var(--line)",
+CSS_VARIABLES = {
+    FOREGROUND: "var(--ink)",
+    GRID: "var(--line)",
     OK: "var(--ok)",
     FAIL: "var(--fail)",
     INFO: "var(--info)",
     FAULT: "var(--fault)",
-    GROUND: "var(--ground)",
+    BACKGROUND: "var(--ground)",
 }
-DENSITY = (0.17, 0.47, 0.75)
+HEAT_MAP_COLOR = (0.17, 0.47, 0.75)
 """The heat map color. CSS cannot restyle a bitmap, so this blue suits both themes."""
-MARKS: Mapping[Outcome, tuple[str, str]] = {
+MARKERS: Mapping[Outcome, tuple[str, str]] = {
     "ok": ("o", OK),
     "fail": ("x", FAIL),
     "info": ("^", INFO),
@@ -101,7 +101,7 @@ def draw(
 
     kinds = _lanes(bands)
     span = _span(operations, bands, phases)
-    shown = [_clamped(band, span) for band in bands if band.kind in kinds][:BANDS_MAX]
+    visible = [_clamped(band, span) for band in bands if band.kind in kinds][:BANDS_MAX]
     with mpl.rc_context():
         mpl.rcdefaults()  # ignore the user's matplotlibrc
         mpl.rcParams.update(_STYLE)
@@ -122,16 +122,16 @@ def draw(
         _draw_latency(latency, operations, span, dense)
         _draw_throughput(throughput, operations, span)
         for each in (latency, throughput):
-            _shade(each, shown)
+            _shade(each, visible)
         names = _draw_phases(latency, phases, span)
         if kinds:
-            _draw_lanes(axes[2][0], kinds, shown)
+            _draw_lanes(axes[2][0], kinds, visible)
         figure.align_ylabels()
         bottom = axes[-1][0]
         bottom.set_xlim(0, span)
         bottom.set_xlabel("seconds since the start of the run")
         svg = _svg(figure)
-    return Plot(svg, kinds, names, dense, len(bands) - len(shown))
+    return Plot(svg, kinds, names, dense, len(bands) - len(visible))
 
 
 _STYLE: Any = {  # Any: the valid keys differ between matplotlib versions
@@ -139,20 +139,20 @@ _STYLE: Any = {  # Any: the valid keys differ between matplotlib versions
     "svg.hashsalt": "report",
     "font.family": "sans-serif",
     "font.size": 9.0,
-    "text.color": INK,
+    "text.color": FOREGROUND,
     "text.parse_math": False,
-    "axes.edgecolor": FAINT,
-    "axes.labelcolor": INK,
+    "axes.edgecolor": GRID,
+    "axes.labelcolor": FOREGROUND,
     "axes.spines.top": False,
     "axes.spines.right": False,
     "axes.grid": True,
     "axes.axisbelow": True,
-    "grid.color": FAINT,
+    "grid.color": GRID,
     "grid.linewidth": 0.5,
-    "xtick.color": FAINT,
-    "ytick.color": FAINT,
-    "xtick.labelcolor": INK,
-    "ytick.labelcolor": INK,
+    "xtick.color": GRID,
+    "ytick.color": GRID,
+    "xtick.labelcolor": FOREGROUND,
+    "ytick.labelcolor": FOREGROUND,
     "hatch.linewidth": 0.6,
     "path.simplify": True,
 }
@@ -195,16 +195,16 @@ def _draw_latency(axes: Axes, operations: Sequence[Operation], span: float, dens
                 answers.append(point)
             else:
                 points[each.outcome].append(point)
-    every = [y for each_one in (answers, *points.values()) for _, y in each_one]
-    low, high = math.floor(min(every, default=-3.0)), math.ceil(max(every, default=0.0) + 1e-9)
+    all_ys = [y for series in (answers, *points.values()) for _, y in series]
+    low, high = math.floor(min(all_ys, default=-3.0)), math.ceil(max(all_ys, default=0.0) + 1e-9)
     high = max(high, low + 1)
     if dense:
         _draw_density(axes, answers, (span, low, high))
         _draw_quantiles(axes, answers, span)
-    for outcome, (marker, colour) in MARKS.items():
+    for outcome, (marker, color) in MARKERS.items():
         chosen = points[outcome]
         if dense:
-            chosen = chosen[:: max(1, math.ceil(len(chosen) / MARKED_MAX))]
+            chosen = chosen[:: max(1, math.ceil(len(chosen) / MARKERS_MAX))]
         if chosen:
             hollow: Any = {} if marker == "x" else {"markerfacecolor": "none"}
             axes.plot(
@@ -212,7 +212,7 @@ def _draw_latency(axes: Axes, operations: Sequence[Operation], span: float, dens
                 [y for _, y in chosen],
                 linestyle="none",
                 marker=marker,
-                color=colour,
+                color=color,
                 markersize=3.4,
                 markeredgewidth=0.8,
                 label=outcome,
@@ -221,7 +221,7 @@ def _draw_latency(axes: Axes, operations: Sequence[Operation], span: float, dens
     axes.set_ylim(low, high)
     axes.set_yticks(range(low, high + 1), [_decade(each) for each in range(low, high + 1)])
     axes.set_ylabel("latency")
-    if every:
+    if all_ys:
         axes.legend(
             loc="lower right",
             bbox_to_anchor=(1, 1),
@@ -234,9 +234,9 @@ def _draw_latency(axes: Axes, operations: Sequence[Operation], span: float, dens
 
 
 def _decade(power: int) -> str:
-    for least, unit in ((0, "s"), (-3, "ms"), (-6, "µs")):
-        if power >= least:
-            return f"{10 ** (power - least):,} {unit}"
+    for exponent, unit in ((0, "s"), (-3, "ms"), (-6, "µs")):
+        if power >= exponent:
+            return f"{10 ** (power - exponent):,} {unit}"
     return f"{10 ** (power + 9):,} ns"
 
 
@@ -250,13 +250,16 @@ def _draw_density(
         column = min(COLUMNS - 1, int(x / span * COLUMNS))
         row = min(ROWS - 1, int((y - low) / (high - low) * ROWS))
         cells[row][column] += 1
-    most = math.log1p(max((count for row in cells for count in row), default=0)) or 1.0
-    picture = [
-        [(*DENSITY, 0.15 + 0.85 * math.log1p(count) / most if count else 0.0) for count in row]
+    peak = math.log1p(max((count for row in cells for count in row), default=0)) or 1.0
+    pixels = [
+        [
+            (*HEAT_MAP_COLOR, 0.15 + 0.85 * math.log1p(count) / peak if count else 0.0)
+            for count in row
+        ]
         for row in cells
     ]
     axes.imshow(
-        picture,
+        pixels,
         extent=(0, span, low, high),
         origin="lower",
         aspect="auto",
@@ -274,7 +277,7 @@ def _draw_quantiles(axes: Axes, points: Sequence[tuple[float, float]], span: flo
     for share, dashes, width in ((0.5, "-", 1.5), (0.95, "--", 1.2), (0.99, ":", 1.4)):
         xs = [(index + 0.5) * span / SLICES for index in range(SLICES)]
         ys = [quantile(column, share) if column else math.nan for column in slices]
-        axes.plot(xs, ys, dashes, color=INK, linewidth=width, label=f"{share:.0%}")
+        axes.plot(xs, ys, dashes, color=FOREGROUND, linewidth=width, label=f"{share:.0%}")
 
 
 # --- throughput ----------------------------------------------------------------------------------
@@ -283,26 +286,26 @@ def _draw_quantiles(axes: Axes, points: Sequence[tuple[float, float]], span: flo
 def _draw_throughput(axes: Axes, operations: Sequence[Operation], span: float) -> None:
     """Plot completions per second by outcome. Operations that never ended count at their start."""
     width = span / SLICES
-    per: dict[Outcome, list[int]] = {outcome: [0] * SLICES for outcome in MARKS}
+    buckets: dict[Outcome, list[int]] = {outcome: [0] * SLICES for outcome in MARKERS}
     for each in operations:
         when = each.start if each.stop is None else each.stop
-        per[each.outcome][min(SLICES - 1, max(0, int(when / NANOSECONDS / width)))] += 1
+        buckets[each.outcome][min(SLICES - 1, max(0, int(when / NANOSECONDS / width)))] += 1
     edges = [index * width for index in range(SLICES + 1)]
     lines: dict[Outcome, str] = {"ok": "-", "fail": "--", "info": "-."}
-    for outcome, (_, colour) in MARKS.items():
-        if any(per[outcome]):
-            rates = [count / width for count in per[outcome]]
+    for outcome, (_, color) in MARKERS.items():
+        if any(buckets[outcome]):
+            rates = [count / width for count in buckets[outcome]]
             axes.stairs(
                 rates,
                 edges,
-                color=colour,
+                color=color,
                 linestyle=lines[outcome],
                 linewidth=1.2,
                 label=outcome,
                 baseline=None,
             )
             if outcome == "ok":
-                axes.stairs(rates, edges, color=colour, alpha=0.15, fill=True)
+                axes.stairs(rates, edges, color=color, alpha=0.15, fill=True)
     axes.set_ylim(bottom=0)
     axes.set_ylabel("per second")
 
@@ -315,7 +318,7 @@ def _draw_phases(axes: Axes, phases: Sequence[Phase], span: float) -> list[str]:
     top = axes.get_ylim()[1]
     ends = [0.0] * PHASE_ROWS
     for index, phase in enumerate(phases):
-        axes.axvline(phase.start_s, color=INK, linewidth=0.7, linestyle=(0, (2, 2)))
+        axes.axvline(phase.start_s, color=FOREGROUND, linewidth=0.7, linestyle=(0, (2, 2)))
         left = phase.start_s / span * WIDTH
         width = PHASE_CHAR * min(len(phase.name), NAME_CHARS) + 8
         to_left = left + width > WIDTH
@@ -359,14 +362,16 @@ def _draw_lanes(axes: Axes, kinds: Sequence[str], bands: Sequence[Band]) -> None
     full: Any = {"facecolor": FAULT, "edgecolor": FAULT, "linewidth": 0.8}
     hollow: Any = {**full, "facecolor": "none", "linestyle": "--"}
     for row, kind in enumerate(kinds):
-        own = [band for band in bands if band.kind == kind]
-        for struck, look in ((True, full), (False, hollow)):
-            ranges = [_range(band) for band in own if bool(band.effects) == struck]
+        lane = [band for band in bands if band.kind == kind]
+        for had_effect, style in ((True, full), (False, hollow)):
+            ranges = [_range(band) for band in lane if bool(band.effects) == had_effect]
             if ranges:
-                axes.broken_barh(ranges, (row - 0.31, 0.62), **look)
+                axes.broken_barh(ranges, (row - 0.31, 0.62), **style)
         # A tick keeps very short faults visible.
-        starts = [band.start_s for band in own]
-        axes.plot(starts, [row] * len(own), linestyle="none", marker="|", color=FAULT, markersize=7)
+        starts = [band.start_s for band in lane]
+        axes.plot(
+            starts, [row] * len(lane), linestyle="none", marker="|", color=FAULT, markersize=7
+        )
     axes.set_yticks(range(len(kinds)), [f"LANE{index}" for index in range(len(kinds))])
     axes.set_ylim(len(kinds) - 0.4, -0.6)
     axes.tick_params(axis="y", length=0)
@@ -382,7 +387,7 @@ _NAMESPACES = re.compile(r'\sxmlns(?::xlink)?="[^"]*"')
 _SIZE = re.compile(r'<svg\b[^>]*?viewBox="([^"]*)"[^>]*>')
 _GROUPS = re.compile(r'<g id="[^"]*"')
 _FONT = re.compile(r"font(?:-size)?: (\d+(?:\.\d+)?)px(?: [^;\"]*)?(?:; font-family: [^;\"]*)?")
-_COLOUR = re.compile("|".join(VARIABLES))
+_COLOR = re.compile("|".join(CSS_VARIABLES))
 
 
 def _svg(figure: Figure) -> str:
@@ -404,4 +409,4 @@ def _svg(figure: Figure) -> str:
     svg = _NAMESPACES.sub("", svg).replace("xlink:href", "href")
     svg = _GROUPS.sub("<g", svg)
     svg = _FONT.sub(r"font-size: \1px", svg)
-    return _COLOUR.sub(lambda found: VARIABLES[found.group()], svg)
+    return _COLOR.sub(lambda found: CSS_VARIABLES[found.group()], svg)

@@ -11,8 +11,17 @@ from typing import Any
 
 from jepsen_like.report import escape as escaping
 from jepsen_like.report import keys
-from jepsen_like.report.counterexample import BAR, ROW, TOP, Bar, Relation, Told, Window, text_width
-from jepsen_like.report.diagram import Diagram, Flight
+from jepsen_like.report.counterexample import (
+    BAR,
+    ROW,
+    TOP,
+    Bar,
+    Relation,
+    TableRow,
+    Window,
+    text_width,
+)
+from jepsen_like.report.diagram import Diagram, MessageArrow
 from jepsen_like.report.facts import Band, Slots, Step
 from jepsen_like.report.operations import NANOSECONDS, Operation, tally
 from jepsen_like.verdict import Verdict
@@ -23,13 +32,13 @@ STEPS_MAX = 300
 ERRORS_MAX = 20
 BANDS_MAX = 300
 TALLIES_MAX = 400
-FIGURES_MAX = 60
+STATS_MAX = 60
 SLOTS_MAX = 300
 NODES_MAX = 32
 
-WALL_TEXT = 330
+CAPTION_WIDTH = 330
 """The approximate width of the caption next to the impossible operation's line, in pixels."""
-FAR = 400
+LABEL_REPEAT_DISTANCE = 400
 """The distance, in pixels, at which the bar of an unknown-outcome operation repeats its label.
 
 The label is repeated if the bar starts this far to the left of the impossible operation.
@@ -37,8 +46,8 @@ The label is repeated if the bar starts this far to the left of the impossible o
 STRIP = 17
 """The height of a fault row below a timeline, in pixels."""
 
-SIGNS = {"ok": "", "fail": "✗ ", "info": "? "}
-LIES: Mapping[Relation, str] = {
+OUTCOME_SYMBOLS = {"ok": "", "fail": "✗ ", "info": "? "}
+RELATION_LABELS: Mapping[Relation, str] = {
     "before": "before",
     "overlaps": "concurrent",
     "open": "earlier, outcome unknown",
@@ -52,37 +61,40 @@ def seconds(time_s: float) -> str:
     return f"{time_s:.6f} s"
 
 
-def figures(
+def header_stats(
     counts: Mapping[str, int | float | str], operations: Sequence[Operation]
 ) -> list[tuple[str, str]]:
     """Return the header statistics. Operation counts are computed unless ``counts`` has them."""
-    counted: dict[str, int | float | str] = {}
+    totals: dict[str, int | float | str] = {}
     if operations:
-        counted.update(tally(operations))
-    shown_counts = {**counted, **counts}
+        totals.update(tally(operations))
+    merged = {**totals, **counts}
     return [
         # A seed is an identifier, so it gets no thousands separators.
-        (escaping.visible(name), escaping.number(str(figure) if name == "seed" else figure))
-        for name, figure in list(shown_counts.items())[:FIGURES_MAX]
+        (
+            escaping.escape_text(name),
+            escaping.format_number(str(value) if name == "seed" else value),
+        )
+        for name, value in list(merged.items())[:STATS_MAX]
     ]
 
 
-def steps(story: Sequence[Step]) -> tuple[list[dict[str, Any]], int]:
+def steps(all_steps: Sequence[Step]) -> tuple[list[dict[str, Any]], int]:
     """Return the last steps, and the number of earlier steps omitted."""
-    left_out = max(0, len(story) - STEPS_MAX)
-    told = [
+    omitted = max(0, len(all_steps) - STEPS_MAX)
+    rows = [
         {
             "number": number,
             "time": seconds(step.time_s),
-            "who": escaping.visible(step.who, NAME_CHARS),
+            "who": escaping.escape_text(step.who, NAME_CHARS),
             "kind": _kind_of(step.who),
-            "text": escaping.visible(step.text, escaping.TEXT_CHARS),
+            "text": escaping.escape_text(step.text, escaping.TEXT_CHARS),
             "wrong": step.wrong,
         }
-        for number, step in enumerate(story, 1)
-        if number > left_out or step.wrong
+        for number, step in enumerate(all_steps, 1)
+        if number > omitted or step.wrong
     ]
-    return told, len(story) - len(told)
+    return rows, len(all_steps) - len(rows)
 
 
 def _kind_of(who: str) -> str:
@@ -94,77 +106,78 @@ def _kind_of(who: str) -> str:
 # --- messages ------------------------------------------------------------------------------------
 
 
-def diagram(laid_out: Diagram) -> dict[str, Any]:
+def diagram(layout: Diagram) -> dict[str, Any]:
     """Return the message diagram and the equivalent table."""
-    centre = laid_out.lanes[0][1] - 40 if laid_out.lanes else 0
+    center = layout.lanes[0][1] - 40 if layout.lanes else 0
     return {
-        **laid_out._asdict(),
+        **layout._asdict(),
         "flights": [
             {
-                **flight._asdict(),
-                "rightward": flight.rightward,
-                "talk": _kind_of(flight.sender) != "node" or _kind_of(flight.to) != "node",
-                "title": _flight_title(flight),
+                **arrow._asdict(),
+                "rightward": arrow.rightward,
+                "talk": _kind_of(arrow.sender) != "node" or _kind_of(arrow.to) != "node",
+                "title": _arrow_title(arrow),
             }
-            for flight in laid_out.flights
+            for arrow in layout.flights
         ],
         "notes": [
-            {**note._asdict(), "x": centre if note.x is None else note.x} for note in laid_out.notes
+            {**note._asdict(), "x": center if note.x is None else note.x} for note in layout.notes
         ],
         "table": [
             {
-                "sent": seconds(flight.sent_s),
-                "sender": escaping.visible(flight.sender, NAME_CHARS),
-                "to": escaping.visible(flight.to, NAME_CHARS),
-                "text": flight.full,
-                "fate": flight.fate,
-                "came": flight.fate if flight.received_s is None else seconds(flight.received_s),
+                "sent": seconds(arrow.sent_s),
+                "sender": escaping.escape_text(arrow.sender, NAME_CHARS),
+                "to": escaping.escape_text(arrow.to, NAME_CHARS),
+                "text": arrow.full,
+                "fate": arrow.fate,
+                "came": arrow.fate if arrow.received_s is None else seconds(arrow.received_s),
             }
-            for flight in laid_out.flights
+            for arrow in layout.flights
         ],
     }
 
 
-def _flight_title(flight: Flight) -> str:
-    came = flight.fate if flight.received_s is None else f"delivered {seconds(flight.received_s)}"
+def _arrow_title(arrow: MessageArrow) -> str:
+    delivery = arrow.fate if arrow.received_s is None else f"delivered {seconds(arrow.received_s)}"
     who = (
-        f"{escaping.visible(flight.sender, NAME_CHARS)} → {escaping.visible(flight.to, NAME_CHARS)}"
+        f"{escaping.escape_text(arrow.sender, NAME_CHARS)} →"
+        f" {escaping.escape_text(arrow.to, NAME_CHARS)}"
     )
-    return f"{who}: {flight.full}\nsent {seconds(flight.sent_s)}, {came}"
+    return f"{who}: {arrow.full}\nsent {seconds(arrow.sent_s)}, {delivery}"
 
 
 # --- impossible operations -----------------------------------------------------------------------
 
 
-def window(found: Window, timed: bool) -> dict[str, Any]:
+def window(layout: Window, timed: bool) -> dict[str, Any]:
     """Return the view of one impossible operation. Times are omitted unless ``timed``."""
-    names = [escaping.visible(str(process), NAME_CHARS) for process in found.processes]
+    names = [escaping.escape_text(str(process), NAME_CHARS) for process in layout.processes]
     faults = [
-        (escaping.visible(fault, NAME_CHARS), found.height + 22 + STRIP * row)
-        for row, fault in enumerate(found.faults)
+        (escaping.escape_text(fault, NAME_CHARS), layout.height + 22 + STRIP * row)
+        for row, fault in enumerate(layout.faults)
     ]
     widest = max(text_width(name) for name in [*names, *(name for name, _ in faults), "12345"])
-    target = found.operation
+    target = layout.operation
     return {
-        "key": "" if found.key.name is None else escaping.visible(found.key.name),
+        "key": "" if layout.key.name is None else escaping.escape_text(layout.key.name),
         "label": escaping.label(target),
-        "sentence": _sentence(found, timed),
-        "origin": found.origin,
-        "explained": [escaping.label(each) for each in found.explained],
-        "explained_count": found.explained_count,
-        "left_out": _left_out(found),
+        "sentence": _explanation(layout, timed),
+        "origin": layout.origin,
+        "explained": [escaping.label(each) for each in layout.linearized],
+        "explained_count": layout.linearized_count,
+        "left_out": _format_omitted(layout),
         "names_width": widest + 22,
-        "bars_height": found.height,
-        "height": found.height + 24 + STRIP * len(faults),
-        "width": found.width,
-        "left": found.left,
-        "line": found.line,
-        "wall_shift": -6 if found.line > WALL_TEXT else 6,
-        "ticks": found.ticks if timed else [],
+        "bars_height": layout.height,
+        "height": layout.height + 24 + STRIP * len(faults),
+        "width": layout.width,
+        "left": layout.left,
+        "line": layout.line,
+        "wall_shift": -6 if layout.line > CAPTION_WIDTH else 6,
+        "ticks": layout.ticks if timed else [],
         "timed": timed,
         "rows": [(name, TOP + ROW * row) for row, name in enumerate(names)],
         "fault_rows": faults,
-        "bars": [_bar(bar, found.left, timed) for bar in found.bars],
+        "bars": [_bar(bar, layout.left, timed) for bar in layout.bars],
         "strips": [
             {
                 "x": strip.x,
@@ -173,95 +186,100 @@ def window(found: Window, timed: bool) -> dict[str, Any]:
                 "effects": strip.band.effects,
                 "title": _band_title(strip.band),
             }
-            for strip in found.strips
+            for strip in layout.strips
         ],
-        "told": [_told(each) for each in found.told],
+        "told": [_table_row(each) for each in layout.rows],
     }
 
 
-def _sentence(found: Window, timed: bool) -> str:
-    target = found.operation
-    before = sum(each.invoked_at < target.invoked_at for each in found.key.operations)
-    who = escaping.visible(str(target.process))
+def _explanation(layout: Window, timed: bool) -> str:
+    target = layout.operation
+    before = sum(each.invoked_at < target.invoked_at for each in layout.key.operations)
+    who = escaping.escape_text(str(target.process))
     when = seconds(target.start / NANOSECONDS)
-    ended = "" if target.stop is None else f" and completed at {seconds(target.stop / NANOSECONDS)}"
-    asked = f"This operation, invoked by process {who}{f' at {when}{ended}' if timed else ''},"
+    completion = (
+        "" if target.stop is None else f" and completed at {seconds(target.stop / NANOSECONDS)}"
+    )
+    subject = (
+        f"This operation, invoked by process {who}{f' at {when}{completion}' if timed else ''},"
+    )
     if not before:
-        return f"{asked} cannot be linearized, although no operation precedes it."
+        return f"{subject} cannot be linearized, although no operation precedes it."
     operations = "operation" if before == 1 else "operations"
     return (
-        f"{asked} is the first that cannot be linearized. The {before:,} {operations} before it can"
+        f"{subject} is the first that cannot be linearized. The {before:,} {operations}"
+        " before it can"
         " be ordered consistently with real time and the model; adding it leaves no valid order."
     )
 
 
-def _left_out(found: Window) -> str:
-    words: Mapping[Relation, str] = {
+def _format_omitted(layout: Window) -> str:
+    labels: Mapping[Relation, str] = {
         "before": "before",
         "overlaps": "concurrent",
         "open": "earlier with an unknown outcome",
         "after": "after",
     }
     parts = [
-        f"{found.left_out[relation]:,} {text}"
-        for relation, text in words.items()
-        if found.left_out.get(relation)
+        f"{layout.omitted[relation]:,} {text}"
+        for relation, text in labels.items()
+        if layout.omitted.get(relation)
     ]
     return ", ".join(parts)
 
 
 def _bar(bar: Bar, left: float, timed: bool) -> dict[str, Any]:
     operation = bar.operation
-    wrong = bar.relation == "this"
-    look = f"{operation.outcome} {bar.relation}" + (" bad" if wrong else "")
+    is_violation = bar.relation == "this"
+    css_class = f"{operation.outcome} {bar.relation}" + (" bad" if is_violation else "")
     return {
         "x": bar.x,
         "y": TOP + ROW * bar.row,
         "width": bar.width,
         "height": BAR,
         "label": bar.label,
-        "label_places": _label_places(bar, left),
+        "label_places": _label_positions(bar, left),
         "open": bar.open,
-        "wrong": wrong,
+        "wrong": is_violation,
         "hatched": operation.outcome == "fail",
-        "look": look,
-        "title": _bar_title(operation, LIES[bar.relation], timed),
+        "look": css_class,
+        "title": _bar_title(operation, RELATION_LABELS[bar.relation], timed),
     }
 
 
-def _label_places(bar: Bar, left: float) -> list[float]:
+def _label_positions(bar: Bar, left: float) -> list[float]:
     """Return the x coordinates of a bar's label. A long open bar repeats it near the failure."""
-    places = [bar.x + 7]
-    if bar.open and left - bar.x > FAR:
-        places.append(left + 7)
-    return places
+    positions = [bar.x + 7]
+    if bar.open and left - bar.x > LABEL_REPEAT_DISTANCE:
+        positions.append(left + 7)
+    return positions
 
 
-def _bar_title(operation: Operation, lies: str, timed: bool) -> str:
-    told = _told(Told("before", operation, None))
-    result = f": {told['result']}" if told["result"] else ""
-    when = f"\nstarted {told['began']}, {told['took']}" if timed else ""
+def _bar_title(operation: Operation, relation: str, timed: bool) -> str:
+    row = _table_row(TableRow("before", operation, None))
+    result = f": {row['result']}" if row["result"] else ""
+    when = f"\nstarted {row['began']}, {row['took']}" if timed else ""
     return (
-        f"{told['f']} {told['argument']}\n{lies}\nprocess {told['process']},"
+        f"{row['f']} {row['argument']}\n{relation}\nprocess {row['process']},"
         f" {operation.outcome}{result}{when}"
     )
 
 
-def _told(each: Told) -> dict[str, Any]:
+def _table_row(each: TableRow) -> dict[str, Any]:
     operation = each.operation
     latency = operation.latency
     return {
         "wrong": each.relation == "this",
-        "lies": LIES[each.relation],
+        "lies": RELATION_LABELS[each.relation],
         "order": "" if each.order is None else str(each.order),
-        "process": escaping.visible(str(operation.process), NAME_CHARS),
-        "f": escaping.visible(operation.f, escaping.CELL_CHARS),
+        "process": escaping.escape_text(str(operation.process), NAME_CHARS),
+        "f": escaping.escape_text(operation.f, escaping.CELL_CHARS),
         "argument": escaping.argument_text(operation, escaping.FULL_CHARS),
         "result": escaping.result_text(operation, escaping.FULL_CHARS),
         "outcome": operation.outcome,
-        "sign": SIGNS[operation.outcome],
+        "sign": OUTCOME_SYMBOLS[operation.outcome],
         "began": seconds(operation.start / NANOSECONDS),
-        "took": "no response" if latency is None else escaping.duration(latency),
+        "took": "no response" if latency is None else escaping.format_duration(latency),
     }
 
 
@@ -270,13 +288,13 @@ def _told(each: Told) -> dict[str, Any]:
 
 def tallies(counts: Mapping[str, int]) -> list[dict[str, Any]]:
     """Return table rows with each name, its count, and its percentage of the largest count."""
-    most = max(counts.values(), default=0)
+    largest = max(counts.values(), default=0)
     return [
         {
-            "name": escaping.visible(name),
-            "count": escaping.number(count),
+            "name": escaping.escape_text(name),
+            "count": escaping.format_number(count),
             "zero": count == 0,
-            "share": round(100 * count / most, 1) if most else 0,
+            "share": round(100 * count / largest, 1) if largest else 0,
         }
         for name, count in list(counts.items())[:TALLIES_MAX]
     ]
@@ -289,9 +307,9 @@ def bands(all_bands: Sequence[Band]) -> list[dict[str, Any]]:
         {
             "start": seconds(band.start_s),
             "stop": seconds(band.stop_s),
-            "kind": escaping.visible(band.kind),
-            "target": escaping.visible(band.target),
-            "effects": escaping.number(band.effects),
+            "kind": escaping.escape_text(band.kind),
+            "target": escaping.escape_text(band.target),
+            "effects": escaping.format_number(band.effects),
             "zero": band.effects == 0,
         }
         for band in ordered[:BANDS_MAX]
@@ -300,7 +318,8 @@ def bands(all_bands: Sequence[Band]) -> list[dict[str, Any]]:
 
 def _band_title(band: Band) -> str:
     return (
-        f"{escaping.visible(band.kind)} {escaping.visible(band.target)}\n{seconds(band.start_s)} to"
+        f"{escaping.escape_text(band.kind)}"
+        f" {escaping.escape_text(band.target)}\n{seconds(band.start_s)} to"
         f" {seconds(band.stop_s)}, {band.effects} effects"
     )
 
@@ -315,7 +334,7 @@ def slots(table: Slots) -> dict[str, Any]:
             "differs": _differ(cells),
             "cells": [
                 {
-                    "text": escaping.visible(cell, escaping.FULL_CHARS) or "·",
+                    "text": escaping.escape_text(cell, escaping.FULL_CHARS) or "·",
                     "kind": _cell_kind(cell),
                 }
                 for cell in cells[:NODES_MAX]
@@ -325,7 +344,7 @@ def slots(table: Slots) -> dict[str, Any]:
         if index in kept
     ]
     return {
-        "nodes": [escaping.visible(node, NAME_CHARS) for node in table.nodes[:NODES_MAX]],
+        "nodes": [escaping.escape_text(node, NAME_CHARS) for node in table.nodes[:NODES_MAX]],
         "rows": rows,
         "differing": len(differing),
         "left_out": len(table.rows) - len(rows),
@@ -346,35 +365,43 @@ def _cell_kind(cell: str) -> str:
 # --- operations ----------------------------------------------------------------------------------
 
 
-def kind(each: keys.Kind, timed: bool) -> dict[str, Any]:
+def kind(each: keys.OperationStats, timed: bool) -> dict[str, Any]:
     """Return the table row for one operation name."""
-    counted = [escaping.number(each.counts[name]) for name in ("operations", "ok", "fail", "info")]
-    latencies = [escaping.duration(latency) for latency in each.quantiles if timed] or ["—"] * len(
-        keys.SHARES
-    )
-    return {"name": escaping.visible(each.f), "figures": [*counted, *latencies]}
+    totals = [
+        escaping.format_number(each.counts[name]) for name in ("operations", "ok", "fail", "info")
+    ]
+    latencies = [escaping.format_duration(latency) for latency in each.quantiles if timed] or [
+        "—"
+    ] * len(keys.QUANTILES)
+    return {"name": escaping.escape_text(each.f), "figures": [*totals, *latencies]}
 
 
 def error(text: str, outcome: str, count: int) -> dict[str, Any]:
     """Return the table row for one error. An empty message gets a default for its outcome."""
-    silent = "negative response" if outcome == "fail" else "no response was recorded"
+    default_text = "negative response" if outcome == "fail" else "no response was recorded"
     return {
-        "error": escaping.visible(text),
-        "silent": silent,
+        "error": escaping.escape_text(text),
+        "silent": default_text,
         "outcome": outcome,
-        "sign": SIGNS[outcome],
-        "count": escaping.number(count),
+        "sign": OUTCOME_SYMBOLS[outcome],
+        "count": escaping.format_number(count),
     }
 
 
 def key(each: keys.Key, verdict: Verdict, timed: bool) -> dict[str, Any]:
     """Return the table row for one key."""
-    counted = [escaping.number(each.counts[name]) for name in ("operations", "ok", "fail", "info")]
-    slowest = "—" if each.slowest is None or not timed else escaping.duration(each.slowest)
-    name = "(one object)" if each.name is None else escaping.visible(each.name, escaping.CELL_CHARS)
+    totals = [
+        escaping.format_number(each.counts[name]) for name in ("operations", "ok", "fail", "info")
+    ]
+    slowest = "—" if each.slowest is None or not timed else escaping.format_duration(each.slowest)
+    name = (
+        "(one object)"
+        if each.name is None
+        else escaping.escape_text(each.name, escaping.CELL_CHARS)
+    )
     return {
         "name": name,
-        "wrong": each.impossible is not None,
+        "wrong": each.violation is not None,
         "explained": "✓ yes" if verdict == "yes" else "—",
-        "figures": [*counted, slowest],
+        "figures": [*totals, slowest],
     }

@@ -16,7 +16,7 @@ from jepsen_like.sim.node import SimNode
 from paxos.core.config import FEATURE, Configuration, Member, Part
 from paxos.core.messages import TakeSnapshot, TransferLeader
 
-TaskOf = Callable[[Administrator, random.Random], Task]
+TaskFactory = Callable[[Administrator, random.Random], Task]
 
 
 def add_member(admin: Administrator, rng: random.Random) -> Task:
@@ -24,10 +24,10 @@ def add_member(admin: Administrator, rng: random.Random) -> Task:
     node = admin.new_machine(rng)
     if node is None:
         return
-    new, part = node.voter, rng.choice((Part.LEARNER, Part.LEARNER, Part.VOTER))
-    done = yield lambda latest: changes.joined(latest, [Member(*new, part)], rng)
-    if done and part is Part.LEARNER and rng.random() < 0.8:
-        yield lambda latest: changes.with_parts(latest, {new.node: Part.VOTER}, rng)
+    new, role = node.voter, rng.choice((Part.LEARNER, Part.LEARNER, Part.VOTER))
+    done = yield lambda latest: changes.with_members(latest, [Member(*new, role)], rng)
+    if done and role is Part.LEARNER and rng.random() < 0.8:
+        yield lambda latest: changes.with_roles(latest, {new.node: Part.VOTER}, rng)
 
 
 def add_witness(admin: Administrator, rng: random.Random) -> Task:
@@ -36,16 +36,16 @@ def add_witness(admin: Administrator, rng: random.Random) -> Task:
     if node is None:
         return
     new = node.voter
-    done = yield lambda latest: changes.joined(latest, [Member(*new, Part.WITNESS)], rng)
+    done = yield lambda latest: changes.with_members(latest, [Member(*new, Part.WITNESS)], rng)
     if done and rng.random() < 0.4:
-        done = yield lambda latest: changes.without(latest, {new.node}, rng)
+        done = yield lambda latest: changes.without_members(latest, {new.node}, rng)
         if done:
             admin.wipe(node)
 
 
 def remove_member(admin: Administrator, rng: random.Random) -> Task:
     """Remove a member, with or without demoting it first, and usually wipe its machine."""
-    node = _victim(admin, rng)
+    node = _pick_victim(admin, rng)
     if node is None:
         return
     yield from _remove(admin, rng, [node])
@@ -54,11 +54,11 @@ def remove_member(admin: Administrator, rng: random.Random) -> Task:
 def _remove(admin: Administrator, rng: random.Random, nodes: list[SimNode]) -> Task:
     ids = {node.voter.node for node in nodes}
     if rng.random() < 0.5:
-        parts = dict.fromkeys(sorted(ids), Part.LEARNER)
-        done = yield lambda latest: changes.with_parts(latest, parts, rng)
+        roles = dict.fromkeys(sorted(ids), Part.LEARNER)
+        done = yield lambda latest: changes.with_roles(latest, roles, rng)
         if not done:
             return
-    done = yield lambda latest: changes.without(latest, ids, rng)
+    done = yield lambda latest: changes.without_members(latest, ids, rng)
     if done:
         for node in nodes:
             if rng.random() < 0.8:
@@ -67,45 +67,45 @@ def _remove(admin: Administrator, rng: random.Random, nodes: list[SimNode]) -> T
 
 def replace_member(admin: Administrator, rng: random.Random) -> Task:
     """Replace one member (preferably a failed one) or all voters with new nodes."""
-    victim = _victim(admin, rng)
+    victim = _pick_victim(admin, rng)
     if victim is None:
         return
     old = [victim]
     if rng.random() < 0.25:
         old = [node for node in admin.cluster.nodes if _is_member(admin, node)]
-    made = [admin.new_machine(rng) for _ in old]
-    new = [node for node in made if node is not None]
+    created = [admin.new_machine(rng) for _ in old]
+    new = [node for node in created if node is not None]
     if len(new) < len(old):
         return
     learners = [Member(*node.voter, Part.LEARNER) for node in new]
-    done = yield lambda latest: changes.joined(latest, learners, rng)
+    done = yield lambda latest: changes.with_members(latest, learners, rng)
     if not done:
         return
-    gone = {node.voter.node for node in old}
-    parts = {node.voter.node: Part.VOTER for node in new}
+    removed = {node.voter.node for node in old}
+    roles = {node.voter.node: Part.VOTER for node in new}
     if rng.random() < 0.5:
-        parts |= dict.fromkeys(sorted(gone), Part.LEARNER)
-        done = yield lambda latest: changes.with_parts(latest, parts, rng)
+        roles |= dict.fromkeys(sorted(removed), Part.LEARNER)
+        done = yield lambda latest: changes.with_roles(latest, roles, rng)
         if done:
-            done = yield lambda latest: changes.without(latest, gone, rng)
+            done = yield lambda latest: changes.without_members(latest, removed, rng)
     else:
-        done = yield lambda latest: _exchange(latest, gone, parts, rng)
+        done = yield lambda latest: _swap_members(latest, removed, roles, rng)
     if done:
         for node in old:
             admin.wipe(node)
 
 
-def _exchange(
-    latest: Configuration, gone: set[int], parts: dict[int, Part], rng: random.Random
+def _swap_members(
+    latest: Configuration, removed: set[int], roles: dict[int, Part], rng: random.Random
 ) -> Configuration | None:
     members = [
-        member._replace(part=parts.get(member.node, member.part))
+        member._replace(part=roles.get(member.node, member.part))
         for member in latest.members
-        if member.node not in gone
+        if member.node not in removed
     ]
     if not any(member.part for member in members):
         return None
-    return changes.following(latest, members, rng)
+    return changes.next_configuration(latest, members, rng)
 
 
 def change_quorums(_admin: Administrator, rng: random.Random) -> Task:
@@ -124,20 +124,20 @@ def take_snapshot(_admin: Administrator, _rng: random.Random) -> Task:
     yield TakeSnapshot(0)
 
 
-def upgrade_soon(admin: Administrator, rng: random.Random) -> None:
+def schedule_upgrade(admin: Administrator, rng: random.Random) -> None:
     """Keep trying to raise the feature level, until the cluster is at the highest one."""
     world, timeline = admin.cluster.world, admin.cluster.invariants.timeline
 
-    def raised(latest: Configuration) -> Configuration:
+    def raise_level(latest: Configuration) -> Configuration:
         return replace(latest, version=latest.version + 1, feature=FEATURE)
 
     def upgrade() -> Task:
         if timeline.latest.feature < FEATURE:
-            yield raised
+            yield raise_level
 
     def attempt() -> None:
-        admin.take(upgrade, lambda: None)
-        upgrade_soon(admin, rng)
+        admin.enqueue(upgrade, lambda: None)
+        schedule_upgrade(admin, rng)
 
     if timeline.latest.feature < FEATURE:
         world.after(4 * rng.random() * world.plan.timing.election_timeout_s, attempt)
@@ -148,20 +148,20 @@ def _is_member(admin: Administrator, node: SimNode) -> bool:
     return member is not None and bool(member.part)
 
 
-def _victim(admin: Administrator, rng: random.Random) -> SimNode | None:
+def _pick_victim(admin: Administrator, rng: random.Random) -> SimNode | None:
     """Choose a voter, preferring nodes that are lost or down, then the leader."""
     nodes = [node for node in admin.cluster.nodes if _is_member(admin, node)]
     if not nodes:
         return None
     broken = [node for node in nodes if node.lost] or [node for node in nodes if not node.up]
     leaders = [node for node in nodes if node.leading]
-    chance = rng.random()
-    if broken and chance < 0.5:
+    sample = rng.random()
+    if broken and sample < 0.5:
         return rng.choice(broken)
-    return rng.choice(leaders if leaders and chance < 0.8 else nodes)
+    return rng.choice(leaders if leaders and sample < 0.8 else nodes)
 
 
-TASKS: dict[str, tuple[TaskOf, str]] = {
+TASKS: dict[str, tuple[TaskFactory, str]] = {
     "add member": (add_member, "member added"),
     "remove member": (remove_member, "member removed"),
     "replace member": (replace_member, "member replaced"),

@@ -16,7 +16,7 @@ from dataclasses import replace
 from jepsen_like.sim.client_link import ClientLink
 from jepsen_like.sim.cluster import Cluster
 from jepsen_like.sim.fault_budget import FaultBudget
-from jepsen_like.sim.membership_plans import Maker
+from jepsen_like.sim.membership_plans import ChangeFactory
 from jepsen_like.sim.node import SimNode
 from jepsen_like.sim.plan import JOINERS_MAX
 from jepsen_like.sim.rng import stream
@@ -33,10 +33,10 @@ from paxos.core.messages import (
     TransferLeader,
 )
 
-Ask = Maker | TransferLeader | TakeSnapshot
+AdminRequest = ChangeFactory | TransferLeader | TakeSnapshot
 """A request: a message, or a function that derives a change from the latest configuration."""
 
-Task = Generator[Ask, bool, None]
+Task = Generator[AdminRequest, bool, None]
 """A generator that yields requests. Each ``yield`` returns whether its request succeeded."""
 
 TASKS_MAX = 6
@@ -45,13 +45,13 @@ TASKS_MAX = 6
 REFUSALS_MAX = 2
 """Number of refusals after which a request is abandoned."""
 
-PATIENCE_TIMEOUTS = 15.0
+RESPONSE_TIMEOUTS = 15.0
 """Response timeout, in election timeouts.
 
 It must exceed the ten election timeouts after which a leader refuses an infeasible change.
 """
 
-OUTSIDE_SHARE = 0.5
+FAULTY_REDIRECT_SHARE = 0.5
 """Probability of following a redirect even if it names a node whose faults were not healed."""
 
 PAUSE_S = 0.05
@@ -63,7 +63,7 @@ class Administrator:
 
     Args:
         cluster: The cluster to administer.
-        fault_budget_of: Creates the fault budget, which determines which changes are safe.
+        make_fault_budget: Creates the fault budget, which determines which changes are safe.
 
     Attributes:
         steps: Number of completed requests.
@@ -71,30 +71,30 @@ class Administrator:
     """
 
     def __init__(
-        self, cluster: Cluster, fault_budget_of: Callable[[Administrator], FaultBudget]
+        self, cluster: Cluster, make_fault_budget: Callable[[Administrator], FaultBudget]
     ) -> None:
         self.steps = 0
         self.requested: list[Configuration] = []
         self.name = ""  # unauthenticated
         self.link: ClientLink | None = None
-        self.garbler = None
-        self.garbling = stream(cluster.world.seed, "administrator's corruption")
-        self.fault_budget = fault_budget_of(self)
-        self.marks = cluster.invariants.marks
+        self.corruptor = None
+        self.corruption_rng = stream(cluster.world.seed, "administrator's corruption")
+        self.fault_budget = make_fault_budget(self)
+        self.coverage = cluster.invariants.coverage
         self.cluster = cluster
         self._world = cluster.world
         self._rng = stream(cluster.world.seed, "administrator")
-        self._waiting: deque[tuple[Callable[[], Task], Callable[[], None]]] = deque()
+        self._queue: deque[tuple[Callable[[], Task], Callable[[], None]]] = deque()
         self._task: Task | None = None
-        self._on_done: Callable[[], None] = _nothing
-        self._ask: Ask | None = None
+        self._on_done: Callable[[], None] = _no_op
+        self._request: AdminRequest | None = None
         self._message: AdminMessage | None = None
         self._refusals = 0
         self._number = 0
         self._attempt = 0
         self._hint = 0  # node ID from the last redirect
         self._joiners = 0
-        self._ending = False
+        self._is_stopping = False
         self._reachable: Collection[SimNode] | None = None
 
     @property
@@ -102,21 +102,21 @@ class Administrator:
         """Whether a task is in progress."""
         return self._task is not None
 
-    def at_stake(self) -> list[Configuration]:
+    def pending_configurations(self) -> list[Configuration]:
         """Return the requested configurations that may still take effect."""
         latest = self.cluster.invariants.timeline.latest.version
         return [each for each in self.requested if each.version > latest]
 
     # --- tasks ---
 
-    def take(self, begin: Callable[[], Task], on_done: Callable[[], None]) -> bool:
+    def enqueue(self, make_task: Callable[[], Task], on_done: Callable[[], None]) -> bool:
         """Queue a task, and return whether it was accepted.
 
         ``on_done`` is called after each successful request of the task.
         """
-        if self._ending or len(self._waiting) >= TASKS_MAX:
+        if self._is_stopping or len(self._queue) >= TASKS_MAX:
             return False
-        self._waiting.append((begin, on_done))
+        self._queue.append((make_task, on_done))
         if self._task is None:
             self._next_task()
         return True
@@ -127,10 +127,10 @@ class Administrator:
         Unsent requests are dropped, because a new change might depend on nodes that are still
         faulty.
         """
-        self._ending = True
+        self._is_stopping = True
         self._reachable = reachable
-        self._waiting.clear()
-        self._hang_up()  # a pending connection must not send a new request
+        self._queue.clear()
+        self._disconnect()  # a pending connection must not send a new request
         if self._message is None:
             self._task = None
         if self._task is not None:
@@ -138,23 +138,23 @@ class Administrator:
 
     def _next_task(self) -> None:
         self._task = None
-        if self._waiting:
-            begin, self._on_done = self._waiting.popleft()
-            self._task = begin()
-            self._go_on(None)
+        if self._queue:
+            make_task, self._on_done = self._queue.popleft()
+            self._task = make_task()
+            self._advance(None)
 
-    def _go_on(self, done: bool | None) -> None:
+    def _advance(self, done: bool | None) -> None:
         """Advance the task to its next request."""
         task = self._task
         if task is None:
             return
         try:
-            self._ask = next(task) if done is None else task.send(done)
+            self._request = next(task) if done is None else task.send(done)
         except StopIteration:
             self._world.after(0.0, self._next_task)
             self._task = None
             return
-        if self._ending:
+        if self._is_stopping:
             task.close()
             self._task = None
             return
@@ -175,9 +175,9 @@ class Administrator:
 
     def wipe(self, node: SimNode) -> None:
         """Wipe a removed machine immediately."""
-        self.marks.hit("machine was wiped right after its removal")
+        self.coverage.hit("machine was wiped right after its removal")
         if node.lost:
-            self.marks.hit("lost node was replaced")
+            self.coverage.hit("lost node was replaced")
         self._world.effects["machine wiped"] += 1
         self.cluster.retire(node)
 
@@ -192,54 +192,54 @@ class Administrator:
             return
         nodes = self.cluster.nodes if self._reachable is None else list(self._reachable)
         members = {m.node for m in self.cluster.invariants.timeline.latest.members}
-        known = [n for n in nodes if n.voter.node in members and not n.retired] or list(nodes)
+        candidates = [n for n in nodes if n.voter.node in members and not n.retired] or list(nodes)
         # The leader may be a node that is still faulty, so it may never respond.
-        outside = self._hint and self._rng.random() < OUTSIDE_SHARE
+        allow_faulty = self._hint and self._rng.random() < FAULTY_REDIRECT_SHARE
         hinted = [
             node
-            for node in (self.cluster.nodes if outside else known)
+            for node in (self.cluster.nodes if allow_faulty else candidates)
             if node.voter.node == self._hint and not node.retired
         ]
-        node = self._rng.choice(hinted or known)
+        node = self._rng.choice(hinted or candidates)
         self._hint = 0
         self.link = ClientLink(self._world, self._rng, self, node)
         self.link.dial(True)
-        patience = PATIENCE_TIMEOUTS * self._world.plan.timing.election_timeout_s
-        self._world.after(patience, self._give_up, self._attempt)
+        timeout_s = RESPONSE_TIMEOUTS * self._world.plan.timing.election_timeout_s
+        self._world.after(timeout_s, self._on_timeout, self._attempt)
 
-    def _give_up(self, attempt: int) -> None:
+    def _on_timeout(self, attempt: int) -> None:
         if attempt == self._attempt and self._task is not None:
-            self._hang_up()
+            self._disconnect()
             self._dial_soon()
 
-    def _hang_up(self) -> None:
+    def _disconnect(self) -> None:
         link, self.link = self.link, None
         if link is not None:
             link.close()
 
     def connected(self, link: ClientLink) -> None:
         """Send the current request on a newly established connection."""
-        ask = self._ask
+        request = self._request
         self._number += 1
         if self._message is None:
-            self._message = self._compose(ask, link.node)
+            self._message = self._build_message(request, link.node)
         message = self._message
         if message is None:
-            self._hang_up()
-            self._answered(False)
+            self._disconnect()
+            self._on_response(False)
             return
         message = replace(message, number=self._number)
         if self._world.tracing:
-            self._world.say(f"admin . -> {link.node.voter} {message}")
+            self._world.trace(f"admin . -> {link.node.voter} {message}")
         link.transmit(message)
 
-    def _compose(self, ask: Ask | None, node: SimNode) -> AdminMessage | None:
-        if isinstance(ask, TransferLeader | TakeSnapshot):
-            return ask
-        if ask is None:
+    def _build_message(self, request: AdminRequest | None, node: SimNode) -> AdminMessage | None:
+        if isinstance(request, TransferLeader | TakeSnapshot):
+            return request
+        if request is None:
             return None
-        configuration = ask(node.configurations.latest)
-        if configuration is None or not self.fault_budget.bears(configuration):
+        configuration = request(node.configurations.latest)
+        if configuration is None or not self.fault_budget.allows(configuration):
             return None
         self.requested.append(configuration)
         return Reconfigure(self._number, configuration)
@@ -255,37 +255,37 @@ class Administrator:
         if self.link is not link:
             return
         if self._world.tracing:
-            self._world.say(f"admin | {link.node.voter} -> {message}")
+            self._world.trace(f"admin | {link.node.voter} -> {message}")
         if isinstance(message, Redirect):
             self._hint = message.leader
-            self._hang_up()
+            self._disconnect()
             self._dial_soon()
         elif isinstance(message, SnapshotOffer):
-            self._hang_up()
-            self._answered(True)
+            self._disconnect()
+            self._on_response(True)
         elif isinstance(message, AdminAnswer) and message.number == self._number:
-            self._hang_up()
+            self._disconnect()
             if message.status == Status.DONE:
-                self._answered(True)
+                self._on_response(True)
             else:
-                self._refused()
+                self._on_refused()
 
-    def _refused(self) -> None:
+    def _on_refused(self) -> None:
         """Rebuild the change from the latest configuration and retry, or abandon it."""
         self._refusals += 1
-        if self._refusals < REFUSALS_MAX and callable(self._ask) and not self._ending:
+        if self._refusals < REFUSALS_MAX and callable(self._request) and not self._is_stopping:
             self._message = None
             self._dial_soon()
         else:
-            self._answered(False)
+            self._on_response(False)
 
-    def _answered(self, done: bool) -> None:
+    def _on_response(self, done: bool) -> None:
         self.steps += 1
         self._attempt += 1
         if done:
             self._on_done()
-        self._go_on(done)
+        self._advance(done)
 
 
-def _nothing() -> None:
+def _no_op() -> None:
     """Do nothing; the default callback."""

@@ -1,7 +1,7 @@
 """The simulated client of the register workload.
 
-The client generates operations, sends them through a ``Caller`` and reports their outcomes to the
-checkers. It works in turns, each of which is one read or one burst of commands. Each turn has a
+The client generates operations, sends them through a ``ClientDriver`` and reports their outcomes to
+the checkers. It works in turns, each of which is one read or one burst of commands. Each turn has a
 separate random stream, derived from the turn's number.
 """
 
@@ -12,12 +12,12 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
 
-from jepsen_like.sim.client_driver import Caller
+from jepsen_like.sim.client_driver import ClientDriver
 from jepsen_like.sim.client_link import ClientLink
-from jepsen_like.sim.invariants import Histories
-from jepsen_like.sim.invariants.edge_events import Meaning
-from jepsen_like.sim.pacer import Pacer
-from jepsen_like.sim.recorder import Asked, Recorder
+from jepsen_like.sim.invariants import HistoryChecker
+from jepsen_like.sim.invariants.edge_events import CommandEffect
+from jepsen_like.sim.pacer import WorkloadClient
+from jepsen_like.sim.recorder import Invocation, Recorder
 from jepsen_like.sim.rng import stream
 from jepsen_like.sim.schedule import Schedule
 from jepsen_like.sim.world import World
@@ -36,7 +36,7 @@ from statemachines.edge_config.client import (
     watch_query,
 )
 
-WATCHED = ""
+WATCH_PATTERN = ""
 """The watch pattern for the configuration store. It matches every key."""
 
 
@@ -61,51 +61,51 @@ class Operation:
     the next turn is scheduled when it ends.
     """
 
-    words: bytes
+    request: bytes
     floor: Slot
     turn: Turn | None = None
     level: Level = Level.LINEARIZABLE
     final: bool = False
-    asked: Asked | None = None
+    invocation: Invocation | None = None
 
 
-class SimClient(Pacer):
-    """A client of the register workload. See ``Pacer`` for the other arguments.
+class SimClient(WorkloadClient):
+    """A client of the register workload. See ``WorkloadClient`` for the other arguments.
 
     Args:
         watches: Whether this client also watches a list.
         recorder: Records the operation history, or None.
     """
 
-    turns = "operation"
+    stream_name = "operation"
 
     def __init__(
         self,
         world: World,
-        caller: Caller,
+        driver: ClientDriver,
         schedule: Schedule,
-        histories: Histories,
+        histories: HistoryChecker,
         watches: bool,
         recorder: Recorder | None = None,
     ) -> None:
-        super().__init__(world, caller, schedule, histories)
+        super().__init__(world, driver, schedule, histories)
         self._recorder = recorder
         self._rng = stream(world.seed, "watch", self.number)
-        self._finals = Turn(0, stream(world.seed, "finals", self.number))
+        self._final_turn = Turn(0, stream(world.seed, "finals", self.number))
         self._written: dict[bytes, bytes] = {}  # this client's last write to each key
         self._watches = watches
-        self._watched = (b"", 0)  # key, and number of elements received
-        self._changes = 0  # last revision received from the configuration store
+        self._watch_position = (b"", 0)  # key, and number of elements received
+        self._watch_revision = 0  # last revision received from the configuration store
 
     @property
-    def satisfied(self) -> bool:
+    def is_finished(self) -> bool:
         """Whether the final operations completed and the watches received every event."""
-        return super().satisfied and self._told_all()
+        return super().is_finished and self._watches_caught_up()
 
     def start(self) -> None:
         """Start the watches and the workload."""
         if self._watches:
-            self._watched = (_draw_key(self._rng, self._plan.keys), 0)
+            self._watch_position = (_random_key(self._rng, self._plan.keys), 0)
             self._watch()
             if self._plan.edge_config:
                 self._watch_changes()
@@ -113,43 +113,45 @@ class SimClient(Pacer):
 
     def finish(self) -> None:
         """Stop the workload and issue a final write and read, which must complete."""
-        self._busy = False
-        self._finals.last = False
-        self._submit([self._command(self._finals)], self._patience_s, self._finals, final=True)
-        self._read(Level.LINEARIZABLE, self._patience_s, self._finals, final=True)
-        self._caller.leave()
+        self._is_running = False
+        self._final_turn.last = False
+        self._submit(
+            [self._command(self._final_turn)], self._timeout_s, self._final_turn, final=True
+        )
+        self._read(Level.LINEARIZABLE, self._timeout_s, self._final_turn, final=True)
+        self._driver.flush()
 
     # --- the workload ---
 
-    def _take_turn(self, number: int, rng: random.Random, patience: float) -> None:
+    def _run_turn(self, number: int, rng: random.Random, timeout_s: float) -> None:
         turn = Turn(number, rng)
         if rng.random() < self._plan.reads:
-            self._read(rng.choice((Level.LINEARIZABLE, *Level)), patience, turn)
-            self._caller.leave()
+            self._read(rng.choice((Level.LINEARIZABLE, *Level)), timeout_s, turn)
+            self._driver.flush()
         else:
-            self._burst(turn, rng.randint(1, self._plan.burst), patience)
+            self._burst(turn, rng.randint(1, self._plan.burst), timeout_s)
 
-    def _burst(self, turn: Turn, count: int, patience: float) -> None:
+    def _burst(self, turn: Turn, count: int, timeout_s: float) -> None:
         """Submit commands at once, or at intervals so that many slots are in flight."""
         spaced = self._plan.spacing_s > 0.0
-        now = range(1 if spaced else count)
-        rest = count - len(now)
+        batch = range(1 if spaced else count)
+        rest = count - len(batch)
         turn.last = not rest
         if self._plan.edge_config and turn.rng.random() < 0.3:
-            changes = [self._change(turn) for _ in now]
-            self._submit(changes, patience, turn, machine=EDGE_CONFIG)
+            changes = [self._config_command(turn) for _ in batch]
+            self._submit(changes, timeout_s, turn, machine=EDGE_CONFIG)
         else:
-            self._submit([self._command(turn) for _ in now], patience, turn)
-        self._caller.leave()
+            self._submit([self._command(turn) for _ in batch], timeout_s, turn)
+        self._driver.flush()
         if rest:
-            self._world.after(self._plan.spacing_s, self._burst, turn, rest, patience)
+            self._world.after(self._plan.spacing_s, self._burst, turn, rest, timeout_s)
 
-    def _unique(self, turn: Turn) -> bytes:
+    def _unique_value(self, turn: Turn) -> bytes:
         turn.position += 1
         return b"%d.%d.%d" % (self.number, turn.number, turn.position)
 
     def _command(self, turn: Turn) -> bytes:
-        unique, key = self._unique(turn), _draw_key(turn.rng, self._plan.keys)
+        unique, key = self._unique_value(turn), _random_key(turn.rng, self._plan.keys)
         name = turn.rng.choice((b"p", b"a", b"a", b"i", b"c", b"x"))
         if name in (b"p", b"c"):
             before = self._written.get(key, b"")
@@ -158,126 +160,128 @@ class SimClient(Pacer):
                 return operation(name, key, before, unique)
         return operation(name, key, unique)
 
-    def _change(self, turn: Turn) -> bytes:
+    def _config_command(self, turn: Turn) -> bytes:
         """Generate a configuration store command that writes a unique value."""
-        rng, unique = turn.rng, self._unique(turn)
+        rng, unique = turn.rng, self._unique_value(turn)
         key, other = (f"site-{rng.randrange(3)}/{name}" for name in ("fps", "codec"))
         kind = rng.randrange(3)
         if kind == 0:
-            command, meaning = put_command(key, unique), Meaning("", True, {key: unique}, {})
+            command, effect = put_command(key, unique), CommandEffect("", True, {key: unique}, {})
         elif kind == 1:  # no value is ever empty
             expected = rng.choice((None, b""))
             command = compare_and_set_command(key, expected, unique)
-            meaning = Meaning(key, False, {} if expected == b"" else {key: unique}, {})
+            effect = CommandEffect(key, False, {} if expected == b"" else {key: unique}, {})
         else:
             present = Condition(key, "version", "!=", 0)
             then = (Delete(key), Put(other, unique))
             command = transaction_command([present], then, [Put(key, unique)])
-            meaning = Meaning(key, True, {key: None, other: unique}, {key: unique})
-        self._histories.means(command, meaning)
+            effect = CommandEffect(key, True, {key: None, other: unique}, {key: unique})
+        self._histories.declare(command, effect)
         return command
 
     def _submit(
         self,
         commands: Sequence[bytes],
-        patience: float,
+        timeout_s: float,
         turn: Turn,
         machine: str = REGISTERS,
         final: bool = False,
     ) -> None:
-        floor = self._histories.begins()
-        asked = [Operation(command, floor, final=final) for command in commands]
+        floor = self._histories.min_slot()
+        ops = [Operation(command, floor, final=final) for command in commands]
         if self._recorder is not None and machine == REGISTERS:
-            for op in asked:
-                op.asked = self._recorder.commands(op.words)
-        asked[-1].turn = turn if turn.last else None
-        on_ends = [partial(self._command_ended, op) for op in asked]
-        self._begin(len(asked))
-        self._caller.submit(machine, commands, patience, on_ends)
+            for op in ops:
+                op.invocation = self._recorder.invoke_command(op.request)
+        ops[-1].turn = turn if turn.last else None
+        callbacks = [partial(self._on_command_done, op) for op in ops]
+        self._begin(len(ops))
+        self._driver.submit(machine, commands, timeout_s, callbacks)
 
-    def _read(self, level: Level, patience: float, turn: Turn, final: bool = False) -> None:
+    def _read(self, level: Level, timeout_s: float, turn: Turn, final: bool = False) -> None:
         name = turn.rng.choice((b"p", b"a", b"i"))
-        words = operation(name, _draw_key(turn.rng, self._plan.keys))
+        request = operation(name, _random_key(turn.rng, self._plan.keys))
         floor = 0
         if level is Level.LINEARIZABLE:
-            floor = self._histories.begins()
+            floor = self._histories.min_slot()
         elif level is Level.SESSION:
-            floor = self._histories.seen(self.number)
-        op = Operation(words, floor, turn if turn.last else None, level, final)
+            floor = self._histories.session_slot(self.number)
+        op = Operation(request, floor, turn if turn.last else None, level, final)
         if self._recorder is not None and level is Level.LINEARIZABLE:
-            op.asked = self._recorder.reads(words)
+            op.invocation = self._recorder.invoke_read(request)
         self._begin(1)
-        self._caller.read(level, REGISTERS, words, patience, partial(self._read_ended, op))
+        self._driver.read(level, REGISTERS, request, timeout_s, partial(self._on_read_done, op))
 
     def _watch(self) -> None:
-        key, start = self._watched
-        words = operation(b"a", key, b"%d" % start)
-        self._caller.watch(
-            REGISTERS, words, self._patience_s, partial(self._told, self._caller.link)
+        key, start = self._watch_position
+        request = operation(b"a", key, b"%d" % start)
+        self._driver.watch(
+            REGISTERS, request, self._timeout_s, partial(self._on_watch, self._driver.link)
         )
-        self._caller.leave()
+        self._driver.flush()
 
     def _watch_changes(self) -> None:
-        words = watch_query(WATCHED, self._changes)
-        told = partial(self._told_changes, self._caller.link)
-        self._caller.watch(EDGE_CONFIG, words, self._patience_s, told)
-        self._caller.leave()
+        request = watch_query(WATCH_PATTERN, self._watch_revision)
+        callback = partial(self._on_config_watch, self._driver.link)
+        self._driver.watch(EDGE_CONFIG, request, self._timeout_s, callback)
+        self._driver.flush()
 
     # --- outcomes ---
 
-    def _command_ended(self, op: Operation, outcome: Outcome) -> None:
-        self._report_outcome(op.words, op.floor, outcome)
-        self._ended(op, outcome)
+    def _on_command_done(self, op: Operation, outcome: Outcome) -> None:
+        self._report_outcome(op.request, op.floor, outcome)
+        self._on_done(op, outcome)
         if op.final and not isinstance(outcome, Done | Failed):
-            self._submit([self._command(self._finals)], self._patience_s, self._finals, final=True)
-            self._world.after(self._think_s, self._caller.leave)
+            self._submit(
+                [self._command(self._final_turn)], self._timeout_s, self._final_turn, final=True
+            )
+            self._world.after(self._think_s, self._driver.flush)
 
-    def _read_ended(self, op: Operation, outcome: Outcome) -> None:
+    def _on_read_done(self, op: Operation, outcome: Outcome) -> None:
         if isinstance(outcome, Done):
             linearizable = op.level is Level.LINEARIZABLE
             slot, data = outcome.slot, outcome.data
-            self._histories.read(op.words, op.floor, slot, data, linearizable, self.number)
-        self._ended(op, outcome)
+            self._histories.check_read(op.request, op.floor, slot, data, linearizable, self.number)
+        self._on_done(op, outcome)
         if op.final and not isinstance(outcome, Done | Failed):
-            self._read(op.level, self._patience_s, self._finals, final=True)
-            self._world.after(self._think_s, self._caller.leave)
+            self._read(op.level, self._timeout_s, self._final_turn, final=True)
+            self._world.after(self._think_s, self._driver.flush)
 
-    def _ended(self, op: Operation, outcome: Outcome) -> None:
+    def _on_done(self, op: Operation, outcome: Outcome) -> None:
         self._end(outcome)
         if self._recorder is not None:
-            self._recorder.ends(op.asked, outcome)
+            self._recorder.complete(op.invocation, outcome)
         if op.turn is not None:
-            self._go_on(op.turn.number)
+            self._next_turn(op.turn.number)
 
-    def _told(self, asked_on: ClientLink | None, outcome: Outcome) -> None:
-        key, start = self._watched
+    def _on_watch(self, sent_on: ClientLink | None, outcome: Outcome) -> None:
+        key, start = self._watch_position
         if isinstance(outcome, Done):
-            self.answered += 1
-            if self._caller.link is not asked_on:
-                self._histories.resumed()
+            self.responses += 1
+            if self._driver.link is not sent_on:
+                self._histories.record_resume()
             elements = outcome.data.split(b",")
-            self._histories.told(key, start, elements)
-            self._watched = (key, start + len(elements))
+            self._histories.check_watch(key, start, elements)
+            self._watch_position = (key, start + len(elements))
         self._world.after(self._think_s, self._watch)
 
-    def _told_changes(self, asked_on: ClientLink | None, outcome: Outcome) -> None:
+    def _on_config_watch(self, sent_on: ClientLink | None, outcome: Outcome) -> None:
         if isinstance(outcome, Done):
-            self.answered += 1
-            if self._caller.link is not asked_on:
-                self._histories.resumed()
+            self.responses += 1
+            if self._driver.link is not sent_on:
+                self._histories.record_resume()
             batch = decode_watch(outcome.data)
-            self._histories.told_changes(WATCHED, self._changes, batch)
-            self._changes = batch.revision
+            self._histories.check_config_watch(WATCH_PATTERN, self._watch_revision, batch)
+            self._watch_revision = batch.revision
         self._world.after(self._think_s, self._watch_changes)
 
-    def _told_all(self) -> bool:
+    def _watches_caught_up(self) -> bool:
         """Return whether the watches have received every event so far."""
         if not self._watches:
             return True
-        key, told = self._watched
+        key, received = self._watch_position
         changes = self._histories.revision() if self._plan.edge_config else 0
-        return told == self._histories.length(key) and self._changes == changes
+        return received == self._histories.length(key) and self._watch_revision == changes
 
 
-def _draw_key(rng: random.Random, keys: int) -> bytes:
+def _random_key(rng: random.Random, keys: int) -> bytes:
     return b"k%d" % rng.randrange(keys)

@@ -1,6 +1,6 @@
 """A driver that runs the production sans-I/O client on the simulated network.
 
-``Caller`` passes requests to ``paxos.core.client.Client``, performs its effects and invokes a
+``ClientDriver`` passes requests to ``paxos.core.client.Client``, performs its effects and invokes a
 callback when each operation ends. Workloads and checkers are separate.
 """
 
@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 
 from jepsen_like.sim.client_link import ClientLink
-from jepsen_like.sim.frame_corruption import Garbler
+from jepsen_like.sim.frame_corruption import FrameCorruptor
 from jepsen_like.sim.node import SimNode
 from jepsen_like.sim.plan import JOINERS_MAX
 from jepsen_like.sim.rng import stream
@@ -30,26 +30,26 @@ from paxos.core.client_events import (
 from paxos.core.ids import Slot
 from paxos.core.messages import ClientAnswer, Level, Redirect
 
-UNKNOWN_S = 0.001
+CONNECT_FAILURE_S = 0.001
 """Delay before a connection attempt to an unknown endpoint fails."""
 
-OnEnd = Callable[[Outcome], None]
+OutcomeCallback = Callable[[Outcome], None]
 
 
-class Caller:
+class ClientDriver:
     """A client that is connected to one node at a time.
 
     Args:
         world: The simulation's clock and event queue.
         number: The client's number.
         nodes: All nodes, by endpoint.
-        garbler: Corrupts frames, or None.
+        corruptor: Corrupts frames, or None.
 
     Attributes:
         link: The current connection or connection attempt.
         unreachable: Endpoints that this client cannot connect to.
-        garbler: Corrupts frames. Set to None when the network is healed.
-        garbling: The random stream for frame corruption.
+        corruptor: Corrupts frames. Set to None when the network is healed.
+        corruption_rng: The random stream for frame corruption.
         name: The authenticated name, or "" if unauthenticated.
     """
 
@@ -58,14 +58,14 @@ class Caller:
         world: World,
         number: int,
         nodes: Mapping[str, SimNode],
-        garbler: Garbler | None = None,
+        corruptor: FrameCorruptor | None = None,
     ) -> None:
         self.number = number
         self.name = ""
         self.link: ClientLink | None = None
         self.unreachable: set[str] = set()
-        self.garbler = garbler
-        self.garbling = stream(world.seed, "client corruption", number)
+        self.corruptor = corruptor
+        self.corruption_rng = stream(world.seed, "client corruption", number)
         self._world = world
         self._nodes = nodes
         self._link_rng = stream(world.seed, "client link", number)
@@ -85,9 +85,9 @@ class Caller:
             silence_timeout_max_s=5 * timeout,
         )
         self._client = Client(order, rng, options)
-        self._waiting: dict[int, OnEnd] = {}
+        self._callbacks: dict[int, OutcomeCallback] = {}
         self._wake_at = float("inf")
-        self._wakes = 0
+        self._wake_generation = 0
 
     @property
     def seen_through(self) -> Slot:
@@ -97,45 +97,51 @@ class Caller:
     # --- requests, buffered until the next call of ``leave`` ---
 
     def submit(
-        self, machine: str, commands: Sequence[bytes], patience_s: float, on_ends: Sequence[OnEnd]
+        self,
+        machine: str,
+        commands: Sequence[bytes],
+        timeout_s: float,
+        callbacks: Sequence[OutcomeCallback],
     ) -> None:
-        """Queue commands. ``on_ends`` has one callback per command."""
-        tokens = self._client.submit(machine, commands, self._world.now + patience_s)
-        self._waiting.update(zip(tokens, on_ends, strict=True))
+        """Queue commands. ``callbacks`` has one callback per command."""
+        tokens = self._client.submit(machine, commands, self._world.now + timeout_s)
+        self._callbacks.update(zip(tokens, callbacks, strict=True))
 
     def read(
         self,
         level: Level,
         machine: str,
         query: bytes,
-        patience_s: float,
-        on_end: OnEnd,
+        timeout_s: float,
+        callback: OutcomeCallback,
         max_age: int | None = None,
     ) -> None:
         """Queue a read."""
-        deadline = self._world.now + patience_s
+        deadline = self._world.now + timeout_s
         token = self._client.read(level, machine, query, deadline, max_age=max_age)
-        self._waiting[token] = on_end
+        self._callbacks[token] = callback
 
-    def watch(self, machine: str, query: bytes, patience_s: float, on_end: OnEnd) -> None:
+    def watch(
+        self, machine: str, query: bytes, timeout_s: float, callback: OutcomeCallback
+    ) -> None:
         """Queue a watch, which completes when the query has an event."""
-        token = self._client.watch(machine, query, self._world.now + patience_s)
-        self._waiting[token] = on_end
+        token = self._client.watch(machine, query, self._world.now + timeout_s)
+        self._callbacks[token] = callback
 
-    def leave(self) -> None:
+    def flush(self) -> None:
         """Flush the queued requests."""
-        self._carry_out(self._client.flush(self._world.now))
+        self._execute(self._client.flush(self._world.now))
 
     # --- network events ---
 
     def connected(self, link: ClientLink) -> None:
         """Handle an established connection."""
-        self._tell(Connected(str(link.node.voter)))
+        self._handle(Connected(str(link.node.voter)))
 
     def disconnected(self, link: ClientLink) -> None:
         """Handle a broken connection or a failed connection attempt."""
         self.link = None
-        self._tell(Disconnected(str(link.node.voter)))
+        self._handle(Disconnected(str(link.node.voter)))
 
     def receive(self, link: ClientLink, message: ClientAnswer) -> None:
         """Handle a response."""
@@ -145,27 +151,27 @@ class Caller:
         url = None
         if isinstance(message, Redirect) and message.leader:
             url = f"n{message.leader}"
-        self._tell(Answered(message, url))
+        self._handle(Answered(message, url))
 
     # --- effects ---
 
-    def _tell(self, event: ClientEvent) -> None:
+    def _handle(self, event: ClientEvent) -> None:
         if self._world.tracing:
-            self._world.say(f"c{self.number} | {event}")
-        self._carry_out(self._client.handle(event, self._world.now))
+            self._world.trace(f"c{self.number} | {event}")
+        self._execute(self._client.handle(event, self._world.now))
 
-    def _carry_out(self, effects: Sequence[ClientEffect]) -> None:
+    def _execute(self, effects: Sequence[ClientEffect]) -> None:
         for effect in effects:
             if self._world.tracing:
-                self._world.say(f"c{self.number} . {effect}")
+                self._world.trace(f"c{self.number} . {effect}")
             if isinstance(effect, Transmit):
                 if self.link is not None:
                     self.link.transmit(effect.message)
             elif isinstance(effect, Ended):
-                self._waiting.pop(effect.token)(effect.outcome)
+                self._callbacks.pop(effect.token)(effect.outcome)
             elif isinstance(effect, Connect):
                 self._connect(effect.endpoint)
-        self._plan_wake()
+        self._schedule_wake()
 
     def _connect(self, endpoint: str) -> None:
         if self.link is not None:
@@ -173,25 +179,25 @@ class Caller:
         self.link = None
         node = self._nodes.get(endpoint)
         if node is None:
-            self._world.after(UNKNOWN_S, self._tell, Disconnected(endpoint))
+            self._world.after(CONNECT_FAILURE_S, self._handle, Disconnected(endpoint))
             return
         self.link = ClientLink(self._world, self._link_rng, self, node)
         self.link.dial(endpoint not in self.unreachable)
 
     # --- time ---
 
-    def _plan_wake(self) -> None:
+    def _schedule_wake(self) -> None:
         when = self._client.next_deadline()
         if when < self._wake_at:
             self._wake_at = when
-            self._wakes += 1
-            self._world.at(when, self._wake, self._wakes)
+            self._wake_generation += 1
+            self._world.at(when, self._wake, self._wake_generation)
 
     def _wake(self, number: int) -> None:
-        if number != self._wakes:
+        if number != self._wake_generation:
             return
         self._wake_at = float("inf")
         if self._client.next_deadline() <= self._world.now:
-            self._tell(DeadlinePassed())
+            self._handle(DeadlinePassed())
         else:
-            self._plan_wake()
+            self._schedule_wake()

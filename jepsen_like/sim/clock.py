@@ -15,10 +15,10 @@ class Clock:
         wall_error_us: The injected wall clock error. A positive value means that the clock is
             ahead.
         slept_us: Total suspend time, which the monotonic clock did not count.
-        leaped_s: The sum of the monotonic clock's forward jumps.
-        touched_at: Simulation time of the last clock adjustment.
-        shown: The last reading.
-        shown_at: Simulation time of the last reading.
+        jumped_s: The sum of the monotonic clock's forward jumps.
+        adjusted_at: Simulation time of the last clock adjustment.
+        last_reading: The last reading.
+        last_read_at: Simulation time of the last reading.
     """
 
     def __init__(self, rate: float, offset: float) -> None:
@@ -26,10 +26,10 @@ class Clock:
         self._offset = offset
         self.wall_error_us = 0
         self.slept_us = 0
-        self.leaped_s = 0.0
-        self.touched_at = 0.0
-        self.shown_at = 0.0
-        self.shown = self.read(0.0)
+        self.jumped_s = 0.0
+        self.adjusted_at = 0.0
+        self.last_read_at = 0.0
+        self.last_reading = self.read(0.0)
 
     @property
     def rate(self) -> float:
@@ -42,20 +42,20 @@ class Clock:
         return self._rate == 1.0
 
     @property
-    def is_right(self) -> bool:
+    def is_accurate(self) -> bool:
         """Whether the wall clock has no injected error, apart from drift."""
         return self.wall_error_us == 0
 
     def set_wall(self, error_us: int, now: float) -> None:
         """Set the wall clock ``error_us`` microseconds ahead."""
         self.wall_error_us = error_us
-        self.touched_at = now
+        self.adjusted_at = now
 
-    def leap(self, seconds: float) -> None:
+    def jump(self, seconds: float) -> None:
         """Make the monotonic clock jump forward."""
         self._offset += seconds
-        self.leaped_s += seconds
-        self.touched_at = self.shown_at
+        self.jumped_s += seconds
+        self.adjusted_at = self.last_read_at
 
     def sleep(self, seconds: float) -> None:
         """Account for a suspend that just ended, during which the monotonic clock stopped."""
@@ -67,14 +67,14 @@ class Clock:
         """Return the clock readings at simulation time ``time``."""
         elapsed = time * self._rate
         wall = EPOCH_US + int(elapsed * 1e6) + self.wall_error_us
-        self.shown_at = time
-        self.shown = new_instant((self._offset + elapsed, wall, self.slept_us))
-        return self.shown
+        self.last_read_at = time
+        self.last_reading = new_instant((self._offset + elapsed, wall, self.slept_us))
+        return self.last_reading
 
     def seconds(self, microseconds: int) -> float:
         """Convert a duration measured by this clock to seconds of simulation time."""
         return microseconds / 1e6 / self._rate
 
-    def when(self, monotonic: float) -> float:
+    def to_sim_time(self, monotonic: float) -> float:
         """Return the simulation time at which the monotonic clock reads ``monotonic``."""
         return (monotonic - self._offset) / self._rate

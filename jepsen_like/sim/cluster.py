@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from functools import cache
 
-from jepsen_like.sim.frame_corruption import Garbler
+from jepsen_like.sim.frame_corruption import FrameCorruptor
 from jepsen_like.sim.invariants import Invariants, require
 from jepsen_like.sim.network import Network
 from jepsen_like.sim.node import SimNode
@@ -23,7 +23,7 @@ from paxos.core.ids import Voter
 from paxos.core.quorum import Quorums
 from paxos.core.state_machine import StateMachine
 
-Machines = Callable[[], Mapping[str, StateMachine]]
+MachinesFactory = Callable[[], Mapping[str, StateMachine]]
 """A factory for a node's state machines, called every time a node starts."""
 
 
@@ -37,7 +37,7 @@ class Cluster:
 
     Attributes:
         world: The simulation.
-        garbler: Corrupts frames.
+        corruptor: Corrupts frames.
         network: Connects the nodes.
         invariants: The invariant checkers.
         nodes: The nodes, ordered by ID.
@@ -45,29 +45,29 @@ class Cluster:
         on_join: Called with each node that is added, before it starts.
     """
 
-    def __init__(self, world: World, factory: ReplicaFactory, machines: Machines) -> None:
+    def __init__(self, world: World, factory: ReplicaFactory, machines: MachinesFactory) -> None:
         plan = world.plan
         self.world = world
         # A random incarnation number distinguishes data directories that have the same node ID.
         rng = stream(world.seed, "incarnations")
         voters = [Voter(n, rng.getrandbits(60)) for n in range(1, plan.nodes + 1)]
         quorums = Quorums(frozenset(voters), plan.phase1, plan.phase2)
-        founding = Configuration(1, quorums, feature=plan.feature)
-        configurations = Configurations(founding, plan.alpha)
+        initial = Configuration(1, quorums, feature=plan.feature)
+        configurations = Configurations(initial, plan.alpha)
         self.invariants = Invariants(configurations, machines(), plan.limits, plan.timing)
         # Every node decodes every batch, so cache the result unless the plan tests the codec.
         unpack: Unpack = codec.unpack_batch
         if not plan.codec:
             unpack = cache(codec.unpack_batch)
-        self.setup = NodeSetup(founding, plan.alpha, factory, machines, unpack)
-        self.garbler = Garbler(world, self.setup, voters[0])
-        self.network = Network(world, self.garbler)
+        self.setup = NodeSetup(initial, plan.alpha, factory, machines, unpack)
+        self.corruptor = FrameCorruptor(world, self.setup, voters[0])
+        self.network = Network(world, self.corruptor)
         self.nodes = [
             SimNode(world, self.network, self.invariants, voter, self.setup) for voter in voters
         ]
         for node in self.nodes:
             self.network.add(node)
-        self._last = plan.nodes  # the highest node ID assigned
+        self._last_id = plan.nodes  # the highest node ID assigned
         self.endpoints = {str(node.voter): node for node in self.nodes}
         self.on_join: Callable[[SimNode], None] = lambda _: None
 
@@ -78,8 +78,8 @@ class Cluster:
 
     def join(self, incarnation: int, witness: bool) -> SimNode:
         """Add a stopped node with an unused ID."""
-        self._last += 1
-        voter = Voter(self._last, incarnation)
+        self._last_id += 1
+        voter = Voter(self._last_id, incarnation)
         node = SimNode(self.world, self.network, self.invariants, voter, self.setup, witness)
         self.network.add(node)
         self.nodes.append(node)
@@ -92,13 +92,13 @@ class Cluster:
         node.retire()
         self.nodes.remove(node)
 
-    def lacking(self, healed: Sequence[SimNode]) -> str:
+    def convergence_gap(self, healed: Sequence[SimNode]) -> str:
         """Describe why the healed nodes have not converged, or return "" if they have."""
         latest = self.invariants.timeline.latest
         members = [node for node in healed if node.voter in latest.everyone]
         decided = [node.replica.learner.decided_through for node in members]
-        keepers = [node for node in members if not node.witness]
-        applied = [node.replica.executor.applied_through for node in keepers]
+        full_nodes = [node for node in members if not node.witness]
+        applied = [node.replica.executor.applied_through for node in full_nodes]
         if len({*decided, *applied}) != 1:
             return f"decided through {decided}, applied through {applied}"
         if decided[0] + 1 < self.invariants.timeline.latest_first:
@@ -109,21 +109,21 @@ class Cluster:
         leaders = [str(node.voter) for node in healed if node.leading]
         # The leader may be a node that is still faulty. If such a node is partitioned off, it does
         # no harm by still considering itself the leader.
-        outside = any(node.leading for node in self.nodes if node not in healed)
-        if len(leaders) > 1 or not (leaders or outside):
+        has_faulty_leader = any(node.leading for node in self.nodes if node not in healed)
+        if len(leaders) > 1 or not (leaders or has_faulty_leader):
             return f"leaders are {leaders}"
         return ""
 
-    def judge(self, healed: Sequence[SimNode]) -> None:
+    def check_final_state(self, healed: Sequence[SimNode]) -> None:
         """Check that converged nodes have equal state and that chosen values are recoverable.
 
         Raises:
             Violation: The digests differ, or a chosen value is not recoverable.
         """
-        everyone = self.invariants.timeline.latest.everyone
-        keepers = [node for node in healed if node.voter in everyone and not node.witness]
-        digests = {node.replica.digest() for node in keepers}
+        members = self.invariants.timeline.latest.everyone
+        full_nodes = [node for node in healed if node.voter in members and not node.witness]
+        digests = {node.replica.digest() for node in full_nodes}
         text = "{} different digests at slot {}"
-        slot = keepers[0].replica.executor.applied_through
+        slot = full_nodes[0].replica.executor.applied_through
         require(len(digests) == 1, 6, text, len(digests), slot)
-        self.invariants.recoverable()
+        self.invariants.check_recoverable()

@@ -2,7 +2,7 @@
 
 An invariant describes a state that must never occur. A mark describes one that must occur
 sometimes; otherwise the faults and workloads are not testing what they should. Only the marks in
-``MARKS`` can be hit. The harness detects them by observation, so production code needs no
+``COVERAGE_POINTS`` can be hit. The harness detects them by observation, so production code needs no
 instrumentation.
 """
 
@@ -13,334 +13,374 @@ from dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True)
-class Mark:
+class CoveragePoint:
     """A coverage point.
 
     Attributes:
         name: A short, stable description of the state.
-        why: The rule that the state exercises.
-        waits_for: The unimplemented feature that the state requires, or "".
+        rationale: The rule that the state exercises.
+        requires: The unimplemented feature that the state requires, or "".
         example: The name of a test that reaches the state, if random seeds reach it too rarely.
             Otherwise "".
     """
 
     name: str
-    why: str
-    waits_for: str = ""
+    rationale: str
+    requires: str = ""
     example: str = ""
 
 
 _ROLLOUTS = "test_rollouts_reach_every_situation_around_a_version_change"
 _KV = "test_etcd_workload_reaches_upgrades_outages_and_compactions"
 
-MARKS = (
+COVERAGE_POINTS = (
     # Phase 1.
-    Mark(
+    CoveragePoint(
         "took over with a hole",
         "a new leader must fill empty slots below a reported value with no-ops",
     ),
-    Mark(
+    CoveragePoint(
         "two ballots for one slot",
         "a new leader must adopt the value with the highest ballot among the promises",
     ),
-    Mark(
+    CoveragePoint(
         "two values for one slot",
         "adopting the value of the lower ballot would be observable",
     ),
-    Mark(
+    CoveragePoint(
         "promise marked a decided value",
         "a reported decided value takes precedence over every ballot",
     ),
-    Mark(
+    CoveragePoint(
         "promise came in parts",
         "a partial promise must not count as a complete one",
     ),
-    Mark(
+    CoveragePoint(
         "chosen value proposed again",
         "a quorum accepted the value, but its leader failed before announcing the decision",
     ),
-    Mark(
+    CoveragePoint(
         "another's value proposed again",
         "an earlier leader's value may already be chosen",
     ),
-    Mark(
+    CoveragePoint(
         "late promise arrived",
         "a promise for a ballot issued before a restart must be ignored",
     ),
-    Mark(
+    CoveragePoint(
         "campaigns duelled",
         "two nodes prepared concurrently, and one was refused before either became leader",
     ),
     # Phase 2.
-    Mark("no-op was chosen", "a no-op has no timestamp and applies no command"),
-    Mark("window was full", "the next slot must wait until the lowest one is decided"),
-    Mark("accept was deferred", "a voter outside the quorum gets its Accepts late, or never"),
-    Mark("batch waited for a busy connection", "queued submissions must not be stranded"),
-    Mark(
+    CoveragePoint("no-op was chosen", "a no-op has no timestamp and applies no command"),
+    CoveragePoint("window was full", "the next slot must wait until the lowest one is decided"),
+    CoveragePoint(
+        "accept was deferred", "a voter outside the quorum gets its Accepts late, or never"
+    ),
+    CoveragePoint("batch waited for a busy connection", "queued submissions must not be stranded"),
+    CoveragePoint(
         "leader replaced with accepts in flight",
         "the old leader's proposals may or may not be chosen",
     ),
-    Mark(
+    CoveragePoint(
         "refused leader took its lead back",
         "a leader preempted by a node that cannot lead must retry with a higher ballot",
     ),
-    Mark(
+    CoveragePoint(
         "leader gave way by itself",
         "a leader must step down if it loses its quorum or its disk hangs",
     ),
-    Mark("pre-vote refused", "a node that lost contact with the leader must not depose it"),
-    Mark("vote counted twice", "a duplicate vote must not count again"),
-    Mark("accepted value overruled", "an acceptor replaces a value with that of a higher ballot"),
-    Mark("stamp went back", "a leader's clocks are behind its predecessor's"),
+    CoveragePoint(
+        "pre-vote refused", "a node that lost contact with the leader must not depose it"
+    ),
+    CoveragePoint("vote counted twice", "a duplicate vote must not count again"),
+    CoveragePoint(
+        "accepted value overruled", "an acceptor replaces a value with that of a higher ballot"
+    ),
+    CoveragePoint("stamp went back", "a leader's clocks are behind its predecessor's"),
     # Learning.
-    Mark(
+    CoveragePoint(
         "watermark passed over a slot",
         "a leader's watermark does not decide values accepted at another ballot",
     ),
-    Mark("caught up by decided values", "a lagging node requests decided values from a peer"),
-    Mark("decided above a hole", "the slot needs its own record and must not be applied yet"),
+    CoveragePoint(
+        "caught up by decided values", "a lagging node requests decided values from a peer"
+    ),
+    CoveragePoint(
+        "decided above a hole", "the slot needs its own record and must not be applied yet"
+    ),
     # Disks and restarts.
-    Mark(
+    CoveragePoint(
         "recovered above a hole",
         "a node restarts with slots that it cannot know to be decided",
     ),
-    Mark(
+    CoveragePoint(
         "died between write and reply",
         "records became durable but were never acknowledged",
     ),
-    Mark("torn tail was cut", "recovery must discard a torn write"),
-    Mark("everyone was down", "only the state on disk survives"),
-    Mark("full disk refused a vote", "a node must not vote if it cannot persist the vote"),
-    Mark(
+    CoveragePoint("torn tail was cut", "recovery must discard a torn write"),
+    CoveragePoint("everyone was down", "only the state on disk survives"),
+    CoveragePoint("full disk refused a vote", "a node must not vote if it cannot persist the vote"),
+    CoveragePoint(
         "damaged node stayed down",
         "corruption that may hide a promise disables a voter permanently",
     ),
-    Mark("no quorum was left", "clients must be notified that the outcome is unknown"),
-    Mark("stranger's vote was ignored", "a node that lost its disk is a different voter"),
+    CoveragePoint("no quorum was left", "clients must be notified that the outcome is unknown"),
+    CoveragePoint("stranger's vote was ignored", "a node that lost its disk is a different voter"),
     # Clients.
-    Mark(
+    CoveragePoint(
         "retry answered from the session table",
         "the command is applied once but gets two responses",
     ),
-    Mark("session was evicted", "a retry in an evicted session has an unknown outcome"),
-    Mark("too many requests open", "the per-session request limit refuses a command"),
-    Mark("submission was overloaded", "the leader's queue limit refuses a submission"),
-    Mark("outcome was unknown", "a client cannot determine whether its command was applied"),
-    Mark("barrier round was lost", "a leader lost its ballot while reads were pending"),
-    Mark(
+    CoveragePoint("session was evicted", "a retry in an evicted session has an unknown outcome"),
+    CoveragePoint("too many requests open", "the per-session request limit refuses a command"),
+    CoveragePoint("submission was overloaded", "the leader's queue limit refuses a submission"),
+    CoveragePoint(
+        "outcome was unknown", "a client cannot determine whether its command was applied"
+    ),
+    CoveragePoint("barrier round was lost", "a leader lost its ballot while reads were pending"),
+    CoveragePoint(
         "read waited for its slot", "a read reached a node that had not applied the required slot"
     ),
-    Mark(
+    CoveragePoint(
         "follower confirmed a read with the leader",
         "the response must reflect all writes completed before the read arrived",
     ),
-    Mark(
+    CoveragePoint(
         "read was answered by a state of a known age",
         "a local read must not be staler than its reported age",
     ),
-    Mark("watch resumed over a reconnect", "no event may be duplicated or skipped"),
-    Mark("watch was told in parts", "a transaction's events must not be lost at a batch boundary"),
-    Mark(
+    CoveragePoint("watch resumed over a reconnect", "no event may be duplicated or skipped"),
+    CoveragePoint(
+        "watch was told in parts", "a transaction's events must not be lost at a batch boundary"
+    ),
+    CoveragePoint(
         "old token was refused",
         "a stale fencing token must not overwrite the next holder's data",
-        example="test_simulated_lock_is_never_written_behind_by_who_had_it_before",
+        example="test_writes_of_former_lock_holders_are_fenced",
     ),
-    Mark(
+    CoveragePoint(
         "right was missing",
         "a request must be authorized against the ACL in effect at its slot",
-        example="test_simulated_clients_do_what_the_log_allows_them_and_no_more",
+        example="test_simulated_clients_get_exactly_their_granted_permissions",
     ),
     # The etcd workload.
-    Mark(
+    CoveragePoint(
         "etcd request was refused before the upgrade",
         "other nodes may not know the command",
         example=_KV,
     ),
-    Mark(
+    CoveragePoint(
         "etcd request was applied after the upgrade",
         "all replicas must switch at the same slot",
         example=_KV,
     ),
-    Mark("lease expired", "a lease that nobody renews must end, and not before its TTL"),
-    Mark(
+    CoveragePoint("lease expired", "a lease that nobody renews must end, and not before its TTL"),
+    CoveragePoint(
         "lease outlived an outage",
         "its holder could not renew it while there was no leader",
         example=_KV,
     ),
-    Mark(
+    CoveragePoint(
         "watch fell behind a compaction",
         "the watcher must be told that it has missed events",
         example=_KV,
     ),
     # Snapshots.
-    Mark("snapshot outran the log", "a node needs slots that its peers have compacted"),
-    Mark("caught up by a snapshot", "state, sessions and configurations are restored from a peer"),
-    Mark("fetched snapshot came too late", "an outdated snapshot must not roll the state back"),
-    Mark("restart from a snapshot", "recovery must not depend on the compacted log"),
-    Mark(
+    CoveragePoint("snapshot outran the log", "a node needs slots that its peers have compacted"),
+    CoveragePoint(
+        "caught up by a snapshot", "state, sessions and configurations are restored from a peer"
+    ),
+    CoveragePoint(
+        "fetched snapshot came too late", "an outdated snapshot must not roll the state back"
+    ),
+    CoveragePoint("restart from a snapshot", "recovery must not depend on the compacted log"),
+    CoveragePoint(
         "fetch was resumed after a broken connection",
         "chunks from before and after the reconnect must be assembled correctly",
     ),
-    Mark("fetch went on at another helper", "chunks from two peers must be assembled correctly"),
-    Mark(
+    CoveragePoint(
+        "fetch went on at another helper", "chunks from two peers must be assembled correctly"
+    ),
+    CoveragePoint(
         "piece of another snapshot came",
         "chunks of an abandoned transfer must not enter the current one",
-        example="test_pieces_of_two_snapshots_meet_and_are_kept_apart",
+        example="test_chunks_of_different_snapshots_are_not_mixed",
     ),
-    Mark("accept of a compacted slot", "a compacted slot must not appear empty"),
-    Mark(
+    CoveragePoint("accept of a compacted slot", "a compacted slot must not appear empty"),
+    CoveragePoint(
         "promise had forgotten what its asker lacked",
         "a promise must not count for slots that its sender compacted",
     ),
-    Mark(
+    CoveragePoint(
         "leader caught up before it led",
         "the candidate must first fetch the slots that a promiser compacted",
     ),
     # Membership.
-    Mark("configuration was changed", "a different set of voters applies from some slot onward"),
-    Mark(
+    CoveragePoint(
+        "configuration was changed", "a different set of voters applies from some slot onward"
+    ),
+    CoveragePoint(
         "configuration changed under load",
         "adjacent slots use different quorum systems",
     ),
-    Mark(
+    CoveragePoint(
         "two changes stood in one window",
         "the first change is active for only a few slots, which its voters must decide",
-        example="test_two_changes_within_one_window_govern_one_after_the_other",
+        example="test_two_changes_within_one_window_take_effect_in_order",
     ),
-    Mark("all voters were changed at once", "the old and new configurations share no voter"),
-    Mark("quorums were changed", "the voters are the same, but the quorum sets differ"),
-    Mark(
+    CoveragePoint(
+        "all voters were changed at once", "the old and new configurations share no voter"
+    ),
+    CoveragePoint("quorums were changed", "the voters are the same, but the quorum sets differ"),
+    CoveragePoint(
         "change was void",
         "of two changes based on one configuration, the later must have no effect",
     ),
-    Mark(
+    CoveragePoint(
         "change was refused",
         "the administrator must be notified, and the change must have no effect",
     ),
-    Mark(
+    CoveragePoint(
         "change was proposed again by another leader",
         "the change's outcome no longer depends on the leader that started it",
     ),
-    Mark("removed node asked for votes", "a removed node must not disrupt the cluster"),
-    Mark(
+    CoveragePoint("removed node asked for votes", "a removed node must not disrupt the cluster"),
+    CoveragePoint(
         "removed leader finished its own removal",
         "the leader proposes in slots in which it has no vote",
     ),
-    Mark(
+    CoveragePoint(
         "removed leader handed over", "the leader must not leave before a successor can take over"
     ),
-    Mark("leader handed over", "the successor campaigns although a leader is active"),
-    Mark("joined node became the leader", "the new leader never held most of the log"),
-    Mark(
+    CoveragePoint("leader handed over", "the successor campaigns although a leader is active"),
+    CoveragePoint("joined node became the leader", "the new leader never held most of the log"),
+    CoveragePoint(
         "machine was wiped right after its removal",
         "an acknowledged removal must make the machine safe to wipe",
     ),
-    Mark("lost node was replaced", "the cluster must not depend on the lost node's promises"),
-    Mark("witness was a voter", "a witness votes without running state machines"),
-    Mark("witness made the quorum", "the value would not be chosen without the witness's vote"),
-    Mark(
+    CoveragePoint(
+        "lost node was replaced", "the cluster must not depend on the lost node's promises"
+    ),
+    CoveragePoint("witness was a voter", "a witness votes without running state machines"),
+    CoveragePoint(
+        "witness made the quorum", "the value would not be chosen without the witness's vote"
+    ),
+    CoveragePoint(
         "witness compacted", "full voters must have snapshots of the slots that a witness compacts"
     ),
     # Corruption.
-    Mark(
+    CoveragePoint(
         "damaged node started with unknown slots",
         "corrupt slots must be reported as unknown, not as empty",
     ),
-    Mark("state was lost and votes were not", "the node keeps voting and fetches a snapshot"),
-    Mark(
+    CoveragePoint(
+        "state was lost and votes were not", "the node keeps voting and fetches a snapshot"
+    ),
+    CoveragePoint(
         "promise did not count for an unknown slot",
         "the slot may hold a chosen value that no other voter reports",
     ),
-    Mark("unknown slot was mended by accepting anew", "a higher ballot supersedes the lost value"),
-    Mark("unknown slot was mended by its decided value", "a peer supplies the decided value"),
-    Mark(
+    CoveragePoint(
+        "unknown slot was mended by accepting anew", "a higher ballot supersedes the lost value"
+    ),
+    CoveragePoint(
+        "unknown slot was mended by its decided value", "a peer supplies the decided value"
+    ),
+    CoveragePoint(
         "unknown slot was mended by a snapshot",
         "a peer supplies a snapshot that covers the slot",
-        example="test_unknown_slots_that_no_peer_holds_any_more_are_mended_by_a_snapshot",
+        example="test_corrupt_slots_compacted_on_all_peers_are_repaired_by_a_snapshot",
     ),
     # State machine versions, in the profile "versions".
-    Mark(
+    CoveragePoint(
         "version changed under faults",
         "leaders, snapshots and members change around the switch",
         example=_ROLLOUTS,
     ),
-    Mark(
+    CoveragePoint(
         "outdated activation was ignored",
         "a new leader derived its entry from a log that it had not yet applied",
         example=_ROLLOUTS,
     ),
-    Mark(
+    CoveragePoint(
         "member joined after a version change",
         "the member must reach the version from the log or a snapshot",
         example=_ROLLOUTS,
     ),
-    Mark(
+    CoveragePoint(
         "snapshot from before a version change was restored",
         "the new code restores the old state, and then migrates it",
         example=_ROLLOUTS,
     ),
-    Mark(
+    CoveragePoint(
         "command was refused until every member knew it",
         "nodes that know the command must refuse it too",
         example=_ROLLOUTS,
     ),
-    Mark(
+    CoveragePoint(
         "node refused code that could not run the log",
         "the node must stop before it applies anything differently",
         example=_ROLLOUTS,
     ),
-    Mark(
+    CoveragePoint(
         "snapshots differed only in an error text",
         "replicas must not take that for divergence",
         example=_ROLLOUTS,
     ),
-    Mark(
+    CoveragePoint(
         "failed migration was corrected",
         "the first corrected node must not switch the version alone",
         example=_ROLLOUTS,
     ),
-    Mark(
+    CoveragePoint(
         "all nodes restarted without a retired command",
         "a late client's command must be refused before any node reads it",
         example=_ROLLOUTS,
     ),
-    Mark(
+    CoveragePoint(
         "member joined without a retired command",
         "it needs a snapshot instead of the slots that used the command",
         example=_ROLLOUTS,
     ),
-    Mark(
+    CoveragePoint(
         "state machine was added under faults",
         "every replica and replay must start it at one slot",
         example=_ROLLOUTS,
     ),
     # Not implemented yet.
-    Mark("lease held against a campaign", "no other ballot may complete phase 1", "leases"),
-    Mark("lease ended while reads waited", "the reads must fall back to a read barrier", "leases"),
+    CoveragePoint(
+        "lease held against a campaign", "no other ballot may complete phase 1", "leases"
+    ),
+    CoveragePoint(
+        "lease ended while reads waited", "the reads must fall back to a read barrier", "leases"
+    ),
 )
 """All marks, in report order."""
 
-AWAITED = tuple(mark.name for mark in MARKS if not mark.waits_for)
+REACHABLE = tuple(point.name for point in COVERAGE_POINTS if not point.requires)
 """Names of the reachable marks."""
 
-EXPECTED = tuple(mark.name for mark in MARKS if not mark.waits_for and not mark.example)
+EXPECTED = tuple(
+    point.name for point in COVERAGE_POINTS if not point.requires and not point.example
+)
 """Names of the marks that a long sweep (a run of many seeds) must reach."""
 
 
-class Marks:
+class CoverageCounters:
     """The hit count of each mark in one run."""
 
     def __init__(self) -> None:
-        self.counts: dict[str, int] = dict.fromkeys(AWAITED, 0)
+        self.counts: dict[str, int] = dict.fromkeys(REACHABLE, 0)
 
     def hit(self, name: str) -> None:
-        """Count a hit. Raises ``KeyError`` if ``name`` is not in ``AWAITED``."""
+        """Count a hit. Raises ``KeyError`` if ``name`` is not in ``REACHABLE``."""
         self.counts[name] += 1
 
 
 def total(counts: Iterable[Mapping[str, int]]) -> dict[str, int]:
     """Sum the counts of many runs, in report order."""
-    totals = dict.fromkeys(AWAITED, 0)
+    totals = dict.fromkeys(REACHABLE, 0)
     for each in counts:
         for name, count in each.items():
             totals[name] += count

@@ -20,15 +20,15 @@ from paxos.core.ids import Slot
 from paxos.core.messages import NO_LOG_END, LogEnd, SnapshotName
 from paxos.core.records import Record
 from paxos.storage.base import SnapshotWriter, StorageFailed, StorageFull
-from paxos.storage.batch_body import summarised
-from paxos.storage.rollback_detection import Past, Place, WentBack
+from paxos.storage.batch_body import retained_records
+from paxos.storage.rollback_detection import Location, LocationHistory, WentBack
 
 SNAPSHOTS_KEPT = 2
 """Number of snapshots retained, as the storage interface specifies."""
 
 
 @dataclass(frozen=True, slots=True)
-class Found:
+class DiskContents:
     """The contents of a node's disk at startup.
 
     Attributes:
@@ -74,10 +74,10 @@ class NodeDisk(Protocol):
         One call of ``complete`` may perform several fsyncs.
         """
 
-    def fill(self, full: bool) -> None:
+    def set_full(self, full: bool) -> None:
         """Make the disk full except for reserved space, or remove the limit."""
 
-    def has_room(self) -> bool:
+    def has_space(self) -> bool:
         """Return whether another batch will fit, preallocating space as the runtime does."""
 
     def crash(self, rng: random.Random, power_cut: bool) -> tuple[Sequence[Record], int]:
@@ -91,7 +91,7 @@ class NodeDisk(Protocol):
             The in-flight records known to have survived, and the number that may be lost.
         """
 
-    def load(self) -> Found:
+    def load(self) -> DiskContents:
         """Read the disk at startup.
 
         Raises:
@@ -110,7 +110,7 @@ class NodeDisk(Protocol):
     def copy(self) -> NodeDisk:
         """Return a copy of the data directory that can be restored later."""
 
-    def tell(self, end: LogEnd) -> None:
+    def record_peer_position(self, end: LogEnd) -> None:
         """Record how far a peer saw this log reach. ``load`` rejects a log that lacks ``end``."""
 
     # --- snapshots ---
@@ -126,7 +126,7 @@ class NodeDisk(Protocol):
             DataDamaged: The bytes are corrupt.
         """
 
-    def finish_in_crash(self, draft: SnapshotWriter, rng: random.Random) -> None:
+    def finish_during_crash(self, writer: SnapshotWriter, rng: random.Random) -> None:
         """Try to finish a snapshot during a crash. It may or may not become durable."""
 
     def compact(self, through: Slot) -> None:
@@ -141,16 +141,16 @@ class SimDisk:
         self._staged: list[Persist] = []
         self._in_flight: list[Persist] = []
         self._released: list[Send] = []  # messages whose writes are durable
-        self._fails = False
+        self._fail_next_sync = False
         self._full = False
         self._snapshots: dict[SnapshotName, bytes] = {}  # oldest first
         self._compacted_through: Slot = 0
         self._compacting: Slot = 0  # takes effect with the next write
         self._batches = 0  # number of durable batches
-        self._past = Past()
+        self._history = LocationHistory()
         self._runs = 0
         self._name = b""  # distinguishes this directory from its copies
-        self._told = NO_LOG_END
+        self._peer_position = NO_LOG_END
 
     def stage(self, persist: Persist) -> None:
         """Queue a write behind all earlier ones."""
@@ -174,7 +174,7 @@ class SimDisk:
 
     def complete(self) -> Sequence[Record]:
         """Make the in-flight write durable."""
-        if self._fails:
+        if self._fail_next_sync:
             raise StorageFailed("the sync failed")
         records: list[Record] = []
         for persist in self._in_flight:
@@ -185,18 +185,18 @@ class SimDisk:
         self.durable.extend(records)
         if self._compacting > self._compacted_through:
             self._compacted_through = self._compacting
-            self.durable = summarised(self.durable, self._compacting)
+            self.durable = retained_records(self.durable, self._compacting)
         return records
 
     def fail(self, nth: int = 1) -> None:
         """Make the next ``complete`` fail, unless ``nth`` is 0. Each call is a single fsync."""
-        self._fails = nth > 0
+        self._fail_next_sync = nth > 0
 
-    def fill(self, full: bool) -> None:
+    def set_full(self, full: bool) -> None:
         """Set whether the disk is full."""
         self._full = full
 
-    def has_room(self) -> bool:
+    def has_space(self) -> bool:
         """Return whether the disk has free space."""
         return not self._full
 
@@ -206,46 +206,48 @@ class SimDisk:
         survived = _records(self._in_flight[:kept])
         lost = len(_records(self._in_flight[kept:])) + len(_records(self._staged))
         self._in_flight, self._staged, self._released = [], [], []
-        self._fails = False
+        self._fail_next_sync = False
         self._compacting = self._compacted_through
         self._batches += bool(survived)
         self.durable.extend(survived)
         return survived, lost
 
-    def load(self) -> Found:
+    def load(self) -> DiskContents:
         """Return the durable records and the latest snapshot."""
         self._runs += 1
-        self._past.enter(Place(self._batches + 1, b"%d%s" % (self._runs, self._name)))
-        if self.lacks(self._told):
-            raise WentBack(f"the log lacks {self._told}")
+        self._history.add(Location(self._batches + 1, b"%d%s" % (self._runs, self._name)))
+        if self.lacks(self._peer_position):
+            raise WentBack(f"the log lacks {self._peer_position}")
         latest = max(self._snapshots, default=None)
-        return Found(self.durable, snapshot=latest, compacted_through=self._compacted_through)
+        return DiskContents(
+            self.durable, snapshot=latest, compacted_through=self._compacted_through
+        )
 
     # --- copies and rollback detection ---
 
     @property
     def log_end(self) -> LogEnd:
         """The last durable batch, and the process run that wrote it."""
-        return self._past.end(self._batches)
+        return self._history.end(self._batches)
 
     def lacks(self, end: LogEnd) -> bool:
         """Return whether the log is missing the batch at ``end``, which was once durable."""
-        return self._past.lacks(end)
+        return self._history.lacks(end)
 
     def copy(self) -> SimDisk:
         """Return a new disk with this disk's durable contents."""
-        twin = deepcopy(self)
-        twin.become_a_copy()
-        return twin
+        clone = deepcopy(self)
+        clone.mark_as_copy()
+        return clone
 
-    def tell(self, end: LogEnd) -> None:
+    def record_peer_position(self, end: LogEnd) -> None:
         """Record a log position reported by a peer."""
-        self._told = end
+        self._peer_position = end
 
-    def become_a_copy(self) -> None:
+    def mark_as_copy(self) -> None:
         """Discard volatile state, and make later log positions differ from the original's."""
         self._staged, self._in_flight, self._released = [], [], []
-        self._fails = False
+        self._fail_next_sync = False
         self._compacting = self._compacted_through
         self._name += b"'"
 
@@ -255,9 +257,9 @@ class SimDisk:
         """Start writing a snapshot."""
         if self._full:
             raise StorageFull("no room for a snapshot")
-        return _Draft(self, through)
+        return _SnapshotWriter(self, through)
 
-    def keep(self, name: SnapshotName, data: bytes) -> None:
+    def store_snapshot(self, name: SnapshotName, data: bytes) -> None:
         """Store a durable snapshot, retaining only the latest two."""
         self._snapshots[name] = data
         for old in sorted(self._snapshots)[:-SNAPSHOTS_KEPT]:
@@ -267,16 +269,16 @@ class SimDisk:
         """Return a byte range of a snapshot."""
         return self._snapshots[name][offset : offset + length]
 
-    def finish_in_crash(self, draft: SnapshotWriter, rng: random.Random) -> None:
+    def finish_during_crash(self, writer: SnapshotWriter, rng: random.Random) -> None:
         """Make the snapshot durable."""
-        draft.finish()
+        writer.finish()
 
     def compact(self, through: Slot) -> None:
         """Compact the log during the next write."""
         self._compacting = max(self._compacting, through)
 
 
-class _Draft:
+class _SnapshotWriter:
     """A snapshot that is being written. Implements ``SnapshotWriter``."""
 
     def __init__(self, disk: SimDisk, through: Slot) -> None:
@@ -302,7 +304,7 @@ class _Draft:
         """Make the snapshot durable."""
         data = bytes(self._data)
         name = SnapshotName(self._through, len(data), self.digest)
-        self._disk.keep(name, data)
+        self._disk.store_snapshot(name, data)
         return name
 
     def abandon(self) -> None:

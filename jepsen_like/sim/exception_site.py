@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 
-def raised_by(error: BaseException) -> str:
+def exception_site(error: BaseException) -> str:
     """Return the exception's type and the function that raised it."""
-    at = error.__traceback__
-    while at is not None and at.tb_next is not None:
-        at = at.tb_next
-    place = "" if at is None else f" in {at.tb_frame.f_code.co_qualname}"
-    return f"{type(error).__name__}{place}"
+    tb = error.__traceback__
+    while tb is not None and tb.tb_next is not None:
+        tb = tb.tb_next
+    location = "" if tb is None else f" in {tb.tb_frame.f_code.co_qualname}"
+    return f"{type(error).__name__}{location}"

@@ -18,10 +18,10 @@ from jepsen_like.report.trace import read
 STEPS_MAX = 40
 """Maximum length of a report. The steps closest to the violation are kept."""
 
-FRAME_MAX = 15
+CONTEXT_STEPS_MAX = 15
 """Maximum number of steps about faults, restarts and elections."""
 
-FIRST_LIFE = "starts life 1 with 0 records"
+FIRST_START = "starts life 1 with 0 records"
 """The trace text of a node's first start. Reports omit it because every trace contains it."""
 
 _SLOT = re.compile(r"\bslots? (?:through )?(\d+)|\b\d+\.\d+ (\d+)=|\bAccept(?:ed)?\(\d+\.\d+ (\d+)")
@@ -42,22 +42,26 @@ _SENT = re.compile(r"(?P<sender>n\d+) -> (?P<text>.*)", re.DOTALL)
 _WATERMARK = re.compile(r"\bdecided=(\d+)")
 
 
-def tell(trace: Sequence[str]) -> list[Step]:
+def explain_violation(trace: Sequence[str]) -> list[Step]:
     """Return the steps that led to the violation at the end of a trace, then the violation."""
     if not trace:
         return []
-    everything = read(trace, last=len(trace), heartbeats=False)
-    frame = [step for step in everything.story[:-1] if FIRST_LIFE not in step.text]
-    end = everything.story[-1:]
+    parsed = read(trace, last=len(trace), heartbeats=False)
+    context = [step for step in parsed.steps[:-1] if FIRST_START not in step.text]
+    end = parsed.steps[-1:]
     if not end or not end[0].wrong:
-        return everything.story[-STEPS_MAX:]
-    slots, ballots = _concerned(end[0].text)
-    told = _messages(everything.arrows, slots, ballots)
+        return parsed.steps[-STEPS_MAX:]
+    slots, ballots = _slots_and_ballots(end[0].text)
+    messages = _messages(parsed.arrows, slots, ballots)
     if _COMMAND.search(end[0].text):
-        told = sorted([*told, *_retries(everything.arrows)], key=lambda step: step.time_s)
-    room = STEPS_MAX - 2 - min(len(frame), FRAME_MAX)  # reserve the last step and the violation
-    steps = sorted([*frame[-FRAME_MAX:], *told[-room:]], key=lambda step: step.time_s)
-    return [*_without_repeats(steps), *_last_step(trace), *end]
+        messages = sorted([*messages, *_retries(parsed.arrows)], key=lambda step: step.time_s)
+    capacity = (
+        STEPS_MAX - 2 - min(len(context), CONTEXT_STEPS_MAX)
+    )  # reserve the last step and the violation
+    steps = sorted(
+        [*context[-CONTEXT_STEPS_MAX:], *messages[-capacity:]], key=lambda step: step.time_s
+    )
+    return [*_deduplicate(steps), *_last_step(trace), *end]
 
 
 def _last_step(trace: Sequence[str]) -> list[Step]:
@@ -69,46 +73,47 @@ def _last_step(trace: Sequence[str]) -> list[Step]:
         if found is not None:
             if found["time"] != end:
                 break
-            return [Step(float(end), found["who"], _handling(found["text"]))]
+            return [Step(float(end), found["who"], _describe_event(found["text"]))]
     return []
 
 
-def _handling(text: str) -> str:
+def _describe_event(text: str) -> str:
     """Describe an event that a node handles, including a message's decided watermark."""
     sent = _SENT.match(text)
     if sent is None:
         return f"handles event: {text}"
     decided = _WATERMARK.search(sent["text"])
     through = int(decided[1]) if decided else 0
-    known = f" (slots through {through} are decided)" if through else ""
-    return f"handles a message from {sent['sender']}: {sent['text']}{known}"
+    suffix = f" (slots through {through} are decided)" if through else ""
+    return f"handles a message from {sent['sender']}: {sent['text']}{suffix}"
 
 
 def _retries(arrows: Iterable[Arrow]) -> list[Step]:
     """Return a step for each transmission of a request that a client retried."""
-    asked: dict[tuple[str, str], list[Arrow]] = defaultdict(list)
+    submissions: dict[tuple[str, str], list[Arrow]] = defaultdict(list)
     for arrow in arrows:
         if _SUBMITTED.match(arrow.text):
-            asked[arrow.sender, arrow.text].append(arrow)
+            submissions[arrow.sender, arrow.text].append(arrow)
     return [
         Step(
             arrow.sent_s,
             client,
-            f"{'retries at' if number else 'submits to'} {arrow.to}: {text}{_fate([arrow])}",
+            f"{'retries at' if number else 'submits to'} {arrow.to}:"
+            f" {text}{_delivery_status([arrow])}",
         )
-        for (client, text), sent in asked.items()
+        for (client, text), sent in submissions.items()
         if len(sent) > 1
         for number, arrow in enumerate(sent)
     ]
 
 
-def text_of(step: Step) -> str:
+def format_step(step: Step) -> str:
     """Format a step as one line."""
     who = f"{step.who} " if step.who else ""
     return f"{step.time_s:9.4f}  {'>>> ' if step.wrong else ''}{who}{step.text}"
 
 
-def _concerned(text: str) -> tuple[set[int], set[str]]:
+def _slots_and_ballots(text: str) -> tuple[set[int], set[str]]:
     """Return the slots and ballots mentioned in a violation."""
     slots = {int(number) for found in _SLOT.findall(text) for number in found if number}
     return slots, set(_BALLOT.findall(text))
@@ -121,13 +126,13 @@ def _messages(arrows: Iterable[Arrow], slots: set[int], ballots: set[str]) -> li
         groups[arrow.sender, arrow.text].append(arrow)
     steps = []
     for (sender, text), sent in groups.items():
-        said = _say(text, slots, ballots)
-        if said:
-            steps.append(Step(sent[0].sent_s, sender, f"{said}{_fate(sent)}"))
+        summary = _summarize(text, slots, ballots)
+        if summary:
+            steps.append(Step(sent[0].sent_s, sender, f"{summary}{_delivery_status(sent)}"))
     return sorted(steps, key=lambda step: step.time_s)
 
 
-def _say(text: str, slots: set[int], ballots: set[str]) -> str:
+def _summarize(text: str, slots: set[int], ballots: set[str]) -> str:
     """Summarize a message, or return "" if it is irrelevant to the slots and ballots."""
     vote = _VOTE.match(text)
     if vote is not None:
@@ -141,7 +146,7 @@ def _say(text: str, slots: set[int], ballots: set[str]) -> str:
         return f"prepares ballot {prepare['ballot']} for slots above {prepare['after']}"
     promise = _PROMISE.match(text)
     if promise is not None:
-        reported = _reported(promise["reports"], slots)
+        reported = _describe_reports(promise["reports"], slots)
         return f"promises ballot {promise['ballot']} and reports {reported}"
     decided = _DECIDED.match(text)
     if decided is not None and any(
@@ -151,19 +156,19 @@ def _say(text: str, slots: set[int], ballots: set[str]) -> str:
     return ""
 
 
-def _reported(reports: str, slots: set[int]) -> str:
+def _describe_reports(reports: str, slots: set[int]) -> str:
     """Describe the entries of a promise that concern ``slots``."""
-    about = [
+    relevant = [
         report
         for report in _NEXT_REPORT.split(reports)
         if report and int(report.partition(":")[0]) in slots
     ]
-    if about:
-        return ", ".join(f"slot {report.replace(':', ' as ', 1)}" for report in about)
+    if relevant:
+        return ", ".join(f"slot {report.replace(':', ' as ', 1)}" for report in relevant)
     return f"no value for slot {', '.join(map(str, sorted(slots)))}" if slots else "its votes"
 
 
-def _fate(sent: Sequence[Arrow]) -> str:
+def _delivery_status(sent: Sequence[Arrow]) -> str:
     """Describe the delivery status of a message for each recipient."""
     reached = sorted({arrow.to for arrow in sent if arrow.received_s is not None})
     others = {arrow.to: arrow for arrow in sent if arrow.to not in reached}
@@ -179,7 +184,7 @@ def _fate(sent: Sequence[Arrow]) -> str:
     return f" ({'; '.join(parts)})" if parts else ""
 
 
-def _without_repeats(steps: Iterable[Step]) -> list[Step]:
+def _deduplicate(steps: Iterable[Step]) -> list[Step]:
     """Remove steps that repeat an earlier step's node and text."""
     seen: dict[tuple[str, str], Step] = {}
     for step in steps:

@@ -21,47 +21,47 @@ class FaultBudget:
 
     Args:
         nodes: All nodes. The caller may add and remove entries.
-        at_stake: Returns the currently relevant membership configurations.
-        beyond: Whether data loss may leave the cluster without a quorum.
+        needed_configurations: Returns the currently relevant membership configurations.
+        allow_quorum_loss: Whether data loss may leave the cluster without a quorum.
     """
 
     def __init__(
         self,
         nodes: Sequence[SimNode],
-        at_stake: Callable[[], Sequence[Configuration]],
-        beyond: bool,
+        needed_configurations: Callable[[], Sequence[Configuration]],
+        allow_quorum_loss: bool,
     ) -> None:
         self._nodes = nodes
-        self._at_stake = at_stake
-        self._beyond = beyond
-        self._spent: dict[int, int] = {}  # each node's start count when it lost data
+        self._needed_configurations = needed_configurations
+        self._allow_quorum_loss = allow_quorum_loss
+        self._lost_at_start: dict[int, int] = {}  # each node's start count when it lost data
 
     @property
-    def sound(self) -> list[SimNode]:
+    def intact_nodes(self) -> list[SimNode]:
         """The nodes with no unrepaired data loss, in order."""
-        return [node for node in self._nodes if self._is_sound(node)]
+        return [node for node in self._nodes if self._is_intact(node)]
 
-    def _is_sound(self, node: SimNode) -> bool:
+    def _is_intact(self, node: SimNode) -> bool:
         if node.lost or node.retired:
             return False
-        if node.voter.node not in self._spent:
+        if node.voter.node not in self._lost_at_start:
             return True
-        return node.life > self._spent[node.voter.node] and node.up and node.repaired
+        return node.start_count > self._lost_at_start[node.voter.node] and node.up and node.repaired
 
-    def holds(self, nodes: Collection[SimNode], more: Sequence[Configuration] = ()) -> bool:
+    def has_quorums(self, nodes: Collection[SimNode], extra: Sequence[Configuration] = ()) -> bool:
         """Return whether ``nodes`` form quorums in every configuration still needed.
 
-        The configurations in ``more`` are checked too.
+        The configurations in ``extra`` are checked too.
         """
         voters = frozenset(node.voter for node in nodes)
         return all(
             each.quorums.is_phase1(voters) and each.quorums.is_phase2(voters & each.full_voters)
-            for each in (*self._at_stake(), *more)
+            for each in (*self._needed_configurations(), *extra)
         )
 
-    def bears(self, configuration: Configuration) -> bool:
+    def allows(self, configuration: Configuration) -> bool:
         """Return whether the intact nodes would also form quorums in ``configuration``."""
-        return self.holds(self.sound, [configuration])
+        return self.has_quorums(self.intact_nodes, [configuration])
 
     def spend(self, node: SimNode) -> bool:
         """Allow a node to lose durable state if the remaining nodes still form quorums.
@@ -69,10 +69,10 @@ class FaultBudget:
         Returns:
             Whether the loss is allowed. If so, the node no longer counts as intact.
         """
-        if not self._is_sound(node):
+        if not self._is_intact(node):
             return False
-        rest = [other for other in self.sound if other is not node]
-        if not self.holds(rest) and not self._beyond:
+        rest = [other for other in self.intact_nodes if other is not node]
+        if not self.has_quorums(rest) and not self._allow_quorum_loss:
             return False
-        self._spent[node.voter.node] = node.life
+        self._lost_at_start[node.voter.node] = node.start_count
         return True

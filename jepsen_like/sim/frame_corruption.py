@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from paxos.core.replica import Replica
 
 
-class Garbler:
+class FrameCorruptor:
     """Corrupts frames and checks how they are handled.
 
     Args:
@@ -39,32 +39,32 @@ class Garbler:
         self._world = world
         self._setup = setup
         self._voter = voter
-        self._victim: Replica | None = None
-        self._victims = 0
+        self._isolated: Replica | None = None
+        self._isolated_count = 0
 
-    def strikes(self, rng: random.Random) -> bool:
+    def should_corrupt(self, rng: random.Random) -> bool:
         """Decide whether to corrupt the next client frame."""
         rate = self._world.plan.corruption
         return rate > 0.0 and rng.random() < rate
 
-    def peer_frame(self, rng: random.Random, sender: Voter, message: PeerMessage) -> None:
+    def fuzz_peer_frame(self, rng: random.Random, sender: Voter, message: PeerMessage) -> None:
         """Corrupt a peer frame, and pass it to the isolated replica if it still decodes.
 
         Raises:
             Violation: The decoder or the replica raised an unexpected exception.
         """
-        frame = _garble(rng, codec.encode(message))
+        frame = _corrupt(rng, codec.encode(message))
         try:
-            garbled = codec.decode_peer(frame)
+            corrupted = codec.decode_peer(frame)
         except codec.ProtocolError:
             return
         except Exception as error:
             raise Violation(0, f"the decoder raised {error!r} on {frame!r}") from error
-        self._feed(sender, garbled)
+        self._feed(sender, corrupted)
 
-    def client_frame(self, rng: random.Random, message: ClientMessage) -> None:
+    def fuzz_request(self, rng: random.Random, message: ClientMessage) -> None:
         """Corrupt a request frame and run the decoders that a node applies to it."""
-        frame = _garble(rng, codec.encode(message))
+        frame = _corrupt(rng, codec.encode(message))
         try:
             codec.submission_header(frame)
             codec.decode_client(frame)
@@ -73,9 +73,9 @@ class Garbler:
         except Exception as error:
             raise Violation(0, f"the decoder raised {error!r} on {frame!r}") from error
 
-    def answer_frame(self, rng: random.Random, message: ClientAnswer) -> None:
+    def fuzz_response(self, rng: random.Random, message: ClientAnswer) -> None:
         """Corrupt a response frame and decode it."""
-        frame = _garble(rng, codec.encode(message))
+        frame = _corrupt(rng, codec.encode(message))
         try:
             codec.decode_answer(frame)
         except codec.ProtocolError:
@@ -85,33 +85,33 @@ class Garbler:
 
     def _feed(self, sender: Voter, message: PeerMessage) -> None:
         now = Instant(self._world.now, int(self._world.now * 1e6))
-        if self._victim is None:
-            self._victims += 1
-            self._victim = self._setup.factory(
+        if self._isolated is None:
+            self._isolated_count += 1
+            self._isolated = self._setup.factory(
                 self._voter,
                 self._setup.configurations(),
                 Recovered(),
                 self._setup.machines(),
-                stream(self._world.seed, "victim", self._victims),
+                stream(self._world.seed, "victim", self._isolated_count),
                 codec.unpack_batch,
                 now,
                 limits=self._world.plan.limits,
                 timing=self._world.plan.timing,
             )
         try:
-            self._victim.handle(Received(sender, message), now)
+            self._isolated.handle(Received(sender, message), now)
         except (InvariantBroken, MachineIncompatible):
-            self._victim = None  # for example, it received two values for one slot
+            self._isolated = None  # for example, it received two values for one slot
         except Exception as error:
             raise Violation(0, f"a replica raised {error!r} on corrupted {message}") from error
 
 
-def _garble(rng: random.Random, frame: bytes) -> bytes:
+def _corrupt(rng: random.Random, frame: bytes) -> bytes:
     """Flip a few bits, or lose or add some bytes at the end."""
-    garbled = bytearray(frame)
+    corrupted = bytearray(frame)
     for _ in range(rng.choice((1, 1, 2, 8))):
-        garbled[rng.randrange(len(garbled))] ^= 1 << rng.randrange(8)
-    cut = rng.random()
-    if cut < 0.1:
-        return bytes(garbled[: rng.randrange(len(garbled))])
-    return bytes(garbled) + (rng.randbytes(3) if cut > 0.9 else b"")
+        corrupted[rng.randrange(len(corrupted))] ^= 1 << rng.randrange(8)
+    sample = rng.random()
+    if sample < 0.1:
+        return bytes(corrupted[: rng.randrange(len(corrupted))])
+    return bytes(corrupted) + (rng.randbytes(3) if sample > 0.9 else b"")

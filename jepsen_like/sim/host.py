@@ -40,13 +40,14 @@ class Machine(StepOrder, ABC):
         disk: Stores the log and the snapshots.
         clock: The node's clocks.
         up: Whether the process is running.
-        life: Number of process starts so far.
+        start_count: Number of process starts so far.
         paused: Whether the process is paused.
-        slow: Multiplier for fsync latency.
-        sync_fails: If set, an upcoming fsync fails and this callback is invoked.
-        fills: If set, the disk is full, and this callback is invoked when the node detects it.
-        at_write: Called once, during the next write.
-        at_durable: Called after each write becomes durable.
+        sync_slowdown: Multiplier for fsync latency.
+        on_sync_failure: If set, an upcoming fsync fails and this callback is invoked.
+        on_disk_full: If set, the disk is full, and this callback is invoked when the node detects
+            it.
+        on_write: Called once, during the next write.
+        on_durable: Called after each write becomes durable.
     """
 
     def __init__(self, world: World, invariants: Invariants, voter: Voter, witness: bool) -> None:
@@ -54,13 +55,13 @@ class Machine(StepOrder, ABC):
         self.facts = invariants.add(voter, executes=not witness)
         self.disk: NodeDisk = make_disk(voter, world.plan)
         self.up = False
-        self.life = 0
+        self.start_count = 0
         self.paused = False
-        self.slow = 1.0
-        self.sync_fails: Callable[[], None] | None = None
-        self.fills: Callable[[], None] | None = None
-        self.at_write: Callable[[], None] | None = None
-        self.at_durable: Callable[[Any, Sequence[Record]], None] | None = None
+        self.sync_slowdown = 1.0
+        self.on_sync_failure: Callable[[], None] | None = None
+        self.on_disk_full: Callable[[], None] | None = None
+        self.on_write: Callable[[], None] | None = None
+        self.on_durable: Callable[[Any, Sequence[Record]], None] | None = None
         self._world = world
         self._plan = world.plan
         self._invariants = invariants
@@ -76,38 +77,38 @@ class Machine(StepOrder, ABC):
         self._staged = False  # records were staged since the last write attempt
         self._released = False  # whether more messages may be sendable after a completed write
         self._fail_armed = False  # an upcoming fsync will fail
-        self._full_told = False  # the disk-full status last reported to the replica
+        self._reported_full = False  # the disk-full status last reported to the replica
 
     @abstractmethod
     def crash(self, power_cut: bool) -> int:
         """Crash the process."""
 
     @abstractmethod
-    def _pass(self) -> None:
+    def _poll(self) -> None:
         """Run one event loop iteration."""
 
     @abstractmethod
-    def _look_at_clocks(self) -> None:
+    def _update_time(self) -> None:
         """Update the process's clock reading."""
 
-    def spare_sync(self) -> None:
+    def cancel_sync_failure(self) -> None:
         """Cancel a pending fsync failure."""
-        self.sync_fails = None
+        self.on_sync_failure = None
         if self._fail_armed:
             self._fail_armed = False
             self.disk.fail(0)
 
-    def fill_disk(self, told: Callable[[], None]) -> None:
-        """Make the disk full. ``told`` is called when the node detects it."""
-        self.fills = told
-        self.disk.fill(True)
-        self._check_disk_space(self.life)
+    def fill_disk(self, callback: Callable[[], None]) -> None:
+        """Make the disk full. ``callback`` is called when the node detects it."""
+        self.on_disk_full = callback
+        self.disk.set_full(True)
+        self._check_disk_space(self.start_count)
 
     def clear_disk(self) -> None:
         """Free the disk space again."""
-        self.fills = None
-        self.disk.fill(False)
-        self._check_disk_space(self.life)
+        self.on_disk_full = None
+        self.disk.set_full(False)
+        self._check_disk_space(self.start_count)
 
     # --- disk ---
 
@@ -117,77 +118,77 @@ class Machine(StepOrder, ABC):
             if self._syncing or not self._staged:
                 return ()
             self._staged = False
-        sends, began = self.disk.write()
+        sends, started = self.disk.write()
         self._released = bool(sends)  # handling them may stage another write
-        if began:
+        if started:
             self._syncing = True
-            least, most = self._plan.sync_s
-            delay = self._disk_rng.uniform(least, most) * self.slow
-            self._world.after(delay, self._synced, self.life)
-            if self.at_write is not None:
-                self._world.after(delay * self._disk_rng.random(), self.at_write)
-                self.at_write = None
+            low, high = self._plan.sync_s
+            delay = self._disk_rng.uniform(low, high) * self.sync_slowdown
+            self._world.after(delay, self._on_synced, self.start_count)
+            if self.on_write is not None:
+                self._world.after(delay * self._disk_rng.random(), self.on_write)
+                self.on_write = None
         return sends
 
-    def _let_all_leave(self) -> None:
+    def _drain(self) -> None:
         """Send the messages of completed writes and start new writes, until none are left."""
         while self._send_and_write():
             pass
 
-    def _synced(self, life: int) -> None:
+    def _on_synced(self, start_count: int) -> None:
         """Complete the in-flight write, or crash if its fsync fails."""
-        if life != self.life or not self.up:
+        if start_count != self.start_count or not self.up:
             return
         if self.paused:
-            self._world.after(0.01, self._synced, life)
+            self._world.after(0.01, self._on_synced, start_count)
             return
-        if self.sync_fails is not None and not self._fail_armed:
+        if self.on_sync_failure is not None and not self._fail_armed:
             self._fail_armed = True
             self.disk.fail(self._disk_rng.choice((1, 1, 2, 3)))
         try:
             records = self.disk.complete()
         except StorageFailed:
-            self._sync_failed()
+            self._on_sync_failed()
             return
         self._syncing = False
-        self._look_at_clocks()
-        self._invariants.durable(self.facts, records)
-        if self.at_durable is not None:
-            self.at_durable(self, records)
+        self._update_time()
+        self._invariants.on_durable(self.facts, records)
+        if self.on_durable is not None:
+            self.on_durable(self, records)
         if self._world.tracing:
-            self._world.say(f"{self.voter} . synced {len(records)} records")
+            self._world.trace(f"{self.voter} . synced {len(records)} records")
         self._staged, self._released = False, True
-        self._let_all_leave()
-        self._pass()
-        self._check_disk_space(life)
+        self._drain()
+        self._poll()
+        self._check_disk_space(start_count)
 
-    def _sync_failed(self) -> None:
+    def _on_sync_failed(self) -> None:
         """Crash the process, because the disk contents are unknown after a failed fsync."""
         self._fail_armed = False
-        if self.sync_fails is not None:
-            self.sync_fails()
-            self.sync_fails = None
-        self.facts.failed = True
+        if self.on_sync_failure is not None:
+            self.on_sync_failure()
+            self.on_sync_failure = None
+        self.facts.sync_failed = True
         self.crash(power_cut=False)
 
-    def _check_disk_space(self, life: int) -> None:
+    def _check_disk_space(self, start_count: int) -> None:
         """Notify the replica when the disk becomes full or has free space again."""
-        if not self.up or life != self.life:
+        if not self.up or start_count != self.start_count:
             return
         try:
-            full = not self.disk.has_room()
+            full = not self.disk.has_space()
         except StorageFailed:
-            self._sync_failed()
+            self._on_sync_failed()
             return
-        if full and self.fills is None:
+        if full and self.on_disk_full is None:
             raise Violation(0, f"{self.voter} reports a full disk, but the disk has free space")
-        if full is not self._full_told:
-            self._full_told = full
-            if full and self.fills is not None:
-                self.fills()
+        if full is not self._reported_full:
+            self._reported_full = full
+            if full and self.on_disk_full is not None:
+                self.on_disk_full()
             self._inbox.append(DiskFull(full))
             self._staged = True  # writes that waited for space may proceed
-            self._pass()
+            self._poll()
 
 
 def make_disk(voter: Voter, plan: Plan) -> NodeDisk:

@@ -15,7 +15,7 @@ from typing import Any
 from jepsen_like.sim.faults.recorded import CUT, DOWN, PAUSE
 from jepsen_like.sim.plan import Plan
 from jepsen_like.sim.replay import Case
-from jepsen_like.sim.schedule import Schedule, Spell
+from jepsen_like.sim.schedule import FaultInterval, Schedule
 from jepsen_like.sim.shrink import minimize
 from jepsen_like.sim.simulation import Simulation
 from jepsen_like.sim.world import World
@@ -26,30 +26,30 @@ from paxos.core.replica import Replica
 Event = Mapping[str, Any]
 """An event log entry: ``at`` (Unix time in seconds), ``event`` and event-specific fields."""
 
-QUIET_TIMEOUTS = 6.0
+IDLE_TIMEOUTS = 6.0
 """Maximum idle time, in election timeouts, between one fault's start or end and the next."""
 
-TRIES = 2000
+SEEDS_MAX = 2000
 """Maximum number of seeds to try. Most are rejected at their first election."""
 
 
-class IncidentUnclear(ValueError):
+class InsufficientEvents(ValueError):
     """The event logs are insufficient. The message states what is missing."""
 
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """A fault inferred from the logs. ``began`` and ``ended`` are Unix times in seconds."""
+    """A fault inferred from the logs. ``start`` and ``end`` are Unix times in seconds."""
 
     kind: str
     nodes: tuple[int, ...]
-    began: float
-    ended: float
+    start: float
+    end: float
 
     def __str__(self) -> str:
         who = " and ".join(map(str, self.nodes))
         what = {DOWN: "was down", PAUSE: "was paused", CUT: "were partitioned"}[self.kind]
-        return f"node {who} {what} for {self.ended - self.began:.1f} s"
+        return f"node {who} {what} for {self.end - self.start:.1f} s"
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,22 +70,22 @@ class Incident:
 
 
 @dataclass(frozen=True, slots=True)
-class Found:
+class Reproduction:
     """A simulated run that reproduces the elections.
 
-    ``tried`` is the number of simulations run, and ``spells`` the number of faults left after
+    ``runs`` is the number of simulations run, and ``fault_count`` the number of faults left after
     shrinking.
     """
 
     case: Case
-    tried: int
-    spells: int
+    runs: int
+    fault_count: int
 
 
 # --- log analysis ---
 
 
-def understand(files: Iterable[Sequence[Event]], last_s: float) -> Incident:
+def reconstruct(files: Iterable[Sequence[Event]], last_s: float) -> Incident:
     """Reconstruct the last ``last_s`` seconds from event logs.
 
     Args:
@@ -93,47 +93,47 @@ def understand(files: Iterable[Sequence[Event]], last_s: float) -> Incident:
         last_s: How far to look back from the latest event in any log.
 
     Raises:
-        IncidentUnclear: Required events are missing.
+        InsufficientEvents: Required events are missing.
     """
     nodes: dict[int, list[Event]] = {}
     for events in files:
-        begun = [event for event in events if event["event"] == "began"]
-        if not begun:
-            raise IncidentUnclear("cannot identify the node of an event log: no 'began' event")
-        nodes[begun[-1]["node"]] = list(events)
+        starts = [event for event in events if event["event"] == "began"]
+        if not starts:
+            raise InsufficientEvents("cannot identify the node of an event log: no 'began' event")
+        nodes[starts[-1]["node"]] = list(events)
     if not nodes:
-        raise IncidentUnclear("there are no events")
+        raise InsufficientEvents("there are no events")
     last = max(events[-1]["at"] for events in nodes.values())
     since = last - last_s
-    facts = max((e for es in nodes.values() for e in es if e["event"] == "began"), key=_at)
-    missing = set(facts["voters"]) - nodes.keys()
-    if len(missing) >= len(facts["voters"]) / 2:
+    startup = max((e for es in nodes.values() for e in es if e["event"] == "began"), key=_at)
+    missing = set(startup["voters"]) - nodes.keys()
+    if len(missing) >= len(startup["voters"]) / 2:
         names = ", ".join(map(str, sorted(missing)))
-        raise IncidentUnclear(f"the events of most nodes are missing: {names}")
-    timing = Timing(**facts["timing"])
-    stopped = [*_downs(nodes, last), *_pauses(nodes)]
+        raise InsufficientEvents(f"the events of most nodes are missing: {names}")
+    timing = Timing(**startup["timing"])
+    stopped = [*_outages(nodes, last), *_pauses(nodes)]
     cuts = [
         cut
         for cut in (
             *_cuts(nodes, last, timing.election_timeout_s),
-            *_unheard(nodes, last, timing.election_timeout_s),
+            *_lost_leader_cuts(nodes, last, timing.election_timeout_s),
         )
         if not any(_explains(other, cut, timing.election_timeout_s) for other in stopped)
     ]
-    voting = set(facts["voters"])
-    long_s = timing.heartbeat_interval_s  # shorter outages go undetected
+    voters = set(startup["voters"])
+    min_duration_s = timing.heartbeat_interval_s  # shorter outages go undetected
     found = [
         fault
-        for fault in (*stopped, *_joined(cuts))
-        if fault.ended > since
-        and fault.ended - fault.began >= long_s
-        and voting.issuperset(fault.nodes)
+        for fault in (*stopped, *_merge_cuts(cuts))
+        if fault.end > since
+        and fault.end - fault.start >= min_duration_s
+        and voters.issuperset(fault.nodes)
     ]
-    faults = sorted(found, key=lambda fault: fault.began)
+    faults = sorted(found, key=lambda fault: fault.start)
     leaders = _leaders(nodes, since)
     if not leaders:
-        raise IncidentUnclear("the event logs record no leader in that period")
-    return Incident(tuple(sorted(facts["voters"])), timing, tuple(faults), leaders)
+        raise InsufficientEvents("the event logs record no leader in that period")
+    return Incident(tuple(sorted(startup["voters"])), timing, tuple(faults), leaders)
 
 
 def _at(event: Event) -> float:
@@ -147,13 +147,13 @@ def _ballot(event: Event) -> tuple[int, int]:
 
 def _leaders(nodes: Mapping[int, Sequence[Event]], since: float) -> tuple[int, ...]:
     """Return the leaders in ballot order, starting with the leader at time ``since``."""
-    heard: dict[tuple[int, int], float] = {}
+    seen_at: dict[tuple[int, int], float] = {}
     for event in (each for events in nodes.values() for each in events):
         if event["event"] == "leader changed" and event["leader"]:
             ballot, at = _ballot(event), _at(event)
-            heard[ballot] = min(heard.get(ballot, at), at)
-    ballots = sorted(heard)
-    first = max((n for n, each in enumerate(ballots) if heard[each] <= since), default=0)
+            seen_at[ballot] = min(seen_at.get(ballot, at), at)
+    ballots = sorted(seen_at)
+    first = max((n for n, each in enumerate(ballots) if seen_at[each] <= since), default=0)
     return tuple(node for _, node in ballots[first:])
 
 
@@ -164,32 +164,32 @@ def _pauses(nodes: Mapping[int, Sequence[Event]]) -> Iterator[Fault]:
                 yield Fault(PAUSE, (node,), event["at"] - event["for_s"], event["at"])
 
 
-def _downs(nodes: Mapping[int, Sequence[Event]], last: float) -> Iterator[Fault]:
+def _outages(nodes: Mapping[int, Sequence[Event]], last: float) -> Iterator[Fault]:
     """Yield the periods during which a node was down.
 
     A period starts when a peer first logs a disconnect, or else at the node's last event. It ends
     when the node restarts, or at the end of the logs.
     """
     for node, events in nodes.items():
-        lost = [
+        disconnects = [
             event["at"]
-            for other, theirs in nodes.items()
-            for event in theirs
+            for other, peer_events in nodes.items()
+            for event in peer_events
             if other != node and event["event"] == "peer disconnected" and event["peer"] == node
         ]
         for before, event in pairwise(events):
             if event["event"] == "began":  # a restart: the process exited after the previous event
-                since = [at for at in lost if before["at"] <= at <= event["at"]]
+                since = [at for at in disconnects if before["at"] <= at <= event["at"]]
                 yield Fault(DOWN, (node,), min(since, default=before["at"]), event["at"])
-        gone = [at for at in lost if at > events[-1]["at"]]
-        back = [
+        final_disconnects = [at for at in disconnects if at > events[-1]["at"]]
+        reconnects = [
             event["at"]
-            for theirs in nodes.values()
-            for event in theirs
+            for peer_events in nodes.values()
+            for event in peer_events
             if event["event"] == "peer connected" and event["peer"] == node
         ]
-        if gone and max(gone) > max(back, default=0.0):
-            yield Fault(DOWN, (node,), min(gone), last)
+        if final_disconnects and max(final_disconnects) > max(reconnects, default=0.0):
+            yield Fault(DOWN, (node,), min(final_disconnects), last)
 
 
 def _cuts(nodes: Mapping[int, Sequence[Event]], last: float, timeout_s: float) -> Iterator[Fault]:
@@ -200,13 +200,13 @@ def _cuts(nodes: Mapping[int, Sequence[Event]], last: float, timeout_s: float) -
             if event["event"] == "peer disconnected":
                 broken.setdefault(event["peer"], event["at"])
             elif event["event"] == "peer connected" and event["peer"] in broken:
-                began = broken.pop(event["peer"]) - timeout_s
-                yield Fault(CUT, tuple(sorted((node, event["peer"]))), began, event["at"])
-        for peer, began in broken.items():
-            yield Fault(CUT, tuple(sorted((node, peer))), began - timeout_s, last)
+                start = broken.pop(event["peer"]) - timeout_s
+                yield Fault(CUT, tuple(sorted((node, event["peer"]))), start, event["at"])
+        for peer, start in broken.items():
+            yield Fault(CUT, tuple(sorted((node, peer))), start - timeout_s, last)
 
 
-def _unheard(
+def _lost_leader_cuts(
     nodes: Mapping[int, Sequence[Event]], last: float, timeout_s: float
 ) -> Iterator[Fault]:
     """Yield partitions inferred from followers that lost contact with their leader.
@@ -221,53 +221,53 @@ def _unheard(
             if event["event"] != "leader changed":
                 continue
             if leader in nodes and leader not in (node, event["leader"]):
-                missed = event["at"]
-                heard = (
+                lost_at = event["at"]
+                seen_at = (
                     each["at"]
                     for each in nodes[leader]
                     if each["event"] == "leader changed"
                     and each["leader"]
-                    and (each["at"] > missed or _ballot(each) >= _ballot(event) > (0, 0))
+                    and (each["at"] > lost_at or _ballot(each) >= _ballot(event) > (0, 0))
                 )
-                ended = min(heard, default=last)
-                if not event["leader"] or ended > missed + timeout_s:
-                    yield Fault(CUT, tuple(sorted((node, leader))), missed - timeout_s, ended)
+                end = min(seen_at, default=last)
+                if not event["leader"] or end > lost_at + timeout_s:
+                    yield Fault(CUT, tuple(sorted((node, leader))), lost_at - timeout_s, end)
             leader = event["leader"]
 
 
-def _joined(cuts: Iterable[Fault]) -> list[Fault]:
+def _merge_cuts(cuts: Iterable[Fault]) -> list[Fault]:
     """Merge overlapping partitions between the same nodes.
 
     One partition can be inferred several times: from either node's log, and from both a disconnect
     and a lost leader.
     """
-    joined: list[Fault] = []
-    for cut in sorted(cuts, key=lambda cut: (cut.nodes, cut.began)):
-        if joined and joined[-1].nodes == cut.nodes and cut.began <= joined[-1].ended:
-            joined[-1] = replace(joined[-1], ended=max(joined[-1].ended, cut.ended))
+    merged: list[Fault] = []
+    for cut in sorted(cuts, key=lambda cut: (cut.nodes, cut.start)):
+        if merged and merged[-1].nodes == cut.nodes and cut.start <= merged[-1].end:
+            merged[-1] = replace(merged[-1], end=max(merged[-1].end, cut.end))
         else:
-            joined.append(cut)
-    return joined
+            merged.append(cut)
+    return merged
 
 
 def _explains(stopped: Fault, cut: Fault, timeout_s: float) -> bool:
     """Return whether an apparent partition was caused by a crashed or paused node."""
-    together = min(stopped.ended, cut.ended) - max(stopped.began, cut.began)
-    return stopped.nodes[0] in cut.nodes and together > -timeout_s
+    overlap = min(stopped.end, cut.end) - max(stopped.start, cut.start)
+    return stopped.nodes[0] in cut.nodes and overlap > -timeout_s
 
 
 # --- reproduction ---
 
 
-def find(incident: Incident, progress: Callable[[int, int], object]) -> Found | None:
+def reproduce(incident: Incident, progress: Callable[[int, int], object]) -> Reproduction | None:
     """Return a shrunk simulated run with the same elections, or None if no seed matches.
 
     ``progress`` is called with the number of seeds tried and the maximum.
     """
     incident = _renumbered(incident)
     plan, schedule = _plan(incident), _schedule(incident)
-    for seed in range(TRIES):
-        progress(seed, TRIES)
+    for seed in range(SEEDS_MAX):
+        progress(seed, SEEDS_MAX)
         case = Case(seed, plan, schedule)
         if has_elections(case, incident.leaders):
             break
@@ -275,10 +275,10 @@ def find(incident: Incident, progress: Callable[[int, int], object]) -> Found | 
         return None
     runs = seed + 1
 
-    def keep(spells: Sequence[object]) -> bool:
+    def keep(intervals: Sequence[object]) -> bool:
         nonlocal case, runs
         runs += 1
-        kept = tuple(each for each in case.schedule.spells if each in spells)
+        kept = tuple(each for each in case.schedule.spells if each in intervals)
         smaller = replace(case, schedule=replace(case.schedule, spells=kept))
         if not has_elections(smaller, incident.leaders):
             return False
@@ -286,7 +286,7 @@ def find(incident: Incident, progress: Callable[[int, int], object]) -> Found | 
         return True
 
     minimize(lambda: case.schedule.spells, keep)
-    return Found(case, runs, len(case.schedule.spells))
+    return Reproduction(case, runs, len(case.schedule.spells))
 
 
 def _renumbered(incident: Incident) -> Incident:
@@ -304,21 +304,23 @@ def has_elections(case: Case, leaders: tuple[int, ...]) -> bool:
         Violation: The run violates an invariant.
     """
     world = World(case.seed, case.plan, None)
-    return Simulation(world, Replica, case.schedule).is_led_by(leaders)
+    return Simulation(world, Replica, case.schedule).elects(leaders)
 
 
 def _schedule(incident: Incident) -> Schedule:
     """Return the incident's faults as a schedule, with long idle periods shortened."""
-    quiet = QUIET_TIMEOUTS * incident.timing.election_timeout_s
-    times = sorted({at for fault in incident.faults for at in (fault.began, fault.ended)})
-    moved: dict[float, float] = {}
+    idle_s = IDLE_TIMEOUTS * incident.timing.election_timeout_s
+    times = sorted({at for fault in incident.faults for at in (fault.start, fault.end)})
+    sim_time: dict[float, float] = {}
     now = 0.0
-    for before, at in zip([times[0] - quiet, *times] if times else [], times, strict=False):
-        now += min(at - before, quiet)
-        moved[at] = now
+    for before, at in zip([times[0] - idle_s, *times] if times else [], times, strict=False):
+        now += min(at - before, idle_s)
+        sim_time[at] = now
     return Schedule(
         tuple(
-            Spell(n, moved[f.began], f.kind, moved[f.ended] - moved[f.began], 0, f.nodes)
+            FaultInterval(
+                n, sim_time[f.start], f.kind, sim_time[f.end] - sim_time[f.start], 0, f.nodes
+            )
             for n, f in enumerate(incident.faults, 1)
         )
     )
@@ -327,9 +329,9 @@ def _schedule(incident: Incident) -> Schedule:
 def _plan(incident: Incident) -> Plan:
     """Return a plan for a cluster like the real one, with light load and no random faults."""
     timeout = incident.timing.election_timeout_s
-    spells = _schedule(incident).spells
-    end = max((spell.at_s + spell.length_s for spell in spells), default=0.0)
-    end += QUIET_TIMEOUTS * timeout
+    intervals = _schedule(incident).spells
+    end = max((interval.at_s + interval.length_s for interval in intervals), default=0.0)
+    end += IDLE_TIMEOUTS * timeout
     majority = len(incident.voters) // 2 + 1
     return Plan(
         nodes=len(incident.voters),

@@ -4,7 +4,14 @@ from __future__ import annotations
 
 import random
 
-from jepsen_like.checkers.kv_commands import Command, Compact, Grant, Native, NativeWrite, OnLease
+from jepsen_like.checkers.kv_commands import (
+    Command,
+    Compact,
+    Grant,
+    LeaseCommand,
+    NativeCommand,
+    NativeWrite,
+)
 from jepsen_like.checkers.kv_leases import SECOND
 from jepsen_like.checkers.kv_model import COMPARE_FIELDS, KvModel
 from statemachines.edge_config import format as form
@@ -13,7 +20,7 @@ from statemachines.edge_config.kv import types as kv
 
 PATHS = (b"a", b"a/b", b"a/c", b"b", "é".encode())
 """Keys that every release can name."""
-ODD_KEYS = (
+NON_PATH_KEYS = (
     b"\0",
     b"/a",
     b"a\0",
@@ -24,13 +31,13 @@ ODD_KEYS = (
     b"\xf4\x8f\xbf\xbf" * 2,
     b"\xff",
 )
-KEYS = (*PATHS, *ODD_KEYS)
+KEYS = (*PATHS, *NON_PATH_KEYS)
 ENDS = (b"", b"", b"\0", b"a0", b"b", b"\xc3\xa9", b"\xff")
 VALUES = (b"", b"1", b"2", b"\xff")
 CHOSEN_LEASES = (0, 0, 1, 2, 7, -1, 2**63 - 1)
 
 
-class Requests:
+class RequestGenerator:
     """Draws requests. ``model`` is used only to name revisions and leases that are likely valid."""
 
     def __init__(self, rng: random.Random, model: KvModel) -> None:
@@ -81,29 +88,31 @@ class Requests:
         success, failure = ([operation() for _ in range(rng.randrange(n))] for n in (5, 3))
         return kv.Txn(self._compares(), success, failure)
 
-    def lease_command(self) -> Grant | OnLease:
+    def lease_command(self) -> Grant | LeaseCommand:
         """Return a grant, or a command on a lease."""
         rng = self._rng
         if len(self._model.leases) < rng.randrange(6):
             return Grant(rng.choice((1, 2, 3)), rng.choice(CHOSEN_LEASES))
         kinds = (requests.KEEP_ALIVE, requests.TIME_TO_LIVE, requests.REVOKE)
-        return OnLease(rng.choices(kinds, (3, 6, 1))[0], self._lease())
+        return LeaseCommand(rng.choices(kinds, (3, 6, 1))[0], self._lease())
 
-    def native(self) -> Native | NativeWrite:
+    def native(self) -> NativeCommand | NativeWrite:
         """Return a native command."""
         rng, lease = self._rng, max(1, self._lease())
         if rng.random() < 0.2:
             kind = rng.choice((form.GRANT, form.RENEW, form.END))
-            return Native(kind, rng.choice((SECOND // 2, SECOND)) if kind == form.GRANT else lease)
+            return NativeCommand(
+                kind, rng.choice((SECOND // 2, SECOND)) if kind == form.GRANT else lease
+            )
         version, keys = rng.choice(((1, PATHS), (1, PATHS), (2, KEYS)))
         value = rng.choice((*VALUES, None))
         is_leased = value is not None and rng.random() < 0.3
         return NativeWrite(version, rng.choice(keys), value, lease if is_leased else 0)
 
-    def compact(self) -> Compact | Native:
+    def compact(self) -> Compact | NativeCommand:
         """Return a compaction of either kind."""
         revision = self.revision()
-        return self._rng.choice((Compact(revision), Native(form.COMPACT, revision)))
+        return self._rng.choice((Compact(revision), NativeCommand(form.COMPACT, revision)))
 
     def span(self) -> tuple[bytes, bytes]:
         """Return a key and the end of a range."""
@@ -119,9 +128,9 @@ class Requests:
     def _compare(self) -> kv.Compare:
         rng, target = self._rng, self._rng.randrange(len(COMPARE_FIELDS))
         key, end = self.span()
-        present = self._model.states[-1].get(key, kv.KeyValue(key))
+        current = self._model.states[-1].get(key, kv.KeyValue(key))
         other = rng.choice(VALUES) if COMPARE_FIELDS[target] == "value" else rng.randrange(3)
-        operand = rng.choice((getattr(present, COMPARE_FIELDS[target]), other))
+        operand = rng.choice((getattr(current, COMPARE_FIELDS[target]), other))
         return kv.Compare(key, end, target, rng.randrange(4), operand)
 
     def _lease(self) -> int:

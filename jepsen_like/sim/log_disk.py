@@ -13,7 +13,7 @@ from copy import deepcopy
 from pathlib import Path
 from typing import TYPE_CHECKING, cast
 
-from jepsen_like.sim.disk import Found
+from jepsen_like.sim.disk import DiskContents
 from jepsen_like.sim.invariants import Violation, require
 from paxos.core.effects import Persist, Send
 from paxos.core.ids import Slot, Voter
@@ -62,7 +62,7 @@ LATEST_BYTES = 1_500
 That range holds the last few batches, so the corruption tends to hit undecided slots.
 """
 
-ROTTING = ("segment-", "snapshot-")
+CORRUPTIBLE_PREFIXES = ("segment-", "snapshot-")
 """Name prefixes of the files subject to bit rot. Other files are small and read at every start."""
 
 
@@ -93,13 +93,13 @@ class LogDisk:
         self._disk = ModelDisk()
         self._disk.random_bytes = _Ids(f"{voter.node} {voter.incarnation}")
         largest = max(limits.batch_bytes_max, limits.submission_bytes_max)
-        self._room_min = max(largest, CHANGE_BYTES_MAX * changes) + WRITE_OVERHEAD
-        self._segment_bytes = max(SEGMENT_BYTES_MIN, -(-2 * self._room_min // BLOCK) * BLOCK)
+        self._free_bytes_min = max(largest, CHANGE_BYTES_MAX * changes) + WRITE_OVERHEAD
+        self._segment_bytes = max(SEGMENT_BYTES_MIN, -(-2 * self._free_bytes_min // BLOCK) * BLOCK)
         create(DIRECTORY, self._identity, disk=self._disk)
         self._durable: list[Record] = []  # all records reported as durable
         self._unwritten: list[Record] = []  # staged or in flight
-        self._in_doubt: list[Record] = []  # staged or in flight at the last crash
-        self._told = NO_LOG_END  # log position reported by a peer
+        self._unsynced: list[Record] = []  # staged or in flight at the last crash
+        self._peer_position = NO_LOG_END  # log position reported by a peer
         self._corrupted = False  # corruption was injected
         self._storage: SegmentStorage | None = None
         self._writer: Writer | None = None
@@ -107,7 +107,7 @@ class LogDisk:
 
     # --- node operations ---
 
-    def load(self) -> Found:
+    def load(self) -> DiskContents:
         """Open and read the log, and check it against the records known to be durable."""
         storage = open_segments(
             DIRECTORY, self._identity, segment_bytes=self._segment_bytes, disk=self._disk
@@ -130,16 +130,16 @@ class LogDisk:
             )
             self.close()
             raise
-        if storage.lacks(self._told):
+        if storage.lacks(self._peer_position):
             self.close()
-            raise WentBack(f"the log lacks {self._told}")
+            raise WentBack(f"the log lacks {self._peer_position}")
         survived = self._compare(loaded)
         self._durable = list(loaded.records)
         self._sync = _Sync(storage)
         # The writer uses only ``append`` and ``room_bytes`` of its storage.
         self._writer = Writer(cast("Storage", self._sync), self._sync)
         unknown = () if loaded.damage is None else loaded.damage.unknown
-        return Found(
+        return DiskContents(
             self._durable,
             survived,
             bool(storage.torn),
@@ -160,14 +160,16 @@ class LogDisk:
             found = list(kept)
             require(found == self._durable, 7, text, node, len(found), len(self._durable))
         elif damage is None:
-            wanted = [each for each in self._durable if _says(each, loaded.compacted_through)]
-            found = [each for each in kept if _says(each, loaded.compacted_through)]
-            require(found == wanted, 7, text, node, len(found), len(wanted))
+            expected = [
+                each for each in self._durable if _has_value_above(each, loaded.compacted_through)
+            ]
+            found = [each for each in kept if _has_value_above(each, loaded.compacted_through)]
+            require(found == expected, 7, text, node, len(found), len(expected))
         else:
-            self._compare_damaged(kept, survived, loaded.compacted_through, damage.unknown)
+            self._compare_corrupt(kept, survived, loaded.compacted_through, damage.unknown)
         return survived
 
-    def _compare_damaged(
+    def _compare_corrupt(
         self,
         kept: Sequence[Record],
         survived: Sequence[Record],
@@ -182,30 +184,30 @@ class LogDisk:
         before, after = replay(self._durable).held, replay(kept).held
         repaired = replay(survived).held
         text = "n{} held {} in slot {}, lost it to corruption, and does not report the loss"
-        for slot, held in before.items():
+        for slot, entry in before.items():
             if slot <= above or any(first <= slot <= last for first, last in unknown):
                 continue
             if slot in repaired:
                 continue
             found = after.get(slot)
-            same = found is not None and found.value == held.value
-            require(same, 10, text, self._identity.node, held.value, slot)
+            same = found is not None and found.value == entry.value
+            require(same, 10, text, self._identity.node, entry.value, slot)
 
     def _split(self, loaded: Loaded) -> tuple[Sequence[Record], Sequence[Record]]:
         """Return the earlier records, and those that survived the last crash although unsynced.
 
-        The latter are the longest prefix of ``_in_doubt`` with which the log ends. Loading omits
+        The latter are the longest prefix of ``_unsynced`` with which the log ends. Loading omits
         the values of compacted slots, which a very slow fsync can have among them.
         """
-        records, doubt = loaded.records, self._in_doubt
-        shown = [
+        records, unsynced = loaded.records, self._unsynced
+        visible = [
             index
-            for index, each in enumerate(doubt)
-            if not _says(each, 0) or _says(each, loaded.compacted_through)
+            for index, each in enumerate(unsynced)
+            if not _has_value_above(each, 0) or _has_value_above(each, loaded.compacted_through)
         ]
-        for count in range(min(len(shown), len(records)), 0, -1):
-            if list(records[-count:]) == [doubt[index] for index in shown[:count]]:
-                return records[:-count], doubt[: shown[count - 1] + 1]
+        for count in range(min(len(visible), len(records)), 0, -1):
+            if list(records[-count:]) == [unsynced[index] for index in visible[:count]]:
+                return records[:-count], unsynced[: visible[count - 1] + 1]
         return records, ()
 
     def stage(self, persist: Persist) -> None:
@@ -232,18 +234,18 @@ class LogDisk:
         del self._unwritten[: len(records)]
         return records
 
-    def has_room(self) -> bool:
+    def has_space(self) -> bool:
         """Preallocate space as the runtime does, and return whether another batch fits."""
         storage = self._storage
         if storage is None:
             return True
-        if storage.room_bytes >= self._room_min and not storage.reserve_due:
+        if storage.room_bytes >= self._free_bytes_min and not storage.reserve_due:
             return True
         try:
             storage.reserve()
         except StorageFull:
             return False
-        return storage.room_bytes >= self._room_min
+        return storage.room_bytes >= self._free_bytes_min
 
     def crash(self, rng: random.Random, power_cut: bool) -> tuple[Sequence[Record], int]:
         """Crash, possibly during a write. The next ``load`` determines which records survived."""
@@ -257,13 +259,15 @@ class LogDisk:
             except (Crashed, StorageError):
                 pass  # the write is torn or never started
         if power_cut:
-            kept = rng.choice((0.0, 0.5, 1.0))
-            self._disk.power_cut([each for each in self._disk.unsynced() if rng.random() < kept])
+            survival_rate = rng.choice((0.0, 0.5, 1.0))
+            self._disk.power_cut(
+                [each for each in self._disk.unsynced() if rng.random() < survival_rate]
+            )
         else:
             self._disk.kill()
-        self._in_doubt, self._unwritten = self._unwritten, []
+        self._unsynced, self._unwritten = self._unwritten, []
         self._storage = self._writer = self._sync = None
-        return (), len(self._in_doubt)
+        return (), len(self._unsynced)
 
     # --- copies and rollback detection ---
 
@@ -280,19 +284,19 @@ class LogDisk:
         """Return a new disk with this disk's readable contents, including unsynced data."""
         process = self._storage, self._writer, self._sync
         self._storage = self._writer = self._sync = None
-        twin = deepcopy(self)
+        clone = deepcopy(self)
         self._storage, self._writer, self._sync = process
-        twin.become_a_copy()
-        return twin
+        clone.mark_as_copy()
+        return clone
 
-    def tell(self, end: LogEnd) -> None:
+    def record_peer_position(self, end: LogEnd) -> None:
         """Record a log position reported by a peer."""
-        self._told = end
+        self._peer_position = end
 
-    def become_a_copy(self) -> None:
+    def mark_as_copy(self) -> None:
         """Release the directory and mark unsynced records as in doubt."""
         self._disk.kill()
-        self._in_doubt, self._unwritten = [*self._in_doubt, *self._unwritten], []
+        self._unsynced, self._unwritten = [*self._unsynced, *self._unwritten], []
 
     # --- snapshots ---
 
@@ -304,11 +308,11 @@ class LogDisk:
         """Return a byte range of a snapshot."""
         return self._open_storage().read_snapshot(name, offset, length)
 
-    def finish_in_crash(self, draft: SnapshotWriter, rng: random.Random) -> None:
+    def finish_during_crash(self, writer: SnapshotWriter, rng: random.Random) -> None:
         """Crash at a random step while finishing the snapshot."""
         self._disk.crash_at(self._disk.steps + rng.choice(CRASH_STEPS))
         try:
-            draft.finish()
+            writer.finish()
         except (Crashed, StorageError):
             pass  # the injected crash
 
@@ -322,32 +326,34 @@ class LogDisk:
         """Make the ``nth`` upcoming file or directory fsync fail. 0 cancels the failure."""
         self._disk.fail_sync(nth or NEVER)
 
-    def fill(self, full: bool) -> None:
+    def set_full(self, full: bool) -> None:
         """Set whether the disk is full, which prevents files from growing."""
         self._disk.capacity = 0 if full else None
 
-    def rot(self, rng: random.Random) -> int:
+    def flip_bits(self, rng: random.Random) -> int:
         """Flip bits in the written part of a log segment or snapshot.
 
         Returns:
             The number of bits flipped.
         """
-        names = [name for name in self._disk.names(DIRECTORY) if name.startswith(ROTTING)]
+        names = [
+            name for name in self._disk.names(DIRECTORY) if name.startswith(CORRUPTIBLE_PREFIXES)
+        ]
         written = [DIRECTORY / name for name in names if any(self._disk.read(DIRECTORY / name))]
         flips = 0
         for _ in range(rng.choice((1, 1, 2, 3)) if written else 0):
             path = rng.choice(written)
             data = self._disk.read(path)
-            places = [offset for offset, byte in enumerate(data) if byte]
+            offsets = [offset for offset, byte in enumerate(data) if byte]
             latest = rng.random() < LATEST_SHARE
-            start = rng.choice(places[-LATEST_BYTES:] if latest else places)
+            start = rng.choice(offsets[-LATEST_BYTES:] if latest else offsets)
             for offset in range(start, min(start + rng.choice((1, 1, 100)), len(data))):
                 self._disk.flip(path, offset, rng.randrange(8))
                 flips += 1
         self._corrupted = self._corrupted or flips > 0
         return flips
 
-    def refuses_second(self) -> bool:
+    def rejects_second_process(self) -> bool:
         """Return whether the directory lock rejects a second process."""
         try:
             open_segments(DIRECTORY, self._identity, disk=self._disk)
@@ -418,6 +424,6 @@ class _Sync:
         """Do nothing, because there is no background thread to stop."""
 
 
-def _says(record: Record, above: Slot) -> bool:
+def _has_value_above(record: Record, above: Slot) -> bool:
     """Return whether a record holds the value of a slot higher than ``above``."""
     return isinstance(record, AcceptedRecord | DecidedRecord) and record.slot > above

@@ -16,23 +16,23 @@ from paxos.core.errors import ConfigurationInvalid
 from paxos.core.ids import Voter
 from paxos.core.quorum import Quorums, QuorumSets, QuorumSystem
 
-Maker = Callable[[Configuration], Configuration | None]
+ChangeFactory = Callable[[Configuration], Configuration | None]
 """Derives the next configuration from the latest one, or returns None if no change applies."""
 
-DRAWS = 5
+ATTEMPTS = 5
 """Number of attempts to generate valid quorums before falling back to a majority."""
 
 
-def following(
+def next_configuration(
     latest: Configuration, members: Iterable[Member], rng: random.Random
 ) -> Configuration | None:
     """Return the successor of ``latest`` with these members, or None if it would be invalid."""
     ordered = tuple(sorted(members))
     voters = frozenset(member.voter for member in ordered if member.part)
     next_node = max(latest.next_node, *(member.node + 1 for member in ordered), 1)
-    for number in range(DRAWS + 1):
+    for number in range(ATTEMPTS + 1):
         try:
-            quorums = draw_quorums(voters, rng) if number < DRAWS else Quorums.majority(voters)
+            quorums = random_quorums(voters, rng) if number < ATTEMPTS else Quorums.majority(voters)
             return Configuration(
                 latest.version + 1,
                 quorums,
@@ -46,19 +46,19 @@ def following(
     return None
 
 
-def draw_quorums(voters: Collection[Voter], rng: random.Random) -> QuorumSystem:
+def random_quorums(voters: Collection[Voter], rng: random.Random) -> QuorumSystem:
     """Return a random quorum system: usually majorities, else other sizes or explicit sets."""
-    ordered, chance = sorted(voters), rng.random()
+    ordered, sample = sorted(voters), rng.random()
     count = len(ordered)
-    if chance < 0.6 or count < 2:
+    if sample < 0.6 or count < 2:
         return Quorums.majority(ordered)
-    if chance < 0.8:
+    if sample < 0.8:
         phase2 = rng.randint(1, count)
         return Quorums(frozenset(ordered), count - phase2 + 1, phase2)
-    return _draw_sets(ordered, rng)
+    return _random_quorum_sets(ordered, rng)
 
 
-def _draw_sets(voters: list[Voter], rng: random.Random) -> QuorumSets:
+def _random_quorum_sets(voters: list[Voter], rng: random.Random) -> QuorumSets:
     """Return random phase 2 quorums, and the phase 1 quorums that they require.
 
     The phase 1 quorums are all minimal sets that intersect every phase 2 quorum.
@@ -66,52 +66,52 @@ def _draw_sets(voters: list[Voter], rng: random.Random) -> QuorumSets:
     size = rng.randint(1, len(voters))
     phase2 = {frozenset(rng.sample(voters, size)) for _ in range(rng.randint(1, 4))}
     phase1 = [
-        frozenset(some)
+        frozenset(subset)
         for count in range(1, len(voters) + 1)
-        for some in combinations(voters, count)
-        if all(set(some) & quorum for quorum in phase2)
+        for subset in combinations(voters, count)
+        if all(set(subset) & quorum for quorum in phase2)
     ]
-    least = [each for each in phase1 if not any(other < each for other in phase1)]
-    return QuorumSets(frozenset(voters), frozenset(least), frozenset(phase2))
+    minimal = [each for each in phase1 if not any(other < each for other in phase1)]
+    return QuorumSets(frozenset(voters), frozenset(minimal), frozenset(phase2))
 
 
-def joined(
+def with_members(
     latest: Configuration, new: Iterable[Member], rng: random.Random
 ) -> Configuration | None:
     """Return the next configuration with members added."""
     fresh = list(new)
     if any(member.node < latest.next_node for member in fresh):
         return None
-    return following(latest, (*latest.members, *fresh), rng)
+    return next_configuration(latest, (*latest.members, *fresh), rng)
 
 
-def with_parts(
-    latest: Configuration, parts: dict[int, Part], rng: random.Random
+def with_roles(
+    latest: Configuration, roles: dict[int, Part], rng: random.Random
 ) -> Configuration | None:
     """Return the next configuration with member roles changed. Non-members are ignored."""
     members = [
-        member._replace(part=parts.get(member.node, member.part)) for member in latest.members
+        member._replace(part=roles.get(member.node, member.part)) for member in latest.members
     ]
     if tuple(members) == latest.members or not any(member.part for member in members):
         return None
-    return following(latest, members, rng)
+    return next_configuration(latest, members, rng)
 
 
-def without(
+def without_members(
     latest: Configuration, nodes: Collection[int], rng: random.Random
 ) -> Configuration | None:
     """Return the next configuration with members removed."""
-    left = [member for member in latest.members if member.node not in nodes]
-    if len(left) == len(latest.members) or not any(member.part for member in left):
+    remaining = [member for member in latest.members if member.node not in nodes]
+    if len(remaining) == len(latest.members) or not any(member.part for member in remaining):
         return None
-    return following(latest, left, rng)
+    return next_configuration(latest, remaining, rng)
 
 
 def with_quorums(latest: Configuration, rng: random.Random) -> Configuration | None:
     """Return the next configuration with new quorums or a new priority for one member."""
     if rng.random() < 0.2:
         members = list(latest.members)
-        place = rng.randrange(len(members))
-        members[place] = members[place]._replace(priority=rng.randint(0, 3))
+        index = rng.randrange(len(members))
+        members[index] = members[index]._replace(priority=rng.randint(0, 3))
         return replace(latest, version=latest.version + 1, members=tuple(members))
-    return following(latest, latest.members, rng)
+    return next_configuration(latest, latest.members, rng)

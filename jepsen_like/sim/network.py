@@ -13,9 +13,9 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import cached_property
 from typing import TYPE_CHECKING
 
-from jepsen_like.sim.frame_corruption import Garbler
+from jepsen_like.sim.frame_corruption import FrameCorruptor
 from jepsen_like.sim.rng import stream
-from jepsen_like.sim.schedule import Episode
+from jepsen_like.sim.schedule import FaultRecord
 from jepsen_like.sim.world import World
 from paxos import codec
 from paxos.core.ids import Voter
@@ -44,7 +44,7 @@ class Cut:
 
     __slots__ = ("episode", "mode")
 
-    def __init__(self, mode: str, episode: Episode) -> None:
+    def __init__(self, mode: str, episode: FaultRecord) -> None:
         self.mode = mode
         self.episode = episode
 
@@ -71,12 +71,12 @@ class _DirectedLink:
         self.pair = pair
         self.arrival = 0.0  # arrival time of the last frame, to preserve order
         self.cuts: list[Cut] = []
-        self.held: list[Sequence[PeerMessage]] = []
-        self.held_bytes = 0
+        self.buffered: list[Sequence[PeerMessage]] = []
+        self.buffered_bytes = 0
         self.bytes_per_s = 0.0  # bandwidth limit; 0 for unlimited
         self.draining = False  # a slow link is transmitting the first held frames
-        self.slowed: Episode | None = None  # the fault that limits the bandwidth
-        self.flaky = 0.0  # temporary loss rate
+        self.slow_episode: FaultRecord | None = None  # the fault that limits the bandwidth
+        self.loss_rate = 0.0  # temporary loss rate
         self.faulty = True
         self.latency = stream(seed, "latency", sender, to).random
         self._seed = seed
@@ -112,10 +112,10 @@ class _DirectedLink:
 class Network:
     """Connections between nodes."""
 
-    def __init__(self, world: World, garbler: Garbler) -> None:
+    def __init__(self, world: World, corruptor: FrameCorruptor) -> None:
         self._world = world
         self._plan = world.plan
-        self._garbler = garbler
+        self._corruptor = corruptor
         self._nodes: dict[int, SimNode] = {}
         self._pairs: dict[Link, _Pair] = {}  # by (lower node ID, higher node ID)
         self._links: dict[Link, _DirectedLink] = {}
@@ -126,153 +126,163 @@ class Network:
         for other in self._nodes:
             pair = _Pair(other, number, stream(seed, "connections", other, number))
             self._pairs[other, number] = pair
-            for way in (other, number), (number, other):
-                self._links[way] = _DirectedLink(seed, *way, pair)
+            for channel in (other, number), (number, other):
+                self._links[channel] = _DirectedLink(seed, *channel, pair)
         self._nodes[number] = node
 
     # --- frames ---
 
     def send(self, sender: int, to: int, messages: Sequence[PeerMessage]) -> None:
         """Send the messages that one event loop iteration produced for one peer."""
-        way = self._links[sender, to]
-        if not way.pair.up:
+        channel = self._links[sender, to]
+        if not channel.pair.up:
             return
         if self._plan.codec:
             messages = [codec.decode_peer(codec.encode(message)) for message in messages]
-        if way.faulty:
-            if way.cuts:
-                self._blocked(way, messages)
+        if channel.faulty:
+            if channel.cuts:
+                self._on_blocked(channel, messages)
                 return
-            if self._plan.loss or way.flaky:
-                messages = self._lose(way, messages)
+            if self._plan.loss or channel.loss_rate:
+                messages = self._apply_loss(channel, messages)
                 if not messages:
                     return
-        self._carry(way, messages)
+        self._transmit(channel, messages)
 
-    def _carry(self, way: _DirectedLink, messages: Sequence[PeerMessage]) -> None:
+    def _transmit(self, channel: _DirectedLink, messages: Sequence[PeerMessage]) -> None:
         """Transmit frames immediately, or queue them if the link has a bandwidth limit."""
-        if way.bytes_per_s:
-            self._queue(way, messages)
+        if channel.bytes_per_s:
+            self._queue(channel, messages)
         else:
-            self._depart(way, messages)
+            self._schedule_delivery(channel, messages)
 
-    def _depart(self, way: _DirectedLink, messages: Sequence[PeerMessage]) -> None:
+    def _schedule_delivery(self, channel: _DirectedLink, messages: Sequence[PeerMessage]) -> None:
         world, plan = self._world, self._plan
         shortest, mean = plan.latency_s
-        arrival = world.now + shortest + mean * way.latency() * 2
-        before, epoch = way.arrival, way.pair.epoch
-        sender = self._nodes[way.sender].voter
-        if way.faulty:
-            if plan.corruption and way.corruption.random() < plan.corruption:
-                self._garble(way, sender, messages)
+        arrival = world.now + shortest + mean * channel.latency() * 2
+        before, epoch = channel.arrival, channel.pair.epoch
+        sender = self._nodes[channel.sender].voter
+        if channel.faulty:
+            if plan.corruption and channel.corruption.random() < plan.corruption:
+                self._corrupt(channel, sender, messages)
                 return
             if plan.spikes:
-                arrival += self._spike(way)
-            if plan.overtaking and before > arrival and way.reordering() < plan.overtaking:
+                arrival += self._spike(channel)
+            if plan.overtaking and before > arrival and channel.reordering() < plan.overtaking:
                 world.effects["reordering"] += len(messages)
-                world.at(arrival, self._arrive, way, sender, epoch, messages)
+                world.at(arrival, self._deliver, channel, sender, epoch, messages)
                 return
             if plan.duplication or plan.replays:
-                self._repeat(way, sender, messages, arrival)
+                self._duplicate(channel, sender, messages, arrival)
         arrival = max(arrival, before)
-        way.arrival = arrival
-        world.at(arrival, self._arrive, way, sender, epoch, messages)
+        channel.arrival = arrival
+        world.at(arrival, self._deliver, channel, sender, epoch, messages)
 
-    def _garble(self, way: _DirectedLink, sender: Voter, messages: Sequence[PeerMessage]) -> None:
+    def _corrupt(
+        self, channel: _DirectedLink, sender: Voter, messages: Sequence[PeerMessage]
+    ) -> None:
         """Corrupt a frame. The receiver closes the connection, so the frames are not delivered."""
         self._world.effects["corruption"] += 1
-        self._garbler.peer_frame(way.corruption, sender, way.corruption.choice(messages))
-        self.break_pair(way.sender, way.to)
+        self._corruptor.fuzz_peer_frame(
+            channel.corruption, sender, channel.corruption.choice(messages)
+        )
+        self.break_connection(channel.sender, channel.to)
 
-    def _queue(self, way: _DirectedLink, messages: Sequence[PeerMessage]) -> None:
+    def _queue(self, channel: _DirectedLink, messages: Sequence[PeerMessage]) -> None:
         """Queue frames on a slow link, or drop them if the send buffer is full."""
-        if way.held_bytes > self._plan.outbox_bytes:
+        if channel.buffered_bytes > self._plan.outbox_bytes:
             self._world.effects["full outbox"] += len(messages)
             return
-        way.held.append(messages)
-        way.held_bytes += _size(messages)
+        channel.buffered.append(messages)
+        channel.buffered_bytes += _size(messages)
         self._world.effects["slow link"] += len(messages)
-        if way.slowed is not None:
-            way.slowed.effects += len(messages)
-        if not way.draining:
-            way.draining = True
-            delay = _size(messages) / way.bytes_per_s
-            self._world.after(delay, self._drain, way, way.pair.epoch)
+        if channel.slow_episode is not None:
+            channel.slow_episode.effects += len(messages)
+        if not channel.draining:
+            channel.draining = True
+            delay = _size(messages) / channel.bytes_per_s
+            self._world.after(delay, self._drain, channel, channel.pair.epoch)
 
-    def _drain(self, way: _DirectedLink, epoch: int) -> None:
+    def _drain(self, channel: _DirectedLink, epoch: int) -> None:
         """Transmit the first queued frames of a slow link, and schedule the next."""
-        if epoch != way.pair.epoch:
+        if epoch != channel.pair.epoch:
             return
-        if not way.held or way.cuts or not way.bytes_per_s:
-            way.draining = False
+        if not channel.buffered or channel.cuts or not channel.bytes_per_s:
+            channel.draining = False
             return
-        messages = way.held.pop(0)
-        way.held_bytes -= _size(messages)
-        self._depart(way, messages)
-        if way.held:
-            delay = _size(way.held[0]) / way.bytes_per_s
-            self._world.after(delay, self._drain, way, epoch)
+        messages = channel.buffered.pop(0)
+        channel.buffered_bytes -= _size(messages)
+        self._schedule_delivery(channel, messages)
+        if channel.buffered:
+            delay = _size(channel.buffered[0]) / channel.bytes_per_s
+            self._world.after(delay, self._drain, channel, epoch)
         else:
-            way.draining = False
+            channel.draining = False
 
-    def _let_go(self, way: _DirectedLink) -> None:
+    def _release(self, channel: _DirectedLink) -> None:
         """Release the held frames if the link is no longer blocked."""
-        if not way.cuts:
-            held, way.held, way.held_bytes = way.held, [], 0
-            for messages in held:
-                self._carry(way, messages)
+        if not channel.cuts:
+            buffered, channel.buffered, channel.buffered_bytes = channel.buffered, [], 0
+            for messages in buffered:
+                self._transmit(channel, messages)
 
-    def _lose(self, way: _DirectedLink, messages: Sequence[PeerMessage]) -> Sequence[PeerMessage]:
-        rate = max(self._plan.loss, way.flaky)
-        kept = [message for message in messages if way.loss() >= rate]
+    def _apply_loss(
+        self, channel: _DirectedLink, messages: Sequence[PeerMessage]
+    ) -> Sequence[PeerMessage]:
+        rate = max(self._plan.loss, channel.loss_rate)
+        kept = [message for message in messages if channel.loss() >= rate]
         self._world.effects["loss"] += len(messages) - len(kept)
         return kept
 
-    def _spike(self, way: _DirectedLink) -> float:
-        if way.delay.random() >= self._plan.spikes:
+    def _spike(self, channel: _DirectedLink) -> float:
+        if channel.delay.random() >= self._plan.spikes:
             return 0.0
         self._world.effects["delay"] += 1
-        return way.delay.random() * 2 * self._plan.timing.election_timeout_s
+        return channel.delay.random() * 2 * self._plan.timing.election_timeout_s
 
-    def _repeat(
-        self, way: _DirectedLink, sender: Voter, messages: Sequence[PeerMessage], arrival: float
+    def _duplicate(
+        self, channel: _DirectedLink, sender: Voter, messages: Sequence[PeerMessage], arrival: float
     ) -> None:
-        plan, world, epoch = self._plan, self._world, way.pair.epoch
-        if way.duplication.random() < plan.duplication:
+        plan, world, epoch = self._plan, self._world, channel.pair.epoch
+        if channel.duplication.random() < plan.duplication:
             world.effects["duplication"] += len(messages)
-            later = arrival + way.duplication.random() * 0.05
-            world.at(later, self._arrive, way, sender, epoch, messages)
-        if way.replay.random() < plan.replays:
+            later = arrival + channel.duplication.random() * 0.05
+            world.at(later, self._deliver, channel, sender, epoch, messages)
+        if channel.replay.random() < plan.replays:
             world.effects["late replay"] += len(messages)
-            later = arrival + way.replay.random() * 5 * plan.timing.election_timeout_s
-            world.at(later, self._arrive, way, sender, None, messages)
+            later = arrival + channel.replay.random() * 5 * plan.timing.election_timeout_s
+            world.at(later, self._deliver, channel, sender, None, messages)
 
-    def _arrive(
-        self, way: _DirectedLink, sender: Voter, epoch: int | None, messages: Sequence[PeerMessage]
+    def _deliver(
+        self,
+        channel: _DirectedLink,
+        sender: Voter,
+        epoch: int | None,
+        messages: Sequence[PeerMessage],
     ) -> None:
-        if epoch is not None and epoch != way.pair.epoch:
+        if epoch is not None and epoch != channel.pair.epoch:
             return  # frames in flight are lost with their connection
-        if way.cuts:
+        if channel.cuts:
             # Held frames are later attributed to the node's current incarnation, so drop frames
             # sent before the node was wiped.
-            if way.pair.up and sender == self._nodes[way.sender].voter:
-                self._blocked(way, messages)
+            if channel.pair.up and sender == self._nodes[channel.sender].voter:
+                self._on_blocked(channel, messages)
             return
-        node = self._nodes[way.to]
+        node = self._nodes[channel.to]
         if node.up:
             node.receive(sender, messages)
 
-    def _blocked(self, way: _DirectedLink, messages: Sequence[PeerMessage]) -> None:
-        cut = way.cuts[-1]
+    def _on_blocked(self, channel: _DirectedLink, messages: Sequence[PeerMessage]) -> None:
+        cut = channel.cuts[-1]
         self._world.effects["clogged link" if cut.mode == "clog" else "partition"] += len(messages)
         cut.episode.effects += len(messages)
         if cut.mode not in ("hold", "clog"):
             return
-        if way.held_bytes > self._plan.outbox_bytes:
+        if channel.buffered_bytes > self._plan.outbox_bytes:
             self._world.effects["full outbox"] += len(messages)
             return
-        way.held.append(messages)
-        way.held_bytes += _size(messages)
+        channel.buffered.append(messages)
+        channel.buffered_bytes += _size(messages)
 
     # --- connections ---
 
@@ -288,9 +298,9 @@ class Network:
                 self._close(pair)
                 other = pair.low if pair.high == number else pair.high
                 delay = pair.rng.random() * DETECT_S + (1.0 if silent else 0.0)
-                self._world.after(delay, self._notice, pair, number, other, pair.epoch)
+                self._world.after(delay, self._notify_disconnect, pair, number, other, pair.epoch)
 
-    def break_pair(self, one: int, other: int) -> bool:
+    def break_connection(self, one: int, other: int) -> bool:
         """Close the connection between two running nodes, which then try to reconnect.
 
         Returns:
@@ -300,35 +310,35 @@ class Network:
         if not pair.up:
             return False
         self._close(pair)
-        for node, gone in ((one, other), (other, one)):
+        for node, peer in ((one, other), (other, one)):
             delay = pair.rng.random() * DETECT_S
-            self._world.after(delay, self._notice, pair, gone, node, pair.epoch)
+            self._world.after(delay, self._notify_disconnect, pair, peer, node, pair.epoch)
         self._world.after(DETECT_S + pair.rng.random() * RETRY_S, self._connect, pair)
         return True
 
     def _close(self, pair: _Pair) -> None:
         pair.up = False
         pair.epoch += 1
-        for way in self._both_directions(pair):
-            way.arrival = 0.0
-            way.draining = False
-            way.held.clear()
-            way.held_bytes = 0
+        for channel in self._both_directions(pair):
+            channel.arrival = 0.0
+            channel.draining = False
+            channel.buffered.clear()
+            channel.buffered_bytes = 0
 
-    def _notice(self, pair: _Pair, gone: int, node: int, epoch: int) -> None:
-        """Notify ``node`` that the peer with ID ``gone`` disconnected, unless it reconnected."""
+    def _notify_disconnect(self, pair: _Pair, peer: int, node: int, epoch: int) -> None:
+        """Notify ``node`` that the peer with ID ``peer`` disconnected, unless it reconnected."""
         if self._nodes[node].up and pair.epoch == epoch:
-            self._nodes[node].peer_disconnected(self._nodes[gone].voter)
+            self._nodes[node].peer_disconnected(self._nodes[peer].voter)
 
     def _connect(self, pair: _Pair) -> None:
         lower, higher = self._nodes[pair.low], self._nodes[pair.high]
         if pair.up or not (lower.up and higher.up):
             return
-        if any(way.cuts for way in self._both_directions(pair)):
+        if any(channel.cuts for channel in self._both_directions(pair)):
             self._world.after(RETRY_S * (0.5 + pair.rng.random()), self._connect, pair)
             return
-        lower.hear_of_itself(higher)
-        higher.hear_of_itself(lower)
+        lower.check_peer_report(higher)
+        higher.check_peer_report(lower)
         pair.epoch += 1
         pair.up = True
         lower.peer_connected(higher.voter)
@@ -346,41 +356,43 @@ class Network:
         """Block ``links`` until ``repair`` is called."""
         for link in links:
             self._links[link].cuts.append(cut)
-            if cut.mode == "break" and self.break_pair(*link):
+            if cut.mode == "break" and self.break_connection(*link):
                 self._world.effects["disconnect"] += 1
                 cut.episode.effects += 1
 
     def repair(self, links: Iterable[Link], cut: Cut) -> None:
         """Undo one ``cut``, and deliver the held frames if no other cut remains."""
         for link in links:
-            way = self._links[link]
-            if cut in way.cuts:
-                way.cuts.remove(cut)
-            self._let_go(way)
+            channel = self._links[link]
+            if cut in channel.cuts:
+                channel.cuts.remove(cut)
+            self._release(channel)
 
-    def slow(self, links: Iterable[Link], bytes_per_s: float, episode: Episode | None) -> None:
+    def throttle(
+        self, links: Iterable[Link], bytes_per_s: float, episode: FaultRecord | None
+    ) -> None:
         """Limit the bandwidth of ``links``. 0 removes the limit."""
         for link in links:
-            way = self._links[link]
-            way.bytes_per_s, way.slowed = bytes_per_s, episode
+            channel = self._links[link]
+            channel.bytes_per_s, channel.slow_episode = bytes_per_s, episode
             if not bytes_per_s:
-                self._let_go(way)
+                self._release(channel)
 
-    def lose(self, sender: int, rate: float) -> None:
+    def set_loss_rate(self, sender: int, rate: float) -> None:
         """Set the fraction of a node's outgoing messages that is dropped."""
-        for way in self._links.values():
-            if way.sender == sender:
-                way.flaky = rate
+        for channel in self._links.values():
+            if channel.sender == sender:
+                channel.loss_rate = rate
 
     def heal(self, nodes: Collection[int]) -> None:
         """Disable all faults on the links among ``nodes``. Other links are unchanged."""
-        for link, way in self._links.items():
-            if way.sender in nodes and way.to in nodes:
-                for cut in list(way.cuts):
+        for link, channel in self._links.items():
+            if channel.sender in nodes and channel.to in nodes:
+                for cut in list(channel.cuts):
                     self.repair([link], cut)
-                way.bytes_per_s, way.flaky = 0.0, 0.0
-                way.faulty = False
-                self._let_go(way)
+                channel.bytes_per_s, channel.loss_rate = 0.0, 0.0
+                channel.faulty = False
+                self._release(channel)
 
 
 def _size(messages: Sequence[PeerMessage]) -> int:

@@ -11,13 +11,13 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
-from jepsen_like.sim.disk import Found
+from jepsen_like.sim.disk import DiskContents
 from jepsen_like.sim.host import Machine, make_disk
 from jepsen_like.sim.invariants import Invariants, Violation, require
 from jepsen_like.sim.network import Network
 from jepsen_like.sim.rng import stream
-from jepsen_like.sim.setup import NodeSetup, observed
-from jepsen_like.sim.snapshots import SnapshotDesk, recall
+from jepsen_like.sim.setup import NodeSetup, observe_machine
+from jepsen_like.sim.snapshots import SnapshotIO, load_snapshot
 from jepsen_like.sim.world import World
 from paxos import codec
 from paxos.core.effects import (
@@ -120,7 +120,7 @@ class SimNode(Machine):
         self.witness = witness
         self.configurations = setup.configurations()  # membership history; rebuilt at each start
         self._replica: Replica | None = None
-        self._desk: SnapshotDesk | None = None
+        self._snapshot_io: SnapshotIO | None = None
         self._roles = frozenset({Role.ACCEPTOR}) if witness else ALL_ROLES
         self._submissions: list[Submission] = []
         self._reads: list[tuple[ClientId, Read]] = []
@@ -129,7 +129,7 @@ class SimNode(Machine):
         self._links: dict[ClientId, ClientLink] = {}
         self._clients = 0
         self._wake_at = 0.0  # in the node's monotonic time
-        self._wakes = 0
+        self._wake_generation = 0
 
     @property
     def replica(self) -> Replica:
@@ -142,7 +142,7 @@ class SimNode(Machine):
     def repaired(self) -> bool:
         """Whether the node is running and has recovered all slots and state lost to corruption."""
         replica = self._replica
-        if replica is None or self.facts.doubt:
+        if replica is None or self.facts.corrupt_slots:
             return False
         return self.witness or replica.executor.applied_through >= self.facts.compacted_through
 
@@ -157,17 +157,17 @@ class SimNode(Machine):
         """Start the process and recover from disk. The node stays down if recovery fails."""
         if self.retired:
             return
-        self.life += 1
-        found = self._load()
-        if found is None:
+        self.start_count += 1
+        contents = self._load()
+        if contents is None:
             return
-        kept = self._replay(found)
+        recovered = self._replay(contents)
         self._now = self.clock.read(self._world.now)
-        self._invariants.found(self.facts, found.survived, found.torn, kept)
-        self._invariants.restarting(self.facts)
+        self._invariants.on_disk_loaded(self.facts, contents.survived, contents.torn, recovered)
+        self._invariants.on_restart(self.facts)
         self.configurations = self._setup.configurations()
         try:
-            self._replica = self._make_replica(kept)
+            self._replica = self._make_replica(recovered)
         except MachineIncompatible as error:
             if self.on_incompatible is None:
                 raise
@@ -179,90 +179,92 @@ class SimNode(Machine):
         self.is_halted = False
         self.up = True
         self._wake_at = float("inf")
-        self._desk = self._open_desk()
+        self._snapshot_io = self._open_snapshot_io()
         if self._world.tracing:
-            self._world.say(f"{self.voter} starts life {self.life} with {_contents(found)}")
+            self._world.trace(
+                f"{self.voter} starts life {self.start_count} with {_format_contents(contents)}"
+            )
         self.facts.configurations = self.configurations
-        self._invariants.started(self.facts, self._replica)
+        self._invariants.on_start(self.facts, self._replica)
         self._network.join(self.voter.node)
-        self._plan_wake(self._replica.next_deadline())
+        self._schedule_wake(self._replica.next_deadline())
 
-    def _make_replica(self, kept: Recovered) -> Replica:
+    def _make_replica(self, recovered: Recovered) -> Replica:
         return self._setup.factory(
             self.voter,
             self.configurations,
-            kept,
+            recovered,
             self._observed_machines(),
-            stream(self._world.seed, "replica", self.voter.node, self.life),
+            stream(self._world.seed, "replica", self.voter.node, self.start_count),
             self._setup.unpack,
             self._now,
             limits=self._plan.limits,
             timing=self._plan.timing,
-            **self._chosen_roles(),
+            **self._role_options(),
         )
 
-    def _replay(self, found: Found) -> Recovered:
-        records = found.records
+    def _replay(self, contents: DiskContents) -> Recovered:
+        records = contents.records
         if self._plan.codec:
             records = [codec.decode_record(codec.encode_record(record)) for record in records]
         snapshot = None
-        if found.snapshot is not None:
-            stored = recall(self.disk, found.snapshot)
-            snapshot = found.snapshot, stored
+        if contents.snapshot is not None:
+            stored = load_snapshot(self.disk, contents.snapshot)
+            snapshot = contents.snapshot, stored
             # A crash may have come between writing the snapshot and reporting it as saved.
-            self._invariants.snapshots.found(found.snapshot, lambda: stored)
-        return replay(records, snapshot, found.compacted_through, found.unknown)
+            self._invariants.snapshots.record_contents(contents.snapshot, lambda: stored)
+        return replay(records, snapshot, contents.compacted_through, contents.unknown)
 
-    def _open_desk(self) -> SnapshotDesk:
-        rng = stream(self._world.seed, "snapshots", self.voter.node, self.life)
-        return SnapshotDesk(
-            self._world, rng, self.disk, self._snapshot_event, self._serve, self._sync_failed
+    def _open_snapshot_io(self) -> SnapshotIO:
+        rng = stream(self._world.seed, "snapshots", self.voter.node, self.start_count)
+        return SnapshotIO(
+            self._world, rng, self.disk, self._snapshot_event, self._serve, self._on_sync_failed
         )
 
     def _snapshot_event(self, event: Event) -> None:
         if isinstance(event, SnapshotSaved):
-            kept = partial(recall, self.disk, event.name)
-            self._invariants.snapshots.durable(self.facts, event.name, not self.witness, kept)
+            load = partial(load_snapshot, self.disk, event.name)
+            self._invariants.snapshots.on_durable(self.facts, event.name, not self.witness, load)
         self._inbox.append(event)
-        self._pass()
+        self._poll()
 
     def _serve(self, to: NodeId, chunk: PeerMessage) -> None:
         if self._world.tracing:
-            self._world.say(f"{self.voter} . -> n{to} {chunk}")
+            self._world.trace(f"{self.voter} . -> n{to} {chunk}")
         self._network.send(self.voter.node, to, [chunk])
 
-    def _load(self) -> Found | None:
+    def _load(self) -> DiskContents | None:
         try:
             return self.disk.load()
         except StorageFull:
-            self._world.after(RETRY_START_S, self._start_again, self.life)
+            self._world.after(RETRY_START_S, self._retry_start, self.start_count)
         except StorageError as error:
-            self.lose()
-            self._invariants.marks.hit("damaged node stayed down")
+            self.mark_lost()
+            self._invariants.coverage.hit("damaged node stayed down")
             if self._world.tracing:
-                self._world.say(f"{self.voter} refuses to start: {error}")
+                self._world.trace(f"{self.voter} refuses to start: {error}")
         return None
 
-    def _start_again(self, life: int) -> None:
-        if not self.up and life == self.life:
+    def _retry_start(self, start_count: int) -> None:
+        if not self.up and start_count == self.start_count:
             self.start()
 
     def _observed_machines(self) -> dict[str, StateMachine]:
         if Role.EXECUTOR not in self._roles:
             return {}
         return {
-            name: observed(name, machine, self.facts, self._invariants)
+            name: observe_machine(name, machine, self.facts, self._invariants)
             for name, machine in self.machines().items()
         }
 
-    def _chosen_roles(self) -> dict[str, frozenset[Role]]:
+    def _role_options(self) -> dict[str, frozenset[Role]]:
         # Omit the default, so that replica variants need not accept a ``roles`` argument.
         return {} if self._roles == ALL_ROLES else {"roles": self._roles}
 
-    def lose(self) -> None:
+    def mark_lost(self) -> None:
         """Record that this voter's promises are permanently lost."""
         self.lost = True
-        self.facts.condemned = True
+        self.facts.must_not_vote = True
 
     def wipe(self, incarnation: int) -> None:
         """Recreate a stopped node's data directory, which makes the node a different voter.
@@ -271,7 +273,7 @@ class SimNode(Machine):
         node loses the proposer role, because it could otherwise reuse a ballot that it issued
         before the wipe.
         """
-        self.lose()
+        self.mark_lost()
         self.voter = self._me = Voter(self.voter.node, incarnation)
         self.facts = self._invariants.add(self.voter, executes=not self.witness)
         self.disk = make_disk(self.voter, self._plan)
@@ -283,58 +285,58 @@ class SimNode(Machine):
         if self.up:
             self.crash(power_cut=False)
         self.disk = make_disk(self.voter, self._plan)
-        self.facts.wiped()
+        self.facts.on_wipe()
         if self._world.tracing:
-            self._world.say(f"{self.voter} is wiped")
+            self._world.trace(f"{self.voter} is wiped")
 
     def crash(self, power_cut: bool) -> int:
         """Crash the process, and return the number of records that may be lost."""
-        if self._desk is not None:
-            self._desk.crash()
-            self._desk = None
+        if self._snapshot_io is not None:
+            self._snapshot_io.crash()
+            self._snapshot_io = None
         self.up = False
         self.paused = False
         self._syncing = self._fail_armed = False
-        self._full_told = False
+        self._reported_full = False
         self._replica = None
         survived, lost = self.disk.crash(self._disk_rng, power_cut)
         if self._world.tracing:
-            how = "loses power" if power_cut else "crashes"
-            self._world.say(f"{self.voter} {how}, {lost} records in doubt")
-        self._invariants.died(self.facts, survived)
+            action = "loses power" if power_cut else "crashes"
+            self._world.trace(f"{self.voter} {action}, {lost} records in doubt")
+        self._invariants.on_crash(self.facts, survived)
         self._inbox.clear()
         self._submissions.clear()
         self._reads.clear()
         self._staged = self._released = False
-        self._to_self.clear()
+        self._loopback.clear()
         self._to_peers.clear()
         self._network.leave(self.voter.node, silent=power_cut)
         links, self._links = self._links, {}
         for link in links.values():
-            link.break_off()
+            link.abort()
         return lost
 
     def pause(self) -> None:
         """Freeze the process until ``resume``, as SIGSTOP, a hypervisor or a GC pause would."""
         self.paused = True
-        if self._desk is not None:
-            self._desk.paused = True
+        if self._snapshot_io is not None:
+            self._snapshot_io.paused = True
 
     def resume(self) -> None:
         """Resume the process and handle all events that arrived during the pause."""
         if self.up and self.paused:
             self.paused = False
-            if self._desk is not None:
-                self._desk.paused = False
-            self._pass()
+            if self._snapshot_io is not None:
+                self._snapshot_io.paused = False
+            self._poll()
 
     def repair(self) -> None:
         """Clear the node's disk and process faults, and start it if it is down."""
-        self.spare_sync()
-        self.at_write = self.at_durable = None
-        self.slow = 1.0
+        self.cancel_sync_failure()
+        self.on_write = self.on_durable = None
+        self.sync_slowdown = 1.0
         self.resume()
-        if self.fills is not None:
+        if self.on_disk_full is not None:
             self.clear_disk()
         if not self.up:
             self.start()
@@ -346,47 +348,51 @@ class SimNode(Machine):
         self._world.deliveries += len(messages)
         for message in messages:
             self._inbox.append(Received(sender, message))
-        self._pass()
+        self._poll()
 
-    def hear_of_itself(self, peer: SimNode) -> None:
+    def check_peer_report(self, peer: SimNode) -> None:
         """Simulate the handshake in which a peer reports how far it saw this node's log reach.
 
         Rollback detection must have no false positives: an intact log must contain the reported
         position.
         """
-        told = peer.replica.peer_logs.of(self.voter)
+        reported = peer.replica.peer_logs.position(self.voter)
         text = "{} has an intact log, but {} triggers rollback detection with log position {}"
-        require(not self.disk.lacks(told), 2, text, self.voter, peer.voter, told)
+        require(not self.disk.lacks(reported), 2, text, self.voter, peer.voter, reported)
 
     def peer_connected(self, peer: Voter) -> None:
         """Handle an established peer connection."""
         self._inbox.append(PeerConnected(peer))
-        self._pass()
+        self._poll()
 
     def peer_disconnected(self, peer: Voter) -> None:
         """Handle a broken peer connection."""
         self._inbox.append(PeerDisconnected(peer))
-        self._pass()
+        self._poll()
 
-    def leap(self, seconds: float) -> None:
+    def jump_clock(self, seconds: float) -> None:
         """Make the node's monotonic clock jump forward, as after a suspend."""
-        self.clock.leap(seconds)
+        self.clock.jump(seconds)
         self._wake_at = float("inf")
-        self._pass()
+        self._poll()
 
     def client_connected(self, link: ClientLink, name: str) -> ClientId:
         """Register a client connection, authenticated if ``name`` is set, and return its ID."""
         self._clients += 1
         if name:
-            self._inbox.append(ClientProved(self._clients, name, codec.name_mark(name)))
+            self._inbox.append(ClientProved(self._clients, name, codec.encode_sender(name)))
         self._links[self._clients] = link
         return self._clients
 
-    def client_gone(self, client: ClientId, life: int) -> None:
+    def client_gone(self, client: ClientId, start_count: int) -> None:
         """Handle a closed client connection."""
-        if self.up and life == self.life and self._links.pop(client, None) is not None:
+        if (
+            self.up
+            and start_count == self.start_count
+            and self._links.pop(client, None) is not None
+        ):
             self._inbox.append(ClientGone(client))
-            self._pass()
+            self._poll()
 
     def client_sent(self, client: ClientId, message: ClientMessage) -> None:
         """Handle a client request."""
@@ -403,22 +409,22 @@ class SimNode(Machine):
             self._inbox.append(WatchCancelled(client, message.number))
         elif isinstance(message, Reconfigure | TransferLeader | TakeSnapshot):
             self._inbox.append(AdminRequested(client, message))
-        self._pass()
+        self._poll()
 
     # --- event loop iteration ---
 
-    def _pass(self) -> None:
+    def _poll(self) -> None:
         if not self.up or self.paused or (self._syncing and self._inline_sync):
             return
         if self._run_iteration():
-            self._let_all_leave()
-        self._plan_wake(self._next_deadline())
+            self._drain()
+        self._schedule_wake(self._next_deadline())
         if self._deferred_until() < math.inf:
-            self._invariants.marks.hit("accept was deferred")
+            self._invariants.coverage.hit("accept was deferred")
         if self.replica.proposer.is_gathering:
-            self._invariants.marks.hit("batch waited for a busy connection")
+            self._invariants.coverage.hit("batch waited for a busy connection")
 
-    def _take_arrived(self) -> None:
+    def _process_input(self) -> None:
         self._now = self._read_clocks()
         if self._inbox:
             inbox, self._inbox = self._inbox, []
@@ -431,7 +437,7 @@ class SimNode(Machine):
             reads, self._reads = self._reads, []
             self._handle(ReadsRequested(reads))
 
-    def _take_deadline(self) -> None:
+    def _process_deadline(self) -> None:
         now, deadline = self._now, self.replica.next_deadline()
         if now.monotonic >= deadline - ROUNDING_S:
             self._now = now._replace(monotonic=max(now.monotonic, deadline))
@@ -447,93 +453,100 @@ class SimNode(Machine):
             now = now._replace(monotonic=self._now.monotonic)
         return now
 
-    def _look_at_clocks(self) -> None:
+    def _update_time(self) -> None:
         self._now = self._read_clocks()
         self.facts.now = self._now.monotonic
 
-    def _react(self, event: Event, now: Instant) -> list[Effect]:
+    def _step_replica(self, event: Event, now: Instant) -> list[Effect]:
         """Report an event to the checkers and pass it to the replica."""
         if self.is_halted:
             return []
         replica, facts = self.replica, self.facts
         self._event, facts.now = event, now.monotonic
-        self._invariants.before(facts, event, replica)
+        self._invariants.before_event(facts, event, replica)
         if self._world.tracing:
-            self._world.say(f"{self.voter} | {event}")
-        return self._watched(partial(replica.take, event, now), str(event))
+            self._world.trace(f"{self.voter} | {event}")
+        return self._call_replica(partial(replica.take, event, now), str(event))
 
     def _execute(self, now: Instant, early: bool) -> list[Effect]:
         if self.is_halted:
             return []
-        return self._watched(partial(self.replica.execute, now, early), "executing")
+        return self._call_replica(partial(self.replica.execute, now, early), "executing")
 
-    def _watched(self, verb: Callable[[], list[Effect]], what: str) -> list[Effect]:
+    def _call_replica(self, call: Callable[[], list[Effect]], what: str) -> list[Effect]:
         try:
-            effects = verb()
+            effects = call()
         except Exception as error:
             if not isinstance(error, MachineIncompatible) or self.on_incompatible is None:
                 raise Violation(0, f"{self.voter} raised {error!r} at {what}") from error
             self.is_halted = True
-            self._world.after(0.0, self._stop, error, self.life)
+            self._world.after(0.0, self._stop, error, self.start_count)
             return []
         self.facts.learned_through = self.replica.learner.decided_through
         if self.on_step is not None:
             self.on_step(self._event, effects)
         return effects
 
-    def _stop(self, error: MachineIncompatible, life: int) -> None:
-        if self.up and life == self.life and self.on_incompatible is not None:
+    def _stop(self, error: MachineIncompatible, start_count: int) -> None:
+        if self.up and start_count == self.start_count and self.on_incompatible is not None:
             self.crash(power_cut=False)
             self.on_incompatible(error)
 
-    def _carry_out(self, effects: Iterable[Effect]) -> None:
+    def _run_effects(self, effects: Iterable[Effect]) -> None:
         event = self._event
-        super()._carry_out(effects)
+        super()._run_effects(effects)
         if not self.is_halted:
-            self._invariants.handled(self.facts, event, self.replica)
+            self._invariants.after_event(self.facts, event, self.replica)
 
     def _stage(self, persist: Persist) -> None:
         if self._world.tracing:
-            self._world.say(f"{self.voter} . {persist}")
-        self._invariants.staged(self.facts, persist.records, self.replica)
+            self._world.trace(f"{self.voter} . {persist}")
+        self._invariants.on_staged(self.facts, persist.records, self.replica)
         self.disk.stage(persist)
         self._staged = True
 
     def _answer(self, client: ClientId, message: ClientAnswer) -> None:
         reply = Reply(client, message)
         if self._world.tracing:
-            self._world.say(f"{self.voter} . {reply}")
-        self._invariants.answers(self.facts, self._event, reply)
+            self._world.trace(f"{self.voter} . {reply}")
+        self._invariants.on_reply(self.facts, self._event, reply)
         link = self._links.get(client)
         if link is not None:
-            link.answer(message)
+            link.respond(message)
 
-    def _keep(self, effect: SaveSnapshot | Compact | ServeSnapshot | StoreChunk) -> None:
+    def _run_snapshot_effect(
+        self, effect: SaveSnapshot | Compact | ServeSnapshot | StoreChunk
+    ) -> None:
         """Perform a snapshot or compaction effect."""
         if self._world.tracing:
-            self._world.say(f"{self.voter} . {effect}")
-        replica, facts, invariants, desk = self.replica, self.facts, self._invariants, self._desk
-        if desk is None:
+            self._world.trace(f"{self.voter} . {effect}")
+        replica, facts, invariants, snapshot_io = (
+            self.replica,
+            self.facts,
+            self._invariants,
+            self._snapshot_io,
+        )
+        if snapshot_io is None:
             raise LookupError(f"{self.voter} is down")
         if isinstance(effect, SaveSnapshot):
-            invariants.snapshots.saves(facts, effect.snapshot.head, replica)
-            desk.save(effect.snapshot)
+            invariants.snapshots.on_save(facts, effect.snapshot.head, replica)
+            snapshot_io.save(effect.snapshot)
         elif isinstance(effect, Compact):
-            invariants.snapshots.compacts(facts, effect.through, replica)
+            invariants.snapshots.on_compact(facts, effect.through, replica)
             self.disk.compact(effect.through)
         elif isinstance(effect, ServeSnapshot):
-            desk.serve(effect)
+            snapshot_io.serve(effect)
         else:
-            invariants.snapshots.stores(facts, effect)
-            desk.store(effect)
+            invariants.snapshots.on_store(facts, effect)
+            snapshot_io.store(effect)
 
     def _post(self, send: Send) -> None:
         message, to = send.message, send.to
-        self._invariants.leaves(self.facts, message, self.replica)
+        self._invariants.on_send(self.facts, message, self.replica)
         if self._world.tracing:
-            self._world.say(f"{self.voter} . {send}")
+            self._world.trace(f"{self.voter} . {send}")
         if to == self.voter.node:
-            self._to_self.append(message)
+            self._loopback.append(message)
         elif to in self._to_peers:
             self._to_peers[to].append(message)
         else:
@@ -553,25 +566,30 @@ class SimNode(Machine):
     def _next_deadline(self) -> float:
         return min(self.replica.next_deadline(), self._deferred_until())
 
-    def _plan_wake(self, deadline: float) -> None:
+    def _schedule_wake(self, deadline: float) -> None:
         """Set a timer for the replica's deadline, unless an earlier timer is set."""
         if deadline < self._wake_at:
             self._wake_at = deadline
-            self._wakes += 1
-            self._world.at(self.clock.when(deadline), self._wake, self._wakes, self.life)
+            self._wake_generation += 1
+            self._world.at(
+                self.clock.to_sim_time(deadline),
+                self._wake,
+                self._wake_generation,
+                self.start_count,
+            )
 
-    def _wake(self, number: int, life: int) -> None:
-        if number != self._wakes or life != self.life or not self.up:
+    def _wake(self, number: int, start_count: int) -> None:
+        if number != self._wake_generation or start_count != self.start_count or not self.up:
             return
         self._wake_at = float("inf")
         deadline = self._next_deadline()
-        if self.clock.when(deadline) <= self._world.now + ROUNDING_S:
-            self._pass()
+        if self.clock.to_sim_time(deadline) <= self._world.now + ROUNDING_S:
+            self._poll()
         else:
-            self._plan_wake(deadline)  # the deadline was postponed
+            self._schedule_wake(deadline)  # the deadline was postponed
 
 
-def _contents(found: Found) -> str:
-    snapshot = "" if found.snapshot is None else f", snapshot {found.snapshot}"
-    doubt = "".join(f", unknown {first}..{last}" for first, last in found.unknown)
-    return f"{len(found.records)} records{snapshot}{doubt}"
+def _format_contents(contents: DiskContents) -> str:
+    snapshot = "" if contents.snapshot is None else f", snapshot {contents.snapshot}"
+    unknown = "".join(f", unknown {first}..{last}" for first, last in contents.unknown)
+    return f"{len(contents.records)} records{snapshot}{unknown}"

@@ -29,7 +29,7 @@ class Origins:
         self._ledger = ledger
         self._origins: dict[Slot, list[tuple[Value, Origin]]] = {}
 
-    def of(self, slot: Slot) -> Origin | None:
+    def origin_of(self, slot: Slot) -> Origin | None:
         """Return the origin of a chosen slot, or None if its proposer was the only voter."""
         chosen = self._ledger.chosen[slot]
         return next((each for value, each in self._origins.get(slot, ()) if value == chosen), None)

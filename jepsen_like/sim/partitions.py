@@ -19,12 +19,12 @@ ONE_WAY = ("deaf", "mute")
 """Asymmetric shapes, which cut one direction only."""
 
 
-def every_link(nodes: Sequence[T]) -> list[tuple[T, T]]:
+def all_links(nodes: Sequence[T]) -> list[tuple[T, T]]:
     """Return every link among nodes."""
     return [(a, b) for a in nodes for b in nodes if a != b]
 
 
-def between(left: Sequence[T], right: Sequence[T]) -> list[tuple[T, T]]:
+def links_between(left: Sequence[T], right: Sequence[T]) -> list[tuple[T, T]]:
     """Return every link between two groups, both ways."""
     return [link for a in left for b in right for link in ((a, b), (b, a))]
 
@@ -40,17 +40,17 @@ def links(shape: str, nodes: Sequence[T], minority: int = 1) -> list[tuple[T, T]
         nodes: One or more nodes.
         minority: The size of the group that the "minority" shape separates.
     """
-    one, *others = nodes
+    first, *others = nodes
     if shape == "ring":
-        near = {frozenset(pair) for pair in zip(nodes, [*others, one], strict=True)}
-        return [link for link in every_link(nodes) if frozenset(link) not in near]
+        neighbors = {frozenset(pair) for pair in zip(nodes, [*others, first], strict=True)}
+        return [link for link in all_links(nodes) if frozenset(link) not in neighbors]
     if shape == "star":
-        return every_link(others)
+        return all_links(others)
     if shape == "deaf":
-        return [(other, one) for other in others]
+        return [(other, first) for other in others]
     if shape == "mute":
-        return [(one, other) for other in others]
+        return [(first, other) for other in others]
     if shape == "bridge":
-        return between(others[: len(others) // 2], others[len(others) // 2 :])
+        return links_between(others[: len(others) // 2], others[len(others) // 2 :])
     size = {"halves": len(nodes) // 2, "minority": minority, "leader": 1}[shape]
-    return between(nodes[:size], nodes[size:])
+    return links_between(nodes[:size], nodes[size:])

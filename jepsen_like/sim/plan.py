@@ -11,10 +11,16 @@ import random
 from dataclasses import dataclass, replace
 
 from jepsen_like.sim.rng import stream
-from paxos.core.config import FEATURE, FEATURE_COPIES, FEATURE_FIRST, FEATURE_KV, FEATURE_SCHEDULER
+from paxos.core.config import (
+    FEATURE,
+    FEATURE_FIRST,
+    FEATURE_KV,
+    FEATURE_ROLLBACK_DETECTION,
+    FEATURE_SCHEDULER,
+)
 from paxos.core.limits import Limits, Timing
 
-SPELLS = (
+INTERVAL_FAULTS = (
     *("partition", "one way", "disconnect", "client cut", "slow link", "clogged link"),
     *("kill", "power cut", "kill all", "pause", "sleeping leader", "stale leader"),
     *("dying leader", "dying leaders", "dying candidate"),
@@ -49,24 +55,24 @@ SNAPSHOT_SHARE = 0.6
 FIRST_FEATURE_SHARE = 0.1
 """Fraction of seeds that bootstrap at feature level 1, without snapshots or membership changes."""
 
-DRAW_OFTEN = ("dying leader", "bit rot")
+DOUBLE_WEIGHT = ("dying leader", "bit rot")
 """Faults with double weight, because their effect depends on what the target has in flight."""
 
-SOUGHT = (
+FOCUS_FAULTS = (
     *("partition", "sleeping leader", "stale leader", "dying leader", "dying leaders"),
     "dying candidate",
 )
 """Faults favored for runs that focus on a single fault."""
 
-ROT = ("bit rot",)
+DISK_CORRUPTION = ("bit rot",)
 
-BESIDE_ROT = ("partition", "disconnect", "kill", "dying leader", "pause", "time jump")
+WITH_CORRUPTION = ("partition", "disconnect", "kill", "dying leader", "pause", "time jump")
 """Faults combined with bit rot to force elections, which need promises from corrupted nodes."""
 
-COPIES = ("older copy",)
+ROLLBACKS = ("older copy",)
 """Data directory rollbacks, which are selected and scheduled separately from other faults."""
 
-COPIES_SHARE = 0.3
+ROLLBACK_SHARE = 0.3
 """Fraction of eligible seeds that roll data directories back to older copies."""
 
 READER_SHARE = 0.4
@@ -81,7 +87,7 @@ KV_SHARE = 0.1
 KV_UPGRADE_SHARE = 0.3
 """Fraction of those that start below ``FEATURE_KV``, and raise the level during the faults."""
 
-REAL_LOG_ONLY = (*ROT, "second process")
+REAL_LOG_ONLY = (*DISK_CORRUPTION, "second process")
 """Faults that require the production log, since ``SimDisk`` has no bit rot or directory lock."""
 
 BACKGROUND = (
@@ -229,11 +235,11 @@ class Plan:
         return (self.kv or self.task_log) and FEATURE_FIRST < self.feature < FEATURE
 
 
-def draw_plan_of(profile: str, seed: int) -> Plan:
+def generate_profile_plan(profile: str, seed: int) -> Plan:
     """Generate the plan for a seed in one of ``PROFILES``."""
     if profile == PROFILES[0]:
-        return draw_plan(seed)
-    plan = _draw_common(seed)
+        return generate_plan(seed)
+    plan = _generate_common(seed)
     if profile == "tasks":
         # A task log run would test little if it exceeded the session or storage limits.
         upgrades = plan.feature == FEATURE and seed % 5 == 0
@@ -269,12 +275,12 @@ def draw_plan_of(profile: str, seed: int) -> Plan:
             reader=False,
         )
     if profile == "versions":
-        plan = _churning(seed, plan) if seed % 3 == 0 else plan
+        plan = _with_churn(seed, plan) if seed % 3 == 0 else plan
         if seed % 5 == 1:  # frequent snapshots, and a log that still has the slots below them
             kept = {"kept_entries": Limits().kept_entries, "kept_bytes": Limits().kept_bytes}
             limits = replace(plan.limits, snapshot_entries=10, **kept)
             plan = replace(
-                _churning(seed, plan), retires=True, limits=limits, churn=("take snapshot",)
+                _with_churn(seed, plan), retires=True, limits=limits, churn=("take snapshot",)
             )
         return replace(
             plan,
@@ -287,20 +293,20 @@ def draw_plan_of(profile: str, seed: int) -> Plan:
             recorded=False,
             think_s=2 * plan.think_s / (1 + plan.burst),
         )
-    return _churning(seed, plan) if profile == "churn" else plan
+    return _with_churn(seed, plan) if profile == "churn" else plan
 
 
-def _churning(seed: int, plan: Plan) -> Plan:
+def _with_churn(seed: int, plan: Plan) -> Plan:
     rng = random.Random(seed * 7919 + 1)
     timeout = plan.timing.election_timeout_s
     churn = tuple(name for name in CHURN if rng.random() < 0.7) or CHURN
-    pace = timeout * rng.choice((0.5, 1.0, 3.0))
-    return replace(plan, feature=FEATURE, churn=churn, churn_s=pace, beyond=False)
+    interval_s = timeout * rng.choice((0.5, 1.0, 3.0))
+    return replace(plan, feature=FEATURE, churn=churn, churn_s=interval_s, beyond=False)
 
 
-def draw_plan(seed: int) -> Plan:
+def generate_plan(seed: int) -> Plan:
     """Generate the plan for a seed in the default profile."""
-    plan, rng = _draw_common(seed), stream(seed, "kv")
+    plan, rng = _generate_common(seed), stream(seed, "kv")
     if rng.random() >= KV_SHARE or plan.feature < FEATURE_KV or plan.beyond:
         return plan
     upgrades = rng.random() < KV_UPGRADE_SHARE
@@ -312,29 +318,29 @@ def draw_plan(seed: int) -> Plan:
     )
 
 
-def _draw_common(seed: int) -> Plan:
-    plan = _draw_any(seed)
+def _generate_common(seed: int) -> Plan:
+    plan = _generate_base(seed)
     rng = random.Random(seed * 7919 + 2)
-    if rng.random() < COPIES_SHARE and plan.faults and plan.feature >= FEATURE_COPIES:
-        plan = replace(plan, faults=(*plan.faults, *COPIES))
+    if rng.random() < ROLLBACK_SHARE and plan.faults and plan.feature >= FEATURE_ROLLBACK_DETECTION:
+        plan = replace(plan, faults=(*plan.faults, *ROLLBACKS))
     plan = replace(plan, reader=rng.random() < READER_SHARE)
-    return _rotting(plan) if plan.faults[:1] == ROT else plan
+    return _tune_for_corruption(plan) if plan.faults[:1] == DISK_CORRUPTION else plan
 
 
-def _rotting(plan: Plan) -> Plan:
+def _tune_for_corruption(plan: Plan) -> Plan:
     """Adjust a plan so that bit rot hits undecided slots: more faults, more slots in flight."""
     return replace(plan, alpha=max(plan.alpha, 4), calm_s=plan.calm_s * 0.4, deliveries=1_800)
 
 
-def _draw_any(seed: int) -> Plan:
+def _generate_base(seed: int) -> Plan:
     rng = random.Random(seed * 7919)
     nodes = rng.choices((1, 2, 3, 4, 5, 6, 7), (2, 4, 42, 14, 28, 5, 5))[0]
-    phase1, phase2 = _draw_quorums(rng, nodes)
-    timing = _draw_timing(rng, nodes)
+    phase1, phase2 = _random_quorums(rng, nodes)
+    timing = _random_timing(rng, nodes)
     real_log = rng.random() < REAL_LOG_SHARE
-    faults = _draw_faults(rng, real_log)
+    faults = _random_faults(rng, real_log)
     feature = FEATURE_FIRST if rng.random() < FIRST_FEATURE_SHARE else FEATURE
-    churn = _draw_churn(rng, feature)
+    churn = _random_churn(rng, feature)
     clients, outstanding, burst = rng.randint(2, 5), rng.choice((1, 2, 4)), rng.choice((1, 3, 8))
     rate_s = (
         rng.choice((25.0, 50.0, 100.0)) / timing.election_timeout_s
@@ -350,7 +356,7 @@ def _draw_any(seed: int) -> Plan:
         phase1=phase1,
         phase2=phase2,
         alpha=rng.choice((1, 2, 4, 8, 32)),
-        limits=_draw_snapshots(rng, _draw_limits(rng, real_log)),
+        limits=_random_snapshot_limits(rng, _random_limits(rng, real_log)),
         timing=timing,
         codec=rng.random() < 0.2,
         inline_sync=rng.random() < 0.5,
@@ -393,7 +399,7 @@ def _draw_any(seed: int) -> Plan:
     )
 
 
-def _draw_quorums(rng: random.Random, nodes: int) -> tuple[int, int]:
+def _random_quorums(rng: random.Random, nodes: int) -> tuple[int, int]:
     majority = nodes // 2 + 1
     if rng.random() < 0.75:
         return majority, majority
@@ -401,7 +407,7 @@ def _draw_quorums(rng: random.Random, nodes: int) -> tuple[int, int]:
     return min(nodes, nodes - phase2 + 1 + rng.choice((0, 0, 1))), phase2
 
 
-def _draw_timing(rng: random.Random, nodes: int) -> Timing:
+def _random_timing(rng: random.Random, nodes: int) -> Timing:
     """Generate timing. Large clusters get longer intervals, to limit heartbeat traffic."""
     election = rng.choice((0.3, 0.5, 1.0) if nodes < 5 else (0.7, 1.2))
     return Timing(
@@ -412,7 +418,7 @@ def _draw_timing(rng: random.Random, nodes: int) -> Timing:
     )
 
 
-def _draw_limits(rng: random.Random, real_log: bool) -> Limits:
+def _random_limits(rng: random.Random, real_log: bool) -> Limits:
     # A node reserves disk space for one batch, so small segments require small batches.
     defaults = REAL_LOG_LIMITS if real_log else Limits()
     return replace(
@@ -426,12 +432,12 @@ def _draw_limits(rng: random.Random, real_log: bool) -> Limits:
     )
 
 
-def _draw_snapshots(rng: random.Random, limits: Limits) -> Limits:
+def _random_snapshot_limits(rng: random.Random, limits: Limits) -> Limits:
     """Usually select frequent snapshots and short log retention; otherwise keep the defaults."""
-    tiny = rng.random() < SNAPSHOT_SHARE
+    is_frequent = rng.random() < SNAPSHOT_SHARE
     entries, kept = rng.randint(3, 50), rng.choice((0, 0, 1, 5, 20))
     log_bytes, chunk = rng.choice((2_000, 10_000, 10**9)), rng.choice((64, 300, 4_000))
-    if not tiny:
+    if not is_frequent:
         return limits
     return replace(
         limits,
@@ -443,28 +449,30 @@ def _draw_snapshots(rng: random.Random, limits: Limits) -> Limits:
     )
 
 
-def _draw_churn(rng: random.Random, feature: int) -> tuple[str, ...]:
+def _random_churn(rng: random.Random, feature: int) -> tuple[str, ...]:
     """Select administrative tasks: none for most seeds, otherwise a random subset or just one."""
-    chance, one = rng.random(), rng.choice(CHURN)
-    some = tuple(name for name in CHURN if rng.random() < 0.6)
-    if feature == FEATURE_FIRST or chance >= CHURN_SHARE:
+    sample, single = rng.random(), rng.choice(CHURN)
+    subset = tuple(name for name in CHURN if rng.random() < 0.6)
+    if feature == FEATURE_FIRST or sample >= CHURN_SHARE:
         return ()
-    return (one,) if chance < 0.2 * CHURN_SHARE else some
+    return (single,) if sample < 0.2 * CHURN_SHARE else subset
 
 
-def _draw_faults(rng: random.Random, real_log: bool) -> tuple[str, ...]:
+def _random_faults(rng: random.Random, real_log: bool) -> tuple[str, ...]:
     """Select faults: usually about half of them, often one main fault, and rarely none."""
-    apart = COPIES if real_log else (*COPIES, *REAL_LOG_ONLY)
-    spells = [name for name in SPELLS if name not in apart]
-    chance = rng.random()
-    if chance < 0.02:
+    excluded = ROLLBACKS if real_log else (*ROLLBACKS, *REAL_LOG_ONLY)
+    candidates = [name for name in INTERVAL_FAULTS if name not in excluded]
+    sample = rng.random()
+    if sample < 0.02:
         return ()
-    if chance < 0.3:
-        rotting = ROT * 48 if real_log else ()  # weighted up: few seeds use the production log
-        one = rng.choice((*spells, *SOUGHT * 2, *rotting))
+    if sample < 0.3:
+        corrupting = (
+            DISK_CORRUPTION * 48 if real_log else ()
+        )  # weighted up: few seeds use the production log
+        single = rng.choice((*candidates, *FOCUS_FAULTS * 2, *corrupting))
         background = tuple(name for name in BACKGROUND if rng.random() < 0.3)
-        if (one,) == ROT:
-            background += tuple(name for name in BESIDE_ROT if rng.random() < 0.6)
-        return (one, *background)
+        if (single,) == DISK_CORRUPTION:
+            background += tuple(name for name in WITH_CORRUPTION if rng.random() < 0.6)
+        return (single, *background)
     share = rng.choice((0.35, 0.5, 0.65))
-    return tuple(name for name in (*spells, *BACKGROUND) if rng.random() < share)
+    return tuple(name for name in (*candidates, *BACKGROUND) if rng.random() < share)

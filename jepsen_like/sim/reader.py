@@ -10,9 +10,9 @@ from __future__ import annotations
 import random
 from functools import partial
 
-from jepsen_like.sim.client_driver import Caller
+from jepsen_like.sim.client_driver import ClientDriver
 from jepsen_like.sim.invariants import Invariants
-from jepsen_like.sim.pacer import Pacer
+from jepsen_like.sim.pacer import WorkloadClient
 from jepsen_like.sim.rng import stream
 from jepsen_like.sim.schedule import Schedule
 from jepsen_like.sim.world import World
@@ -22,47 +22,49 @@ from paxos.core.ids import Slot
 from paxos.core.messages import Level
 
 
-class Reader(Pacer):
-    """A read-only client. See ``Pacer`` for the arguments."""
+class Reader(WorkloadClient):
+    """A read-only client. See ``WorkloadClient`` for the arguments."""
 
-    turns = "fresh read"
+    stream_name = "fresh read"
 
     def __init__(
-        self, world: World, caller: Caller, schedule: Schedule, invariants: Invariants
+        self, world: World, driver: ClientDriver, schedule: Schedule, invariants: Invariants
     ) -> None:
-        super().__init__(world, caller, schedule, invariants.histories)
+        super().__init__(world, driver, schedule, invariants.histories)
         self._invariants = invariants
-        self._finals = stream(world.seed, "last fresh read", self.number)
+        self._final_rng = stream(world.seed, "last fresh read", self.number)
 
     def finish(self) -> None:
         """Stop the workload and issue a final read, which must complete."""
-        self._busy = False
-        self._read(self._finals, 0, self._patience_s, None)
+        self._is_running = False
+        self._read(self._final_rng, 0, self._timeout_s, None)
 
-    def _take_turn(self, number: int, rng: random.Random, patience: float) -> None:
+    def _run_turn(self, number: int, rng: random.Random, timeout_s: float) -> None:
         timeout = self._plan.timing.election_timeout_s
         max_age_s = rng.choice((0.0, 0.0, 0.1, 0.5, 3.0)) * timeout
-        self._read(rng, int(max_age_s * 1e6), patience, number)
+        self._read(rng, int(max_age_s * 1e6), timeout_s, number)
 
-    def _read(self, rng: random.Random, max_age: int, patience: float, turn: int | None) -> None:
-        words = operation(rng.choice((b"p", b"a", b"i")), b"k%d" % rng.randrange(self._plan.keys))
-        floor = 0 if max_age else self._histories.begins()
-        ended = partial(self._ended, words, floor, max_age, turn)
+    def _read(self, rng: random.Random, max_age: int, timeout_s: float, turn: int | None) -> None:
+        query = operation(rng.choice((b"p", b"a", b"i")), b"k%d" % rng.randrange(self._plan.keys))
+        floor = 0 if max_age else self._histories.min_slot()
+        callback = partial(self._on_done, query, floor, max_age, turn)
         self._begin(1)
-        self._caller.read(Level.LINEARIZABLE, REGISTERS, words, patience, ended, max_age)
-        self._caller.leave()
+        self._driver.read(Level.LINEARIZABLE, REGISTERS, query, timeout_s, callback, max_age)
+        self._driver.flush()
 
-    def _ended(
-        self, words: bytes, floor: Slot, max_age: int, turn: int | None, outcome: Outcome
+    def _on_done(
+        self, query: bytes, floor: Slot, max_age: int, turn: int | None, outcome: Outcome
     ) -> None:
         self._end(outcome)
         if isinstance(outcome, Done):
             linearizable = not max_age
             slot, data, age = outcome.slot, outcome.data, outcome.age
-            self._histories.read(words, floor, slot, data, linearizable, self.number)
+            self._histories.check_read(query, floor, slot, data, linearizable, self.number)
             if age is not None:
-                self._invariants.ages.told(slot, age, self._world.now, self._plan.drift)
+                self._invariants.staleness.check_reported_age(
+                    slot, age, self._world.now, self._plan.drift
+                )
         if turn is not None:
-            self._go_on(turn)
+            self._next_turn(turn)
         elif not isinstance(outcome, Done):
-            self._world.after(self._think_s, self._read, self._finals, 0, self._patience_s, None)
+            self._world.after(self._think_s, self._read, self._final_rng, 0, self._timeout_s, None)

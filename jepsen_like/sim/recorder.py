@@ -29,7 +29,7 @@ COMMANDS = {b"p": "write", b"c": "cas", b"a": "append", b"i": "add"}
 
 
 @dataclass(slots=True)
-class Asked:
+class Invocation:
     """An invoked operation."""
 
     process: int
@@ -47,9 +47,9 @@ class Recorder:
         self._processes = 0
         self._idle: list[int] = []  # processes with no operation in flight
 
-    def commands(self, words: bytes) -> Asked | None:
+    def invoke_command(self, request: bytes) -> Invocation | None:
         """Record the invocation of a command."""
-        name, key, *arguments = words.split(SEPARATOR)
+        name, key, *arguments = request.split(SEPARATOR)
         if name not in COMMANDS:
             return None
         value: Any = arguments[-1].decode()
@@ -59,43 +59,45 @@ class Recorder:
             value = 1
         return self._begin(COMMANDS[name], _key(name, key), value)
 
-    def reads(self, words: bytes) -> Asked:
+    def invoke_read(self, request: bytes) -> Invocation:
         """Record the invocation of a linearizable read."""
-        name, key, *_ = words.split(SEPARATOR)
+        name, key, *_ = request.split(SEPARATOR)
         return self._begin("read", _key(name, key), None)
 
-    def ends(self, asked: Asked | None, outcome: Outcome) -> None:
+    def complete(self, invocation: Invocation | None, outcome: Outcome) -> None:
         """Record an operation's outcome."""
-        if asked is None:
+        if invocation is None:
             return
         if isinstance(outcome, Done):
-            value = asked.value
-            if asked.f == "read":
-                value = _answer(asked.key, outcome.data)
-            self._end(asked, "ok", value)
+            value = invocation.value
+            if invocation.f == "read":
+                value = _answer(invocation.key, outcome.data)
+            self._end(invocation, "ok", value)
         elif isinstance(outcome, Failed):
             # Among the recorded commands, only a compare-and-set can fail.
-            self._end(asked, "fail", asked.value)
+            self._end(invocation, "fail", invocation.value)
         elif isinstance(outcome, Refused):
-            self._end(asked, "fail", asked.value, outcome.reason)
+            self._end(invocation, "fail", invocation.value, outcome.reason)
         else:
-            self._end(asked, "info", asked.value, "outcome unknown")
+            self._end(invocation, "info", invocation.value, "outcome unknown")
 
-    def _begin(self, f: str, key: str, value: Any) -> Asked:
+    def _begin(self, f: str, key: str, value: Any) -> Invocation:
         if self._idle:
             process = self._idle.pop()
         else:
             self._processes += 1
             process = self._processes
-        self._note(process, "invoke", f, key, value)
-        return Asked(process, f, key, value)
+        self._record(process, "invoke", f, key, value)
+        return Invocation(process, f, key, value)
 
-    def _end(self, asked: Asked, kind: EntryType, value: Any, error: str | None = None) -> None:
-        self._note(asked.process, kind, asked.f, asked.key, value, error)
+    def _end(
+        self, invocation: Invocation, kind: EntryType, value: Any, error: str | None = None
+    ) -> None:
+        self._record(invocation.process, kind, invocation.f, invocation.key, value, error)
         if kind != "info":
-            self._idle.append(asked.process)
+            self._idle.append(invocation.process)
 
-    def _note(
+    def _record(
         self,
         process: int,
         kind: EntryType,
@@ -107,18 +109,18 @@ class Recorder:
         time = int(self._world.now * 1e9)
         self.entries.append(Entry(process, kind, f, key, value, time, error))
 
-    def of(self, kind: str) -> list[Entry]:
+    def entries_of(self, kind: str) -> list[Entry]:
         """Return the history entries for one object type."""
         return [entry for entry in self.entries if str(entry.key).startswith(kind)]
 
-    def judge(self) -> None:
+    def check_history(self) -> None:
         """Check the whole history for linearizability. An inconclusive check passes.
 
         Raises:
             Violation: The history is not linearizable.
         """
         for kind, model in MODELS.items():
-            found = check(self.of(kind), model, BUDGET)
+            found = check(self.entries_of(kind), model, BUDGET)
             require(found.verdict != "no", 11, "{}: {}", found.key, found.reason)
 
 

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from jepsen_like.sim.plan import Plan
-from jepsen_like.sim.schedule import Schedule, Spell
+from jepsen_like.sim.schedule import FaultInterval, Schedule
 from paxos.core.errors import PaxosError
 from paxos.core.limits import Limits, Timing
 from paxos.input.json_document import parse_json
@@ -90,8 +90,9 @@ def _plan(fields: dict[str, Any]) -> Plan:
 
 
 def _schedule(fields: dict[str, Any]) -> Schedule:
-    spells = tuple(
-        Spell(**{**spell, "nodes": tuple(spell.get("nodes", ()))}) for spell in fields["spells"]
+    intervals = tuple(
+        FaultInterval(**{**interval, "nodes": tuple(interval.get("nodes", ()))})
+        for interval in fields["spells"]
     )
     skip = frozenset((client, number) for client, number in fields["skip"])
-    return Schedule(spells, skip, fields["operations_max"])
+    return Schedule(intervals, skip, fields["operations_max"])

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from jepsen_like.checkers.linearizability import check
-from jepsen_like.report.facts import Band, Facts, Phase, Slots, Step
+from jepsen_like.report.facts import Band, Phase, ReportData, Slots, Step
 from jepsen_like.report.trace import read
 from jepsen_like.sim.invariants import NAMES
 from jepsen_like.sim.node import SimNode
@@ -25,35 +25,35 @@ SLOTS_MAX = 400
 """Maximum number of rows in the slot table. The highest slots are shown."""
 
 
-def tell_case(
-    case: Case, factory: ReplicaFactory, replay: str, story: Sequence[Step] = ()
-) -> Facts:
+def case_report(
+    case: Case, factory: ReplicaFactory, replay: str, steps: Sequence[Step] = ()
+) -> ReportData:
     """Run a case with tracing and return its report data.
 
     Args:
         case: The run.
         factory: Creates the replicas.
         replay: The command line that reproduces the run.
-        story: The steps that led to the violation. Defaults to the end of the trace.
+        steps: The steps that led to the violation. Defaults to the end of the trace.
     """
     trace: list[str] = []
     simulation = Simulation(World(case.seed, case.plan, trace.append), factory, case.schedule)
-    outcome = simulation.carry_out()
-    told = read(trace)
+    outcome = simulation.execute()
+    parsed = read(trace)
     recorder = simulation.recorder
-    facts = Facts(
+    facts = ReportData(
         title=f"simulation, seed {case.seed}, {case.plan.nodes} nodes",
         verdict="yes" if outcome.number is None else "no",
         sentence=_sentence(outcome),
         replay=replay,
-        story=story or told.story,
-        arrows=told.arrows,
+        story=steps or parsed.steps,
+        arrows=parsed.arrows,
         history=() if recorder is None else recorder.entries,
         bands=_bands(simulation),
         phases=_phases(simulation),
         slots=_slots(simulation.nodes, simulation.chosen_through),
         effects={name: count for name, count in outcome.effects.items() if count},
-        marks=outcome.marks,
+        marks=outcome.coverage,
         counts={
             "seed": case.seed,
             "simulated seconds": round(outcome.seconds, 3),
@@ -63,20 +63,20 @@ def tell_case(
         },
     )
     if outcome.number == 11 and recorder is not None:
-        return replace(facts, impossible=_impossible(recorder))
+        return replace(facts, impossible=_violation_positions(recorder))
     return facts
 
 
-def tell_summary(summary: Summary, verdict: Verdict, sentence: str, replay: str) -> Facts:
+def sweep_report(summary: Summary, verdict: Verdict, sentence: str, replay: str) -> ReportData:
     """Return the report data for a sweep that found no violation."""
-    return Facts(
+    return ReportData(
         title=f"simulation of {summary.seeds} seeds",
         verdict=verdict,
         sentence=sentence,
         replay=replay,
-        warnings=summary.shortfalls(),
+        warnings=summary.coverage_gaps(),
         effects=summary.effects_by_fault(),
-        marks=summary.marks,
+        marks=summary.coverage,
         counts={
             "seeds": summary.seeds,
             "simulated seconds": round(summary.simulated_s),
@@ -99,7 +99,7 @@ def _bands(simulation: Simulation) -> list[Band]:
     end = simulation.world.now
     return [
         Band(
-            episode.spell.kind,
+            episode.interval.kind,
             episode.target,
             episode.start_s,
             end if episode.stop_s is None else episode.stop_s,
@@ -126,21 +126,21 @@ def _slots(nodes: Sequence[SimNode], chosen_through: int) -> Slots:
 
 
 def _cell(node: SimNode, slot: int) -> str:
-    held = node.replica.acceptor.held(slot) if node.up else None
-    if held is not None:
-        return f"{'decided' if held.decided else f'accepted {held.ballot}'} {held.value}"
-    if node.up or slot not in node.facts.held:
+    entry = node.replica.acceptor.held(slot) if node.up else None
+    if entry is not None:
+        return f"{'decided' if entry.decided else f'accepted {entry.ballot}'} {entry.value}"
+    if node.up or slot not in node.facts.accepted:
         return ""
-    ballot, value = node.facts.held[slot]
+    ballot, value = node.facts.accepted[slot]
     return f"down, accepted {ballot} {value}"
 
 
-def _impossible(recorder: Recorder) -> dict[str | None, int]:
+def _violation_positions(recorder: Recorder) -> dict[str | None, int]:
     """Return the index of the first non-linearizable entry for each failing object type."""
     positions: dict[str | None, int] = {}
     for kind, model in MODELS.items():
-        found = check(recorder.of(kind), model, BUDGET)
+        found = check(recorder.entries_of(kind), model, BUDGET)
         if found.verdict == "no" and found.entry is not None:
-            entry = recorder.of(kind)[found.entry]
+            entry = recorder.entries_of(kind)[found.entry]
             positions[found.key] = recorder.entries.index(entry)
     return positions

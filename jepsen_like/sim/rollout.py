@@ -16,7 +16,7 @@ from jepsen_like.sim.admin_steps import add_member
 from jepsen_like.sim.administrator import Administrator
 from jepsen_like.sim.cluster import Cluster
 from jepsen_like.sim.invariants import require
-from jepsen_like.sim.invariants.versions import StockModel, one_wording
+from jepsen_like.sim.invariants.versions import StockModel, normalize_error_text
 from jepsen_like.sim.node import SimNode
 from jepsen_like.sim.origins import Origins
 from jepsen_like.sim.rng import stream
@@ -61,9 +61,9 @@ class Rollout:
         self._world = cluster.world
         self._rng = stream(self._world.seed, "rollout")
         invariants = self._invariants = cluster.invariants
-        self.model = StockModel(invariants.ledger, invariants.marks)
+        self.model = StockModel(invariants.ledger, invariants.coverage)
         invariants.machines.models = {STOCK: cast("StateMachine", self.model)}  # it only applies
-        invariants.machines.canonical = invariants.snapshots.canonical = one_wording
+        invariants.machines.canonical = invariants.snapshots.canonical = normalize_error_text
         self._timeout_s = self._world.plan.timing.election_timeout_s
         self._pause_s = self._timeout_s * self._rng.choice((0.2, 0.5, 1.0))
         self._retires = self._world.plan.retires
@@ -74,7 +74,7 @@ class Rollout:
         self._covered: dict[SimNode, Slot] = {}  # by every peer's snapshot, when the node joined
         self._release: dict[SimNode, int] = {}
         # The nodes that may lack what the cluster has activated: they joined, or were rolled back.
-        self._excused: set[SimNode] = set()
+        self._exempt: set[SimNode] = set()
         self._is_active = True
         is_mixed = not self._retires and self._rng.random() < MIXED_SHARE
         for node in cluster.nodes:
@@ -91,7 +91,7 @@ class Rollout:
         self._schedule()
 
     def _add_member(self) -> None:
-        self._admin.take(partial(add_member, self._admin, self._rng), lambda: None)
+        self._admin.enqueue(partial(add_member, self._admin, self._rng), lambda: None)
 
     def _schedule(self) -> None:
         self._world.after(self._rng.expovariate(1 / self._pause_s), self._deploy_next)
@@ -99,21 +99,21 @@ class Rollout:
     def finish(self) -> None:
         """Stop the nodes that do not run ``BOTH``, so that they start with it when healed."""
         self._is_active = False
-        if self._switched():
-            self._invariants.marks.hit("version changed under faults")
+        if self._switch_slot():
+            self._invariants.coverage.hit("version changed under faults")
         if self.model.added_at and self.model.added_at > self.model.first_batch()[0]:
-            self._invariants.marks.hit("state machine was added under faults")
+            self._invariants.coverage.hit("state machine was added under faults")
         for node in self._cluster.nodes:
             if self._release[node] != BOTH and not node.witness:
                 self._deploy(node, BOTH)
 
-    def lacking(self, healed: Sequence[SimNode]) -> str:
+    def pending_work(self, healed: Sequence[SimNode]) -> str:
         """Return a complaint if every member is healthy and the last changes are not in force."""
         self._check_nodes()
         members = self._invariants.timeline.latest.members
-        asked = {member.voter for member in members if member.part is not Part.WITNESS}
-        is_done = self.model.follow() == 2 and self.model.added_at
-        is_stuck = not is_done and asked <= {node.voter for node in healed}
+        required = {member.voter for member in members if member.part is not Part.WITNESS}
+        is_done = self.model.catch_up() == 2 and self.model.added_at
+        is_stuck = not is_done and required <= {node.voter for node in healed}
         return "every member has the latest code, but it is not in force" if is_stuck else ""
 
     def _check_nodes(self) -> None:
@@ -126,120 +126,120 @@ class Rollout:
             found, expected = active and active.entry, self.model.entry_at(slot)
             text = "{} has {} in force at slot {}, but the log has {}"
             require(found == expected, 20, text, node.voter, found, slot, expected)
-            is_suspicious = (
+            sees_divergence = (
                 DIVERGED in node.replica.status(node.clock.read(self._world.now)).dropped
             )
-            require(not is_suspicious, 6, "{} takes a peer's state for diverged", node.voter)
+            require(not sees_divergence, 6, "{} takes a peer's state for diverged", node.voter)
 
-    def _switched(self) -> int:
-        self.model.follow()
+    def _switch_slot(self) -> int:
+        self.model.catch_up()
         return self.model.switched_at
 
     def _join(self, node: SimNode) -> None:
         is_old = self._is_active and not self._retires and self._rng.random() < 0.3
-        self._excused.add(node)
-        self._covered[node] = self._covered_everywhere()
+        self._exempt.add(node)
+        self._covered[node] = self._min_snapshot_slot()
         self._install(node, FIRST if is_old else self._target if self._is_active else BOTH)
         if self._release[node] == RETIRED and not node.witness:
-            self._invariants.marks.hit("member joined without a retired command")
-        if self._switched() and not node.witness:
-            self._invariants.marks.hit("member joined after a version change")
+            self._invariants.coverage.hit("member joined without a retired command")
+        if self._switch_slot() and not node.witness:
+            self._invariants.coverage.hit("member joined after a version change")
 
-    def _covered_everywhere(self) -> Slot:
+    def _min_snapshot_slot(self) -> Slot:
         nodes = (node for node in self._release if not node.witness and not node.retired)
         return min((node.facts.snapshot_through for node in nodes), default=0)
 
-    def _started(self, node: SimNode, replica: Replica) -> None:
+    def _on_start(self, node: SimNode, replica: Replica) -> None:
         replica.activation.maintain_roster()
         node.on_step = self._origins.observer(node, self._release[node])
 
     def _install(self, node: SimNode, number: int) -> None:
         self._release[node] = number
         node.machines = partial(machines_of, number)
-        node.on_start = partial(self._started, node)
-        node.on_incompatible = partial(self._refused, node)
+        node.on_start = partial(self._on_start, node)
+        node.on_incompatible = partial(self._on_incompatible, node)
 
     def _deploy_next(self) -> None:
         if not self._is_active:
             return
         self._check_nodes()
         rng, nodes = self._rng, [node for node in self._cluster.nodes if not node.witness]
-        behind = [node for node in nodes if self._release[node] < self._target]
+        outdated = [node for node in nodes if self._release[node] < self._target]
         if self._retires:
             self._retire(nodes)
         elif rng.random() < ROLLBACK_SHARE:
             node = rng.choice(nodes)
-            self._excused.add(node)
+            self._exempt.add(node)
             self._deploy(node, rng.randint(1, max(1, self._release[node] - 1)))
-        elif behind:
-            self._deploy(rng.choice(behind), self._target)
+        elif outdated:
+            self._deploy(rng.choice(outdated), self._target)
         elif self._target < BOTH:
             self._target = rng.randint(self._target + 1, BOTH)
-        elif self._switched():
+        elif self._switch_slot():
             self._target = LAST
         self._schedule()
 
     def _retire(self, nodes: Sequence[SimNode]) -> None:
         """Retire a command once snapshots cover its last use. Late clients then send it again."""
-        self.model.follow()
+        self.model.catch_up()
         used = self.model.unreadable[RETIRED]
         self.is_retiring = bool(used)
-        if not used or max(used) > self._covered_everywhere():
+        if not used or max(used) > self._min_snapshot_slot():
             return
         self._target, self.is_retiring, self._retires = RETIRED, False, False
         if self._rng.random() < 0.7:  # otherwise one at a time
-            self._invariants.marks.hit("all nodes restarted without a retired command")
+            self._invariants.coverage.hit("all nodes restarted without a retired command")
             for node in nodes:
                 self._deploy(node, RETIRED)
         self._add_member()
 
     def _deploy(self, node: SimNode, number: int) -> None:
         if self._world.tracing:
-            self._world.say(f"operator: release {number} for {node.voter}")
+            self._world.trace(f"operator: release {number} for {node.voter}")
         if node.up and number == BOTH and node.replica.activation.status()[STOCK].migration_error:
-            self._invariants.marks.hit("failed migration was corrected")
+            self._invariants.coverage.hit("failed migration was corrected")
         self._install(node, number)
         if node.up:
             node.crash(power_cut=False)
             self._start_soon(node)
-        if number == BOTH and 0 < node.facts.snapshot_through < self._switched():
-            self._invariants.marks.hit("snapshot from before a version change was restored")
+        if number == BOTH and 0 < node.facts.snapshot_through < self._switch_slot():
+            self._invariants.coverage.hit("snapshot from before a version change was restored")
 
     def _start_soon(self, node: SimNode) -> None:
-        self._world.after(self._rng.random() * 0.2, self._start, node, node.life)
+        self._world.after(self._rng.random() * 0.2, self._start, node, node.start_count)
 
-    def _start(self, node: SimNode, life: int) -> None:
-        if self._is_active and not node.up and node.life == life:
+    def _start(self, node: SimNode, start_count: int) -> None:
+        if self._is_active and not node.up and node.start_count == start_count:
             node.start()
 
-    def _refused(self, node: SimNode, error: MachineIncompatible) -> None:
+    def _on_incompatible(self, node: SimNode, error: MachineIncompatible) -> None:
         number = self._release[node]
-        is_right = self._may_stop(node, number, int(_SLOT.findall(str(error))[0]))
-        require(is_right, 20, "{} stops with release {}: {}", node.voter, number, error)
-        self._invariants.marks.hit("node refused code that could not run the log")
+        is_valid = self._may_stop(node, number, int(_SLOT.findall(str(error))[0]))
+        require(is_valid, 20, "{} stops with release {}: {}", node.voter, number, error)
+        self._invariants.coverage.hit("node refused code that could not run the log")
         if self._world.tracing:
-            self._world.say(f"{node.voter} stops: {error}")
+            self._world.trace(f"{node.voter} stops: {error}")
         self._install(node, BOTH)
         self._start_soon(node)
 
     def _may_stop(self, node: SimNode, number: int, slot: Slot) -> bool:
         """Whether a release cannot run a slot, and the cluster could not have spared it that."""
-        model, version = self.model, self.model.follow()
+        model, version = self.model, self.model.catch_up()
         if number >= BOTH:  # the last release needs a snapshot from after the switch
-            return number == LAST and node.facts.restoring < model.switched_at
+            return number == LAST and node.facts.restoring_through < model.switched_at
         is_removed = node.voter not in self._invariants.timeline.latest.everyone
-        is_excused = is_removed or node in self._excused
+        is_exempt = is_removed or node in self._exempt
         if number == FLAWED:
-            return is_excused and slot == model.switched_at
+            return is_exempt and slot == model.switched_at
         # A new cluster has no data, and does not wait for a member whose report is missing.
         first_slot, oldest = model.first_batch()
-        first = self._origins.of(first_slot)
-        is_excused |= number < oldest and first is not None and node.voter not in first.reported
+        first = self._origins.origin_of(first_slot)
+        is_exempt |= number < oldest and first is not None and node.voter not in first.reported
         if (version == 2 and slot >= model.switched_at) or 0 < model.added_at <= slot:
-            return is_excused
-        origin = self._origins.of(slot)
+            return is_exempt
+        origin = self._origins.origin_of(slot)
         if origin is not None and (origin.node, origin.release) == (node, number):
             return False  # a leader must disable a command that it lacks, before it proposes any
         if slot <= self._covered.get(node, 0):
             return False  # it should have received a snapshot
-        return slot in model.unreadable.get(number, ()) and (is_excused or number == RETIRED)
+        return slot in model.unreadable.get(number, ()) and (is_exempt or number == RETIRED)

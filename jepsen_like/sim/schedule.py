@@ -1,7 +1,7 @@
 """The schedule of a run: which faults start when, and which operations run.
 
-A run is a function of (seed, plan, schedule). Each fault (``Spell``) and each operation has a
-separate random stream, so removing one changes no other random choice. This makes schedules
+A run is a function of (seed, plan, schedule). Each fault (``FaultInterval``) and each operation has
+a separate random stream, so removing one changes no other random choice. This makes schedules
 shrinkable.
 """
 
@@ -10,19 +10,19 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from jepsen_like.sim.plan import COPIES, DRAW_OFTEN, SPELLS, Plan
+from jepsen_like.sim.plan import DOUBLE_WEIGHT, INTERVAL_FAULTS, ROLLBACKS, Plan
 from jepsen_like.sim.rng import stream
 
-COPIES_FROM = 901
+FIRST_ROLLBACK_NUMBER = 901
 """Fault number of the first data directory rollback.
 
 It is fixed, so that adding or removing other faults does not renumber the rollbacks.
 """
 
-COPIES_MAX = 4
+ROLLBACKS_MAX = 4
 """Maximum number of data directory rollbacks in one run."""
 
-TASKS_FROM = 1001
+FIRST_TASK_NUMBER = 1001
 """Fault number of the first administrative task.
 
 It is fixed, so that adding or removing other faults does not renumber the tasks.
@@ -30,13 +30,13 @@ It is fixed, so that adding or removing other faults does not renumber the tasks
 
 
 @dataclass(frozen=True, slots=True)
-class Spell:
+class FaultInterval:
     """A scheduled fault, which ends after its duration or when the cluster is healed.
 
     Attributes:
         number: Its ID within the run, starting at 1.
         at_s: The start time.
-        kind: One of ``plan.SPELLS`` or ``plan.CHURN``.
+        kind: One of ``plan.INTERVAL_FAULTS`` or ``plan.CHURN``.
         length_s: The maximum duration. Some kinds choose their own.
         seed: Determines the target and all other random choices.
         nodes: Explicit targets, which ``incident`` sets to reproduce a real fault.
@@ -63,11 +63,11 @@ class Schedule:
         operations_max: The highest operation number that a client runs, or None for no limit.
     """
 
-    spells: tuple[Spell, ...]
+    spells: tuple[FaultInterval, ...]
     skip: frozenset[tuple[int, int]] = frozenset()
     operations_max: int | None = None
 
-    def begins(self, client: int, number: int) -> bool:
+    def includes(self, client: int, number: int) -> bool:
         """Return whether a client runs operation ``number``, counted from 1."""
         if self.operations_max is not None and number > self.operations_max:
             return False
@@ -75,57 +75,57 @@ class Schedule:
 
 
 @dataclass(slots=True)
-class Episode:
+class FaultRecord:
     """The record of an injected fault.
 
     Attributes:
-        spell: The scheduled fault.
+        interval: The scheduled fault.
         target: A short description of the target, or "" if there was none.
         start_s: The start time.
         stop_s: The end time, or None while the fault is active.
         effects: Number of times that the fault had an effect.
     """
 
-    spell: Spell
+    interval: FaultInterval
     start_s: float
     target: str = ""
     stop_s: float | None = None
     effects: int = 0
 
 
-def draw_schedule(seed: int, plan: Plan) -> Schedule:
+def generate_schedule(seed: int, plan: Plan) -> Schedule:
     """Generate a schedule of possibly overlapping faults for the whole fault phase."""
     rng = stream(seed, "spells")
-    faults = [name for name in plan.faults if name not in COPIES]
-    often: Sequence[str] = [name for name in (*SPELLS, *DRAW_OFTEN) if name in faults]
-    spells: list[Spell] = []
+    faults = [name for name in plan.faults if name not in ROLLBACKS]
+    kinds: Sequence[str] = [name for name in (*INTERVAL_FAULTS, *DOUBLE_WEIGHT) if name in faults]
+    intervals: list[FaultInterval] = []
     at = 0.0
-    while often:
+    while kinds:
         at += rng.expovariate(1 / plan.calm_s)
         if at >= plan.faults_s[1]:
             break
-        kind = rng.choice(often)
+        kind = rng.choice(kinds)
         length = plan.spell_s * (0.2 + rng.random() * 1.6)
-        spells.append(Spell(len(spells) + 1, at, kind, length, rng.getrandbits(48)))
-    apart = [*_draw_copies(seed, plan), *_draw_tasks(seed, plan)]
-    return Schedule(tuple(sorted([*spells, *apart], key=_when)))
+        intervals.append(FaultInterval(len(intervals) + 1, at, kind, length, rng.getrandbits(48)))
+    extra = [*_generate_rollbacks(seed, plan), *_generate_tasks(seed, plan)]
+    return Schedule(tuple(sorted([*intervals, *extra], key=_start_time)))
 
 
-def _draw_copies(seed: int, plan: Plan) -> list[Spell]:
+def _generate_rollbacks(seed: int, plan: Plan) -> list[FaultInterval]:
     """Generate the times at which data directories are copied, to be restored later."""
     rng = stream(seed, "copies")
-    count = rng.randint(1, COPIES_MAX) if set(COPIES) & set(plan.faults) else 0
+    count = rng.randint(1, ROLLBACKS_MAX) if set(ROLLBACKS) & set(plan.faults) else 0
     times = sorted(rng.random() * plan.faults_s[0] for _ in range(count))
     return [
-        Spell(COPIES_FROM + place, at, COPIES[0], 0.0, rng.getrandbits(48))
-        for place, at in enumerate(times)
+        FaultInterval(FIRST_ROLLBACK_NUMBER + index, at, ROLLBACKS[0], 0.0, rng.getrandbits(48))
+        for index, at in enumerate(times)
     ]
 
 
-def _draw_tasks(seed: int, plan: Plan) -> list[Spell]:
+def _generate_tasks(seed: int, plan: Plan) -> list[FaultInterval]:
     """Generate administrative tasks, sometimes several at the same time."""
     rng = stream(seed, "churn")
-    tasks: list[Spell] = []
+    tasks: list[FaultInterval] = []
     at = 0.0
     while plan.churn:
         at += rng.expovariate(1 / plan.churn_s)
@@ -133,10 +133,10 @@ def _draw_tasks(seed: int, plan: Plan) -> list[Spell]:
             break
         for _ in range(rng.choice((1, 1, 1, 3))):
             kind = rng.choice(plan.churn)
-            number = TASKS_FROM + len(tasks)
-            tasks.append(Spell(number, at, kind, 0.0, rng.getrandbits(48)))
+            number = FIRST_TASK_NUMBER + len(tasks)
+            tasks.append(FaultInterval(number, at, kind, 0.0, rng.getrandbits(48)))
     return tasks
 
 
-def _when(spell: Spell) -> float:
-    return spell.at_s
+def _start_time(interval: FaultInterval) -> float:
+    return interval.at_s

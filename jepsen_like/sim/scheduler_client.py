@@ -9,10 +9,10 @@ import random
 from functools import partial
 from typing import get_args
 
-from jepsen_like.sim.client_driver import Caller
+from jepsen_like.sim.client_driver import ClientDriver
 from jepsen_like.sim.invariants import Invariants
 from jepsen_like.sim.invariants.scheduler import SchedulerChecker
-from jepsen_like.sim.pacer import Pacer
+from jepsen_like.sim.pacer import WorkloadClient
 from jepsen_like.sim.schedule import Schedule
 from jepsen_like.sim.world import World
 from jepsen_like.workload.registers import SCHEDULER, numbered
@@ -33,20 +33,22 @@ _NODES = {"small": (1, 1), "large": (3, 1), "fast": (2, 8)}  # capacity and spee
 _FIRST_NUMBER = 2**32  # above the numbers of the other clients' commands
 
 
-def draw_command(rng: random.Random, state: SchedulerChecker, number: int, recurs: bool) -> bytes:
+def generate_command(
+    rng: random.Random, state: SchedulerChecker, number: int, with_schedules: bool
+) -> bytes:
     """Generate a command that is likely to succeed in the current state.
 
-    Only runs with ``recurs`` have a schedule, because its tasks rarely leave a worker idle.
+    Only runs with ``with_schedules`` have a schedule, because its tasks rarely leave a worker idle.
     """
-    name, chance = rng.choice(list(_NODES)), rng.random()
+    name, sample = rng.choice(list(_NODES)), rng.random()
     node = state.nodes.get(name)
     claimed = [task for task in state.tasks.values() if task.state == CLAIMED]
     ready = [task for task in state.tasks.values() if task.state == READY]
-    if node is None or chance < 0.02:
+    if node is None or sample < 0.02:
         return _register(rng, name)
-    if node.drained or chance < 0.03:
+    if node.drained or sample < 0.03:
         return requests.drain_command(name, not node.drained)
-    if recurs and (chance < 0.06 or not state.schedules) and chance < 0.5:
+    if with_schedules and (sample < 0.06 or not state.schedules) and sample < 0.5:
         if state.schedules:
             return requests.unschedule_command(rng.choice(list(state.schedules)))
         interval = rng.choice((MICRO // 8, MICRO // 2, 2 * MICRO))
@@ -54,15 +56,15 @@ def draw_command(rng: random.Random, state: SchedulerChecker, number: int, recur
         overlap = rng.choice(get_args(Overlap))
         task = _task(rng, f"s{number}")
         return requests.schedule_command(ScheduleSpec(task, interval, missed, overlap))
-    if chance < 0.3:
+    if sample < 0.3:
         if len(ready) > 6:
             return requests.cancel_command(rng.choice(ready).spec.id)
-        return requests.submit_command([_task(rng, f"t{number}")], wait_for_node=chance < 0.15)
-    if claimed and chance < 0.65:
-        held = rng.choice(claimed)
-        if chance < 0.35:
-            return requests.fail_command(held.spec.id, held.token, "failed")
-        return requests.complete_command(held.spec.id, held.token, b"")
+        return requests.submit_command([_task(rng, f"t{number}")], wait_for_node=sample < 0.15)
+    if claimed and sample < 0.65:
+        running = rng.choice(claimed)
+        if sample < 0.35:
+            return requests.fail_command(running.spec.id, running.token, "failed")
+        return requests.complete_command(running.spec.id, running.token, b"")
     return requests.claim_command(name, node.registration, rng.choice((1, 3)), 10 * MICRO)
 
 
@@ -87,15 +89,15 @@ def _task(rng: random.Random, task_id: str) -> TaskSpec:
     )
 
 
-class SchedulerClient(Pacer):
-    """The client that plays the whole fleet. See ``Pacer`` for the arguments."""
+class SchedulerClient(WorkloadClient):
+    """The client that plays the whole fleet. See ``WorkloadClient`` for the arguments."""
 
-    turns = "scheduler operation"
+    stream_name = "scheduler operation"
 
     def __init__(
-        self, world: World, caller: Caller, schedule: Schedule, invariants: Invariants
+        self, world: World, driver: ClientDriver, schedule: Schedule, invariants: Invariants
     ) -> None:
-        super().__init__(world, caller, schedule, invariants.histories)
+        super().__init__(world, driver, schedule, invariants.histories)
         reference = invariants.machines.models[SCHEDULER]
         assert isinstance(reference, TaskLog)
         self._checker = invariants.machines.observers[SCHEDULER] = SchedulerChecker(reference)
@@ -104,16 +106,16 @@ class SchedulerClient(Pacer):
         """Stop the workload."""
         self.stop()
 
-    def _take_turn(self, number: int, rng: random.Random, patience: float) -> None:
-        drawn = draw_command(rng, self._checker, number, self._world.seed % 2 == 0)
-        command = numbered(_FIRST_NUMBER + number, drawn)
+    def _run_turn(self, number: int, rng: random.Random, timeout_s: float) -> None:
+        payload = generate_command(rng, self._checker, number, self._world.seed % 2 == 0)
+        command = numbered(_FIRST_NUMBER + number, payload)
         self._begin(1)
-        ended = partial(self._ended, command, self._histories.begins(), number)
-        self._caller.submit(SCHEDULER, [command], patience, [ended])
-        self._caller.leave()
+        callback = partial(self._on_done, command, self._histories.min_slot(), number)
+        self._driver.submit(SCHEDULER, [command], timeout_s, [callback])
+        self._driver.flush()
 
-    def _ended(self, command: bytes, floor: Slot, number: int, outcome: Outcome) -> None:
+    def _on_done(self, command: bytes, floor: Slot, number: int, outcome: Outcome) -> None:
         self._report_outcome(command, floor, outcome)
         self.completed = 0  # the other clients must still complete the planned number of commands
         self._end(outcome)
-        self._go_on(number)
+        self._next_turn(number)

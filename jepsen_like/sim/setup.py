@@ -20,8 +20,8 @@ from paxos.core.replica import Replica, Role
 from paxos.core.state_machine import (
     Batched,
     Guarded,
-    Need,
     Ownership,
+    RequiredPermission,
     Stamp,
     StateMachine,
     Timed,
@@ -55,14 +55,14 @@ class NodeSetup:
     """The parameters shared by all nodes of a cluster.
 
     Attributes:
-        founding: The bootstrap configuration, active from slot 1.
+        initial: The bootstrap configuration, active from slot 1.
         alpha: Maximum number of slots in flight.
         factory: Creates a node's replica at each start.
         machines: The initial value of each node's ``SimNode.machines``.
         unpack: Decodes a batch.
     """
 
-    founding: Configuration
+    initial: Configuration
     alpha: int
     factory: ReplicaFactory
     machines: Callable[[], Mapping[str, StateMachine]]
@@ -70,17 +70,17 @@ class NodeSetup:
 
     def configurations(self) -> Configurations:
         """Return a new configuration history that contains only the bootstrap configuration."""
-        return Configurations(self.founding, self.alpha)
+        return Configurations(self.initial, self.alpha)
 
 
 VERSION_MEMBERS = (
     *("machine_version", "oldest_version", "migrate"),
     *("describe", "common_schema", "adopt", "disabled"),
 )
-"""The members of ``Versioned`` and ``Described``. A wrapper has those that its machine has."""
+"""The members of ``Versioned`` and ``HasSchema``. A wrapper has those that its machine has."""
 
 
-class Observed:
+class ObservedMachine:
     """A state machine wrapper that reports applied commands to the checkers."""
 
     def __init__(
@@ -88,13 +88,13 @@ class Observed:
     ) -> None:
         self._name = name
         self._machine = machine
-        self._watched = machine if isinstance(machine, Watchable) else None
+        self._watchable = machine if isinstance(machine, Watchable) else None
         self.has_calendar_timers = getattr(machine, "has_calendar_timers", False)
         self._timed = machine if isinstance(machine, Timed) else None
         self._guarded = machine if isinstance(machine, Guarded) else None
         self._facts = facts
-        self._runs_of = invariants.machines
-        self._runs = invariants.machines.runs
+        self._checker = invariants.machines
+        self._on_apply = invariants.machines.on_apply
         self.rehearse = partial(rehearse, name, machine)  # the checkers must not see the copy
         for member in VERSION_MEMBERS:
             if hasattr(machine, member):
@@ -107,9 +107,9 @@ class Observed:
         except MachineIncompatible:
             raise  # the node stops instead of applying the command
         except Exception as error:
-            self._runs(self._facts, self._name, at, command, describe(error, at), True)
+            self._on_apply(self._facts, self._name, at, command, describe(error, at), True)
             raise
-        self._runs(self._facts, self._name, at, command, result, False)
+        self._on_apply(self._facts, self._name, at, command, result, False)
         return result
 
     def query(self, query: bytes) -> bytes:
@@ -118,7 +118,7 @@ class Observed:
 
     def watch(self, query: bytes) -> bytes | None:
         """Delegate to the wrapped state machine."""
-        return None if self._watched is None else self._watched.watch(query)
+        return None if self._watchable is None else self._watchable.watch(query)
 
     def due(self) -> int | None:
         """Delegate to the wrapped state machine."""
@@ -128,13 +128,13 @@ class Observed:
         """Fire the timers and report that they fired."""
         if self._timed is not None:
             self._timed.pass_time(at)
-            self._runs_of.ticked(self._name, at)
+            self._checker.on_timers(self._name, at)
 
-    def command_needs(self, command: bytes) -> Iterable[Need | Ownership]:
+    def command_needs(self, command: bytes) -> Iterable[RequiredPermission | Ownership]:
         """Delegate to the wrapped state machine."""
         return () if self._guarded is None else self._guarded.command_needs(command)
 
-    def query_needs(self, query: bytes) -> Iterable[Need]:
+    def query_needs(self, query: bytes) -> Iterable[RequiredPermission]:
         """Delegate to the wrapped state machine."""
         return () if self._guarded is None else self._guarded.query_needs(query)
 
@@ -145,11 +145,11 @@ class Observed:
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Restore a snapshot, and tell the checkers to skip the commands that it covers."""
         self._machine.restore(chunks)
-        self._runs_of.restored(self._facts)
+        self._checker.on_restore(self._facts)
 
 
-class ObservedTogether(Observed):
-    """The ``Observed`` wrapper for a state machine that applies commands in batches."""
+class ObservedBatchedMachine(ObservedMachine):
+    """The ``ObservedMachine`` wrapper for a state machine that applies commands in batches."""
 
     def __init__(
         self, name: str, machine: Batched, facts: NodeFacts, invariants: Invariants
@@ -163,19 +163,21 @@ class ObservedTogether(Observed):
 
     def apply_all(self, commands: Sequence[bytes], at: Stamp) -> Sequence[bytes | Exception]:
         """Apply a batch of commands and report each result."""
-        given = self._batched.apply_all(commands, at)
-        for position, (command, data) in enumerate(zip(commands, given, strict=True), at.position):
+        results = self._batched.apply_all(commands, at)
+        for position, (command, data) in enumerate(
+            zip(commands, results, strict=True), at.position
+        ):
             failed = isinstance(data, Exception)
-            told = describe(data, at) if isinstance(data, Exception) else data
-            self._runs(self._facts, self._name, at.moved_to(position), command, told, failed)
-        return given
+            result = describe(data, at) if isinstance(data, Exception) else data
+            self._on_apply(self._facts, self._name, at.moved_to(position), command, result, failed)
+        return results
 
 
-def observed(
+def observe_machine(
     name: str, machine: StateMachine, facts: NodeFacts, invariants: Invariants
-) -> Observed:
+) -> ObservedMachine:
     """Wrap a state machine so that it reports applied commands to the checkers."""
-    together = batched(machine)
-    if together is None:
-        return Observed(name, machine, facts, invariants)
-    return ObservedTogether(name, together, facts, invariants)
+    batching = batched(machine)
+    if batching is None:
+        return ObservedMachine(name, machine, facts, invariants)
+    return ObservedBatchedMachine(name, batching, facts, invariants)

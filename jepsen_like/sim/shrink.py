@@ -16,11 +16,11 @@ from dataclasses import dataclass, replace
 from typing import Any, TypeVar
 
 from jepsen_like.report.facts import Step
-from jepsen_like.sim.failure_text import tell
+from jepsen_like.sim.failure_text import explain_violation
 from jepsen_like.sim.invariants import Violation
-from jepsen_like.sim.plan import PROFILES, Plan, draw_plan_of
+from jepsen_like.sim.plan import PROFILES, Plan, generate_profile_plan
 from jepsen_like.sim.replay import Case
-from jepsen_like.sim.schedule import Schedule, draw_schedule
+from jepsen_like.sim.schedule import Schedule, generate_schedule
 from jepsen_like.sim.setup import ReplicaFactory
 from jepsen_like.sim.simulation import Outcome, Simulation
 from jepsen_like.sim.world import Sink, World
@@ -30,10 +30,10 @@ from paxos.core.replica import Replica
 RUNS_DEFAULT = 150
 """Default maximum number of simulations per search."""
 
-OVERTIME = 1.3
+DURATION_FACTOR = 1.3
 """A candidate is abandoned after this multiple of the best case's simulated duration."""
 
-BOUNDS = (0, 1, 2, 4, 8, 16)
+OPERATION_LIMITS = (0, 1, 2, 4, 8, 16)
 """Per-client operation limits to try.
 
 Each limit gives a different run, so a low limit may reproduce a failure that a higher one does not.
@@ -54,7 +54,7 @@ _T = TypeVar("_T")
 
 
 @dataclass(frozen=True, slots=True)
-class Shrunk:
+class ShrinkResult:
     """The result of shrinking.
 
     Attributes:
@@ -63,7 +63,7 @@ class Shrunk:
         steps: Its size: scheduled faults, background faults and operations started.
         runs: Number of simulations that the search used.
         trace: The full trace.
-        story: The failure report, ending with the violation.
+        explanation: The failure report, ending with the violation.
     """
 
     case: Case
@@ -71,14 +71,14 @@ class Shrunk:
     steps: int
     runs: int
     trace: Sequence[str]
-    story: Sequence[Step]
+    explanation: Sequence[Step]
 
 
 class NothingToShrink(ValueError):
     """The run violates no invariant."""
 
 
-def shrink(case: Case, factory: ReplicaFactory = Replica, runs: int = RUNS_DEFAULT) -> Shrunk:
+def shrink(case: Case, factory: ReplicaFactory = Replica, runs: int = RUNS_DEFAULT) -> ShrinkResult:
     """Return the smallest run found that violates the same rule as ``case``.
 
     The result is deterministic.
@@ -95,27 +95,29 @@ def shrink(case: Case, factory: ReplicaFactory = Replica, runs: int = RUNS_DEFAU
     search.run()
     trace: list[str] = []
     outcome = run_case(search.best, factory, trace.append)
-    steps = length(search.best, outcome)
-    return Shrunk(search.best, outcome, steps, search.taken, trace, tell(trace))
+    steps = case_size(search.best, outcome)
+    return ShrinkResult(
+        search.best, outcome, steps, search.runs_used, trace, explain_violation(trace)
+    )
 
 
-def whole_case(seed: int, profile: str = PROFILES[0]) -> Case:
+def generate_case(seed: int, profile: str = PROFILES[0]) -> Case:
     """Return the unshrunk run that a seed generates."""
-    plan = draw_plan_of(profile, seed)
-    return Case(seed, plan, draw_schedule(seed, plan))
+    plan = generate_profile_plan(profile, seed)
+    return Case(seed, plan, generate_schedule(seed, plan))
 
 
-def length(case: Case, outcome: Outcome) -> int:
+def case_size(case: Case, outcome: Outcome) -> int:
     """Return a run's total number of scheduled faults, background faults and operations."""
-    return len(case.schedule.spells) + len(background(case.plan)) + outcome.operations
+    return len(case.schedule.spells) + len(background_faults(case.plan)) + outcome.operations
 
 
-def background(plan: Plan) -> list[str]:
+def background_faults(plan: Plan) -> list[str]:
     """Return the background faults that a plan enables."""
     return [fault for fault, rate in RATES.items() if getattr(plan, rate)]
 
 
-class _TooLate(BaseException):
+class _TimeLimitReached(BaseException):
     """The run reached its time limit. Not an ``Exception``, because a replica would catch that."""
 
 
@@ -125,7 +127,7 @@ def run_case(
     """Run a case to its end, to the first violation, or to ``until_s``."""
 
     def stop() -> None:
-        raise _TooLate
+        raise _TimeLimitReached
 
     try:
         simulation = Simulation(World(case.seed, case.plan, sink), factory, case.schedule)
@@ -135,10 +137,10 @@ def run_case(
         simulation.world.at(until_s, stop)
     try:
         simulation.run()
-    except _TooLate:
+    except _TimeLimitReached:
         pass
     except Violation as violation:
-        simulation.world.say(f"VIOLATION {violation}")
+        simulation.world.trace(f"VIOLATION {violation}")
         return simulation.outcome(violation)
     return simulation.outcome(None)
 
@@ -148,7 +150,7 @@ class _Search:
 
     def __init__(self, case: Case, factory: ReplicaFactory, runs: int) -> None:
         self.best = case
-        self.taken = 1
+        self.runs_used = 1
         self._factory = factory
         self._runs = runs
         self._outcome = run_case(case, factory)
@@ -159,25 +161,25 @@ class _Search:
     def run(self) -> None:
         """Shrink the case until no step makes progress or the budget is exhausted."""
         before = -1
-        while self.taken < self._runs and before != self._size():
+        while self.runs_used < self._runs and before != self._size():
             before = self._size()
-            self._begin_few()
-            self._drop_spells()
-            self._calm_background()
+            self._limit_operations()
+            self._drop_faults()
+            self._disable_background()
             self._simplify_cluster()
             self._drop_operations()
 
     def _size(self) -> int:
-        return length(self.best, self._outcome)
+        return case_size(self.best, self._outcome)
 
     def _accept(self, plan: Plan | None = None, schedule: Schedule | None = None) -> bool:
         """Try a variant of the best case, and keep it if it violates the same rule."""
         best = self.best
         candidate = Case(best.seed, plan or best.plan, schedule or best.schedule)
-        if candidate == best or self.taken >= self._runs:
+        if candidate == best or self.runs_used >= self._runs:
             return False
-        self.taken += 1
-        until_s = OVERTIME * self._outcome.seconds + candidate.plan.timing.election_timeout_s
+        self.runs_used += 1
+        until_s = DURATION_FACTOR * self._outcome.seconds + candidate.plan.timing.election_timeout_s
         outcome = run_case(candidate, self._factory, until_s=until_s)
         if (outcome.number, outcome.rule) != (self._outcome.number, self._outcome.rule):
             return False
@@ -188,80 +190,80 @@ class _Search:
     def _trim(self) -> None:
         """Remove the faults scheduled after the violation, which cannot affect it."""
         schedule = self.best.schedule
-        spells = tuple(each for each in schedule.spells if each.at_s <= self._outcome.seconds)
-        self.best = replace(self.best, schedule=replace(schedule, spells=spells))
+        intervals = tuple(each for each in schedule.spells if each.at_s <= self._outcome.seconds)
+        self.best = replace(self.best, schedule=replace(schedule, spells=intervals))
 
     # --- shrinking steps ---
 
-    def _drop_spells(self) -> None:
-        def keep(spells: Sequence[object]) -> bool:
-            kept = tuple(each for each in self.best.schedule.spells if each in spells)
+    def _drop_faults(self) -> None:
+        def keep(intervals: Sequence[object]) -> bool:
+            kept = tuple(each for each in self.best.schedule.spells if each in intervals)
             return self._accept(schedule=replace(self.best.schedule, spells=kept))
 
         minimize(lambda: self.best.schedule.spells, keep)
 
-    def _calm_background(self) -> None:
-        faults = background(self.best.plan)
+    def _disable_background(self) -> None:
+        faults = background_faults(self.best.plan)
         if len(faults) > 1 and self._accept(_without(self.best.plan, faults)):
             return
         for fault in faults:
             self._accept(_without(self.best.plan, [fault]))
 
     def _simplify_cluster(self) -> None:
-        for change in _simpler(self.best.plan):
+        for change in _simplifications(self.best.plan):
             self._accept(change(self.best.plan))
 
-    def _begin_few(self) -> None:
+    def _limit_operations(self) -> None:
         """Limit the operations per client, trying the lowest limit first since it runs fastest."""
-        most = self.best.schedule.operations_max or self._outcome.operations
-        for bound in (*BOUNDS, most - 1):
-            if bound < most and self._accept(
+        limit = self.best.schedule.operations_max or self._outcome.operations
+        for bound in (*OPERATION_LIMITS, limit - 1):
+            if bound < limit and self._accept(
                 schedule=replace(self.best.schedule, operations_max=bound)
             ):
                 return
 
     def _drop_operations(self) -> None:
-        most = self.best.schedule.operations_max
-        if most is None:
+        limit = self.best.schedule.operations_max
+        if limit is None:
             return
         clients = range(1, self.best.plan.clients + self.best.plan.reader + 1)
-        begun = [(client, number) for client in clients for number in range(1, most + 1)]
+        candidates = [(client, number) for client in clients for number in range(1, limit + 1)]
 
-        def left() -> list[tuple[int, int]]:
-            return [each for each in begun if each not in self.best.schedule.skip]
+        def remaining() -> list[tuple[int, int]]:
+            return [each for each in candidates if each not in self.best.schedule.skip]
 
         def keep(operations: Sequence[object]) -> bool:
-            skip = frozenset(each for each in begun if each not in operations)
+            skip = frozenset(each for each in candidates if each not in operations)
             return self._accept(schedule=replace(self.best.schedule, skip=skip))
 
-        minimize(left, keep)
+        minimize(remaining, keep)
 
 
-def minimize(left: Callable[[], Sequence[_T]], keep: Callable[[Sequence[_T]], bool]) -> None:
+def minimize(remaining: Callable[[], Sequence[_T]], keep: Callable[[Sequence[_T]], bool]) -> None:
     """Remove as many items as possible: try all at once, then ever smaller chunks.
 
-    ``left`` returns the current items. ``keep`` is called with the items that would remain, and
-    returns whether it accepted the removal.
+    ``remaining`` returns the current items. ``keep`` is called with the items that would remain,
+    and returns whether it accepted the removal.
     """
-    if not left() or keep(()):
+    if not remaining() or keep(()):
         return
-    size = len(left())
+    size = len(remaining())
     while size > 1:
         size = (size + 1) // 2
         start = 0
-        while start < len(left()):
-            things = left()
-            if not keep([*things[:start], *things[start + size :]]):
+        while start < len(remaining()):
+            items = remaining()
+            if not keep([*items[:start], *items[start + size :]]):
                 start += size
 
 
 def _without(plan: Plan, faults: Sequence[str]) -> Plan:
-    left = tuple(fault for fault in plan.faults if fault not in faults)
-    calm: dict[str, Any] = {RATES[fault]: 0.0 for fault in faults}
-    return replace(plan, faults=left, **calm)
+    remaining = tuple(fault for fault in plan.faults if fault not in faults)
+    zero_rates: dict[str, Any] = {RATES[fault]: 0.0 for fault in faults}
+    return replace(plan, faults=remaining, **zero_rates)
 
 
-def _simpler(plan: Plan) -> Iterator[Callable[[Plan], Plan]]:
+def _simplifications(plan: Plan) -> Iterator[Callable[[Plan], Plan]]:
     """Yield simplifications of a plan, the most significant first."""
     yield lambda p: replace(
         p, edge_config=False, watchers=0, codec=False, impatient=0.0, permanent=False

@@ -14,35 +14,35 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
 
-from jepsen_like.checkers.fencing import Fence
-from jepsen_like.checkers.rights import Charter
-from jepsen_like.sim.admin_steps import upgrade_soon
+from jepsen_like.checkers.fencing import FencingChecker
+from jepsen_like.checkers.rights import AclChecker
+from jepsen_like.sim.admin_steps import schedule_upgrade
 from jepsen_like.sim.administrator import Administrator
 from jepsen_like.sim.client import SimClient
-from jepsen_like.sim.client_driver import Caller
-from jepsen_like.sim.cluster import Cluster, Machines
+from jepsen_like.sim.client_driver import ClientDriver
+from jepsen_like.sim.cluster import Cluster, MachinesFactory
 from jepsen_like.sim.fault_budget import FaultBudget
 from jepsen_like.sim.faults.clocks import scramble_wall_clocks
-from jepsen_like.sim.faults.targets import Site
+from jepsen_like.sim.faults.targets import FaultContext
 from jepsen_like.sim.invariants import Violation, require
-from jepsen_like.sim.invariants.exclusion import Exclusion
-from jepsen_like.sim.invariants.kv import KvLog, with_kv_store
+from jepsen_like.sim.invariants.exclusion import ExclusionChecker
+from jepsen_like.sim.invariants.kv import KvChecker, with_kv_store
 from jepsen_like.sim.kv_client import KvWorker
 from jepsen_like.sim.lock_client import LockClient
 from jepsen_like.sim.nemesis import Nemesis
 from jepsen_like.sim.node import SimNode
-from jepsen_like.sim.pacer import Pacer, patience_s
-from jepsen_like.sim.plan import Plan, draw_plan
+from jepsen_like.sim.pacer import WorkloadClient, default_timeout_s
+from jepsen_like.sim.plan import Plan, generate_plan
 from jepsen_like.sim.reader import Reader
 from jepsen_like.sim.recorder import Recorder
-from jepsen_like.sim.rights_client import RightsClient
+from jepsen_like.sim.rights_client import AclClient
 from jepsen_like.sim.rng import stream
 from jepsen_like.sim.rollout import Rollout
-from jepsen_like.sim.schedule import Episode, Schedule, draw_schedule
+from jepsen_like.sim.schedule import FaultRecord, Schedule, generate_schedule
 from jepsen_like.sim.scheduler_client import SchedulerClient
 from jepsen_like.sim.setup import ReplicaFactory
 from jepsen_like.sim.stock_client import StockClient
-from jepsen_like.sim.task_client import TaskBoard, TaskClient
+from jepsen_like.sim.task_client import TaskClient, TaskTracker
 from jepsen_like.sim.world import Sink, World
 from jepsen_like.workload.registers import make_machines
 from jepsen_like.workload.releases import machines_of
@@ -50,7 +50,7 @@ from paxos.core.config import Configuration
 from paxos.core.ids import Slot
 from paxos.core.replica import Replica
 
-LOOK_S = 0.05
+POLL_S = 0.05
 """Interval between checks for the end of a phase."""
 
 PROGRESS_TIMEOUTS = 20
@@ -74,7 +74,7 @@ OPERATIONS_PER_COMMAND = 6
 It ends runs in which tiny limits make the cluster refuse most requests.
 """
 
-RARE_COLLECTIONS = (200_000, 5, 1000)
+GC_THRESHOLDS = (200_000, 5, 1000)
 """Garbage collector thresholds during a run.
 
 A run creates few cycles but many long-lived objects, which the default thresholds would scan
@@ -94,8 +94,8 @@ class Outcome:
         commands: Number of client commands known to have been applied.
         elections: Number of ballots that won an election.
         effects: Number of effects per fault type.
-        marks: Number of hits per coverage point.
-        spells: The numbers of the faults that had an effect.
+        coverage: Number of hits per coverage point.
+        effective_faults: The numbers of the faults that had an effect.
         operations: Number of commands and reads that clients started.
         seconds: Simulated duration.
         rule: The violated rule within the invariant, which identifies the bug.
@@ -108,8 +108,8 @@ class Outcome:
     commands: int = 0
     elections: int = 0
     effects: Counter[str] = field(default_factory=Counter)
-    marks: dict[str, int] = field(default_factory=dict)
-    spells: tuple[int, ...] = ()
+    coverage: dict[str, int] = field(default_factory=dict)
+    effective_faults: tuple[int, ...] = ()
     operations: int = 0
     seconds: float = 0.0
     rule: str = ""
@@ -135,19 +135,19 @@ def simulate(
         plan: Overrides the generated plan.
         schedule: Overrides the generated schedule.
     """
-    plan = draw_plan(seed) if plan is None else plan
-    schedule = draw_schedule(seed, plan) if schedule is None else schedule
-    return Simulation(World(seed, plan, sink), factory, schedule).carry_out()
+    plan = generate_plan(seed) if plan is None else plan
+    schedule = generate_schedule(seed, plan) if schedule is None else schedule
+    return Simulation(World(seed, plan, sink), factory, schedule).execute()
 
 
 @contextmanager
-def _collecting_rarely() -> Iterator[None]:
-    usual = gc.get_threshold()
-    gc.set_threshold(*RARE_COLLECTIONS)
+def _infrequent_gc() -> Iterator[None]:
+    previous = gc.get_threshold()
+    gc.set_threshold(*GC_THRESHOLDS)
     try:
         yield
     finally:
-        gc.set_threshold(*usual)
+        gc.set_threshold(*previous)
 
 
 class Simulation:
@@ -164,7 +164,9 @@ class Simulation:
         self.world = world
         self._plan = plan
         numbered = plan.locks or plan.rights  # both use a store with numbered commands
-        machines: Machines = partial(make_machines, plan.edge_config, plan.task_log, numbered)
+        machines: MachinesFactory = partial(
+            make_machines, plan.edge_config, plan.task_log, numbered
+        )
         if plan.kv:
             machines = partial(with_kv_store, machines)
         self._cluster = Cluster(
@@ -173,58 +175,58 @@ class Simulation:
         self._rollout = Rollout(self._cluster) if plan.versions else None
         self._invariants = self._cluster.invariants
         self._nodes = self._cluster.nodes
-        callers = [
-            Caller(world, number, self._cluster.endpoints, self._cluster.garbler)
+        drivers = [
+            ClientDriver(world, number, self._cluster.endpoints, self._cluster.corruptor)
             for number in range(1, plan.clients + plan.reader + 1)
         ]
         # Traced runs also record the history, which reports display.
         self.recorder = Recorder(world) if plan.recorded or world.tracing else None
-        self._board = TaskBoard(world) if plan.task_log else None
-        self._kv = KvLog(self._invariants) if plan.kv else None
-        self._fence = Fence()
-        self._exclusion = Exclusion()
-        self._charter = Charter()
-        self._clients = [self._make_client(caller, schedule) for caller in callers]
+        self._task_tracker = TaskTracker(world) if plan.task_log else None
+        self._kv = KvChecker(self._invariants) if plan.kv else None
+        self._fence = FencingChecker()
+        self._exclusion = ExclusionChecker()
+        self._acl_checker = AclChecker()
+        self._clients = [self._make_client(driver, schedule) for driver in drivers]
         self._admin = Administrator(self._cluster, self._make_fault_budget)
         fault_budget = self._admin.fault_budget
-        self._site = Site(
-            world, self._cluster.network, self._nodes, callers, fault_budget, self._admin
+        self._context = FaultContext(
+            world, self._cluster.network, self._nodes, drivers, fault_budget, self._admin
         )
-        self._nemesis = Nemesis(self._site, schedule)
+        self._nemesis = Nemesis(self._context, schedule)
         self._healed: list[SimNode] = []
         self.healed_s: float | None = None
 
-    def _make_client(self, caller: Caller, schedule: Schedule) -> Pacer:
+    def _make_client(self, driver: ClientDriver, schedule: Schedule) -> WorkloadClient:
         histories = self._invariants.histories
-        if caller.number > self._plan.clients:
+        if driver.number > self._plan.clients:
             extra = SchedulerClient if self._plan.task_log else Reader
-            return extra(self.world, caller, schedule, self._invariants)
+            return extra(self.world, driver, schedule, self._invariants)
         if self._rollout is not None:
-            return StockClient(self.world, caller, schedule, histories, self._rollout)
+            return StockClient(self.world, driver, schedule, histories, self._rollout)
         if self._plan.locks:
             return LockClient(
-                self.world, caller, schedule, self._invariants, self._fence, self._exclusion
+                self.world, driver, schedule, self._invariants, self._fence, self._exclusion
             )
         if self._plan.rights:
-            return RightsClient(self.world, caller, schedule, self._invariants, self._charter)
-        if self._kv is not None and caller.number > 1:
-            return KvWorker(self.world, caller, schedule, histories, self._kv)
-        if self._board is not None:
-            return TaskClient(self.world, caller, schedule, histories, self._board)
+            return AclClient(self.world, driver, schedule, self._invariants, self._acl_checker)
+        if self._kv is not None and driver.number > 1:
+            return KvWorker(self.world, driver, schedule, histories, self._kv)
+        if self._task_tracker is not None:
+            return TaskClient(self.world, driver, schedule, histories, self._task_tracker)
         return SimClient(
             self.world,
-            caller,
+            driver,
             schedule,
             histories,
-            watches=caller.number <= self._plan.watchers,
+            watches=driver.number <= self._plan.watchers,
             recorder=self.recorder,
         )
 
     def _make_fault_budget(self, admin: Administrator) -> FaultBudget:
-        def at_stake() -> list[Configuration]:
-            return [*self._invariants.at_stake(), *admin.at_stake()]
+        def needed_configurations() -> list[Configuration]:
+            return [*self._invariants.needed_configurations(), *admin.pending_configurations()]
 
-        return FaultBudget(self._nodes, at_stake, self._plan.beyond)
+        return FaultBudget(self._nodes, needed_configurations, self._plan.beyond)
 
     @property
     def nodes(self) -> list[SimNode]:
@@ -232,7 +234,7 @@ class Simulation:
         return self._nodes
 
     @property
-    def episodes(self) -> list[Episode]:
+    def episodes(self) -> list[FaultRecord]:
         """The record of each fault started so far."""
         return self._nemesis.episodes
 
@@ -241,16 +243,16 @@ class Simulation:
         """The highest slot such that it and all lower slots are chosen."""
         return self._invariants.ledger.chosen_through
 
-    def carry_out(self) -> Outcome:
+    def execute(self) -> Outcome:
         """Run to the end or to the first violation, and return the outcome."""
-        broken: Violation | None = None
+        failure: Violation | None = None
         try:
-            with _collecting_rarely():
+            with _infrequent_gc():
                 self.run()
         except Violation as violation:
-            broken = violation
-            self.world.say(f"VIOLATION {violation}")
-        return self.outcome(broken)
+            failure = violation
+            self.world.trace(f"VIOLATION {violation}")
+        return self.outcome(failure)
 
     def run(self) -> None:
         """Run the fault phase, heal the cluster and perform the final checks.
@@ -261,22 +263,22 @@ class Simulation:
         self._begin()
         self._run_faults()
         self._heal()
-        if not self._site.fault_budget.holds(self._healed):
-            self._run_hopeless()
+        if not self._context.fault_budget.has_quorums(self._healed):
+            self._run_without_quorum()
         else:
             self._run_healed()
-            self._cluster.judge(self._healed)
-        self._invariants.histories.finished()
-        trouble = self._fence.trouble()
-        require(not trouble, 11, "locks: {}", trouble)
-        trouble = self._charter.trouble()
-        require(not trouble, 19, "{}", trouble)
-        if self._board is not None:
-            self._board.judge()
+            self._cluster.check_final_state(self._healed)
+        self._invariants.histories.check_final()
+        problem = self._fence.find_violation()
+        require(not problem, 11, "locks: {}", problem)
+        problem = self._acl_checker.find_violation()
+        require(not problem, 19, "{}", problem)
+        if self._task_tracker is not None:
+            self._task_tracker.check_history()
         elif self._plan.recorded and self.recorder is not None:
-            self.recorder.judge()
+            self.recorder.check_history()
 
-    def is_led_by(self, leaders: tuple[int, ...]) -> bool:
+    def elects(self, leaders: tuple[int, ...]) -> bool:
         """Run the fault phase and return whether it elects exactly ``leaders``, in order.
 
         The run stops at the first mismatch.
@@ -285,100 +287,100 @@ class Simulation:
             Violation: An invariant is violated.
         """
         self._begin()
-        look = 0.0
+        next_poll = 0.0
         while True:
-            self.world.advance(look)
-            look = self.world.now + LOOK_S
-            led = tuple(ballot.node for ballot in self._invariants.leadership.ballots)
-            if led != leaders[: len(led)]:
+            self.world.advance(next_poll)
+            next_poll = self.world.now + POLL_S
+            elected = tuple(ballot.node for ballot in self._invariants.leadership.ballots)
+            if elected != leaders[: len(elected)]:
                 return False
-            if self._enough():
-                return led == leaders
+            if self._is_fault_phase_over():
+                return elected == leaders
 
     def _begin(self) -> None:
         if self.world.tracing:
-            self.world.say(f"seed {self.world.seed}: {self._plan}")
+            self.world.trace(f"seed {self.world.seed}: {self._plan}")
         if self._plan.locks and self._plan.faults:
-            scramble_wall_clocks(self._site, stream(self.world.seed, "wall clocks"))
+            scramble_wall_clocks(self._context, stream(self.world.seed, "wall clocks"))
         self._cluster.start()
         for client in self._clients:
             client.start()
         self._nemesis.start()
         if self._plan.upgrades:
-            upgrade_soon(self._admin, stream(self.world.seed, "upgrade"))
+            schedule_upgrade(self._admin, stream(self.world.seed, "upgrade"))
         if self._rollout is not None:
             self._rollout.start(self._admin)
 
     def _run_faults(self) -> None:
         world = self.world
-        look = 0.0
+        next_poll = 0.0
         while True:
-            world.advance(look)
-            look = world.now + LOOK_S
-            if self._enough():
+            world.advance(next_poll)
+            next_poll = world.now + POLL_S
+            if self._is_fault_phase_over():
                 return
 
-    def _enough(self) -> bool:
-        least, most = self._plan.faults_s
-        now, wanted, had = self.world.now, self._plan.deliveries, self.world.deliveries
-        if now >= most or had >= 1.5 * wanted:
+    def _is_fault_phase_over(self) -> bool:
+        min_s, max_s = self._plan.faults_s
+        now, target, delivered = self.world.now, self._plan.deliveries, self.world.deliveries
+        if now >= max_s or delivered >= 1.5 * target:
             return True
-        return now >= least and had >= wanted and self._commands() >= self._plan.commands
+        return now >= min_s and delivered >= target and self._commands() >= self._plan.commands
 
     def _heal(self) -> None:
         """Heal some or all of the intact nodes, and give the others permanent faults."""
-        rng, fault_budget = stream(self.world.seed, "healed"), self._site.fault_budget
-        self._healed = sound = fault_budget.sound
+        rng, fault_budget = stream(self.world.seed, "healed"), self._context.fault_budget
+        self._healed = intact = fault_budget.intact_nodes
         if self._plan.permanent:
             share = rng.random()
-            for node in rng.sample(sound, len(sound)):
+            for node in rng.sample(intact, len(intact)):
                 rest = [other for other in self._healed if other is not node]
-                if rng.random() < share and fault_budget.holds(rest):
+                if rng.random() < share and fault_budget.has_quorums(rest):
                     self._healed = rest
-        outside = [node for node in self._nodes if node not in self._healed]
+        unhealed = [node for node in self._nodes if node not in self._healed]
         if self.world.tracing:
-            self.world.say(f"nemesis: healed are {' '.join(str(n.voter) for n in self._healed)}")
+            self.world.trace(f"nemesis: healed are {' '.join(str(n.voter) for n in self._healed)}")
         self.healed_s = self.world.now
         if self._rollout is not None:
             self._rollout.finish()
         self._nemesis.heal(self._healed)
-        self._nemesis.condemn(outside, rng)
-        if outside:
-            self._invariants.recoverable()  # the remaining faults may still cause elections
+        self._nemesis.inject_permanent(unhealed, rng)
+        if unhealed:
+            self._invariants.check_recoverable()  # the remaining faults may still cause elections
         else:
-            self._invariants.healed()
+            self._invariants.on_heal()
         for client in self._clients:
-            client.hurry()
+            client.speed_up()
         self._admin.finish(self._healed)
 
     def _run_healed(self) -> None:
         world = self.world
         bound = PROGRESS_S + PROGRESS_TIMEOUTS * self._plan.timing.election_timeout_s
-        look, progress, since, finishing = 0.0, (-1, 0, 0), world.now, False
+        next_poll, progress, since, finishing = 0.0, (-1, 0, 0), world.now, False
         while True:
-            world.advance(look)
-            look = world.now + LOOK_S
-            if not finishing and self._asked_enough():
+            world.advance(next_poll)
+            next_poll = world.now + POLL_S
+            if not finishing and self._is_workload_done():
                 finishing = True
                 for client in self._clients:
                     client.finish()
-            lacking = self._lacking()
-            if not lacking:
+            pending = self._pending_work()
+            if not pending:
                 return
-            now_done = self._progress()
-            if now_done > progress:
-                progress, since = now_done, world.now
+            current = self._progress()
+            if current > progress:
+                progress, since = current, world.now
             text = "no progress for {:.1f} s although all faults have ended: {}"
             stuck_s = world.now - since
             if stuck_s >= bound:
-                patience = FETCH_TIMEOUTS * self._plan.timing.election_timeout_s
-                patience *= self._fetches()
-                require(stuck_s < bound + patience, 13, text, stuck_s, lacking)
+                grace_s = FETCH_TIMEOUTS * self._plan.timing.election_timeout_s
+                grace_s *= self._needs_snapshot()
+                require(stuck_s < bound + grace_s, 13, text, stuck_s, pending)
 
-    def _fetches(self) -> bool:
+    def _needs_snapshot(self) -> bool:
         """Return whether a node needs a snapshot transfer because peers compacted their logs."""
-        gone = max(node.facts.compacted_through for node in self._healed)
-        return any(node.up and node.facts.decided_through < gone for node in self._healed)
+        compacted = max(node.facts.compacted_through for node in self._healed)
+        return any(node.up and node.facts.decided_through < compacted for node in self._healed)
 
     def _progress(self) -> tuple[int, int, int]:
         """Measure progress as (number of responses, total applied slots, download offsets).
@@ -386,59 +388,59 @@ class Simulation:
         Applied slots are counted only while no client is waiting, because retries use slots even
         when they make no progress. A download that restarts counts once it has come further.
         """
-        answered = self._admin.steps + sum(client.answered for client in self._clients)
-        if any(client.waiting for client in self._clients):
-            return answered, 0, 0
+        responses = self._admin.steps + sum(client.responses for client in self._clients)
+        if any(client.in_flight for client in self._clients):
+            return responses, 0, 0
         self._healed = [node for node in self._healed if not node.retired]
         replicas = [node.replica for node in self._healed]
         applied = sum(each.executor.applied_through for each in replicas)
-        return answered, applied, sum(each.snapshots.fetcher.offset for each in replicas)
+        return responses, applied, sum(each.snapshots.fetcher.offset for each in replicas)
 
-    def _lacking(self) -> str:
+    def _pending_work(self) -> str:
         """Describe what the healed cluster has yet to complete, or return "" if nothing."""
-        waiting = [client.number for client in self._clients if not client.satisfied]
+        waiting = [client.number for client in self._clients if not client.is_finished]
         if waiting:
             return f"clients {waiting} wait"
         if self._admin.busy:
             return "the administrator waits"
         healed = [node for node in self._healed if not node.retired]
-        if self._rollout is not None and (waiting_for := self._rollout.lacking(healed)):
+        if self._rollout is not None and (waiting_for := self._rollout.pending_work(healed)):
             return waiting_for
-        return self._cluster.lacking(healed)
+        return self._cluster.convergence_gap(healed)
 
-    def _run_hopeless(self) -> None:
+    def _run_without_quorum(self) -> None:
         """Check that every client operation ends in time although no quorum remains."""
-        self._invariants.marks.hit("no quorum was left")
+        self._invariants.coverage.hit("no quorum was left")
         for client in self._clients:
             client.stop()
-        deadline = self.world.now + patience_s(self._plan) + PROGRESS_S
-        while any(client.waiting for client in self._clients):
+        deadline = self.world.now + default_timeout_s(self._plan) + PROGRESS_S
+        while any(client.in_flight for client in self._clients):
             self.world.step()
-            late = [client.number for client in self._clients if client.waiting]
+            late = [client.number for client in self._clients if client.in_flight]
             require(self.world.now < deadline, 13, "clients {} received no response", late)
 
-    def _asked_enough(self) -> bool:
-        begun = sum(client.begun for client in self._clients)
-        enough = self._commands() >= self._plan.commands
-        enough = enough or begun >= OPERATIONS_PER_COMMAND * self._plan.commands
-        return enough or all(client.exhausted for client in self._clients)
+    def _is_workload_done(self) -> bool:
+        started = sum(client.started for client in self._clients)
+        is_done = self._commands() >= self._plan.commands
+        is_done = is_done or started >= OPERATIONS_PER_COMMAND * self._plan.commands
+        return is_done or all(client.exhausted for client in self._clients)
 
     def _commands(self) -> int:
         return sum(client.completed for client in self._clients)
 
-    def outcome(self, broken: Violation | None) -> Outcome:
-        """Return the outcome of the run. ``broken`` is the violation that ended it, if any."""
+    def outcome(self, failure: Violation | None) -> Outcome:
+        """Return the outcome of the run. ``failure`` is the violation that ended it, if any."""
         return Outcome(
             seed=self.world.seed,
-            number=None if broken is None else broken.number,
-            text="" if broken is None else broken.text,
-            rule="" if broken is None else broken.rule,
+            number=None if failure is None else failure.number,
+            text="" if failure is None else failure.text,
+            rule="" if failure is None else failure.rule,
             deliveries=self.world.deliveries,
             commands=self._commands(),
             elections=len(self._invariants.leadership.ballots),
             effects=self.world.effects,
-            marks=self._invariants.marks.counts,
-            spells=self._nemesis.effective,
-            operations=sum(client.begun for client in self._clients),
+            coverage=self._invariants.coverage.counts,
+            effective_faults=self._nemesis.effective_faults,
+            operations=sum(client.started for client in self._clients),
             seconds=self.world.now,
         )

@@ -1,6 +1,6 @@
 """Incremental saving, serving and fetching of snapshots on a simulated node.
 
-``SnapshotDesk`` performs ``SaveSnapshot``, ``ServeSnapshot`` and ``StoreChunk`` as the runtime
+``SnapshotIO`` performs ``SaveSnapshot``, ``ServeSnapshot`` and ``StoreChunk`` as the runtime
 does. A snapshot is serialized in steps while the node keeps running, and is announced only once it
 is durable. A fetched snapshot is verified against its size and digest.
 """
@@ -41,7 +41,7 @@ CHECK_S = 0.5
 """Maximum time to verify a fetched snapshot, which in production can be gigabytes."""
 
 
-def recall(disk: NodeDisk, name: SnapshotName) -> Snapshot:
+def load_snapshot(disk: NodeDisk, name: SnapshotName) -> Snapshot:
     """Open a durable snapshot. Its parts are read from disk lazily."""
 
     def read_at(offset: int, length: int) -> bytes:
@@ -50,14 +50,14 @@ def recall(disk: NodeDisk, name: SnapshotName) -> Snapshot:
     return snapshot_format.read(name.size, read_at)
 
 
-class SnapshotDesk:
+class SnapshotIO:
     """The snapshot I/O of one node process.
 
     Args:
         world: The simulation.
         rng: The random stream for delays and crash points.
         disk: Stores the snapshots.
-        tell: Passes an event to the replica.
+        notify: Passes an event to the replica.
         send: Sends a message to a peer.
         fail: Crashes the process after a disk failure.
     """
@@ -67,7 +67,7 @@ class SnapshotDesk:
         world: World,
         rng: random.Random,
         disk: NodeDisk,
-        tell: Callable[[Event], None],
+        notify: Callable[[Event], None],
         send: Callable[[NodeId, PeerMessage], None],
         fail: Callable[[], None],
     ) -> None:
@@ -75,36 +75,36 @@ class SnapshotDesk:
         self._world = world
         self._rng = rng
         self._disk = disk
-        self._tell = tell
+        self._notify = notify
         self._send = send
         self._fail = fail
         self._open = True
         # The snapshot being saved.
         self._saving: Snapshot | None = None
         self._pieces: Iterator[bytes] = iter(())
-        self._draft: SnapshotWriter | None = None
+        self._save_writer: SnapshotWriter | None = None
         self._finishing = False
         # The snapshot being fetched.
         self._fetching: SnapshotName | None = None
-        self._fetched: SnapshotWriter | None = None
+        self._fetch_writer: SnapshotWriter | None = None
 
     def crash(self) -> None:
         """Stop all I/O. A snapshot in its final fsync may still become durable."""
         self._open = False
-        if self._finishing and self._draft is not None and self._rng.random() < 0.5:
-            self._disk.finish_in_crash(self._draft, self._rng)
+        if self._finishing and self._save_writer is not None and self._rng.random() < 0.5:
+            self._disk.finish_during_crash(self._save_writer, self._rng)
 
-    def _after(self, delay: float, act: Callable[[], None]) -> None:
-        self._world.after(delay, self._act, act)
+    def _after(self, delay: float, action: Callable[[], None]) -> None:
+        self._world.after(delay, self._run, action)
 
-    def _act(self, act: Callable[[], None]) -> None:
+    def _run(self, action: Callable[[], None]) -> None:
         if not self._open:
             return
         if self.paused:
-            self._after(PAUSE_S, act)
+            self._after(PAUSE_S, action)
             return
         try:
-            act()
+            action()
         except StorageFailed:
             self._open = False
             self._fail()
@@ -125,16 +125,16 @@ class SnapshotDesk:
         if self._saving is None:
             return
         try:
-            self._draft = self._disk.begin_snapshot(self._saving.head.through)
+            self._save_writer = self._disk.begin_snapshot(self._saving.head.through)
         except StorageFull:
-            self._give_up()
+            self._abort_save()
             return
         self._pieces = snapshot_format.encode(self._saving)
-        self._go_on()
+        self._advance()
 
-    def _go_on(self) -> None:
-        draft = self._draft
-        if draft is None:
+    def _advance(self) -> None:
+        writer = self._save_writer
+        if writer is None:
             return
         try:
             for _ in range(self._rng.choice(PIECES)):
@@ -143,31 +143,31 @@ class SnapshotDesk:
                     self._finishing = True
                     self._after(self._sync_s(), self._finish)
                     return
-                draft.write(piece)
+                writer.write(piece)
         except StorageFull:
-            draft.abandon()
-            self._give_up()
+            writer.abandon()
+            self._abort_save()
             return
-        self._after(self._rng.random() * PAUSE_S, self._go_on)
+        self._after(self._rng.random() * PAUSE_S, self._advance)
 
     def _finish(self) -> None:
-        draft, self._draft, self._finishing = self._draft, None, False
-        if draft is None:
+        writer, self._save_writer, self._finishing = self._save_writer, None, False
+        if writer is None:
             return
         try:
-            name = draft.finish()
+            name = writer.finish()
         except StorageFull:
-            draft.abandon()
-            self._give_up()
+            writer.abandon()
+            self._abort_save()
             return
         self._saving = None
         self._world.effects["snapshot saved"] += 1
-        self._tell(SnapshotSaved(name))
+        self._notify(SnapshotSaved(name))
 
-    def _give_up(self) -> None:
-        saving, self._saving, self._draft, self._finishing = self._saving, None, None, False
+    def _abort_save(self) -> None:
+        saving, self._saving, self._save_writer, self._finishing = self._saving, None, None, False
         if saving is not None:
-            self._tell(SnapshotNotSaved(saving.head.through))
+            self._notify(SnapshotNotSaved(saving.head.through))
 
     # --- serving ---
 
@@ -177,15 +177,15 @@ class SnapshotDesk:
 
     def _serve(self, effect: ServeSnapshot) -> None:
         name, offset = effect.name, effect.offset
-        most = self._world.plan.limits.snapshot_chunk_bytes
-        length = self._rng.choice((most, most, max(1, most // 2)))
+        limit = self._world.plan.limits.snapshot_chunk_bytes
+        length = self._rng.choice((limit, limit, max(1, limit // 2)))
         try:
             data = self._disk.read_snapshot(name, offset, length)
         except LookupError:
             data = b""
         except DataDamaged:
             data = b""
-            self._tell(SnapshotSpoilt(name))
+            self._notify(SnapshotSpoilt(name))
         self._send(effect.to, SnapshotChunk(name, offset, data))
 
     # --- fetching ---
@@ -196,48 +196,48 @@ class SnapshotDesk:
         try:
             if chunk.offset == 0:
                 self._begin_fetch(name)
-            fetched = self._fetched
-            if fetched is None or name != self._fetching or chunk.offset != fetched.size:
+            writer = self._fetch_writer
+            if writer is None or name != self._fetching or chunk.offset != writer.size:
                 return
-            fetched.write(chunk.data)
+            writer.write(chunk.data)
         except StorageFull:
             self._drop_fetch()
-            self._tell(SnapshotSpoilt(name))
+            self._notify(SnapshotSpoilt(name))
             return
-        if fetched.size >= name.size:
-            checked_s = self._rng.choice((0.0, 0.0, CHECK_S)) * self._rng.random()
-            self._after(self._sync_s() + checked_s, lambda: self._arrive(name))
+        if writer.size >= name.size:
+            verify_s = self._rng.choice((0.0, 0.0, CHECK_S)) * self._rng.random()
+            self._after(self._sync_s() + verify_s, lambda: self._finish_fetch(name))
 
     def _begin_fetch(self, name: SnapshotName) -> None:
         self._drop_fetch()
-        self._fetched = self._disk.begin_snapshot(name.through)
+        self._fetch_writer = self._disk.begin_snapshot(name.through)
         self._fetching = name
 
     def _drop_fetch(self) -> None:
-        fetched, self._fetched, self._fetching = self._fetched, None, None
-        if fetched is not None:
-            fetched.abandon()
+        writer, self._fetch_writer, self._fetching = self._fetch_writer, None, None
+        if writer is not None:
+            writer.abandon()
 
-    def _arrive(self, name: SnapshotName) -> None:
-        fetched = self._fetched
-        if fetched is None or name != self._fetching or fetched.size < name.size:
+    def _finish_fetch(self, name: SnapshotName) -> None:
+        writer = self._fetch_writer
+        if writer is None or name != self._fetching or writer.size < name.size:
             return
-        if fetched.size != name.size or fetched.digest != name.digest:
+        if writer.size != name.size or writer.digest != name.digest:
             self._drop_fetch()
-            self._tell(SnapshotSpoilt(name))
+            self._notify(SnapshotSpoilt(name))
             return
-        self._fetched = self._fetching = None
+        self._fetch_writer = self._fetching = None
         try:
-            fetched.finish()
+            writer.finish()
         except StorageFull:
-            fetched.abandon()
-            self._tell(SnapshotSpoilt(name))
+            writer.abandon()
+            self._notify(SnapshotSpoilt(name))
             return
         try:
-            snapshot = recall(self._disk, name)
+            snapshot = load_snapshot(self._disk, name)
         except LookupError:
             # Newer local snapshots have already replaced it.
-            self._tell(SnapshotSpoilt(name))
+            self._notify(SnapshotSpoilt(name))
             return
         self._world.effects["snapshot fetched"] += 1
-        self._tell(SnapshotFetched(name, snapshot))
+        self._notify(SnapshotFetched(name, snapshot))

@@ -1,6 +1,6 @@
 """Sweeps: many seeds run in parallel processes, with aggregate statistics.
 
-A sweep without violations is meaningful only if it exercised the cluster. ``Summary.shortfalls``
+A sweep without violations is meaningful only if it exercised the cluster. ``Summary.coverage_gaps``
 lists the coverage targets that a sweep missed.
 """
 
@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from typing import cast
 
 from jepsen_like.sim.coverage import never_hit, total
-from jepsen_like.sim.plan import EFFECTS, PROFILES, draw_plan_of
+from jepsen_like.sim.plan import EFFECTS, PROFILES, generate_profile_plan
 from jepsen_like.sim.setup import ReplicaFactory
 from jepsen_like.sim.simulation import Outcome, simulate
 from jepsen_like.time_limit import time_limit
@@ -31,7 +31,7 @@ COMMANDS_MIN = 200
 LEADER_CHANGES_MIN = 1
 FAULTS_MIN = 3
 
-LONG_SEEDS = 2_000
+LONG_SWEEP_SEEDS = 2_000
 """The number of seeds from which a sweep counts as long.
 
 In a long sweep, every fault must have an effect and every expected coverage point must be hit.
@@ -51,7 +51,7 @@ class Summary:
         leader_changes: Number of elections, excluding each seed's first.
         faults: Number of fault types that had an effect, summed over seeds.
         effects: Number of effects per fault type.
-        marks: Number of hits per coverage point.
+        coverage: Number of hits per coverage point.
         simulated_s: Total simulated time.
         violations: The outcomes with a violation, ordered by seed.
     """
@@ -64,7 +64,7 @@ class Summary:
     leader_changes: int = 0
     faults: int = 0
     effects: Counter[str] = field(default_factory=Counter)
-    marks: dict[str, int] = field(default_factory=lambda: total(()))
+    coverage: dict[str, int] = field(default_factory=lambda: total(()))
     simulated_s: float = 0.0
     violations: list[Outcome] = field(default_factory=list)
 
@@ -82,30 +82,30 @@ class Summary:
         self.leader_changes += max(0, outcome.elections - 1)
         self.faults += sum(1 for count in outcome.effects.values() if count)
         self.effects.update(outcome.effects)
-        self.marks = total((self.marks, outcome.marks))
+        self.coverage = total((self.coverage, outcome.coverage))
         self.simulated_s += outcome.seconds
         if outcome.number is not None:
             self.violations.append(outcome)
 
-    def shortfalls(self) -> list[str]:
+    def coverage_gaps(self) -> list[str]:
         """Return one line for each coverage target that the sweep missed."""
-        wanted = (
+        targets = (
             ("deliveries", self.deliveries, DELIVERIES_MIN),
             ("completed commands", self.commands, COMMANDS_MIN),
             ("leader changes", self.leader_changes, LEADER_CHANGES_MIN),
             ("kinds of fault with effect", self.faults, FAULTS_MIN),
         )
-        short = [
-            f"{count / max(1, self.seeds):.1f} {name} per seed; at least {least} required"
-            for name, count, least in wanted
-            if count < least * self.seeds
+        gaps = [
+            f"{count / max(1, self.seeds):.1f} {name} per seed; at least {minimum} required"
+            for name, count, minimum in targets
+            if count < minimum * self.seeds
         ]
-        if self.seeds >= LONG_SEEDS and self.profile == PROFILES[0]:
-            short += [f"fault effect never occurred: {name}" for name in self.idle_faults()]
-            short += [f"never reached: {name}" for name in never_hit(self.marks)]
-        return short
+        if self.seeds >= LONG_SWEEP_SEEDS and self.profile == PROFILES[0]:
+            gaps += [f"fault effect never occurred: {name}" for name in self.ineffective_faults()]
+            gaps += [f"never reached: {name}" for name in never_hit(self.coverage)]
+        return gaps
 
-    def idle_faults(self) -> list[str]:
+    def ineffective_faults(self) -> list[str]:
         """Return the faults that had no effect in any run."""
         return [name for name, count in self.effects_by_fault().items() if not count]
 
@@ -135,7 +135,7 @@ def run_seeds(seeds: range, factory_name: str, profile: str) -> list[Outcome]:
     for seed in seeds:
         try:
             with time_limit(profile, seed):
-                outcomes.append(simulate(seed, factory, plan=draw_plan_of(profile, seed)))
+                outcomes.append(simulate(seed, factory, plan=generate_profile_plan(profile, seed)))
         except Exception as error:
             error.add_note(f"the simulator itself failed on seed {seed} of profile {profile!r}")
             raise
@@ -146,7 +146,7 @@ def sweep(
     seeds: range,
     jobs: int,
     factory_name: str,
-    tell: Callable[[Outcome], None],
+    on_outcome: Callable[[Outcome], None],
     profile: str = PROFILES[0],
 ) -> Summary:
     """Run seeds and aggregate their outcomes.
@@ -155,7 +155,7 @@ def sweep(
         seeds: The seeds to run.
         jobs: Number of processes.
         factory_name: The replica factory, as ``module:Class``.
-        tell: Called with each outcome, in seed order.
+        on_outcome: Called with each outcome, in seed order.
         profile: One of ``PROFILES``.
 
     Returns:
@@ -165,7 +165,7 @@ def sweep(
     summary = Summary(profile)
     for outcome in _outcomes(seeds, jobs, factory_name, profile):
         summary.add(outcome)
-        tell(outcome)
+        on_outcome(outcome)
     return summary
 
 
@@ -177,8 +177,8 @@ def _outcomes(seeds: range, jobs: int, factory_name: str, profile: str) -> Itera
         return
     with ProcessPoolExecutor(max_workers=min(jobs, len(chunks))) as pool:
         try:
-            same = [factory_name] * len(chunks), [profile] * len(chunks)
-            for outcomes in pool.map(run_seeds, chunks, *same):
+            shared_args = [factory_name] * len(chunks), [profile] * len(chunks)
+            for outcomes in pool.map(run_seeds, chunks, *shared_args):
                 yield from outcomes
         except BaseException:
             pool.shutdown(wait=False, cancel_futures=True)

@@ -47,15 +47,15 @@ class World:
         self._sequence = 0
         self._steps_now = 0  # events run at the current instant
 
-    def at(self, when: float, act: Callable[..., None], *arguments: Any) -> None:
-        """Schedule ``act(*arguments)`` at time ``when``, or now if that time has passed."""
+    def at(self, when: float, callback: Callable[..., None], *arguments: Any) -> None:
+        """Schedule ``callback(*arguments)`` at time ``when``, or now if that time has passed."""
         self._sequence += 1
-        heappush(self._heap, (max(when, self.now), self._sequence, act, arguments))
+        heappush(self._heap, (max(when, self.now), self._sequence, callback, arguments))
 
-    def after(self, delay: float, act: Callable[..., None], *arguments: Any) -> None:
-        """Schedule ``act(*arguments)`` in ``delay`` seconds."""
+    def after(self, delay: float, callback: Callable[..., None], *arguments: Any) -> None:
+        """Schedule ``callback(*arguments)`` in ``delay`` seconds."""
         self._sequence += 1
-        heappush(self._heap, (self.now + delay, self._sequence, act, arguments))
+        heappush(self._heap, (self.now + delay, self._sequence, callback, arguments))
 
     def step(self) -> None:
         """Run the earliest event."""
@@ -70,17 +70,19 @@ class World:
         heap = self._heap
         now = -1.0
         while now < until:
-            now, _, act, arguments = heappop(heap)
+            now, _, callback, arguments = heappop(heap)
             if now > self.now:
                 self.now, self._steps_now = now, 0
             else:
                 self._steps_now += 1
                 if self._steps_now > STEPS_AT_ONE_INSTANT_MAX:
-                    text = f"simulated time does not advance; last callback: {act.__qualname__}"
+                    text = (
+                        f"simulated time does not advance; last callback: {callback.__qualname__}"
+                    )
                     raise Violation(13, text)
-            act(*arguments)
+            callback(*arguments)
 
-    def say(self, line: str) -> None:
+    def trace(self, line: str) -> None:
         """Write one line of the trace. Callers on hot paths check ``tracing`` first."""
         if self._sink is not None:
             self._sink(f"{self.now:11.6f} {line}")

@@ -14,7 +14,7 @@ from typing import Any, Literal, NamedTuple
 
 from jepsen_like.history import Entry
 
-ANSWERED = "answered: "
+REJECTED_PREFIX = "answered: "
 """The prefix of an entry's error if the request reached the state machine and was rejected."""
 
 
@@ -51,7 +51,7 @@ class View(NamedTuple):
     last: Mapping[int, Entry]
 
 
-class Draw(NamedTuple):
+class GeneratedOperation(NamedTuple):
     """A generated operation: the process, the operation name and the argument."""
 
     process: int
@@ -59,7 +59,7 @@ class Draw(NamedTuple):
     value: Any
 
 
-class AnswerSenseless(ValueError):
+class InvalidResponse(ValueError):
     """A response that no correct state machine could have returned for the request."""
 
 
@@ -80,7 +80,7 @@ class Workload:
         draw: Generates the next operation.
         request: Encodes an operation's name, key and argument as a request.
         reply: Decodes a response, given the operation's name and argument and the response bytes.
-            Raises ``AnswerSenseless`` if the response is invalid.
+            Raises ``InvalidResponse`` if the response is invalid.
         refusal: Decodes a rejection, given the operation's name and the state machine's error text.
         observed: Returns whether an operation's name and result show that it observed a write.
         learn: Updates the knowledge of a key. It takes the previous knowledge (initially None) and
@@ -106,7 +106,7 @@ class Workload:
     summary: str
     model: str
     machine: str
-    draw: Callable[[Random, View], Draw]
+    draw: Callable[[Random, View], GeneratedOperation]
     request: Callable[[str, str | None, Any], Request]
     reply: Callable[[str, Any, bytes], Reply]
     refusal: Callable[[str, str], Reply]
@@ -117,7 +117,7 @@ class Workload:
     keyed: bool = True
     key_operations: int = 400
     beside: Workload | None = None
-    closing: Callable[[Random, View], Draw] | None = None
+    closing: Callable[[Random, View], GeneratedOperation] | None = None
     lacking: Callable[[Sequence[Entry]], list[str]] = lacks_nothing
     asks: Literal["leader", "replicas", "edges"] = "leader"
     is_timed: bool = False
@@ -126,3 +126,8 @@ class Workload:
 def was_done(entry: Entry) -> bool:
     """Return whether an operation succeeded. This is the usual ``Workload.settled``."""
     return entry.type == "ok"
+
+
+# Names from earlier releases.
+Draw = GeneratedOperation
+AnswerSenseless = InvalidResponse

@@ -17,9 +17,9 @@ from typing import Any
 from jepsen_like.history import Entry
 from jepsen_like.workload import generators
 from jepsen_like.workload.base import (
-    ANSWERED,
-    AnswerSenseless,
-    Draw,
+    REJECTED_PREFIX,
+    GeneratedOperation,
+    InvalidResponse,
     Reply,
     Request,
     View,
@@ -29,12 +29,12 @@ from jepsen_like.workload.base import (
 from jepsen_like.workload.config import CONFIG, learn_register
 from jepsen_like.workload.keyed import pack
 from jepsen_like.workload.locks import ELECTIONS, LEASES, LOCKS
-from jepsen_like.workload.machines import ANOTHER_VALUE
-from jepsen_like.workload.staleness import AGES, AT_EDGES
+from jepsen_like.workload.machines import CAS_MISMATCH
+from jepsen_like.workload.staleness import EDGE_WORKLOAD, STALENESS_WORKLOAD
 from jepsen_like.workload.tasks import TASKS
 
 QUERIES = frozenset({"read", "get"})
-TOLD_BY_ANSWER = QUERIES | {"dequeue", "acquire"}
+RETURNS_VALUE = QUERIES | {"dequeue", "acquire"}
 """The operations whose recorded result is the response. Others record their argument."""
 
 
@@ -69,63 +69,63 @@ def _request(f: str, key: str | None, value: Any) -> Request:
     return Request("query" if f in QUERIES else "command", pack([f, key, value]))
 
 
-def _reply(fits: Callable[[Any], bool], f: str, value: Any, answer: bytes) -> Reply:
+def _reply(is_valid: Callable[[Any], bool], f: str, value: Any, answer: bytes) -> Reply:
     try:
-        told = json.loads(answer)
+        result = json.loads(answer)
     except ValueError:
-        raise AnswerSenseless(f"{answer!r} is not JSON") from None
-    if f not in TOLD_BY_ANSWER:
-        if told is not None:
-            raise AnswerSenseless(f"{f} returned {told!r}")
+        raise InvalidResponse(f"{answer!r} is not JSON") from None
+    if f not in RETURNS_VALUE:
+        if result is not None:
+            raise InvalidResponse(f"{f} returned {result!r}")
         return Reply(True, value)
-    if not fits(told):
-        raise AnswerSenseless(f"{f} returned {told!r}")
-    return Reply(True, told)
+    if not is_valid(result):
+        raise InvalidResponse(f"{f} returned {result!r}")
+    return Reply(True, result)
 
 
 def _refusal(f: str, reason: str) -> Reply:
-    if f == "cas" and reason == ANOTHER_VALUE:
+    if f == "cas" and reason == CAS_MISMATCH:
         return Reply(False)
-    return Reply(False, None, ANSWERED + reason)
+    return Reply(False, None, REJECTED_PREFIX + reason)
 
 
-def _is_number(told: Any) -> bool:
-    return type(told) is int
+def _is_number(result: Any) -> bool:
+    return type(result) is int
 
 
-def _is_number_or_null(told: Any) -> bool:
-    return told is None or type(told) is int
+def _is_number_or_null(result: Any) -> bool:
+    return result is None or type(result) is int
 
 
-def _is_text(told: Any) -> bool:
-    return isinstance(told, str)
+def _is_text(result: Any) -> bool:
+    return isinstance(result, str)
 
 
-def _is_list(told: Any) -> bool:
-    return isinstance(told, list) and all(type(each) is int for each in told)
+def _is_list(result: Any) -> bool:
+    return isinstance(result, list) and all(type(each) is int for each in result)
 
 
 # --- per-key knowledge and final reads -----------------------------------------------------------
 
 
-def _token(_known: Any, _f: str, _argument: Any, value: Any) -> Any:
+def _learn_token(_state: Any, _f: str, _argument: Any, value: Any) -> Any:
     return value
 
 
-def _nothing(_known: Any, _f: str, _argument: Any, _value: Any) -> Any:
+def _learn_nothing(_state: Any, _f: str, _argument: Any, _value: Any) -> Any:
     return None
 
 
-def _observed(observer: str, unwritten: Any, f: str, value: Any) -> bool:
-    return bool(observer == f and value != unwritten)
+def _observed(observer: str, initial: Any, f: str, value: Any) -> bool:
+    return bool(observer == f and value != initial)
 
 
 def _is_drained(entry: Entry) -> bool:
     return entry.type == "ok" and entry.value is None
 
 
-def _was_answered(entry: Entry) -> bool:
-    return entry.type == "ok" or (entry.error or "").startswith(ANSWERED)
+def _has_response(entry: Entry) -> bool:
+    return entry.type == "ok" or (entry.error or "").startswith(REJECTED_PREFIX)
 
 
 def _keyed(
@@ -133,11 +133,11 @@ def _keyed(
     summary: str,
     model: str,
     machine: str,
-    draw: Callable[[Random, View], Draw],
+    generate: Callable[[Random, View], GeneratedOperation],
     *,
-    observes: tuple[str, Any],
-    fits: Callable[[Any], bool],
-    learn: Callable[[Any, str, Any, Any], Any] = _nothing,
+    read_spec: tuple[str, Any],
+    is_valid: Callable[[Any], bool],
+    learn: Callable[[Any, str, Any, Any], Any] = _learn_nothing,
     settled: Callable[[Entry], bool] = was_done,
     key_operations: int = 400,
 ) -> Workload:
@@ -146,13 +146,13 @@ def _keyed(
         summary=summary,
         model=model,
         machine=f"jepsen_like.workload.machines:{machine}",
-        draw=draw,
+        draw=generate,
         request=_request,
-        reply=partial(_reply, fits),
+        reply=partial(_reply, is_valid),
         refusal=_refusal,
-        observed=partial(_observed, *observes),
+        observed=partial(_observed, *read_spec),
         learn=learn,
-        final=(observes[0], None),
+        final=(read_spec[0], None),
         settled=settled,
         key_operations=key_operations,
     )
@@ -168,8 +168,8 @@ WORKLOADS: Mapping[str, Workload] = {
             "cas-register",
             "Register",
             generators.register,
-            observes=("read", None),
-            fits=_is_number_or_null,
+            read_spec=("read", None),
+            is_valid=_is_number_or_null,
             learn=learn_register,
         ),
         _keyed(
@@ -178,8 +178,8 @@ WORKLOADS: Mapping[str, Workload] = {
             "kv",
             "KeyValue",
             generators.key_value,
-            observes=("read", None),
-            fits=_is_number_or_null,
+            read_spec=("read", None),
+            is_valid=_is_number_or_null,
             learn=learn_register,
         ),
         _keyed(
@@ -188,8 +188,8 @@ WORKLOADS: Mapping[str, Workload] = {
             "kv-append",
             "KeyValueAppend",
             generators.text,
-            observes=("get", ""),
-            fits=_is_text,
+            read_spec=("get", ""),
+            is_valid=_is_text,
             key_operations=150,
         ),
         _keyed(
@@ -198,8 +198,8 @@ WORKLOADS: Mapping[str, Workload] = {
             "append",
             "AppendList",
             generators.append,
-            observes=("read", []),
-            fits=_is_list,
+            read_spec=("read", []),
+            is_valid=_is_list,
             key_operations=200,
         ),
         _keyed(
@@ -208,8 +208,8 @@ WORKLOADS: Mapping[str, Workload] = {
             "set",
             "GrowingSet",
             generators.growing_set,
-            observes=("read", []),
-            fits=_is_list,
+            read_spec=("read", []),
+            is_valid=_is_list,
             key_operations=200,
         ),
         _keyed(
@@ -218,8 +218,8 @@ WORKLOADS: Mapping[str, Workload] = {
             "counter",
             "Counter",
             generators.counter,
-            observes=("read", 0),
-            fits=_is_number,
+            read_spec=("read", 0),
+            is_valid=_is_number,
         ),
         _keyed(
             "queue",
@@ -227,8 +227,8 @@ WORKLOADS: Mapping[str, Workload] = {
             "queue",
             "Queue",
             generators.queue,
-            observes=("dequeue", None),
-            fits=_is_number_or_null,
+            read_spec=("dequeue", None),
+            is_valid=_is_number_or_null,
             settled=_is_drained,
             key_operations=200,
         ),
@@ -238,16 +238,16 @@ WORKLOADS: Mapping[str, Workload] = {
             "mutex",
             "Mutex",
             generators.mutex,
-            observes=("acquire", 1),
-            fits=_is_number,
-            learn=_token,
-            settled=_was_answered,
+            read_spec=("acquire", 1),
+            is_valid=_is_number,
+            learn=_learn_token,
+            settled=_has_response,
         ),
         LOCKS,
         LEASES,
         ELECTIONS,
-        AGES,
-        AT_EDGES,
+        STALENESS_WORKLOAD,
+        EDGE_WORKLOAD,
         TASKS,
     )
 }

@@ -11,8 +11,8 @@ from typing import Any
 
 from jepsen_like.workload import generators
 from jepsen_like.workload.base import (
-    ANSWERED,
-    AnswerSenseless,
+    REJECTED_PREFIX,
+    InvalidResponse,
     Reply,
     Request,
     Workload,
@@ -27,21 +27,21 @@ PREFIX = "kv/"
 """The prefix of this workload's keys."""
 
 
-def number_value(number: int | None) -> bytes | None:
+def encode_number(number: int | None) -> bytes | None:
     """Encode a number as a stored value."""
     return None if number is None else b"%d" % number
 
 
-def value_number(value: bytes | None) -> int | None:
+def decode_number(value: bytes | None) -> int | None:
     """Decode a stored value as a number.
 
     Raises:
-        AnswerSenseless: The value is not a number, so the workload never wrote it.
+        InvalidResponse: The value is not a number, so the workload never wrote it.
     """
     if value is None:
         return None
     if not value.isdigit():
-        raise AnswerSenseless(f"the value {value!r} was never written")
+        raise InvalidResponse(f"the value {value!r} was never written")
     return int(value)
 
 
@@ -51,17 +51,17 @@ def learn_register(_known: Any, f: str, _argument: Any, value: Any) -> Any:
 
 
 def _request(f: str, key: str | None, value: Any) -> Request:
-    place = f"{PREFIX}{key}"
+    path = f"{PREFIX}{key}"
     match f:
         case "read":
-            return Request("query", config.get_query(place))
+            return Request("query", config.get_query(path))
         case "write":
-            return Request("command", config.put_command(place, b"%d" % value))
+            return Request("command", config.put_command(path, b"%d" % value))
         case "delete":
-            return Request("command", config.delete_command(place))
+            return Request("command", config.delete_command(path))
         case "cas":
             expected, new = value
-            command = config.compare_and_set_command(place, number_value(expected), b"%d" % new)
+            command = config.compare_and_set_command(path, encode_number(expected), b"%d" % new)
             return Request("command", command)
     raise ValueError(f"no operation {f!r} on a key")
 
@@ -71,7 +71,7 @@ def _reply(f: str, value: Any, answer: bytes) -> Reply:
         match f:
             case "read":
                 item = config.decode_get(answer).item
-                return Reply(True, value_number(None if item is None else item.value))
+                return Reply(True, decode_number(None if item is None else item.value))
             case "write":
                 config.decode_put(answer)
             case "delete":
@@ -80,12 +80,12 @@ def _reply(f: str, value: Any, answer: bytes) -> Reply:
                 if not config.decode_compare_and_set(answer).succeeded:
                     return Reply(False)
     except AnswerInvalid as error:
-        raise AnswerSenseless(str(error)) from error
+        raise InvalidResponse(str(error)) from error
     return Reply(True, value)
 
 
 def _refusal(_f: str, reason: str) -> Reply:
-    return Reply(False, None, ANSWERED + reason)
+    return Reply(False, None, REJECTED_PREFIX + reason)
 
 
 def _observed(f: str, value: Any) -> bool:

@@ -90,14 +90,14 @@ def pack(value: Any) -> bytes:
     return json.dumps(value, separators=(",", ":")).encode()
 
 
-def unpack(words: bytes) -> tuple[str, str, Any]:
+def unpack(data: bytes) -> tuple[str, str, Any]:
     """Decode a command or query into its operation, key and value.
 
     Raises:
         CommandFailed: The bytes are not in that format.
     """
     try:
-        fields = json.loads(words)
+        fields = json.loads(data)
     except (ValueError, RecursionError):
         fields = None
     if not isinstance(fields, list) or len(fields) != 3:

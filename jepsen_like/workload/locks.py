@@ -18,9 +18,9 @@ from typing import Any, NamedTuple
 
 from jepsen_like.history import Entry
 from jepsen_like.workload.base import (
-    ANSWERED,
-    AnswerSenseless,
-    Draw,
+    REJECTED_PREFIX,
+    GeneratedOperation,
+    InvalidResponse,
     Reply,
     Request,
     View,
@@ -51,20 +51,24 @@ class Holder(NamedTuple):
     tokens: tuple[int, ...] = ()
 
 
-NOBODY = Holder()
+NEW_HOLDER = Holder()
 
 
-def _draw(rng: Random, view: View) -> Draw:
+def _generate(rng: Random, view: View) -> GeneratedOperation:
     name = rng.choice(HOLDERS)
-    holder: Holder = (view.known or {}).get(name, NOBODY)
-    return Draw(rng.choice(view.free), *_turn(rng, name, holder))
+    holder: Holder = (view.known or {}).get(name, NEW_HOLDER)
+    return GeneratedOperation(rng.choice(view.free), *_next_operation(rng, name, holder))
 
 
-def _draw_with_onlookers(rng: Random, view: View) -> Draw:
-    return Draw(rng.choice(view.free), "leader", None) if rng.random() < 0.3 else _draw(rng, view)
+def _generate_with_reads(rng: Random, view: View) -> GeneratedOperation:
+    return (
+        GeneratedOperation(rng.choice(view.free), "leader", None)
+        if rng.random() < 0.3
+        else _generate(rng, view)
+    )
 
 
-def _turn(rng: Random, name: str, holder: Holder) -> tuple[str, dict[str, Any]]:
+def _next_operation(rng: Random, name: str, holder: Holder) -> tuple[str, dict[str, Any]]:
     if not holder.lease:
         return "grant", {"who": name, "seconds": rng.choice(LEASES_S)}
     f = rng.choices(("write", "take", "renew", "end"), (10, 4, 4, 1))[0]
@@ -87,9 +91,9 @@ def _request(f: str, _key: str | None, value: Any) -> Request:
         put = Put(LOCK, value["who"].encode(), lease=value["lease"])
         return Request("command", config.transaction_command([free], [put]))
     if f == "write":
-        mine = Condition(LOCK, "created", "==", value["token"])
+        is_holder = Condition(LOCK, "created", "==", value["token"])
         put = Put(GUARDED, b"%d" % value["token"])
-        return Request("command", config.transaction_command([mine], [put]))
+        return Request("command", config.transaction_command([is_holder], [put]))
     return Request("query", config.get_query(LOCK if f == "leader" else GUARDED))
 
 
@@ -100,50 +104,52 @@ def _reply(f: str, _value: Any, answer: bytes) -> Reply:
         if f == "renew":
             return Reply(True, {"revision": leases.decode_renewed(answer).revision})
         if f == "end":
-            return Reply(True, {"revision": leases.decode_given_up(answer).revision})
+            return Reply(True, {"revision": leases.decode_revoked(answer).revision})
         if f == "look":
             item = config.decode_get(answer).item
             return Reply(True, None if item is None else int(item.value))
         if f == "leader":
             item = config.decode_get(answer).item
             return Reply(True, item and {"who": item.value.decode(), "token": item.create_revision})
-        done = config.decode_transaction(answer)
+        result = config.decode_transaction(answer)
     except AnswerInvalid as error:
-        raise AnswerSenseless(str(error)) from error
-    return Reply(True, {"revision": done.revision, "done": done.succeeded})
+        raise InvalidResponse(str(error)) from error
+    return Reply(True, {"revision": result.revision, "done": result.succeeded})
 
 
 def _refusal(f: str, reason: str) -> Reply:
     if f in ("take", "renew") and leases.decode_lease_failure(reason) is not None:
         return Reply(True, {"over": True})
-    return Reply(False, None, ANSWERED + reason)
+    return Reply(False, None, REJECTED_PREFIX + reason)
 
 
-def _learn(known: Any, f: str, argument: Any, value: Any) -> Any:
-    known = known or {}
+def _learn(holders: Any, f: str, argument: Any, value: Any) -> Any:
+    holders = holders or {}
     if argument is None:
-        return known
+        return holders
     name = argument["who"]
-    holder: Holder = known.get(name, NOBODY)
+    holder: Holder = holders.get(name, NEW_HOLDER)
     if f == "grant":
         holder = holder._replace(lease=value["lease"])
     elif f == "end" or "over" in value:
         holder = holder._replace(lease=0)
     elif f == "take" and value["done"]:
         holder = holder._replace(tokens=(*holder.tokens, value["revision"])[-TOKENS_MAX:])
-    return known | {name: holder}
+    return holders | {name: holder}
 
 
 def _observed(f: str, value: Any) -> bool:
     return f == "write" and bool(value["done"])
 
 
-def _lacking(history: Sequence[Entry]) -> list[str]:
-    endings = [entry for entry in history if entry.type == "ok"]
-    refused = any(entry.f == "write" and not entry.value["done"] for entry in endings)
-    over = any(entry.f in ("take", "renew") and "over" in entry.value for entry in endings)
-    lacking = [] if refused else ["no write with a stale token was rejected"]
-    return lacking if over else [*lacking, "no lease expired"]
+def _coverage_gaps(history: Sequence[Entry]) -> list[str]:
+    completions = [entry for entry in history if entry.type == "ok"]
+    refused = any(entry.f == "write" and not entry.value["done"] for entry in completions)
+    has_expiry = any(
+        entry.f in ("take", "renew") and "over" in entry.value for entry in completions
+    )
+    gaps = [] if refused else ["no write with a stale token was rejected"]
+    return gaps if has_expiry else [*gaps, "no lease expired"]
 
 
 LOCKS = Workload(
@@ -151,7 +157,7 @@ LOCKS = Workload(
     summary="a leased lock whose holders keep writing after it expires",
     model="locks",
     machine=MACHINE,
-    draw=_draw,
+    draw=_generate,
     request=_request,
     reply=_reply,
     refusal=_refusal,
@@ -160,7 +166,7 @@ LOCKS = Workload(
     final=("look", None),
     settled=was_done,
     keyed=False,
-    lacking=_lacking,
+    lacking=_coverage_gaps,
 )
 
 LEASES = replace(
@@ -176,5 +182,5 @@ ELECTIONS = replace(
     name="elections",
     summary="like locks, and other clients look up the leader",
     model="elections",
-    draw=_draw_with_onlookers,
+    draw=_generate_with_reads,
 )

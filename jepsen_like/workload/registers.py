@@ -9,7 +9,13 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
-from paxos.core.state_machine import CommandFailed, Need, Ownership, Stamp, StateMachine
+from paxos.core.state_machine import (
+    CommandFailed,
+    Ownership,
+    RequiredPermission,
+    Stamp,
+    StateMachine,
+)
 from statemachines.edge_config.format import EdgeConfigLimits
 from statemachines.edge_config.machine import EdgeConfig
 from statemachines.task_log.format import TaskLogLimits
@@ -140,7 +146,7 @@ class NumberedEdgeConfig(EdgeConfig):
         """Apply the command that follows the prefix."""
         return super().apply(command[NUMBER_BYTES:], at)
 
-    def command_needs(self, command: bytes) -> Iterator[Need | Ownership]:
+    def command_needs(self, command: bytes) -> Iterator[RequiredPermission | Ownership]:
         """Return the permissions required by the command that follows the prefix."""
         return super().command_needs(command[NUMBER_BYTES:])
 
@@ -150,7 +156,7 @@ def numbered(number: int, command: bytes) -> bytes:
     return number.to_bytes(NUMBER_BYTES, "big") + command
 
 
-SHORT_ANSWERS = EdgeConfigLimits(answer_items_max=3)
+SMALL_BATCH_LIMITS = EdgeConfigLimits(answer_items_max=3)
 """A low limit that splits watch responses into batches even in a run with few changes."""
 
 SCHEDULER = "scheduler"
@@ -164,7 +170,7 @@ def make_machines(
     """Return new instances of the state machines that a simulated cluster hosts."""
     machines: dict[str, StateMachine] = {REGISTERS: Registers()}
     if edge_config:
-        machines[EDGE_CONFIG] = EdgeConfig(SHORT_ANSWERS)
+        machines[EDGE_CONFIG] = EdgeConfig(SMALL_BATCH_LIMITS)
     if task_log:
         machines[TASK_LOG] = NumberedTaskLog()
         machines[SCHEDULER] = NumberedTaskLog(SCHEDULER_LIMITS)

@@ -29,7 +29,7 @@ AUDIT = "audit"
 FIRST, EXTENDED, RETIRED, FLAWED, BOTH, LAST = range(1, 7)
 """The releases. Only ``BOTH`` can run every log."""
 
-WORDINGS = ("out of stock", "sold out now")
+ERROR_TEXTS = ("out of stock", "sold out now")
 """The error of ``Take`` in release 1, and in later releases."""
 
 MODULUS = 1009
@@ -81,7 +81,7 @@ class Take(typed.Command[Counts, int]):
     def apply(self, state: Counts, at: Stamp) -> int:
         """Return the new count."""
         if state.counts.get(self.key, 0) < self.count:
-            raise CommandFailed(WORDINGS[type(self) is Take])
+            raise CommandFailed(ERROR_TEXTS[type(self) is Take])
         state.counts[self.key] -= self.count
         return state.counts[self.key]
 
@@ -163,7 +163,7 @@ class TakeItems(typed.Command[Items, int], name="Take"):
     def apply(self, state: Items, at: Stamp) -> int:
         """Return the new count."""
         if state.count(self.key) < self.count:
-            raise CommandFailed(WORDINGS[1])
+            raise CommandFailed(ERROR_TEXTS[1])
         return state.put(self.key, state.count(self.key) - self.count, at)
 
 

@@ -13,8 +13,15 @@ from dataclasses import replace
 from random import Random
 from typing import Any
 
-from jepsen_like.workload.base import AnswerSenseless, Draw, Reply, Request, View, Workload
-from jepsen_like.workload.config import CONFIG, value_number
+from jepsen_like.workload.base import (
+    GeneratedOperation,
+    InvalidResponse,
+    Reply,
+    Request,
+    View,
+    Workload,
+)
+from jepsen_like.workload.config import CONFIG, decode_number
 from statemachines.edge_config import client as config
 from statemachines.edge_config.client import AnswerInvalid, Put
 
@@ -22,7 +29,7 @@ SCOPE = "site/"
 SETTING, OFFERS, CONTESTED = f"{SCOPE}setting", f"{SCOPE}offers/", f"{SCOPE}contested/"
 EDGES = (0, 1)
 
-AGES_S = (0.0, 0.05, 0.3, 5.0)
+MAX_AGES_S = (0.0, 0.05, 0.3, 5.0)
 """The ``max_age`` values, both shorter and longer than a typical fault."""
 
 EDGE_AGES_S = (None, 3600.0)
@@ -31,25 +38,25 @@ EDGE_AGES_S = (None, 3600.0)
 With None, the edge always responds. With a large value, it also reports the age of its data.
 """
 
-CONTEST = 200
+CONFLICT_KEY_OPERATIONS = 200
 """The number of operations after which edges switch to a new key for their conflicting writes."""
 
 
-def _draw(rng: Random, view: View) -> Draw:
+def _generate(rng: Random, view: View) -> GeneratedOperation:
     process = rng.choice(view.free)
     if rng.random() < 0.3:
-        return Draw(process, "write", view.number)
-    return Draw(process, "read", {"edge": None, "max_age": rng.choice(AGES_S)})
+        return GeneratedOperation(process, "write", view.number)
+    return GeneratedOperation(process, "read", {"edge": None, "max_age": rng.choice(MAX_AGES_S)})
 
 
-def _draw_at_edges(rng: Random, view: View) -> Draw:
-    process, edge, chance = rng.choice(view.free), rng.choice(EDGES), rng.random()
-    if chance < 0.15:
-        return Draw(process, "write", view.number)
-    if chance < 0.3:
+def _generate_for_edges(rng: Random, view: View) -> GeneratedOperation:
+    process, edge, sample = rng.choice(view.free), rng.choice(EDGES), rng.random()
+    if sample < 0.15:
+        return GeneratedOperation(process, "write", view.number)
+    if sample < 0.3:
         offer = {"edge": edge, "number": view.number, "contested": rng.random() < 0.3}
-        return Draw(process, "offer", offer)
-    return Draw(process, "read", {"edge": edge, "max_age": rng.choice(EDGE_AGES_S)})
+        return GeneratedOperation(process, "offer", offer)
+    return GeneratedOperation(process, "read", {"edge": edge, "max_age": rng.choice(EDGE_AGES_S)})
 
 
 def _request(f: str, _key: str | None, value: Any) -> Request:
@@ -60,7 +67,7 @@ def _request(f: str, _key: str | None, value: Any) -> Request:
     number = value["number"]
     puts = [Put(f"{OFFERS}{number}", b"%d" % number)]
     if value["contested"]:
-        puts.append(Put(f"{CONTESTED}{number // CONTEST}", b""))
+        puts.append(Put(f"{CONTESTED}{number // CONFLICT_KEY_OPERATIONS}", b""))
     return Request("command", config.transaction_command([], puts))
 
 
@@ -72,18 +79,18 @@ def _reply(f: str, value: Any, answer: bytes) -> Reply:
             return Reply(config.decode_transaction(answer).succeeded, value)
         item = config.decode_get(answer).item
     except AnswerInvalid as error:
-        raise AnswerSenseless(str(error)) from error
+        raise InvalidResponse(str(error)) from error
     if item is None:
         return Reply(True, {"revision": 0, "value": None})
-    return Reply(True, {"revision": item.mod_revision, "value": value_number(item.value)})
+    return Reply(True, {"revision": item.mod_revision, "value": decode_number(item.value)})
 
 
-AGES = Workload(
+STALENESS_WORKLOAD = Workload(
     name="ages",
     summary="bounded-staleness reads from any replica",
     model="ages",
     machine=CONFIG.machine,
-    draw=_draw,
+    draw=_generate,
     request=_request,
     reply=_reply,
     refusal=CONFIG.refusal,
@@ -96,11 +103,11 @@ AGES = Workload(
     is_timed=True,
 )
 
-AT_EDGES = replace(
-    AGES,
+EDGE_WORKLOAD = replace(
+    STALENESS_WORKLOAD,
     name="edges",
     summary="reads and writes at two `paxos edge` processes",
     model="edges",
-    draw=_draw_at_edges,
+    draw=_generate_for_edges,
     asks="edges",
 )

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from jepsen_like.workload.base import AnswerSenseless, Reply, Request
+from jepsen_like.workload.base import InvalidResponse, Reply, Request
 from statemachines.task_log import requests, responses
 from statemachines.task_log.format import MICRO, STATES, Task, TaskChange
 from statemachines.task_log.responses import AnswerInvalid
@@ -98,9 +98,9 @@ _COMMANDS: Mapping[str, Callable[[Any], bytes]] = {
 def reply(f: str, value: Any, answer: bytes) -> Reply:
     """Decode a response; see ``Workload.reply``."""
     try:
-        return Reply(True, _ANSWERS[f](value, answer))
+        return Reply(True, _DECODERS[f](value, answer))
     except (AnswerInvalid, KeyError, TypeError, ValueError) as error:
-        raise AnswerSenseless(f"{f} returned {answer[:80]!r}: {error!r}") from error
+        raise InvalidResponse(f"{f} returned {answer[:80]!r}: {error!r}") from error
 
 
 def refusal(_f: str, reason: str) -> Reply:
@@ -108,89 +108,89 @@ def refusal(_f: str, reason: str) -> Reply:
     return Reply(True, {"refused": reason})
 
 
-def _submitted(_value: Any, answer: bytes) -> Any:
+def _decode_submit(_value: Any, answer: bytes) -> Any:
     return {"created": dict(responses.decode_submit(answer).created)}
 
 
-def _registered(_value: Any, answer: bytes) -> Any:
-    told = responses.decode_register(answer)
-    return {"registration": told.registration, "until": told.until}
+def _decode_register(_value: Any, answer: bytes) -> Any:
+    response = responses.decode_register(answer)
+    return {"registration": response.registration, "until": response.until}
 
 
-def _reported(_value: Any, answer: bytes) -> Any:
+def _decode_report(_value: Any, answer: bytes) -> Any:
     return {"until": responses.decode_report(answer).until}
 
 
-def _claimed(_value: Any, answer: bytes) -> Any:
+def _decode_claim(_value: Any, answer: bytes) -> Any:
     claims = responses.decode_claim(answer).claims
     return {"claims": [[each.task.id, each.token, each.attempt, each.until] for each in claims]}
 
 
-def _extended(value: Any, answer: bytes) -> Any:
-    told = responses.decode_extend(answer)
-    held = [id_ for (id_, _), kept in zip(value["claims"], told.held, strict=True) if kept]
-    lost = [id_ for (id_, _), kept in zip(value["claims"], told.held, strict=True) if not kept]
-    return {"kept": held, "lost": lost, "until": told.until}
+def _decode_extend(value: Any, answer: bytes) -> Any:
+    response = responses.decode_extend(answer)
+    extended = [id_ for (id_, _), kept in zip(value["claims"], response.held, strict=True) if kept]
+    lost = [id_ for (id_, _), kept in zip(value["claims"], response.held, strict=True) if not kept]
+    return {"kept": extended, "lost": lost, "until": response.until}
 
 
-def _changed(_value: Any, answer: bytes) -> Any:
+def _decode_change(_value: Any, answer: bytes) -> Any:
     return {"revision": responses.decode_changed(answer).revision}
 
 
-def _failed(_value: Any, answer: bytes) -> Any:
+def _decode_fail(_value: Any, answer: bytes) -> Any:
     return {"revision": responses.decode_fail(answer).revision}
 
 
-def _ticked(_value: Any, answer: bytes) -> Any:
+def _decode_tick(_value: Any, answer: bytes) -> Any:
     responses.decode_tick(answer)
     return {}
 
 
-def _shown(_value: Any, answer: bytes) -> Any:
-    told = responses.decode_get(answer)
-    task = told.task
+def _decode_show(_value: Any, answer: bytes) -> Any:
+    response = responses.decode_get(answer)
+    task = response.task
     if task is None:
-        return {"revision": told.revision, "task": None}
+        return {"revision": response.revision, "task": None}
     result = None if task.result is None else int(task.result)
-    seen = [STATES[task.state], task.token, task.attempt, result]
-    return {"revision": told.revision, "task": seen}
+    fields = [STATES[task.state], task.token, task.attempt, result]
+    return {"revision": response.revision, "task": fields}
 
 
-def _listed(_value: Any, answer: bytes) -> Any:
-    told = responses.decode_list(answer)
-    tasks = [_row(task) for task in told.tasks]
-    return {"revision": told.revision, "tasks": tasks, "next": told.next_after}
+def _decode_list(_value: Any, answer: bytes) -> Any:
+    response = responses.decode_list(answer)
+    tasks = [_row(task) for task in response.tasks]
+    return {"revision": response.revision, "tasks": tasks, "next": response.next_after}
 
 
 def _row(task: Task) -> list[Any]:
     return [task.spec.id, task.created, STATES[task.state], task.token, task.attempt]
 
 
-def _watched(_value: Any, answer: bytes) -> Any:
-    told = responses.decode_watch(answer)
+def _decode_watch(_value: Any, answer: bytes) -> Any:
+    response = responses.decode_watch(answer)
     events = [
         [each.revision, each.id, STATES[each.state], each.token]
         if isinstance(each, TaskChange)
         else [each.revision, None, None, 0]
-        for each in told.changes
+        for each in response.changes
     ]
-    return {"events": events, "through": told.revision}
+    return {"events": events, "through": response.revision}
 
 
-_ANSWERS: Mapping[str, Callable[[Any, bytes], Any]] = {
-    "submit": _submitted,
-    "register": _registered,
-    "report": _reported,
-    "leave": _changed,
-    "drain": _changed,
-    "claim": _claimed,
-    "extend": _extended,
-    "complete": _changed,
-    "fail": _failed,
-    "cancel": _changed,
-    "retry": _changed,
-    "tick": _ticked,
-    "show": _shown,
-    "list": _listed,
-    "watch": _watched,
+_DECODERS: Mapping[str, Callable[[Any, bytes], Any]] = {
+    "submit": _decode_submit,
+    "register": _decode_register,
+    "report": _decode_report,
+    "leave": _decode_change,
+    "drain": _decode_change,
+    "claim": _decode_claim,
+    "extend": _decode_extend,
+    "complete": _decode_change,
+    "fail": _decode_fail,
+    "cancel": _decode_change,
+    "retry": _decode_change,
+    "tick": _decode_tick,
+    "show": _decode_show,
+    "list": _decode_list,
+    "watch": _decode_watch,
 }

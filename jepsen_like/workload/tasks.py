@@ -15,13 +15,13 @@ from typing import Any, NamedTuple
 
 from jepsen_like.history import Entry
 from jepsen_like.workload import task_operations as task_words
-from jepsen_like.workload.base import Draw, View, Workload
+from jepsen_like.workload.base import GeneratedOperation, View, Workload
 from jepsen_like.workload.task_operations import NODES
 from statemachines.task_log.format import MICRO
 
 MACHINE = "statemachines.task_log:TaskLog"
 
-UNSTEADY = "n3"
+DRAINING_NODE = "n3"
 """The only node that is drained or leaves. Claim order is checked for the other nodes."""
 
 LEASES = (MICRO // 5, MICRO, 3 * MICRO)
@@ -32,48 +32,48 @@ BACKOFFS = (MICRO // 100, MICRO // 5)
 OPEN_MAX = 80
 """No new tasks are submitted while this many are known to be unfinished."""
 
-HELD_MAX = 40
+CLAIMS_MAX = 40
 STALE_MAX = 30
-ASKED_MAX = 10
+SUBMISSIONS_MAX = 10
 """The numbers of current claims, stale claims and submissions that are remembered."""
 
 PAGE_TASKS = 40
 """The page size of list queries during the run. The final lists use the task log's default."""
 
-ENDED = frozenset({"done", "dead", "cancelled"})
+FINAL_STATES = frozenset({"done", "dead", "cancelled"})
 
 
-class Known(NamedTuple):
+class TaskLogView(NamedTuple):
     """The workload's knowledge of the task log.
 
     Attributes:
         registrations: The last known registration of each node.
         open: The creation revision of each task that is not known to be finished.
-        held: The (token, node) of each current claim, by task ID.
+        claims: The (token, node) of each current claim, by task ID.
         stale: The (task ID, token, node) of recent claims that have ended.
         now: The last observed time on the replicated clock.
-        asked: The recently acknowledged submissions.
-        watched: The revision up to which watches have delivered all events.
-        listed: The position from which the final listing continues.
-        idle: The number of operations since the last list query.
+        submissions: The recently acknowledged submissions.
+        watch_revision: The revision up to which watches have delivered all events.
+        list_cursor: The position from which the final listing continues.
+        since_list: The number of operations since the last list query.
         rounds: The number of final list queries so far.
-        completed: The last accepted completion.
+        last_completion: The last accepted completion.
     """
 
     registrations: Mapping[str, int] = {}
     open: Mapping[str, int] = {}
-    held: Mapping[str, tuple[int, str]] = {}
+    claims: Mapping[str, tuple[int, str]] = {}
     stale: tuple[tuple[str, int, str], ...] = ()
     now: int = 0
-    asked: tuple[Any, ...] = ()
-    watched: int = 0
-    listed: int = 0
-    idle: int = 0
+    submissions: tuple[Any, ...] = ()
+    watch_revision: int = 0
+    list_cursor: int = 0
+    since_list: int = 0
     rounds: int = 0
-    completed: Mapping[str, Any] | None = None
+    last_completion: Mapping[str, Any] | None = None
 
 
-NOTHING = Known()
+EMPTY_VIEW = TaskLogView()
 
 
 # --- operation generator -------------------------------------------------------------------------
@@ -105,85 +105,85 @@ STALE_SHARE = 0.15
 """The fraction of completions, failures and extensions that use a stale token."""
 
 
-def _draw(rng: Random, view: View) -> Draw:
-    known: Known = view.known or NOTHING
+def _generate(rng: Random, view: View) -> GeneratedOperation:
+    log: TaskLogView = view.known or EMPTY_VIEW
     process = rng.choice(view.free)
-    missing = [node for node in NODES if node not in known.registrations]
+    missing = [node for node in NODES if node not in log.registrations]
     if missing and (len(missing) == len(NODES) or rng.random() < REGISTER_SHARE):
-        return Draw(process, "register", _registration(rng, rng.choice(missing)))
+        return GeneratedOperation(process, "register", _registration(rng, rng.choice(missing)))
     f = rng.choices(tuple(WEIGHTS), tuple(WEIGHTS.values()))[0]
-    return Draw(process, *_made(rng, f, view.number, known))
+    return GeneratedOperation(process, *_build_operation(rng, f, view.number, log))
 
 
-def _made(rng: Random, f: str, number: int, known: Known) -> tuple[str, Any]:
+def _build_operation(rng: Random, f: str, number: int, log: TaskLogView) -> tuple[str, Any]:
     """Return an operation named ``f``, or a claim if ``f`` has nothing to act on."""
-    node = rng.choice(sorted(known.registrations))
-    asked: dict[str, Any] = {"node": node, "registration": known.registrations[node]}
-    if f == "submit" and known.asked and rng.random() < REPEAT_SHARE:
-        return f, rng.choice(known.asked)
-    if f == "submit" and len(known.open) < OPEN_MAX:
-        return f, {"tasks": _tasks(rng, number, known)}
-    if f == "complete" and known.completed and rng.random() < REPEAT_SHARE:
-        return f, known.completed
-    if f in ("complete", "fail", "extend") and (known.held or known.stale):
-        return f, _with_token(rng, f, number, known, asked)
-    if f in ("show", "cancel", "retry") and (known.open or known.stale):
-        ended = [id_ for id_, _, _ in known.stale]
-        ids = ended if f == "retry" and ended else [*known.open, *ended]
+    node = rng.choice(sorted(log.registrations))
+    worker: dict[str, Any] = {"node": node, "registration": log.registrations[node]}
+    if f == "submit" and log.submissions and rng.random() < REPEAT_SHARE:
+        return f, rng.choice(log.submissions)
+    if f == "submit" and len(log.open) < OPEN_MAX:
+        return f, {"tasks": _tasks(rng, number, log)}
+    if f == "complete" and log.last_completion and rng.random() < REPEAT_SHARE:
+        return f, log.last_completion
+    if f in ("complete", "fail", "extend") and (log.claims or log.stale):
+        return f, _with_token(rng, f, number, log, worker)
+    if f in ("show", "cancel", "retry") and (log.open or log.stale):
+        ended = [id_ for id_, _, _ in log.stale]
+        ids = ended if f == "retry" and ended else [*log.open, *ended]
         return f, {"id": rng.choice(ids)}
     if f == "list":
-        after = rng.choice([0, *known.open.values()])
+        after = rng.choice([0, *log.open.values()])
         return f, {"after": after, "limit": PAGE_TASKS}
     if f == "watch":
-        return f, {"from": 0 if rng.random() < STALE_SHARE else known.watched}
+        return f, {"from": 0 if rng.random() < STALE_SHARE else log.watch_revision}
     if f == "drain":
-        return f, {"node": UNSTEADY, "drained": rng.random() < 0.5}
-    if f == "leave" and UNSTEADY in known.registrations:
-        return f, {"node": UNSTEADY, "registration": known.registrations[UNSTEADY]}
+        return f, {"node": DRAINING_NODE, "drained": rng.random() < 0.5}
+    if f == "leave" and DRAINING_NODE in log.registrations:
+        return f, {"node": DRAINING_NODE, "registration": log.registrations[DRAINING_NODE]}
     if f in ("tick", "report"):
-        return f, {} if f == "tick" else asked
+        return f, {} if f == "tick" else worker
     if f == "register":
         return f, _registration(rng, node)
-    return "claim", asked | {"count": rng.randint(1, 4), "lease": rng.choice(LEASES)}
+    return "claim", worker | {"count": rng.randint(1, 4), "lease": rng.choice(LEASES)}
 
 
 def _registration(rng: Random, node: str) -> dict[str, Any]:
     return {"node": node, "lease": rng.choice(NODE_LEASES)}
 
 
-def _tasks(rng: Random, number: int, known: Known) -> list[dict[str, Any]]:
+def _tasks(rng: Random, number: int, log: TaskLogView) -> list[dict[str, Any]]:
     """Generate one to three tasks, most pinned to a node and some delayed or dependent."""
     tasks = []
-    for place in range(rng.randint(1, 3)):
+    for index in range(rng.randint(1, 3)):
         task: dict[str, Any] = {
-            "id": f"t{number}-{place}",
+            "id": f"t{number}-{index}",
             "priority": rng.randint(0, 2),
             "node": rng.choice((*NODES, *NODES, None)),
             "attempts": rng.choice((1, 3, 100)),
             "backoff": rng.choice(BACKOFFS),
         }
-        chance = rng.random()
-        if chance < 0.15 and known.open:
-            task["after"] = [rng.choice(sorted(known.open))]
-        elif chance < 0.25:
+        sample = rng.random()
+        if sample < 0.15 and log.open:
+            task["after"] = [rng.choice(sorted(log.open))]
+        elif sample < 0.25:
             task["not_before_in"] = MICRO // 2
-        elif chance < 0.3:
+        elif sample < 0.3:
             task["deadline_in"] = 2 * MICRO
         tasks.append(task)
     return tasks
 
 
 def _with_token(
-    rng: Random, f: str, number: int, known: Known, asked: dict[str, Any]
+    rng: Random, f: str, number: int, log: TaskLogView, worker: dict[str, Any]
 ) -> dict[str, Any]:
     """Build the argument for an operation on a claim, which is usually current but may be stale."""
-    if known.stale and (not known.held or rng.random() < STALE_SHARE):
-        id_, token, node = rng.choice(known.stale)
+    if log.stale and (not log.claims or rng.random() < STALE_SHARE):
+        id_, token, node = rng.choice(log.stale)
     else:
-        id_ = rng.choice(sorted(known.held))
-        token, node = known.held[id_]
+        id_ = rng.choice(sorted(log.claims))
+        token, node = log.claims[id_]
     if f == "extend":
-        registration = known.registrations.get(node, asked["registration"])
+        registration = log.registrations.get(node, worker["registration"])
         claims = [[id_, token]]
         return {
             "node": node,
@@ -191,8 +191,8 @@ def _with_token(
             "claims": claims,
             "lease": rng.choice(LEASES),
         }
-    told = {"id": id_, "token": token}
-    return told | ({"result": number} if f == "complete" else {"retry": rng.random() < 0.8})
+    claim = {"id": id_, "token": token}
+    return claim | ({"result": number} if f == "complete" else {"retry": rng.random() < 0.8})
 
 
 # --- final drain ---------------------------------------------------------------------------------
@@ -201,7 +201,7 @@ DRAIN_OPERATIONS = 30
 """The number of operations between two list queries during the final drain."""
 
 
-IMPATIENT_ROUNDS = 200
+CANCEL_AFTER_ROUNDS = 200
 """After this many final list queries, all unfinished tasks are canceled.
 
 If a node's clock was hours ahead, the replicated clock may later stall for hours.
@@ -209,35 +209,39 @@ Delayed tasks would not become due during the run.
 """
 
 
-def closing(impatient_rounds: int) -> Callable[[Random, View], Draw]:
-    """Return the generator of the final operations; see ``IMPATIENT_ROUNDS``."""
-    return partial(_close, impatient_rounds)
+def drain_generator(cancel_after_rounds: int) -> Callable[[Random, View], GeneratedOperation]:
+    """Return the generator of the final operations; see ``CANCEL_AFTER_ROUNDS``."""
+    return partial(_generate_drain, cancel_after_rounds)
 
 
-def _close(impatient_rounds: int, rng: Random, view: View) -> Draw:
+def _generate_drain(cancel_after_rounds: int, rng: Random, view: View) -> GeneratedOperation:
     """Register all nodes, complete held tasks, claim waiting ones, then list page by page."""
-    known: Known = view.known or NOTHING
+    log: TaskLogView = view.known or EMPTY_VIEW
     process = view.free[0]
-    missing = [node for node in NODES if node not in known.registrations]
+    missing = [node for node in NODES if node not in log.registrations]
     if missing:
-        return Draw(process, "register", {"node": missing[0], "lease": NODE_LEASES[-1]})
-    if known.idle == 0:
-        return Draw(process, "drain", {"node": UNSTEADY, "drained": False})
-    if known.held:
-        id_, (token, _) = next(iter(sorted(known.held.items())))
-        return Draw(process, "complete", {"id": id_, "token": token, "result": view.number})
-    if known.rounds >= impatient_rounds and known.open and not known.listed:
-        return Draw(process, "cancel", {"id": next(iter(known.open))})
-    if known.listed or known.idle >= DRAIN_OPERATIONS:
-        return Draw(process, "list", {"after": known.listed, "limit": None})
-    node = rng.choice(sorted(known.registrations))
-    asked = {"node": node, "registration": known.registrations[node]}
-    if known.idle % 5 == 1:
-        return Draw(process, "report", asked)
-    return Draw(process, "claim", asked | {"count": 64, "lease": LEASES[-1]})
+        return GeneratedOperation(
+            process, "register", {"node": missing[0], "lease": NODE_LEASES[-1]}
+        )
+    if log.since_list == 0:
+        return GeneratedOperation(process, "drain", {"node": DRAINING_NODE, "drained": False})
+    if log.claims:
+        id_, (token, _) = next(iter(sorted(log.claims.items())))
+        return GeneratedOperation(
+            process, "complete", {"id": id_, "token": token, "result": view.number}
+        )
+    if log.rounds >= cancel_after_rounds and log.open and not log.list_cursor:
+        return GeneratedOperation(process, "cancel", {"id": next(iter(log.open))})
+    if log.list_cursor or log.since_list >= DRAIN_OPERATIONS:
+        return GeneratedOperation(process, "list", {"after": log.list_cursor, "limit": None})
+    node = rng.choice(sorted(log.registrations))
+    worker = {"node": node, "registration": log.registrations[node]}
+    if log.since_list % 5 == 1:
+        return GeneratedOperation(process, "report", worker)
+    return GeneratedOperation(process, "claim", worker | {"count": 64, "lease": LEASES[-1]})
 
 
-def _settled(entry: Any) -> bool:
+def _is_drained(entry: Any) -> bool:
     """Return whether a listing reached its last page and found no unfinished task there.
 
     Earlier pages need no check, because a listing stops at the first page that has an unfinished
@@ -247,102 +251,104 @@ def _settled(entry: Any) -> bool:
         entry.type == "ok"
         and entry.f == "list"
         and entry.value["next"] is None
-        and not _unfinished(entry.value)
+        and not _has_unfinished(entry.value)
     )
 
 
-def _unfinished(page: Mapping[str, Any]) -> bool:
-    return any(state not in ENDED for _, _, state, _, _ in page["tasks"])
+def _has_unfinished(page: Mapping[str, Any]) -> bool:
+    return any(state not in FINAL_STATES for _, _, state, _, _ in page["tasks"])
 
 
 # --- knowledge updates ---------------------------------------------------------------------------
 
 
-def _learn(known: Any, f: str, argument: Any, value: Any) -> Known:
-    learnt: Known = known or NOTHING
-    learnt = learnt._replace(idle=0 if f == "list" else learnt.idle + 1)
+def _learn(log: Any, f: str, argument: Any, value: Any) -> TaskLogView:
+    updated: TaskLogView = log or EMPTY_VIEW
+    updated = updated._replace(since_list=0 if f == "list" else updated.since_list + 1)
     if "refused" in value:
-        return _learn_refused(learnt, f, argument)
+        return _learn_refused(updated, f, argument)
     if f == "submit":
-        asked = (*learnt.asked, argument)[-ASKED_MAX:]
-        return learnt._replace(open={**learnt.open, **value["created"]}, asked=asked)
+        submissions = (*updated.submissions, argument)[-SUBMISSIONS_MAX:]
+        return updated._replace(open={**updated.open, **value["created"]}, submissions=submissions)
     if f == "register":
         now = value["until"] - argument["lease"]
-        registrations = {**learnt.registrations, argument["node"]: value["registration"]}
-        return learnt._replace(registrations=registrations, now=max(now, learnt.now))
+        registrations = {**updated.registrations, argument["node"]: value["registration"]}
+        return updated._replace(registrations=registrations, now=max(now, updated.now))
     if f == "leave":
-        return _without_node(learnt, argument["node"])
+        return _without_node(updated, argument["node"])
     if f == "claim":
-        return _learn_claims(learnt, argument, value["claims"])
+        return _learn_claims(updated, argument, value["claims"])
     if f == "extend":
-        return _let_go(learnt, value["lost"])
+        return _release_claims(updated, value["lost"])
     if f == "complete":
-        learnt = learnt._replace(completed=argument)
+        updated = updated._replace(last_completion=argument)
     if f in ("complete", "fail", "cancel"):
-        learnt = _let_go(learnt, [argument["id"]])
-        return learnt if f == "fail" else _close_task(learnt, argument["id"])
+        updated = _release_claims(updated, [argument["id"]])
+        return updated if f == "fail" else _close_task(updated, argument["id"])
     if f == "watch":
-        return learnt._replace(watched=max(learnt.watched, value["through"]))
+        return updated._replace(watch_revision=max(updated.watch_revision, value["through"]))
     if f == "list":
-        return _learn_list(learnt, argument, value)
-    return learnt
+        return _learn_list(updated, argument, value)
+    return updated
 
 
-def _learn_list(known: Known, argument: Any, value: Any) -> Known:
-    still = {id_: created for id_, created, state, _, _ in value["tasks"] if state not in ENDED}
+def _learn_list(log: TaskLogView, argument: Any, value: Any) -> TaskLogView:
+    unfinished = {
+        id_: created for id_, created, state, _, _ in value["tasks"] if state not in FINAL_STATES
+    }
     listed = {id_ for id_, *_ in value["tasks"]}
-    rest = {id_: created for id_, created in known.open.items() if id_ not in listed}
-    sound = not still and value["next"] is not None
-    return known._replace(
-        open={**rest, **still},
-        listed=value["next"] if sound else 0,
-        rounds=known.rounds + (argument["limit"] is None),
+    rest = {id_: created for id_, created in log.open.items() if id_ not in listed}
+    has_next = not unfinished and value["next"] is not None
+    return log._replace(
+        open={**rest, **unfinished},
+        list_cursor=value["next"] if has_next else 0,
+        rounds=log.rounds + (argument["limit"] is None),
     )
 
 
-def _learn_refused(known: Known, f: str, argument: Any) -> Known:
+def _learn_refused(log: TaskLogView, f: str, argument: Any) -> TaskLogView:
     if f in ("report", "claim", "extend", "leave"):
         node = argument["node"]
-        same = known.registrations.get(node) == argument["registration"]
-        return _without_node(known, node) if same else known
+        same = log.registrations.get(node) == argument["registration"]
+        return _without_node(log, node) if same else log
     if f in ("complete", "fail"):
-        return _let_go(known, [argument["id"]], argument["token"])
+        return _release_claims(log, [argument["id"]], argument["token"])
     if f == "cancel":  # the task has presumably finished; if not, a later list re-adds it
-        return _close_task(known, argument["id"])
-    return known
+        return _close_task(log, argument["id"])
+    return log
 
 
-def _without_node(known: Known, node: str) -> Known:
-    registrations = {name: each for name, each in known.registrations.items() if name != node}
-    return known._replace(registrations=registrations)
+def _without_node(log: TaskLogView, node: str) -> TaskLogView:
+    registrations = {name: each for name, each in log.registrations.items() if name != node}
+    return log._replace(registrations=registrations)
 
 
-def _learn_claims(known: Known, argument: Any, claims: Any) -> Known:
-    held = dict(known.held)
-    now = known.now
+def _learn_claims(log: TaskLogView, argument: Any, claims: Any) -> TaskLogView:
+    active = dict(log.claims)
+    now = log.now
     for id_, token, _, until in claims:
-        held[id_] = (token, argument["node"])
+        active[id_] = (token, argument["node"])
         now = max(now, until - argument["lease"])
-    over = list(held)[: max(0, len(held) - HELD_MAX)]
-    return _let_go(known._replace(held=held, now=now), over)
+    released = list(active)[: max(0, len(active) - CLAIMS_MAX)]
+    return _release_claims(log._replace(claims=active, now=now), released)
 
 
-def _let_go(known: Known, ids: Any, token: int | None = None) -> Known:
+def _release_claims(log: TaskLogView, ids: Any, token: int | None = None) -> TaskLogView:
     """Move ended claims to ``stale``, so that their tokens can be tried again."""
-    over = [
-        (id_, *known.held[id_])
+    released = [
+        (id_, *log.claims[id_])
         for id_ in ids
-        if id_ in known.held and token in (None, known.held[id_][0])
+        if id_ in log.claims and token in (None, log.claims[id_][0])
     ]
-    gone = {id_ for id_, _, _ in over}
-    held = {id_: each for id_, each in known.held.items() if id_ not in gone}
-    return known._replace(held=held, stale=(*known.stale, *over)[-STALE_MAX:])
+    released_ids = {id_ for id_, _, _ in released}
+    active = {id_: each for id_, each in log.claims.items() if id_ not in released_ids}
+    return log._replace(claims=active, stale=(*log.stale, *released)[-STALE_MAX:])
 
 
-def _close_task(known: Known, ended: str) -> Known:
-    if ended not in known.open:
-        return known
-    return known._replace(open={id_: at for id_, at in known.open.items() if id_ != ended})
+def _close_task(log: TaskLogView, task_id: str) -> TaskLogView:
+    if task_id not in log.open:
+        return log
+    return log._replace(open={id_: at for id_, at in log.open.items() if id_ != task_id})
 
 
 def _observed(f: str, value: Any) -> bool:
@@ -353,9 +359,9 @@ def _observed(f: str, value: Any) -> bool:
     )
 
 
-def _lacking(history: Sequence[Entry]) -> list[str]:
+def _coverage_gaps(history: Sequence[Entry]) -> list[str]:
     """Return the important rare events that did not occur in this history."""
-    seen = dict.fromkeys(
+    gaps = dict.fromkeys(
         (
             "no completion was refused",
             "no task was claimed a second time",
@@ -364,25 +370,25 @@ def _lacking(history: Sequence[Entry]) -> list[str]:
         True,
     )
     nodes: set[str] = set()
-    for asked, entry in _answered(history):
-        if asked.f == "complete" and "refused" in entry.value:
-            seen["no completion was refused"] = False
-        elif asked.f == "claim" and any(each[2] > 1 for each in entry.value.get("claims", ())):
-            seen["no task was claimed a second time"] = False
-        elif asked.f == "register" and "registration" in entry.value:
-            if asked.value["node"] in nodes:
-                seen["no node registered a second time"] = False
-            nodes.add(asked.value["node"])
-    return [text for text, missing in seen.items() if missing]
+    for invocation, entry in _completed_pairs(history):
+        if invocation.f == "complete" and "refused" in entry.value:
+            gaps["no completion was refused"] = False
+        elif invocation.f == "claim" and any(each[2] > 1 for each in entry.value.get("claims", ())):
+            gaps["no task was claimed a second time"] = False
+        elif invocation.f == "register" and "registration" in entry.value:
+            if invocation.value["node"] in nodes:
+                gaps["no node registered a second time"] = False
+            nodes.add(invocation.value["node"])
+    return [text for text, missing in gaps.items() if missing]
 
 
-def _answered(history: Sequence[Entry]) -> Iterator[tuple[Entry, Entry]]:
-    asked: dict[int | str, Entry] = {}
+def _completed_pairs(history: Sequence[Entry]) -> Iterator[tuple[Entry, Entry]]:
+    pending: dict[int | str, Entry] = {}
     for entry in history:
         if entry.type == "invoke":
-            asked[entry.process] = entry
+            pending[entry.process] = entry
         elif entry.type == "ok":
-            yield asked[entry.process], entry
+            yield pending[entry.process], entry
 
 
 TASKS = Workload(
@@ -390,15 +396,15 @@ TASKS = Workload(
     summary="the task log: leases, fencing tokens, lost workers",
     model="tasks",
     machine=MACHINE,
-    draw=_draw,
+    draw=_generate,
     request=task_words.request,
     reply=task_words.reply,
     refusal=task_words.refusal,
     observed=_observed,
     learn=_learn,
     final=("list", {"after": 0, "limit": None}),
-    settled=_settled,
+    settled=_is_drained,
     keyed=False,
-    closing=closing(IMPATIENT_ROUNDS),
-    lacking=_lacking,
+    closing=drain_generator(CANCEL_AFTER_ROUNDS),
+    lacking=_coverage_gaps,
 )

@@ -13,9 +13,9 @@ from typing import Any, NoReturn
 
 from jepsen_like.history import Entry
 from jepsen_like.workload.base import (
-    ANSWERED,
-    AnswerSenseless,
-    Draw,
+    REJECTED_PREFIX,
+    GeneratedOperation,
+    InvalidResponse,
     Reply,
     Request,
     View,
@@ -47,17 +47,17 @@ COMPACTED = "compacted: "
 # --- requests ------------------------------------------------------------------------------------
 
 
-def _draw(rng: Random, view: View) -> Draw:
+def _generate(rng: Random, view: View) -> GeneratedOperation:
     """Generate transactions, reads and watches in the ratio 5:3:2."""
-    known = view.known or {"values": {}, "through": 0}
+    state = view.known or {"values": {}, "through": 0}
     process = rng.choice(view.free)
     f = rng.choices(("transact", "read", "watch"), (5, 3, 2))[0]
     if f == "transact":
-        return Draw(process, f, _transaction(rng, view.number, known["values"]))
+        return GeneratedOperation(process, f, _transaction(rng, view.number, state["values"]))
     if f == "read":
-        return Draw(process, f, sorted(rng.sample(NAMES, rng.randint(2, len(NAMES)))))
-    start = 0 if rng.random() < STALE_SHARE else known["through"]
-    return Draw(process, f, {"from": start, "keys": None})
+        return GeneratedOperation(process, f, sorted(rng.sample(NAMES, rng.randint(2, len(NAMES)))))
+    start = 0 if rng.random() < STALE_SHARE else state["through"]
+    return GeneratedOperation(process, f, {"from": start, "keys": None})
 
 
 def _transaction(rng: Random, number: int, values: dict[str, int | None]) -> dict[str, Any]:
@@ -97,10 +97,10 @@ def _request(f: str, _key: str | None, value: Any) -> Request:
 def _reply(f: str, value: Any, answer: bytes) -> Reply:
     try:
         if f == "transact":
-            done = config.decode_transaction(answer)
-            if done.succeeded:
-                return Reply(True, {"revision": done.revision})
-            return Reply(True, {"revision": done.revision, "done": False})
+            result = config.decode_transaction(answer)
+            if result.succeeded:
+                return Reply(True, {"revision": result.revision})
+            return Reply(True, {"revision": result.revision, "done": False})
         if f == "read":
             page = config.decode_page(answer)
             found = {_name(item.key): _number(item.value) for item in page.items}
@@ -108,7 +108,7 @@ def _reply(f: str, value: Any, answer: bytes) -> Reply:
             return Reply(True, {"revision": page.revision, "values": values})
         batch = config.decode_watch(answer)
     except AnswerInvalid as error:
-        raise AnswerSenseless(str(error)) from error
+        raise InvalidResponse(str(error)) from error
     events = [
         [event.revision, _name(event.key), None if event.value is None else _number(event.value)]
         for event in batch.events
@@ -119,7 +119,7 @@ def _reply(f: str, value: Any, answer: bytes) -> Reply:
 def _refusal(f: str, reason: str) -> Reply:
     if f == "watch" and reason.startswith(COMPACTED):
         return Reply(True, {"events": [], "through": None, "compacted": True})
-    return Reply(False, None, ANSWERED + reason)
+    return Reply(False, None, REJECTED_PREFIX + reason)
 
 
 def _bytes(number: int | None) -> bytes | None:
@@ -129,26 +129,26 @@ def _bytes(number: int | None) -> bytes | None:
 def _name(key: str) -> str:
     name = key.removeprefix(PREFIX)
     if name not in NAMES:
-        _senseless(f"the key {key!r} was never written")
+        _raise_invalid(f"the key {key!r} was never written")
     return name
 
 
 def _number(value: bytes) -> int:
     if not value.isdigit():
-        _senseless(f"the value {value!r} was never written")
+        _raise_invalid(f"the value {value!r} was never written")
     return int(value)
 
 
-def _senseless(text: str) -> NoReturn:
-    raise AnswerSenseless(text)
+def _raise_invalid(text: str) -> NoReturn:
+    raise InvalidResponse(text)
 
 
 # --- knowledge updates ---------------------------------------------------------------------------
 
 
-def _learn(known: Any, f: str, argument: Any, value: Any) -> Any:
+def _learn(state: Any, f: str, argument: Any, value: Any) -> Any:
     """Track the last observed values, and the revision that watches have reached."""
-    values, through = (known["values"], known["through"]) if known else ({}, 0)
+    values, through = (state["values"], state["through"]) if state else ({}, 0)
     if f == "transact" and "done" not in value:
         values = values | argument["put"]
     elif f == "read":
@@ -164,7 +164,7 @@ def _observed(f: str, value: Any) -> bool:
     return f == "watch" and bool(value["events"])
 
 
-def _lacking(history: Sequence[Entry]) -> list[str]:
+def _coverage_gaps(history: Sequence[Entry]) -> list[str]:
     watches = (entry for entry in history if entry.type == "ok" and entry.f == "watch")
     return [] if any(each.value["events"] for each in watches) else ["no watch delivered an event"]
 
@@ -174,7 +174,7 @@ TRANSACTIONS = Workload(
     summary="multi-key transactions, reads and watches",
     model="transactions",
     machine=MACHINE,
-    draw=_draw,
+    draw=_generate,
     request=_request,
     reply=_reply,
     refusal=_refusal,
@@ -183,5 +183,5 @@ TRANSACTIONS = Workload(
     final=("read", list(NAMES)),
     settled=was_done,
     keyed=False,
-    lacking=_lacking,
+    lacking=_coverage_gaps,
 )

@@ -17,8 +17,8 @@ from paxos.client.admin.discovery import ConfigurationUnknown
 from paxos.client.admin.requests import AdminRefused
 from paxos.core.errors import ConfigurationInvalid
 from paxos.errors import OutcomeUnknown
-from paxos.exception_groups import plain_errors
-from paxos.operations.changes import NotInTime
+from paxos.exception_groups import unwrap_groups
+from paxos.operations.changes import CatchUpTimeout
 from paxos.operations.live import LiveCluster
 from paxos.operations.membership_plans import DirectoryTaken, PlanRefused
 from paxos.storage.base import StorageError
@@ -35,7 +35,7 @@ def operate(target: Target, task: Callable[[LiveCluster], Awaitable[T]]) -> T:
 
     async def work() -> T:
         cluster = LiveCluster(target.endpoints, target.cluster or "", target.timeout_s)
-        with operator_errors(), plain_errors():
+        with operator_errors(), unwrap_groups():
             return await task(cluster)
 
     return run(work)
@@ -58,7 +58,7 @@ def operator_errors() -> Iterator[None]:
         raise CommandError(Exit.REFUSED, f"refused: {error.reason}", error.hint) from error
     except ConfigurationUnknown as error:
         raise CommandError(Exit.REFUSED, str(error)) from error
-    except NotInTime as error:
+    except CatchUpTimeout as error:
         raise CommandError(
             Exit.REFUSED if error.appeared else Exit.UNREACHABLE,
             str(error),

@@ -28,13 +28,13 @@ from paxos.errors import (
     RequestForbidden,
     RequestRefused,
 )
-from paxos.exception_groups import plain_errors
+from paxos.exception_groups import unwrap_groups
 from paxos.operations.live import STATUS_TIMEOUT_S, LiveCluster
 from paxos.transport import TransportError
 from statemachines.common.requests import AnswerInvalid, RequestInvalid
 
 if TYPE_CHECKING:
-    from paxos.operations.status import NodeAnswer
+    from paxos.operations.status import NodeResponse
 
 T = TypeVar("T")
 
@@ -47,7 +47,7 @@ def run(command: Callable[..., Awaitable[T]], *args: Any) -> T:
         SystemExit: The command was interrupted.
     """
     try:
-        with exit_statuses(), plain_errors():
+        with exit_statuses(), unwrap_groups():
             return trio.run(command, *args, strict_exception_groups=True)
     except KeyboardInterrupt:
         raise SystemExit(INTERRUPTED) from None
@@ -85,9 +85,9 @@ def exit_statuses() -> Iterator[None]:
             "cluster.toml.",
         ) from error
     except RequestForbidden as error:
-        what, _, advice = error.reason.partition("; an administrator can ")
+        message, _, advice = error.reason.partition("; an administrator can ")
         raise CommandError(
-            Exit.REFUSED, what, f"An administrator can {advice}" if advice else ""
+            Exit.REFUSED, message, f"An administrator can {advice}" if advice else ""
         ) from error
     except RequestRefused as error:
         raise CommandError(
@@ -118,17 +118,17 @@ def exit_statuses() -> Iterator[None]:
 
 @asynccontextmanager
 async def open_client(
-    target: Target, timeout_s: float | None = None, silence_s: float | None = None
+    target: Target, timeout_s: float | None = None, idle_timeout_s: float | None = None
 ) -> AsyncIterator[Client]:
-    """Open a client for the target's replicas. For ``silence_s``, see ``silence_option``."""
+    """Open a client for the target's replicas. See also ``idle_timeout_option``."""
     timeout_s = target.timeout_s if timeout_s is None else timeout_s
     async with connect.open_client(
-        target.source, timeout=timeout_s, watch_silence=silence_s
+        target.source, timeout=timeout_s, watch_silence=idle_timeout_s
     ) as client:
         yield client
 
 
-def silence_option(command: Callable[..., Any]) -> Callable[..., Any]:
+def idle_timeout_option(command: Callable[..., Any]) -> Callable[..., Any]:
     """Add ``--silence``, the idle timeout, to a watch command."""
     return click.option(
         "--silence",
@@ -140,22 +140,24 @@ def silence_option(command: Callable[..., Any]) -> Callable[..., Any]:
     )(command)
 
 
-def status_client(target: Target, *, patient: bool = False) -> LiveCluster:
+def status_client(target: Target, *, full_timeout: bool = False) -> LiveCluster:
     """Return a client for status requests.
 
-    A report gives up on a silent node early, unless ``patient`` is set or --timeout was given.
+    A report gives up on a silent node early, unless ``full_timeout`` is set or --timeout was given.
     """
     context = click.get_current_context(silent=True)
     source = context.get_parameter_source("timeout_s") if context else None
-    patient = patient or source is click.core.ParameterSource.COMMANDLINE
-    wait_s = target.timeout_s if patient else STATUS_TIMEOUT_S
+    full_timeout = full_timeout or source is click.core.ParameterSource.COMMANDLINE
+    wait_s = target.timeout_s if full_timeout else STATUS_TIMEOUT_S
     return LiveCluster(
         target.endpoints, target.cluster or "", target.timeout_s, status_timeout_s=wait_s
     )
 
 
-async def ask_statuses(target: Target, *, patient: bool = False) -> list[NodeAnswer]:
+async def fetch_statuses(target: Target, *, full_timeout: bool = False) -> list[NodeResponse]:
     """Fetch each replica's status: the target's endpoints in order, then any newer members."""
-    from paxos.operations.status import answers_of  # lazy: it imports the executor and logging
+    from paxos.operations.status import match_responses  # lazy: it imports the executor and logging
 
-    return answers_of(await status_client(target, patient=patient).ask_members(), target.urls)
+    return match_responses(
+        await status_client(target, full_timeout=full_timeout).ask_members(), target.urls
+    )

@@ -16,44 +16,45 @@ import click
 MARK = "\0"
 """Prefix that hides a value from the option parser. A process argument cannot contain NUL."""
 
-NEAR = 0.7
+TYPO_SIMILARITY = 0.7
 """Similarity (0 to 1) at which an argument is treated as a mistyped option."""
 
-_LIKE_AN_OPTION = re.compile(r"--?[A-Za-z][A-Za-z0-9_-]*(=.*)?", re.DOTALL)
+_OPTION_PATTERN = re.compile(r"--?[A-Za-z][A-Za-z0-9_-]*(=.*)?", re.DOTALL)
 
 
-def mark_values(command: click.Command, args: Sequence[str], any_text: int) -> list[str]:
+def mark_values(command: click.Command, args: Sequence[str], free_text_args: int) -> list[str]:
     """Return the arguments, with ``MARK`` prepended to values that start with a dash.
 
     Args:
         command: The command that defines the options.
         args: The raw arguments.
-        any_text: How many positional values may be arbitrary text, even text like ``--verbose``.
+        free_text_args: How many positional values may be arbitrary text, even text like
+            ``--verbose``.
     """
-    following = _following(command)
+    arities = _option_arities(command)
     values: list[int] = []
-    like_options: list[int] = []
-    plain, place = 0, 0
-    while place < len(args) and args[place] != "--":
-        arg = args[place]
-        taken = _taken(arg, following)
-        if taken is not None:
-            place += taken
+    option_like: list[int] = []
+    positionals, index = 0, 0
+    while index < len(args) and args[index] != "--":
+        arg = args[index]
+        consumed = _args_consumed(arg, arities)
+        if consumed is not None:
+            index += consumed
         elif arg[:1] != "-" or arg == "-":
-            plain += 1
-        elif _LIKE_AN_OPTION.fullmatch(arg):
-            like_options.append(place)
+            positionals += 1
+        elif _OPTION_PATTERN.fullmatch(arg):
+            option_like.append(index)
         else:
-            values.append(place)
-        place += 1
-    plain += max(0, len(args) - place - 1)
+            values.append(index)
+        index += 1
+    positionals += max(0, len(args) - index - 1)
     mistyped = (
-        difflib.get_close_matches(args[each].partition("=")[0], following, cutoff=NEAR)
-        for each in like_options
+        difflib.get_close_matches(args[each].partition("=")[0], arities, cutoff=TYPO_SIMILARITY)
+        for each in option_like
     )
-    if plain + len(values) + len(like_options) <= any_text and not any(mistyped):
-        values += like_options
-    return [MARK + arg if place in values else arg for place, arg in enumerate(args)]
+    if positionals + len(values) + len(option_like) <= free_text_args and not any(mistyped):
+        values += option_like
+    return [MARK + arg if index in values else arg for index, arg in enumerate(args)]
 
 
 def unmark(value: Any) -> Any:
@@ -65,27 +66,27 @@ def unmark(value: Any) -> Any:
     return value
 
 
-def _following(command: click.Command) -> dict[str, int]:
+def _option_arities(command: click.Command) -> dict[str, int]:
     """Return the number of arguments that each option takes."""
-    following = {"-h": 0, "--help": 0}
+    arities = {"-h": 0, "--help": 0}
     for option in command.params:
         if isinstance(option, click.Option):
             count = 0 if option.is_flag or option.count else option.nargs
-            following |= dict.fromkeys((*option.opts, *option.secondary_opts), count)
-    return following
+            arities |= dict.fromkeys((*option.opts, *option.secondary_opts), count)
+    return arities
 
 
-def _taken(arg: str, following: Mapping[str, int]) -> int | None:
+def _args_consumed(arg: str, arities: Mapping[str, int]) -> int | None:
     """Return how many following arguments ``arg`` consumes, or None if it is not an option."""
     name, equals, _ = arg.partition("=")
-    if name in following:
-        return 0 if equals else following[name]
+    if name in arities:
+        return 0 if equals else arities[name]
     if arg[:1] != "-" or arg[:2] in ("-", "--"):
         return None
-    for place, letter in enumerate(arg[1:], 2):  # combined short options, as in -kn3
-        count = following.get(f"-{letter}")
+    for index, letter in enumerate(arg[1:], 2):  # combined short options, as in -kn3
+        count = arities.get(f"-{letter}")
         if count is None:
             return None
         if count:
-            return count if place == len(arg) else count - 1
+            return count if index == len(arg) else count - 1
     return 0

@@ -37,13 +37,13 @@ def read_document(file: BinaryIO, read: Callable[[str], T]) -> T:
         ) from None
 
 
-def read_value(file: BinaryIO, bytes_max: int, what: str) -> bytes:
+def read_value(file: BinaryIO, bytes_max: int, label: str) -> bytes:
     """Return a file's raw bytes.
 
     Args:
         file: A file opened by ``click.File("rb")``.
         bytes_max: The size limit. Reading stops as soon as it is exceeded.
-        what: What to call the data in an error message, such as "value".
+        label: What to call the data in an error message, such as "value".
 
     Raises:
         CommandError: The file exceeds the limit or cannot be read.
@@ -55,7 +55,7 @@ def read_value(file: BinaryIO, bytes_max: int, what: str) -> bytes:
     if len(data) > bytes_max:
         raise CommandError(
             Exit.USAGE,
-            f"{_name(file)}: {what} too long: the limit is {bytes_max} bytes",
+            f"{_name(file)}: {label} too long: the limit is {bytes_max} bytes",
             "Store the file elsewhere, and write a reference to it instead.",
         )
     return data

@@ -27,11 +27,11 @@ class Exit(IntEnum):
     """The outcome is unknown. Check whether the change took effect before retrying."""
     UNREACHABLE = 4
     """No replica responded, there is no quorum, or the connection was denied."""
-    DAMAGED = 5
+    CORRUPT = 5
     """Data on disk is corrupt."""
-    UNHEARD = 6
+    OUTPUT_FAILED = 6
     """The command succeeded, but its result could not be written to standard output."""
-    DIFFERENT = 7
+    DIVERGED = 7
     """Divergence: replicas that applied the same commands have different states."""
 
 

@@ -11,7 +11,7 @@ from typing import Any
 import click
 
 from paxos.cli.dash_arguments import mark_values, unmark
-from paxos.cli.suggestions import meant
+from paxos.cli.suggestions import suggest_commands
 
 Example = tuple[str, str]
 """A caption and a command line."""
@@ -21,8 +21,8 @@ def _write_examples(formatter: click.HelpFormatter, examples: Sequence[Example])
     if not examples:
         return
     with formatter.section("Examples"):
-        for purpose, line in examples:
-            formatter.write(f"{'':{formatter.current_indent}}# {purpose}\n")
+        for caption, line in examples:
+            formatter.write(f"{'':{formatter.current_indent}}# {caption}\n")
             formatter.write(f"{'':{formatter.current_indent}}{line}\n")
 
 
@@ -31,15 +31,16 @@ class CommandWithExamples(click.Command):
 
     Args:
         examples: Printed verbatim at the end of ``--help``.
-        any_text: How many arguments may be arbitrary text, even text that looks like an option.
+        free_text_args: How many arguments may be arbitrary text, even text that looks like an
+            option.
     """
 
     def __init__(
-        self, *args: Any, examples: Sequence[Example] = (), any_text: int = 0, **kwargs: Any
+        self, *args: Any, examples: Sequence[Example] = (), free_text_args: int = 0, **kwargs: Any
     ) -> None:
         super().__init__(*args, **kwargs)
         self.examples = examples
-        self.any_text = any_text
+        self.free_text_args = free_text_args
 
     def make_parser(self, ctx: click.Context) -> Any:
         """Return a parser that treats an argument such as -5 as a value."""
@@ -48,15 +49,15 @@ class CommandWithExamples(click.Command):
 
         def parse_args(args: list[str]) -> Any:
             try:
-                found, rest, order = parse(mark_values(self, args, self.any_text))
+                values, rest, order = parse(mark_values(self, args, self.free_text_args))
             except click.NoSuchOption as error:
-                if not self.any_text:
+                if not self.free_text_args:
                     raise
                 text = f"{error.message} If it is a value, write -- in front of it."
                 raise click.NoSuchOption(
                     error.option_name, text, error.possibilities, ctx
                 ) from None
-            return {name: unmark(value) for name, value in found.items()}, unmark(rest), order
+            return {name: unmark(value) for name, value in values.items()}, unmark(rest), order
 
         parser.parse_args = parse_args  # type: ignore[method-assign]
         return parser
@@ -90,9 +91,11 @@ class GroupWithExamples(click.Group):
         """Resolve a command name, or fail with a suggestion."""
         names = self.list_commands(ctx)
         if args and args[0] not in names and not args[0].startswith("-"):
-            likely = " or ".join(f"`{line}`" for line in meant(args[0], names, ctx))
-            way = f"did you mean {likely}?" if likely else f"choose from {', '.join(names)}"
-            ctx.fail(f"no command {args[0]!r}: {way}")
+            suggestions = " or ".join(f"`{line}`" for line in suggest_commands(args[0], names, ctx))
+            hint = (
+                f"did you mean {suggestions}?" if suggestions else f"choose from {', '.join(names)}"
+            )
+            ctx.fail(f"no command {args[0]!r}: {hint}")
         return super().resolve_command(ctx, args)
 
     def format_epilog(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:

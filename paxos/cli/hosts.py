@@ -7,8 +7,8 @@ import re
 import click
 
 
-def _hosts(_context: object, _parameter: object, given: tuple[str, ...]) -> tuple[str, ...]:
-    return tuple(_host(each.strip()) for text in given for each in text.split(","))
+def _hosts(_context: object, _parameter: object, values: tuple[str, ...]) -> tuple[str, ...]:
+    return tuple(_host(each.strip()) for text in values for each in text.split(","))
 
 
 def _host(text: str) -> str:

@@ -24,47 +24,52 @@ class LiveTable:
 
     Args:
         columns: The column names.
-        spare: See ``print_table``.
-        folds: See ``print_table``.
+        optional: See ``print_table``.
+        wrap: See ``print_table``.
         live: The rich display to redraw, or None if the output is not a terminal.
     """
 
     def __init__(
-        self, columns: Sequence[str], spare: Sequence[str], folds: str, live: Live | None
+        self, columns: Sequence[str], optional: Sequence[str], wrap: str, live: Live | None
     ) -> None:
         self._columns = columns
-        self._folds = folds
-        self._spare = spare
+        self._wrap = wrap
+        self._optional = optional
         self._live = live
-        self._shown: tuple[Rows, str] | None = None
+        self._last_output: tuple[Rows, str] | None = None
 
     def show(self, rows: Rows, caption: str) -> None:
         """Replace the displayed rows. Without a terminal, print them only if they changed."""
         if self._live is not None:
-            from paxos.cli.tables import drawn_table
+            from paxos.cli.tables import render_table
 
             width = self._live.console.width
-            table = drawn_table(
-                self._columns, rows, width, caption=caption, spare=self._spare, folds=self._folds
+            table = render_table(
+                self._columns,
+                rows,
+                width,
+                caption=caption,
+                optional=self._optional,
+                wrap=self._wrap,
             )
             self._live.update(table, refresh=True)
             return
-        if self._shown == (rows, caption):
+        if self._last_output == (rows, caption):
             return
-        if self._shown is not None:
+        if self._last_output is not None:
             print_line()
         print_table(self._columns, rows)
         print_line(caption)
-        self._shown = (rows, caption)
+        self._last_output = (rows, caption)
 
 
 @contextmanager
 def live_table(
-    columns: Sequence[str], spare: Sequence[str] = (), folds: str = ""
+    columns: Sequence[str], optional: Sequence[str] = (), wrap: str = ""
 ) -> Iterator[LiveTable]:
     """Yield a live table. Its last rows stay on screen after the context exits."""
     if not sys.stdout.isatty():
-        yield LiveTable(columns, spare, folds, None)
+        yield LiveTable(columns, optional, wrap, None)
         return
-    with screen.redrawn(screen.console()) as live:
-        yield LiveTable(columns, spare, folds, live)
+    with screen.live_display(screen.console()) as live:
+        yield LiveTable(columns, optional, wrap, live)

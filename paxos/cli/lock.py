@@ -23,16 +23,16 @@ from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Seconds, Target, client_options
 from paxos.cli.output import print_json, print_line
-from paxos.cli.supervised import StartFailed, Supervised, supervised
-from paxos.exception_groups import plain_errors
+from paxos.cli.supervised import StartFailed, SupervisedProcess, open_supervised
+from paxos.exception_groups import unwrap_groups
 from statemachines.common.errors import LeaseLost
 from statemachines.recipes import SECONDS
 from statemachines.recipes.lock import Lock
 
-VARIABLE = "PAXOS_LOCK_TOKEN"
+TOKEN_ENV_VAR = "PAXOS_LOCK_TOKEN"  # noqa: S105 - not a secret
 """Environment variable that passes the fencing token to the program."""
 
-GRACE = 0.05
+GRACE_FRACTION = 0.05
 """Time from SIGTERM to SIGKILL after the lock is lost, as a fraction of the lease.
 
 The lock holder treats the lease as expired after 90% of its duration. The program must exit within
@@ -49,7 +49,7 @@ The program inherits the ignored setting.
 """
 
 
-class Wanted(NamedTuple):
+class LockOptions(NamedTuple):
     """The parsed command-line arguments."""
 
     name: str
@@ -114,41 +114,45 @@ def lock(
         raise click.UsageError("--json cannot be used with COMMAND, which writes its own output")
     if command and shutil.which(command[0]) is None:
         raise click.UsageError(f"program {command[0]!r} not found")
-    wanted = Wanted(name, shared, lease_s, wait_s, command)
+    options = LockOptions(name, shared, lease_s, wait_s, command)
     try:
-        status = run(_hold, target, wanted)
+        status = run(_run_with_lock, target, options)
     except TimeoutError as error:
         raise CommandError(Exit.REFUSED, f"the lock is held by another client: {error}") from error
     except LeaseLost as error:
-        ended = ", and the program was ended" if command else ""
-        raise CommandError(Exit.UNKNOWN, f"{error}{ended}") from error
+        suffix = ", and the program was ended" if command else ""
+        raise CommandError(Exit.UNKNOWN, f"{error}{suffix}") from error
     sys.exit(status)
 
 
-async def _hold(target: Target, wanted: Wanted) -> int:
+async def _run_with_lock(target: Target, options: LockOptions) -> int:
     """Hold the lock while the program runs, and return the exit status."""
-    running = _Running()
-    more = [each for each in SIGNALS_UNLESS_IGNORED if signal.getsignal(each) != signal.SIG_IGN]
-    with trio.open_signal_receiver(*SIGNALS, *more) as signals, plain_errors():
+    runner = _ProgramRunner()
+    extra_signals = [
+        each for each in SIGNALS_UNLESS_IGNORED if signal.getsignal(each) != signal.SIG_IGN
+    ]
+    with trio.open_signal_receiver(*SIGNALS, *extra_signals) as signals, unwrap_groups():
         async with open_client(target) as client, trio.open_nursery() as nursery:
-            nursery.start_soon(running.hear, signals)
-            held = Lock(
+            nursery.start_soon(runner.forward_signals, signals)
+            cluster_lock = Lock(
                 client,
-                wanted.name,
-                shared=wanted.shared,
-                seconds=wanted.lease_s,
-                wait=wanted.wait_s,
+                options.name,
+                shared=options.shared,
+                seconds=options.lease_s,
+                wait=options.wait_s,
                 owner=f"{socket.gethostname()} {os.getpid()}",
             )
-            with running.interrupted:
-                async with held:
-                    if wanted.command:
-                        await running.run(wanted.command, held, GRACE * wanted.lease_s)
+            with runner.cancel_scope:
+                async with cluster_lock:
+                    if options.command:
+                        await runner.run(
+                            options.command, cluster_lock, GRACE_FRACTION * options.lease_s
+                        )
                     else:
-                        _report(target, wanted.name, held.token)
+                        _report(target, options.name, cluster_lock.token)
                         await trio.sleep_forever()
             nursery.cancel_scope.cancel()
-    return running.status
+    return runner.status
 
 
 def _report(target: Target, name: str, token: int) -> None:
@@ -158,53 +162,53 @@ def _report(target: Target, name: str, token: int) -> None:
         print_line(f"{name} is locked (token {token})")
 
 
-class _Running:
+class _ProgramRunner:
     """The running program and its exit status.
 
     Attributes:
-        interrupted: Cancelled by a signal that arrives before the program is started.
+        cancel_scope: Cancelled by a signal that arrives before the program is started.
         status: The exit status. As in a shell, it is 128 + N after signal N.
     """
 
     def __init__(self) -> None:
-        self.interrupted = trio.CancelScope()
+        self.cancel_scope = trio.CancelScope()
         self.status = 0
-        self._process: Supervised | None = None
-        self._early: list[int] | None = None  # signals received during startup
+        self._process: SupervisedProcess | None = None
+        self._pending_signals: list[int] | None = None  # signals received during startup
         # In its own process group the program could not read from the terminal.
-        self._grouped = not os.isatty(0)
+        self._own_group = not os.isatty(0)
 
-    async def hear(self, signals: AsyncIterator[int]) -> None:
+    async def forward_signals(self, signals: AsyncIterator[int]) -> None:
         """Forward signals to the program."""
         async for number in signals:
             if self._process is not None:
                 # The terminal sends Ctrl-C and Ctrl-\ to the program too.
-                if self._grouped or number not in (signal.SIGINT, signal.SIGQUIT):
+                if self._own_group or number not in (signal.SIGINT, signal.SIGQUIT):
                     await self._process.send_signal(number)
-            elif self._early is not None:
-                self._early.append(number)
+            elif self._pending_signals is not None:
+                self._pending_signals.append(number)
             else:
                 self.status = 128 + number
-                self.interrupted.cancel()
+                self.cancel_scope.cancel()
 
-    async def run(self, command: Sequence[str], held: Lock, grace_s: float) -> None:
+    async def run(self, command: Sequence[str], cluster_lock: Lock, grace_s: float) -> None:
         """Run the program to completion, and terminate it on cancellation.
 
         Raises:
             CommandError: The program cannot be started.
             LeaseLost: The lease was not renewed in time, and the watchdog ended the program.
         """
-        self._early = []
+        self._pending_signals = []
         try:
-            async with supervised(
+            async with open_supervised(
                 command,
-                {**os.environ, VARIABLE: str(held.token)},
-                seconds_left=lambda: held.seconds_left,
+                {**os.environ, TOKEN_ENV_VAR: str(cluster_lock.token)},
+                seconds_left=lambda: cluster_lock.seconds_left,
                 grace_s=grace_s,
-                grouped=self._grouped,
+                own_group=self._own_group,
             ) as process:
                 self._process = process
-                for number in self._early:
+                for number in self._pending_signals:
                     await process.send_signal(number)
                 status = await process.wait()
         except StartFailed as error:

@@ -22,7 +22,7 @@ from paxos.input.quantities import QuantityInvalid, parse_seconds
 if TYPE_CHECKING:
     from paxos.cluster import ClusterFile
 
-ENVIRONMENT = "PAXOS_CONFIG"
+CONFIG_ENV_VAR = "PAXOS_CONFIG"
 TIMEOUT_S = 10.0
 OPERATOR_TIMEOUT_S = 60.0
 """Timeout for administrative commands.
@@ -91,7 +91,9 @@ def split_endpoints(
     return urls
 
 
-def one_endpoint(_ctx: click.Context, _param: click.Parameter, value: str | None) -> str | None:
+def validate_endpoint(
+    _ctx: click.Context, _param: click.Parameter, value: str | None
+) -> str | None:
     """Validate an optional URL."""
     if value is not None:
         _check_url(value)
@@ -110,8 +112,8 @@ def _check_url(url: str) -> None:
     except ValueError as error:
         raise click.BadParameter(f"{url!r} is not a URL: {error}") from error
     if parts.scheme not in transports.schemes():
-        known = ", ".join(f"{scheme}://" for scheme in transports.schemes())
-        raise click.BadParameter(f"{url!r} must begin with one of {known}, as in {EXAMPLE_URL}")
+        schemes = ", ".join(f"{scheme}://" for scheme in transports.schemes())
+        raise click.BadParameter(f"{url!r} must begin with one of {schemes}, as in {EXAMPLE_URL}")
     if parts.scheme == "unix":
         try:
             path_of(url)
@@ -127,10 +129,12 @@ def config_option(required: bool = True) -> Callable[[F], F]:
         "--config",
         "config_file",
         type=click.Path(path_type=Path),
-        envvar=ENVIRONMENT if required else None,
+        envvar=CONFIG_ENV_VAR if required else None,
         required=required,
         metavar="FILE",
-        help=f"The cluster file (cluster.toml) written by `paxos init`. Default: ${ENVIRONMENT}.",
+        help=(
+            f"The cluster file (cluster.toml) written by `paxos init`. Default: ${CONFIG_ENV_VAR}."
+        ),
     )
 
 
@@ -164,21 +168,21 @@ def machines_option(text: str) -> Callable[[F], F]:
         "--machine",
         "machines",
         multiple=True,
-        callback=lambda _ctx, _param, values: dict(map(_named_machine, values)),
+        callback=lambda _ctx, _param, values: dict(map(_parse_machine, values)),
         metavar="NAME=MODULE:CLASS",
         help=text,
     )
 
 
-def _named_machine(text: str) -> tuple[str, str]:
-    name, separator, where = text.partition("=")
-    if not separator or not name or not where:
+def _parse_machine(text: str) -> tuple[str, str]:
+    name, separator, location = text.partition("=")
+    if not separator or not name or not location:
         raise CommandError(
             Exit.USAGE,
             f"--machine {text!r} is not NAME=MODULE:CLASS",
             "Write it like --machine drafts=statemachines.edge_config:EdgeConfig.",
         )
-    return name, where
+    return name, location
 
 
 def json_option(command: F) -> F:
@@ -204,8 +208,8 @@ def operator_options(command: Callable[..., Any]) -> Callable[..., Any]:
 def _with_target(command: Callable[..., Any], timeout_s: float) -> Callable[..., Any]:
     @unresolved_options(timeout_s)
     @wraps(command)
-    def with_target(asked: UnresolvedOptions, *args: Any, **kwargs: Any) -> Any:
-        return command(asked.target(), *args, **kwargs)
+    def with_target(options: UnresolvedOptions, *args: Any, **kwargs: Any) -> Any:
+        return command(options.target(), *args, **kwargs)
 
     return with_target
 
@@ -250,7 +254,7 @@ def unresolved_options(default_timeout_s: float) -> Callable[[F], F]:
         )
         @config_option(required=False)
         @wraps(command)
-        def with_asked(
+        def with_options(
             *args: Any,
             config_file: Path | None,
             endpoints: tuple[str, ...] | None,
@@ -262,7 +266,7 @@ def unresolved_options(default_timeout_s: float) -> Callable[[F], F]:
                 UnresolvedOptions(config_file, endpoints, timeout_s, as_json), *args, **kwargs
             )
 
-        return with_asked  # type: ignore[return-value]
+        return with_options  # type: ignore[return-value]
 
     return decorate
 
@@ -284,15 +288,15 @@ def resolve_target(
     if endpoints is not None:
         use_certificate_for(endpoints)
         return Target(endpoints, timeout_s, as_json, None, {}, None)
-    named = os.environ.get(ENVIRONMENT)
+    config_path = os.environ.get(CONFIG_ENV_VAR)
     if config_file is None:
-        if not named:
-            return _target_of_node(timeout_s, as_json)
-        config_file = Path(named)
+        if not config_path:
+            return _target_from_environment(timeout_s, as_json)
+        config_file = Path(config_path)
     return target_of(read_cluster(config_file), timeout_s, as_json)
 
 
-def _target_of_node(timeout_s: float, as_json: bool) -> Target:
+def _target_from_environment(timeout_s: float, as_json: bool) -> Target:
     """Find the replicas from the variables that ``paxos serve`` reads."""
     from paxos.cluster import FILE_NAME
 
@@ -300,12 +304,12 @@ def _target_of_node(timeout_s: float, as_json: bool) -> Target:
     if data and os.path.exists(Path(data, FILE_NAME)):
         file = read_cluster(Path(data, FILE_NAME))
         return target_of(_with_tls_variables(file) or file, timeout_s, as_json)
-    listed = f"{os.environ.get('PAXOS_PEERS', '')},{os.environ.get('PAXOS_URL', '')}"
-    urls = tuple(dict.fromkeys(listed.replace(",", " ").split()))
+    url_list = f"{os.environ.get('PAXOS_PEERS', '')},{os.environ.get('PAXOS_URL', '')}"
+    urls = tuple(dict.fromkeys(url_list.replace(",", " ").split()))
     if not urls:
         raise click.UsageError(
             "no cluster specified: give --config FILE or --endpoints URL,..., or set "
-            f"{ENVIRONMENT} to the cluster.toml, or PAXOS_PEERS to the URLs"
+            f"{CONFIG_ENV_VAR} to the cluster.toml, or PAXOS_PEERS to the URLs"
         )
     for url in urls:
         try:
@@ -320,13 +324,13 @@ def use_certificate_for(endpoints: Iterable[str]) -> None:
     """Use the ``PAXOS_TLS_*`` variables, or else ``PAXOS_CONFIG`` if any endpoint uses TLS."""
     import transports
 
-    named = os.environ.get(ENVIRONMENT)
-    transports.show(None)
-    transports.dial_through("")
+    config_path = os.environ.get(CONFIG_ENV_VAR)
+    transports.set_default_credentials(None)
+    transports.set_default_proxy("")
     if (file := _with_tls_variables(())) is not None:
         use_certificate(file)
-    elif named and any(urlsplit(url).scheme in transports.ENCRYPTED for url in endpoints):
-        use_certificate(read_cluster(Path(named)))
+    elif config_path and any(urlsplit(url).scheme in transports.ENCRYPTED for url in endpoints):
+        use_certificate(read_cluster(Path(config_path)))
 
 
 def _with_tls_variables(target: ClusterFile | tuple[str, ...]) -> ClusterFile | None:
@@ -348,13 +352,13 @@ def use_certificate(cluster: ClusterFile, node: int | None = None) -> None:
     """
     import transports
 
-    transports.dial_through(cluster.serving.connect_proxy)
+    transports.set_default_proxy(cluster.serving.connect_proxy)
     if cluster.tls is None:
-        transports.show(None)
+        transports.set_default_credentials(None)
         return
     from paxos.cluster.credentials import credentials_of
 
-    transports.show(credentials_of(cluster, node))
+    transports.set_default_credentials(credentials_of(cluster, node))
 
 
 def target_of(cluster: ClusterFile, timeout_s: float, as_json: bool = False) -> Target:

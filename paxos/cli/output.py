@@ -18,24 +18,24 @@ from typing import Any, Final
 
 from paxos.logging.escape import escape, escape_block, one_line
 
-TROUBLE: Final = "bold red"
-LEADING: Final = "bold green"
+ERROR_STYLE: Final = "bold red"
+LEADER_STYLE: Final = "bold green"
 """Highlight styles for a terminal."""
 
 _INDENT = " " * len("paxos:")
 
 
-class Marked(str):
+class StyledCell(str):
     """A table cell that is highlighted on a terminal, and is a plain string otherwise."""
 
     __slots__ = ("style",)
     style: str
 
-    def __new__(cls, text: str, style: str) -> Marked:
+    def __new__(cls, text: str, style: str) -> StyledCell:
         """Return the text with a rich style attached."""
-        marked = super().__new__(cls, text)
-        marked.style = style
-        return marked
+        cell = super().__new__(cls, text)
+        cell.style = style
+        return cell
 
 
 def print_line(text: str = "", *, err: bool = False, style: str = "") -> None:
@@ -60,7 +60,7 @@ def print_line(text: str = "", *, err: bool = False, style: str = "") -> None:
     stream.flush()
 
 
-def serve_line(config: object, node: int) -> str:
+def serve_command_line(config: object, node: int) -> str:
     """Return the shell command that runs a node of the cluster file ``config``."""
     return f"paxos serve --config {shlex.quote(str(config))} --node {node}"
 
@@ -80,13 +80,13 @@ def print_value(value: bytes, *, exact: bool = False) -> None:
 
     Unless ``exact`` is set, text gets a trailing newline if it has none, for line-oriented readers.
     """
-    ended = exact or value.endswith(b"\n") or not is_text(value)
+    omit_newline = exact or value.endswith(b"\n") or not is_text(value)
     if sys.stdout.isatty():
         text = escape_block(value_text(value))
         sys.stdout.write(text if text.endswith("\n") else text + "\n")
         sys.stdout.flush()
     else:
-        print_bytes(value if ended else value + b"\n")
+        print_bytes(value if omit_newline else value + b"\n")
 
 
 def print_bytes(data: bytes) -> None:
@@ -126,8 +126,8 @@ def print_table(
     columns: Sequence[str],
     rows: Iterable[Sequence[str]],
     title: str = "",
-    spare: Sequence[str] = (),
-    folds: str = "",
+    optional: Sequence[str] = (),
+    wrap: str = "",
 ) -> None:
     """Print a table: drawn with rich on a terminal, and as aligned plain columns otherwise.
 
@@ -135,20 +135,20 @@ def print_table(
         columns: The column names.
         rows: The cells of each row.
         title: Shown above the table on a terminal.
-        spare: Columns to drop, in this order, if the terminal is too narrow.
-        folds: The column whose long text may wrap.
+        optional: Columns to drop, in this order, if the terminal is too narrow.
+        wrap: The column whose long text may wrap.
     """
     if sys.stdout.isatty():
         from paxos.cli import screen, tables
 
-        on = screen.console()
-        drawn = tables.drawn_table(
-            columns, list(rows), on.width, title=title, spare=spare, folds=folds
+        console = screen.console()
+        table = tables.render_table(
+            columns, list(rows), console.width, title=title, optional=optional, wrap=wrap
         )
-        on.print(drawn)
+        console.print(table)
         return
     lines = [list(columns), *([one_line(cell) for cell in row] for row in rows)]
-    widths = [max(len(line[at]) for line in lines) for at in range(len(columns))]
+    widths = [max(len(line[index]) for line in lines) for index in range(len(columns))]
     for line in lines:
         cells = [cell.ljust(width) for cell, width in zip(line, widths, strict=True)]
         print_line("  ".join(cells).rstrip())
@@ -168,23 +168,23 @@ def bytes_text(count: int | None) -> str:
 
 def warn(text: str, style: str = "", remedy: str = "") -> None:
     """Print a message to standard error, followed by an optional hint."""
-    for line in _folded("paxos:", text):
+    for line in _wrap("paxos:", text):
         print_line(line, err=True, style=style)
-    for line in _folded(_INDENT, remedy) if remedy else ():
+    for line in _wrap(_INDENT, remedy) if remedy else ():
         print_line(line, err=True)
 
 
-def _folded(front: str, text: str) -> list[str]:
+def _wrap(prefix: str, text: str) -> list[str]:
     """Word-wrap text to the terminal width. A command in backticks stays on one line."""
     try:
         columns = os.get_terminal_size(sys.stderr.fileno()).columns
     except (AttributeError, OSError, ValueError):  # closed, or no terminal
         columns = 0
     if not columns:
-        return [f"{front} {text}"]
-    lines = [front]
+        return [f"{prefix} {text}"]
+    lines = [prefix]
     for gap, word in re.findall(r"( +)((?:`[^`]*`|[^ ])+)", f" {escape(text)}"):
-        if lines[-1] != front and len(lines[-1] + gap + word) > columns:
+        if lines[-1] != prefix and len(lines[-1] + gap + word) > columns:
             lines.append(f"{_INDENT} {word}")
         else:
             lines[-1] += gap + word

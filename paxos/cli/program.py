@@ -34,15 +34,21 @@ class LazyGroup(GroupWithExamples):
     ) -> None:
         super().__init__(*args, **kwargs)
         self.sections = sections
-        self.lazy = {name: entry for each in sections.values() for name, entry in each.items()}
+        self.lazy_commands = {
+            name: entry for each in sections.values() for name, entry in each.items()
+        }
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         """Return the command names in display order."""
-        return list(self.lazy)
+        return list(self.lazy_commands)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         """Import and return a command, or return None if the name is unknown."""
-        return load_command(self.lazy[cmd_name][0]) if cmd_name in self.lazy else None
+        return (
+            load_command(self.lazy_commands[cmd_name][0])
+            if cmd_name in self.lazy_commands
+            else None
+        )
 
     def invoke(self, ctx: click.Context) -> Any:
         """Run a command; exit with status 130 on Ctrl-C, even while it is being imported."""
@@ -53,7 +59,7 @@ class LazyGroup(GroupWithExamples):
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write one section per group of commands, without importing any command."""
-        width = max(map(len, self.lazy))  # aligns the summaries across sections
+        width = max(map(len, self.lazy_commands))  # aligns the summaries across sections
         for heading, commands in self.sections.items():
             rows = [(name.ljust(width), text) for name, (_, text) in commands.items()]
             with formatter.section(heading):
@@ -86,8 +92,10 @@ def _escaped_usage_errors() -> Iterator[None]:
     except click.UsageError as error:
         parameter = error.param if isinstance(error, click.MissingParameter) else None
         if parameter is not None and parameter.envvar and not error.message:
-            way = f"Pass it, or set {parameter.envvar} to the cluster.toml that `paxos init` wrote."
-            error.message = way  # type: ignore[misc]
+            hint = (
+                f"Pass it, or set {parameter.envvar} to the cluster.toml that `paxos init` wrote."
+            )
+            error.message = hint  # type: ignore[misc]
         if sys.stderr.isatty():  # click would print terminal control sequences unescaped
             error.message = escape_block(error.message)  # type: ignore[misc]
         raise
@@ -239,8 +247,8 @@ Exit status, for every command:
 """
 
 
-def _print_version(ctx: click.Context, _param: click.Parameter, asked: bool) -> None:
-    if asked:
+def _print_version(ctx: click.Context, _param: click.Parameter, value: bool) -> None:
+    if value:
         from paxos.release import version
 
         click.echo(f"paxos {version()}")

@@ -27,22 +27,22 @@ def console(*, stderr: bool = False) -> Console:
     return Console(stderr=stderr, markup=False, emoji=False, highlight=False)
 
 
-def redrawn(on: Console) -> Live:
+def live_display(terminal: Console) -> Live:
     """Return a live display that is redrawn only on an explicit refresh."""
     from rich.live import Live
 
-    return Live(console=on, auto_refresh=False, redirect_stdout=False, redirect_stderr=False)
+    return Live(console=terminal, auto_refresh=False, redirect_stdout=False, redirect_stderr=False)
 
 
-def spinner(on: Console) -> Live:
+def spinner(terminal: Console) -> Live:
     """Return a spinner that stays below anything the console prints."""
     from rich.live import Live
     from rich.spinner import Spinner
 
     return Live(
         # The "dots" spinner uses braille characters, which need a Unicode encoding.
-        Spinner("dots" if on.encoding.startswith("utf") else "line"),
-        console=on,
+        Spinner("dots" if terminal.encoding.startswith("utf") else "line"),
+        console=terminal,
         refresh_per_second=FRAMES_PER_S,
         transient=True,
         redirect_stdout=False,
@@ -75,9 +75,9 @@ def progress_bar(text: str, total: float, unit: str = "") -> Iterator[Callable[[
         task = progress.add_task(text, total=total, rate="")
         started = time.monotonic()
 
-        def move(done: float) -> None:
+        def update(done: float) -> None:
             seconds = time.monotonic() - started
             rate = f"{done / seconds:,.0f} {unit}/s" if unit and seconds else ""
             progress.update(task, completed=done, rate=rate)
 
-        yield move
+        yield update

@@ -20,7 +20,7 @@ from typing import Any, Final
 
 from paxos.cli.standard_streams import Output, text_stream
 
-WAITING_BYTES_MAX: Final = 1024 * 1024
+BUFFER_BYTES_MAX: Final = 1024 * 1024
 """Size of the buffer for lines that a slow reader has not consumed yet."""
 
 RETRY_S: Final = 10.0
@@ -29,11 +29,11 @@ RETRY_S: Final = 10.0
 FINISH_TIMEOUT_S: Final = 1.0
 """How long to wait at exit for buffered lines to be written."""
 
-FormatLost = Callable[[int, str], str]
+DropNoticeFormatter = Callable[[int, str], str]
 """Formats the notice for lost lines, given their number and the reason."""
 
 
-def serve_streams(output: FormatLost, errors: FormatLost) -> None:
+def use_nonblocking_streams(output: DropNoticeFormatter, errors: DropNoticeFormatter) -> None:
     """Make standard output and standard error non-blocking for the rest of the process.
 
     Args:
@@ -51,22 +51,22 @@ class ServiceOutput(io.RawIOBase):
 
     Args:
         descriptor: The file descriptor.
-        format_lost: Formats the lost-lines notice.
+        format_notice: Formats the lost-lines notice.
     """
 
-    def __init__(self, descriptor: int, format_lost: FormatLost) -> None:
+    def __init__(self, descriptor: int, format_notice: DropNoticeFormatter) -> None:
         super().__init__()
         self._descriptor = descriptor
-        self._format_lost = format_lost
-        self._changed = threading.Condition()  # guards the attributes down to the blank line
-        self._waiting: deque[bytes] = deque()
-        self._waiting_bytes = 0
-        self._begun = b""  # an incomplete line
+        self._format_notice = format_notice
+        self._condition = threading.Condition()  # guards the attributes down to the blank line
+        self._queue: deque[bytes] = deque()
+        self._queued_bytes = 0
+        self._partial_line = b""  # an incomplete line
         self._is_writing = False
-        self._lost = 0
-        self._why = ""
+        self._dropped = 0
+        self._drop_reason = ""
 
-        self._torn = False  # whether the last write ended mid-line; writer thread only
+        self._is_mid_line = False  # whether the last write ended mid-line; writer thread only
         threading.Thread(target=self._write_lines, name="standard stream", daemon=True).start()
         atexit.register(self.finish)
 
@@ -84,56 +84,60 @@ class ServiceOutput(io.RawIOBase):
 
     def write(self, data: Any) -> int:
         """Buffer all of ``data``. If the buffer is full, drop the oldest lines."""
-        taken = bytes(data)
-        with self._changed:
-            *lines, self._begun = (self._begun + taken).split(b"\n")
+        chunk = bytes(data)
+        with self._condition:
+            *lines, self._partial_line = (self._partial_line + chunk).split(b"\n")
             for line in lines:
-                self._waiting.append(line + b"\n")
-                self._waiting_bytes += len(line) + 1
-            while self._waiting_bytes > WAITING_BYTES_MAX:
-                self._take()
-                self._lose("the reader is not keeping up")
-            self._changed.notify_all()
-        return len(taken)
+                self._queue.append(line + b"\n")
+                self._queued_bytes += len(line) + 1
+            while self._queued_bytes > BUFFER_BYTES_MAX:
+                self._pop_line()
+                self._record_drop("the reader is not keeping up")
+            self._condition.notify_all()
+        return len(chunk)
 
     def finish(self) -> None:
         """Wait up to ``FINISH_TIMEOUT_S`` for all buffered lines to be written or dropped."""
-        with self._changed:
-            self._changed.wait_for(
-                lambda: not self._waiting and not self._is_writing, FINISH_TIMEOUT_S
+        with self._condition:
+            self._condition.wait_for(
+                lambda: not self._queue and not self._is_writing, FINISH_TIMEOUT_S
             )
 
-    def _take(self) -> bytes:
-        line = self._waiting.popleft()
-        self._waiting_bytes -= len(line)
+    def _pop_line(self) -> bytes:
+        line = self._queue.popleft()
+        self._queued_bytes -= len(line)
         return line
 
-    def _lose(self, why: str) -> None:
-        self._lost += 1
-        self._why = why
+    def _record_drop(self, reason: str) -> None:
+        self._dropped += 1
+        self._drop_reason = reason
 
     def _write_lines(self) -> None:
         while True:
-            with self._changed:
+            with self._condition:
                 self._is_writing = False
-                self._changed.notify_all()
-                self._changed.wait_for(lambda: self._waiting, RETRY_S if self._lost else None)
-                lost, why = self._lost, self._why
-                line = self._take() if self._waiting else b""
+                self._condition.notify_all()
+                self._condition.wait_for(lambda: self._queue, RETRY_S if self._dropped else None)
+                dropped, reason = self._dropped, self._drop_reason
+                line = self._pop_line() if self._queue else b""
                 self._is_writing = True
-            trouble = self._put(self._format_lost(lost, why).encode() + b"\n") if lost else ""
-            if not trouble:
-                trouble = self._put(line)
-                with self._changed:
-                    self._lost -= lost
-            if trouble and line:
-                with self._changed:
-                    self._lose(trouble)
+            failure = (
+                self._write_line(self._format_notice(dropped, reason).encode() + b"\n")
+                if dropped
+                else ""
+            )
+            if not failure:
+                failure = self._write_line(line)
+                with self._condition:
+                    self._dropped -= dropped
+            if failure and line:
+                with self._condition:
+                    self._record_drop(failure)
 
-    def _put(self, line: bytes) -> str:
+    def _write_line(self, line: bytes) -> str:
         """Write a line, blocking if needed. Return the error text, or "" on success."""
         # Terminate any partial line left by a failed write.
-        rest = b"\n" + line if self._torn and line else line
+        rest = b"\n" + line if self._is_mid_line and line else line
         while rest:
             try:
                 written = os.write(self._descriptor, rest)
@@ -142,6 +146,6 @@ class ServiceOutput(io.RawIOBase):
             except OSError as error:
                 return error.strerror or type(error).__name__
             else:
-                self._torn = rest[written - 1 : written] != b"\n"
+                self._is_mid_line = rest[written - 1 : written] != b"\n"
                 rest = rest[written:]
         return ""

@@ -18,7 +18,7 @@ from typing import Any, TextIO
 
 from paxos.cli.exits import Exit
 
-AS_STORED = "paxos-as-stored"
+ERROR_HANDLER = "paxos-as-stored"
 """Name of the codec error handler for characters that UTF-8 cannot encode."""
 
 
@@ -52,36 +52,36 @@ class Output(io.FileIO):
 def standard_streams() -> Iterator[None]:
     """Replace standard output and standard error with non-raising streams for one command.
 
-    If the command succeeds but its output was lost, the exit status becomes ``Exit.UNHEARD``. If a
-    program that embeds the CLI has already replaced a stream, the streams are left alone.
+    If the command succeeds but its output was lost, the exit status becomes ``Exit.OUTPUT_FAILED``.
+    If a program that embeds the CLI has already replaced a stream, the streams are left alone.
     """
     if sys.stdout is not sys.__stdout__ or sys.stderr is not sys.__stderr__:
         yield
         return
-    before = sys.stdin, sys.stdout, sys.stderr
+    original = sys.stdin, sys.stdout, sys.stderr
     _fill_closed_descriptors()
     if sys.stdin is None:
         empty = io.FileIO(0, closefd=False)
         empty.name = "<stdin>"  # Python's name for it, which commands check for
         sys.stdin = io.TextIOWrapper(io.BufferedReader(empty), encoding="utf-8")
-    sys.stdout = output = text_stream(Output(1), before[1])
-    sys.stderr = text_stream(Output(2), before[2])
+    sys.stdout = output = text_stream(Output(1), original[1])
+    sys.stderr = text_stream(Output(2), original[2])
     try:
         yield
-    except SystemExit as end:
-        failure = None if end.code else _failure()
+    except SystemExit as exit_error:
+        failure = None if exit_error.code else _failure()
         if failure is None:
             raise
         # A closed pipe, as with `| head`, is normal and needs no message.
         if failure.errno != errno.EPIPE:
-            why = f"done, but the output cannot be written: {failure.strerror}"
-            sys.stderr.write(f"paxos: {why}\n")
-        raise SystemExit(Exit.UNHEARD) from None
+            message = f"done, but the output cannot be written: {failure.strerror}"
+            sys.stderr.write(f"paxos: {message}\n")
+        raise SystemExit(Exit.OUTPUT_FAILED) from None
     finally:
         sys.stdout.flush()
         sys.stderr.flush()
         if sys.stdout is output:  # a service keeps its own streams until it exits
-            sys.stdin, sys.stdout, sys.stderr = before
+            sys.stdin, sys.stdout, sys.stderr = original
 
 
 def stdout_ok() -> bool:
@@ -98,22 +98,22 @@ def _failure() -> OSError | None:
     return raw.failure if isinstance(raw, Output) else None
 
 
-def text_stream(raw: io.RawIOBase, before: TextIO | None) -> TextIO:
+def text_stream(raw: io.RawIOBase, original: TextIO | None) -> TextIO:
     """Wrap ``raw`` in a text stream that can encode any string.
 
-    A terminal keeps the encoding of the original stream, ``before``, and unsupported characters are
-    escaped. Files and pipes always get UTF-8, regardless of the locale.
+    A terminal keeps the encoding of the original stream, ``original``, and unsupported characters
+    are escaped. Files and pipes always get UTF-8, regardless of the locale.
     """
     terminal = raw.isatty()
     return io.TextIOWrapper(
         io.BufferedWriter(raw),
-        encoding=before.encoding if terminal and before is not None else "utf-8",
-        errors="backslashreplace" if terminal else AS_STORED,
+        encoding=original.encoding if terminal and original is not None else "utf-8",
+        errors="backslashreplace" if terminal else ERROR_HANDLER,
         line_buffering=terminal,
     )
 
 
-def _as_stored(
+def _handle_encode_error(
     error: UnicodeEncodeError | UnicodeDecodeError | UnicodeTranslateError,
 ) -> tuple[str | bytes, int]:
     """Restore the original bytes of non-UTF-8 arguments, and escape any other character."""
@@ -123,7 +123,7 @@ def _as_stored(
         return codecs.lookup_error("backslashreplace")(error)
 
 
-codecs.register_error(AS_STORED, _as_stored)
+codecs.register_error(ERROR_HANDLER, _handle_encode_error)
 
 
 def _fill_closed_descriptors() -> None:
@@ -136,5 +136,5 @@ def _fill_closed_descriptors() -> None:
         try:
             os.fstat(descriptor)
         except OSError:
-            opened = os.open(os.devnull, os.O_RDONLY)  # gets the lowest free descriptor: this one
-            os.set_inheritable(opened, True)
+            null_fd = os.open(os.devnull, os.O_RDONLY)  # gets the lowest free descriptor: this one
+            os.set_inheritable(null_fd, True)

@@ -62,7 +62,7 @@ The first equivalent that exists in the current command group is suggested.
 """
 
 
-def meant(name: str, names: Sequence[str], ctx: click.Context) -> list[str]:
+def suggest_commands(name: str, names: Sequence[str], ctx: click.Context) -> list[str]:
     """Return the command lines that the user probably meant.
 
     Args:
@@ -71,10 +71,10 @@ def meant(name: str, names: Sequence[str], ctx: click.Context) -> list[str]:
         ctx: The context of that group.
     """
     name = name.lower()
-    here = " ".join(["paxos", *_path(ctx)])
-    called = [other for other in SYNONYMS.get(name, ()) if other in names][:1]
-    close = called or ([name] if name in names else get_close_matches(name, names, n=1))
-    return [f"{here} {each}" for each in close] or _elsewhere(name, ctx.find_root())
+    prefix = " ".join(["paxos", *_path(ctx)])
+    synonyms = [other for other in SYNONYMS.get(name, ()) if other in names][:1]
+    matches = synonyms or ([name] if name in names else get_close_matches(name, names, n=1))
+    return [f"{prefix} {each}" for each in matches] or _find_in_all_groups(name, ctx.find_root())
 
 
 def _path(ctx: click.Context) -> list[str]:
@@ -82,14 +82,14 @@ def _path(ctx: click.Context) -> list[str]:
     return [] if ctx.parent is None else [*_path(ctx.parent), ctx.info_name or ""]
 
 
-def _elsewhere(name: str, root: click.Context) -> list[str]:
+def _find_in_all_groups(name: str, root: click.Context) -> list[str]:
     """Return the commands with exactly this name, at the top level and in every group."""
     program = root.command
     assert isinstance(program, click.Group)
-    tops = program.list_commands(root)
-    found = [f"paxos {name}"] if name in tops else []
-    for top in tops:
+    top_level = program.list_commands(root)
+    matches = [f"paxos {name}"] if name in top_level else []
+    for top in top_level:
         group = program.get_command(root, top)
         if isinstance(group, click.Group) and name in group.list_commands(root):
-            found.append(f"paxos {top} {name}")
-    return found
+            matches.append(f"paxos {top} {name}")
+    return matches

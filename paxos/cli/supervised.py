@@ -14,7 +14,7 @@ from contextlib import asynccontextmanager, suppress
 import trio
 
 from paxos.cli import watchdog
-from paxos.exception_groups import plain_errors
+from paxos.exception_groups import unwrap_groups
 
 EXTEND_S_MIN, EXTEND_S_MAX = 0.005, 1.0
 """Minimum and maximum interval between deadline updates to the watchdog, in seconds."""
@@ -24,7 +24,7 @@ class StartFailed(Exception):
     """The command could not be started. The text names it and gives the reason."""
 
 
-class Supervised:
+class SupervisedProcess:
     """A running command.
 
     Attributes:
@@ -33,18 +33,18 @@ class Supervised:
     """
 
     def __init__(
-        self, process: trio.Process, control: trio.socket.SocketType, *, grouped: bool
+        self, process: trio.Process, control: trio.socket.SocketType, *, own_group: bool
     ) -> None:
         self.process = process
         self.expired = False
         self._control = control
-        self._grouped = grouped
+        self._own_group = own_group
         self._pid = 0
         self._errno: int | None = None
         self._status: int | None = None
         self._started = trio.Event()
         self._exited = trio.Event()
-        self._sending = trio.Lock()
+        self._send_lock = trio.Lock()
 
     async def wait(self) -> int:
         """Wait for the command and return its exit status, which is -N if signal N killed it."""
@@ -56,7 +56,7 @@ class Supervised:
         await self._send(f"signal {number:d}")
 
     async def _send(self, message: str) -> None:
-        async with self._sending:
+        async with self._send_lock:
             with suppress(OSError):  # the command has ended, and ``_listen`` reports how
                 await self._control.send(f"{message}\n".encode())
 
@@ -64,9 +64,9 @@ class Supervised:
         while True:
             # Read the clock before the remaining time. If this process pauses between the two
             # calls, the deadline then becomes earlier, never later.
-            now, left = watchdog.now(), seconds_left()
-            await self._send(f"deadline {now + left}")
-            await trio.sleep(min(max(left / 10, EXTEND_S_MIN), EXTEND_S_MAX))
+            now, remaining = watchdog.now(), seconds_left()
+            await self._send(f"deadline {now + remaining}")
+            await trio.sleep(min(max(remaining / 10, EXTEND_S_MIN), EXTEND_S_MAX))
 
     async def _listen(self) -> None:
         received = b""
@@ -74,18 +74,18 @@ class Supervised:
             while data := await self._control.recv(4096):
                 *lines, received = (received + data).split(b"\n")
                 for word, number in map(bytes.split, lines):
-                    self._note(word, int(number))
+                    self._handle_message(word, int(number))
         with trio.CancelScope(shield=True):
             failure = await self.process.wait()
         if failure and self._pid and self._status is None:  # the watchdog was killed
             with suppress(ProcessLookupError, PermissionError):
-                os.kill(-self._pid if self._grouped else self._pid, signal.SIGKILL)
+                os.kill(-self._pid if self._own_group else self._pid, signal.SIGKILL)
         elif failure and not self._pid:
             self._status = failure  # for example Ctrl-C before the command started
         self._started.set()
         self._exited.set()
 
-    def _note(self, word: bytes, number: int) -> None:
+    def _handle_message(self, word: bytes, number: int) -> None:
         if word == b"started":
             self._pid = number
             self._started.set()
@@ -99,15 +99,15 @@ class Supervised:
 
 
 @asynccontextmanager
-async def supervised(
+async def open_supervised(
     command: Sequence[str],
     environment: Mapping[str, str],
     *,
     seconds_left: Callable[[], float] = lambda: math.inf,
     grace_s: float = 0.0,
-    grouped: bool = True,
+    own_group: bool = True,
     piped: bool = False,
-) -> AsyncIterator[Supervised]:
+) -> AsyncIterator[SupervisedProcess]:
     """Run a command for the duration of the context. Exiting waits for its processes to end.
 
     Args:
@@ -116,17 +116,27 @@ async def supervised(
         seconds_left: Called periodically. Returns how much longer the command may run if this
             process is suspended now.
         grace_s: Time from SIGTERM to SIGKILL.
-        grouped: Run the command in its own process group. It then cannot read from the terminal.
+        own_group: Run the command in its own process group. It then cannot read from the terminal.
         piped: Connect the command's standard streams to pipes. Otherwise they are inherited.
 
     Raises:
         StartFailed: The command could not be started.
     """
-    ours, theirs = socket.socketpair()
-    with ours, theirs, trio.socket.fromfd(ours.fileno(), ours.family, ours.type) as control:
-        ours.close()
+    parent_end, child_end = socket.socketpair()
+    with (
+        parent_end,
+        child_end,
+        trio.socket.fromfd(parent_end.fileno(), parent_end.family, parent_end.type) as control,
+    ):
+        parent_end.close()
         ctype = f"={environment['LC_CTYPE']}" if "LC_CTYPE" in environment else ""
-        settings = (theirs.fileno(), watchdog.now() + seconds_left(), grace_s, int(grouped), ctype)
+        settings = (
+            child_end.fileno(),
+            watchdog.now() + seconds_left(),
+            grace_s,
+            int(own_group),
+            ctype,
+        )
         stream = subprocess.PIPE if piped else None
         try:
             process = await trio.lowlevel.open_process(
@@ -135,24 +145,24 @@ async def supervised(
                 stdout=stream,
                 stderr=stream,
                 env=dict(environment),
-                pass_fds=[theirs.fileno()],
-                process_group=0 if grouped else None,
+                pass_fds=[child_end.fileno()],
+                process_group=0 if own_group else None,
             )
         except OSError as error:
             raise StartFailed(f"{command[0]} cannot be started: {error.strerror}") from error
-        theirs.close()
-        running = Supervised(process, control, grouped=grouped)
+        child_end.close()
+        child = SupervisedProcess(process, control, own_group=own_group)
         try:
-            with plain_errors():
+            with unwrap_groups():
                 async with trio.open_nursery() as nursery:
-                    nursery.start_soon(running._listen)
-                    nursery.start_soon(running._extend, seconds_left)
+                    nursery.start_soon(child._listen)
+                    nursery.start_soon(child._extend, seconds_left)
                     try:
-                        await running._started.wait()
-                        if running._errno is not None:
-                            reason = os.strerror(running._errno)
+                        await child._started.wait()
+                        if child._errno is not None:
+                            reason = os.strerror(child._errno)
                             raise StartFailed(f"{command[0]} cannot be started: {reason}")
-                        yield running
+                        yield child
                     finally:
                         with suppress(OSError):  # the watchdog has exited
                             control.shutdown(socket.SHUT_WR)

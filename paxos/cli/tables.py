@@ -14,25 +14,25 @@ from rich.console import Group, RenderableType
 from rich.table import Table
 from rich.text import Text
 
-from paxos.cli.output import Marked
+from paxos.cli.output import StyledCell
 from paxos.logging.escape import escape
 
 _GAP: Final = 2
 """Spaces between columns, including the invisible border."""
 
-_FOLDED: Final = 20
+_WRAP_WIDTH_MIN: Final = 20
 """Minimum width of the long-text column before optional columns are dropped."""
 
 
-def drawn_table(
+def render_table(
     columns: Sequence[str],
     rows: Sequence[Sequence[str]],
     width: int,
     *,
     title: str = "",
     caption: str = "",
-    spare: Sequence[str] = (),
-    folds: str = "",
+    optional: Sequence[str] = (),
+    wrap: str = "",
 ) -> RenderableType:
     """Return a table for a terminal. Cells are plain text, never rich markup.
 
@@ -42,39 +42,39 @@ def drawn_table(
         width: The terminal width.
         title: A line above the table.
         caption: A line below the table.
-        spare: Columns to drop, in this order, if the table is too wide.
-        folds: The column whose long text may wrap.
+        optional: Columns to drop, in this order, if the table is too wide.
+        wrap: The column whose long text may wrap.
     """
     cells = [[_text(cell) for cell in row] for row in rows]
     widths = [
-        max([Text(name).cell_len, *(row[at].cell_len for row in cells)])
-        for at, name in enumerate(columns)
+        max([Text(name).cell_len, *(row[index].cell_len for row in cells)])
+        for index, name in enumerate(columns)
     ]
-    least = [
-        min(each, _FOLDED) if name == folds else each
+    min_widths = [
+        min(each, _WRAP_WIDTH_MIN) if name == wrap else each
         for name, each in zip(columns, widths, strict=True)
     ]
-    shown = list(range(len(columns)))
-    left_out = []
-    for name in spare:
-        if sum(least[at] + _GAP for at in shown) - _GAP <= width:
+    visible = list(range(len(columns)))
+    omitted = []
+    for name in optional:
+        if sum(min_widths[index] + _GAP for index in visible) - _GAP <= width:
             break
-        shown.remove(columns.index(name))
-        left_out.append(name)
+        visible.remove(columns.index(name))
+        omitted.append(name)
     table = Table(box=box.SIMPLE_HEAD, show_edge=False, pad_edge=False, padding=(0, _GAP - 1, 0, 0))
-    fits = sum(least[at] + _GAP for at in shown) - _GAP <= width
-    for at in shown:
-        table.add_column(columns[at], overflow="fold", no_wrap=fits and columns[at] != folds)
+    fits = sum(min_widths[index] + _GAP for index in visible) - _GAP <= width
+    for index in visible:
+        table.add_column(columns[index], overflow="fold", no_wrap=fits and columns[index] != wrap)
     for row in cells:
-        table.add_row(*(row[at] for at in shown))
+        table.add_row(*(row[index] for index in visible))
     lines: list[RenderableType] = [Text(escape(title))] if title else []
     lines.append(table)
-    if left_out:
-        lines.append(Text(f"a wider terminal shows {', '.join(left_out)} too", "dim"))
+    if omitted:
+        lines.append(Text(f"a wider terminal shows {', '.join(omitted)} too", "dim"))
     if caption:
         lines.append(Text(escape(caption)))
     return Group(*lines)
 
 
 def _text(cell: str) -> Text:
-    return Text(escape(cell), cell.style if isinstance(cell, Marked) else "")
+    return Text(escape(cell), cell.style if isinstance(cell, StyledCell) else "")

@@ -30,10 +30,10 @@ import time
 POLL_S = 0.01
 """Interval at which the watchdog checks whether processes have exited."""
 
-WAKE_S = 0.25
+SLEEP_S_MAX = 0.25
 """Maximum sleep. Timers pause while the machine is suspended, but the lease keeps expiring."""
 
-LINGER_GRACES = 2
+LINGER_FACTOR = 2
 """How long descendants may run after the command exits, as a multiple of the grace period.
 
 They may need this time, for example to flush a pipe.
@@ -57,23 +57,23 @@ class Watchdog:
         control: File descriptor of the socket to the lease holder.
         deadline: When the command gets SIGTERM, unless the holder extends it.
         grace_s: Time from SIGTERM to SIGKILL.
-        grouped: Whether the command gets its own process group. Otherwise it stays in the
+        own_group: Whether the command gets its own process group. Otherwise it stays in the
             holder's, so that it can use the terminal.
     """
 
-    def __init__(self, control: int, deadline: float, grace_s: float, *, grouped: bool) -> None:
+    def __init__(self, control: int, deadline: float, grace_s: float, *, own_group: bool) -> None:
         self._control = control
         self._poller = select.poll()  # ``select`` fails on the high descriptors of a busy worker
         self._poller.register(control, select.POLLIN)
         self._deadline = deadline
         self._grace_s = grace_s
-        self._grouped = grouped
+        self._own_group = own_group
         self._session = os.getsid(0)
         self._pid = 0
         self._status: int | None = None
-        self._signalled = False
+        self._signaled = False
         self._received = b""
-        self._known: set[int] = set()  # descendants seen so far, which may be orphans by now
+        self._descendants: set[int] = set()  # descendants seen so far, which may be orphans by now
         self._unkillable: set[int] = set()
 
     def run(self, command: list[str]) -> None:
@@ -93,7 +93,7 @@ class Watchdog:
         try:
             self._watch(wakeup)
         finally:
-            self._end_processes()
+            self._terminate_processes()
 
     def _start(self, command: list[str]) -> int:
         """Start the command; return a descriptor that becomes readable when a child exits."""
@@ -104,7 +104,7 @@ class Watchdog:
         # All other signals stay blocked here: `pkill` and Ctrl-C are meant for the other processes.
         mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
         failure, report = os.pipe()
-        tripwire, _kept_open = os.pipe()
+        tripwire, _tripwire_writer = os.pipe()
         watchdog = os.getpid()
         self._pid = os.fork()
         if not self._pid:
@@ -116,7 +116,7 @@ class Watchdog:
                 os.write(report, b"%d" % (error.errno or 0))
             finally:
                 os._exit(127)
-        if not self._grouped:
+        if not self._own_group:
             os.setsid()  # so that Ctrl-Z and signals to the shell job miss the watchdog
         signal.set_wakeup_fd(notify, warn_on_full_buffer=False)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGCHLD])
@@ -136,9 +136,9 @@ class Watchdog:
             signal.signal(number, signal.SIG_DFL)
         if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
             signal.signal(signal.SIGINT, signal.SIG_DFL)
-        if self._grouped:
+        if self._own_group:
             os.setpgid(0, 0)
-        if self._grouped and sys.platform == "linux":
+        if self._own_group and sys.platform == "linux":
             # The watchdog is the only writer of this pipe. When the watchdog dies, the pipe closes
             # and the kernel sends SIGKILL to the command's process group. This works even after
             # `pkill -9 -f paxos`, which kills both the holder and the watchdog.
@@ -155,7 +155,7 @@ class Watchdog:
         """Serve the holder until the command exits, the holder is gone or the deadline passes."""
         self._poller.register(wakeup, select.POLLIN)
         while True:
-            ready = dict(self._poller.poll(1000 * min(max(self._deadline - now(), 0), WAKE_S)))
+            ready = dict(self._poller.poll(1000 * min(max(self._deadline - now(), 0), SLEEP_S_MAX)))
             if wakeup in ready:
                 os.read(wakeup, 4096)
             self._reap()
@@ -179,8 +179,8 @@ class Watchdog:
             if word == b"deadline":
                 self._deadline = float(number)
             else:
-                self._signalled = True
-                self._kill(-self._pid if self._grouped else self._pid, int(number))
+                self._signaled = True
+                self._kill(-self._pid if self._own_group else self._pid, int(number))
         return bool(data)
 
     def _send(self, word: str, number: int) -> None:
@@ -189,22 +189,22 @@ class Watchdog:
         except ConnectionError:
             pass  # the holder is gone, which ``_receive`` notices
 
-    def _end_processes(self) -> None:
+    def _terminate_processes(self) -> None:
         """Send SIGTERM to the remaining processes, and SIGKILL after the grace period."""
         # A command that ends normally may have started a service, as `pg_ctl start` does.
-        spare_daemons = self._status is not None and self._status >= 0 and not self._signalled
+        skip_daemons = self._status is not None and self._status >= 0 and not self._signaled
         if self._status is not None:
-            linger = now() + LINGER_GRACES * self._grace_s
-            self._wait(min(linger, self._deadline), spare_daemons)
+            linger = now() + LINGER_FACTOR * self._grace_s
+            self._wait(min(linger, self._deadline), skip_daemons)
         kill_at = min(now(), self._deadline) + self._grace_s
         if now() < kill_at:
-            for pid in self._remaining(spare_daemons):
+            for pid in self._remaining(skip_daemons):
                 self._kill(pid, signal.SIGTERM)
                 self._kill(pid, signal.SIGCONT)  # a stopped process cannot handle SIGTERM
-            self._wait(kill_at, spare_daemons)
-        if self._grouped:
+            self._wait(kill_at, skip_daemons)
+        if self._own_group:
             self._kill(-self._pid, signal.SIGKILL)
-        while remaining := self._remaining(spare_daemons):
+        while remaining := self._remaining(skip_daemons):
             for pid in remaining:
                 self._kill(pid, signal.SIGKILL)
             time.sleep(POLL_S)
@@ -212,8 +212,8 @@ class Watchdog:
         for pid in sorted(self._unkillable):
             os.write(2, b"paxos: no permission to end process %d of the command\n" % pid)
 
-    def _wait(self, until: float, spare_daemons: bool) -> None:
-        while now() < until and self._remaining(spare_daemons):
+    def _wait(self, until: float, skip_daemons: bool) -> None:
+        while now() < until and self._remaining(skip_daemons):
             time.sleep(POLL_S)
 
     def _reap(self) -> bool:
@@ -229,10 +229,10 @@ class Watchdog:
                 self._status = os.waitstatus_to_exitcode(status)
                 self._send("exited", self._status)
 
-    def _remaining(self, spare_daemons: bool) -> set[int]:
+    def _remaining(self, skip_daemons: bool) -> set[int]:
         """Return the command's running processes.
 
-        With ``spare_daemons``, omit daemons, which are the processes in another session.
+        With ``skip_daemons``, omit daemons, which are the processes in another session.
         """
         if not self._reap() and _LINUX:
             return set()
@@ -240,18 +240,18 @@ class Watchdog:
         children: dict[int, list[int]] = {}
         for pid, (parent, _, _) in table.items():
             children.setdefault(parent, []).append(pid)
-        pending = [*children.get(os.getpid(), ()), *(self._known & table.keys())]
-        if self._grouped:
+        pending = [*children.get(os.getpid(), ()), *(self._descendants & table.keys())]
+        if self._own_group:
             pending += [pid for pid, (_, group, _) in table.items() if group == self._pid]
-        self._known = set()
+        self._descendants = set()
         while pending:
-            if (pid := pending.pop()) not in self._known:
-                self._known.add(pid)
+            if (pid := pending.pop()) not in self._descendants:
+                self._descendants.add(pid)
                 pending += children.get(pid, ())
-        running = {pid for pid in self._known - self._unkillable if table[pid][2]}
+        running = {pid for pid in self._descendants - self._unkillable if table[pid][2]}
         if self._status is None and self._pid not in self._unkillable:
             running.add(self._pid)  # even if the process table does not list it
-        return {pid for pid in running if not spare_daemons or _session(pid) == self._session}
+        return {pid for pid in running if not skip_daemons or _session(pid) == self._session}
 
     def _kill(self, pid: int, number: int) -> None:
         try:
@@ -278,8 +278,8 @@ def _table_from_proc() -> dict[int, tuple[int, int, bool]]:
             continue  # it has exited, or is hidden from this user
         if fields:
             # A process whose main thread has exited shows as a zombie while other threads run.
-            runs = fields[0] != b"Z" or int(fields[17]) > 1
-            table[int(name)] = int(fields[1]), int(fields[2]), runs
+            is_running = fields[0] != b"Z" or int(fields[17]) > 1
+            table[int(name)] = int(fields[1]), int(fields[2]), is_running
     return table
 
 
@@ -312,14 +312,14 @@ def _prctl(option: int, value: int) -> None:
 
 
 def _main(
-    control: str, deadline: str, grace_s: str, grouped: str, ctype: str, *command: str
+    control: str, deadline: str, grace_s: str, own_group: str, ctype: str, *command: str
 ) -> None:
     # Python sets LC_CTYPE when it starts in the C locale. ``ctype`` is "=VALUE", or empty if unset.
     if ctype:
         os.environ["LC_CTYPE"] = ctype[1:]
     else:
         os.environ.pop("LC_CTYPE", None)
-    watchdog = Watchdog(int(control), float(deadline), float(grace_s), grouped=grouped == "1")
+    watchdog = Watchdog(int(control), float(deadline), float(grace_s), own_group=own_group == "1")
     watchdog.run(list(command))
 
 

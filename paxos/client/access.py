@@ -13,7 +13,7 @@ from paxos.core.client_events import Done
 from paxos.core.ids import Slot
 
 
-class Asks(Protocol):
+class AccessBackend(Protocol):
     """The client methods that ``Access`` needs."""
 
     async def submit(self, machine: str, command: bytes) -> Done:
@@ -23,7 +23,7 @@ class Asks(Protocol):
         """See ``paxos.Client``."""
 
 
-class Told(NamedTuple):
+class AclListing(NamedTuple):
     """ACL entries (``rights``), and the client's authenticated name (``me``)."""
 
     me: str
@@ -37,7 +37,7 @@ class Access:
         client: The client to use. The name in its certificate identifies the caller.
     """
 
-    def __init__(self, client: Asks) -> None:
+    def __init__(self, client: AccessBackend) -> None:
         self._client = client
 
     async def grant(self, *grants: Grant) -> Slot:
@@ -59,14 +59,23 @@ class Access:
         """
         return (await self._client.submit(ACCESS, change("revoke", grants))).slot
 
-    async def everything(self) -> Told:
+    async def get_acl(self) -> AclListing:
         """Return the whole ACL, including who changed it.
 
         Raises:
             RequestForbidden: The cluster has an ACL, and this client is not an administrator.
         """
-        return Told(*read_answer((await self._client.read(ACCESS, b"all"))[1]))
+        return AclListing(*read_answer((await self._client.read(ACCESS, b"all"))[1]))
 
-    async def mine(self) -> Told:
+    everything = get_acl  # the name in earlier releases
+
+    async def get_own_grants(self) -> AclListing:
         """Return the grants of this client and its groups. This needs no permission."""
-        return Told(*read_answer((await self._client.read(ACCESS, b"mine"))[1]))
+        return AclListing(*read_answer((await self._client.read(ACCESS, b"mine"))[1]))
+
+    mine = get_own_grants  # the name in earlier releases
+
+
+# Names from earlier releases.
+Asks = AccessBackend
+Told = AclListing

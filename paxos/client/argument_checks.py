@@ -28,7 +28,7 @@ class OwningRun:
         self._token: trio.lowlevel.TrioToken | None = current_trio_token()
         self._clock = trio.lowlevel.current_clock()
         self._thread = threading.current_thread().name
-        self._process = os.getpid()
+        self._pid = os.getpid()
         _owning_runs.add(self)
 
     def now(self) -> float:
@@ -47,22 +47,22 @@ class OwningRun:
                 return
         except RuntimeError:
             pass  # not in any trio run; the error below is more helpful
-        raise self._misplaced()
+        raise self._wrong_context_error()
 
-    def soon(self, function: Callable[[], object]) -> None:
+    def call_soon(self, function: Callable[[], object]) -> None:
         """Schedule ``function`` in this run, from any thread. Do nothing if the run has ended."""
         if self._token is not None:
             with suppress(trio.RunFinishedError):
                 self._token.run_sync_soon(function)
 
-    def leave(self) -> None:
+    def invalidate(self) -> None:
         """Mark the run as unavailable. This is called in a forked child."""
         self._token = None
 
-    def _misplaced(self) -> RuntimeError:
+    def _wrong_context_error(self) -> RuntimeError:
         if self._token is None:
             return RuntimeError(
-                f"this client was opened by process {self._process}, and this is process"
+                f"this client was opened by process {self._pid}, and this is process"
                 f" {os.getpid()}, forked from it: open a client here"
             )
         return RuntimeError(
@@ -75,16 +75,16 @@ class OwningRun:
 _owning_runs: weakref.WeakSet[OwningRun] = weakref.WeakSet()
 
 
-def _leave_all() -> None:
-    for home in _owning_runs:
-        home.leave()
+def _invalidate_all() -> None:
+    for run in _owning_runs:
+        run.invalidate()
 
 
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_leave_all)
+    os.register_at_fork(after_in_child=_invalidate_all)
 
 
-def checked_one(machine: object, item: object, what: str) -> bytes:
+def validate_item(machine: object, item: object, label: str) -> bytes:
     """Check that ``machine`` is a string, and return the bytes-like ``item`` as bytes.
 
     A buffer is copied, because the caller may reuse it before the request is sent or retried.
@@ -92,7 +92,7 @@ def checked_one(machine: object, item: object, what: str) -> bytes:
     Args:
         machine: The state machine's name.
         item: The command or query.
-        what: ``"command"`` or ``"query"``, for the error message.
+        label: ``"command"`` or ``"query"``, for the error message.
 
     Raises:
         TypeError: An argument has the wrong type.
@@ -100,45 +100,45 @@ def checked_one(machine: object, item: object, what: str) -> bytes:
     if type(machine) is str and type(item) is bytes:
         return item
     if not isinstance(machine, str):
-        raise TypeError(f"a state machine's name must be a str, not {_kind(machine)}")
+        raise TypeError(f"a state machine's name must be a str, not {_type_name(machine)}")
     if not isinstance(item, bytes | bytearray | memoryview):
-        raise TypeError(_not_bytes(item, what))
+        raise TypeError(_type_error_text(item, label))
     return item if isinstance(item, Urgent) else bytes(memoryview(item))
 
 
-def checked_many(machine: object, items: Sequence[Any], what: str) -> list[bytes]:
-    """Like ``checked_one``, for a sequence of commands or queries, which is copied too."""
+def validate_items(machine: object, items: Sequence[Any], label: str) -> list[bytes]:
+    """Like ``validate_item``, for a sequence of commands or queries, which is copied too."""
     if isinstance(items, str | bytes | bytearray | memoryview):
         raise TypeError(
-            f"expected a list of {_plural(what)} as bytes, not a single {_kind(items)}:"
+            f"expected a list of {_plural(label)} as bytes, not a single {_type_name(items)}:"
             " put it in a list"
         )
     if not isinstance(machine, str):
-        raise TypeError(f"a state machine's name must be a str, not {_kind(machine)}")
+        raise TypeError(f"a state machine's name must be a str, not {_type_name(machine)}")
     copied = [*items]
     if _BYTES_ONLY.issuperset(map(type, copied)):
         return copied
-    return [checked_one(machine, item, what) for item in copied]
+    return [validate_item(machine, item, label) for item in copied]
 
 
-def check_choice(value: str, choices: Collection[str], what: str) -> None:
+def check_choice(value: str, choices: Collection[str], label: str) -> None:
     """Check that ``value`` is one of ``choices``.
 
     Raises:
         ValueError: It is not. The message lists the choices.
     """
     if value not in choices:
-        raise ValueError(f"{what} must be one of {', '.join(map(repr, choices))}, not {value!r}")
+        raise ValueError(f"{label} must be one of {', '.join(map(repr, choices))}, not {value!r}")
 
 
-def _not_bytes(item: object, what: str) -> str:
-    text = f"a {what} must be bytes, not {_kind(item)}"
+def _type_error_text(item: object, label: str) -> str:
+    text = f"a {label} must be bytes, not {_type_name(item)}"
     return f"{text}: encode it, as in text.encode()" if isinstance(item, str) else text
 
 
-def _plural(what: str) -> str:
-    return "queries" if what == "query" else f"{what}s"
+def _plural(label: str) -> str:
+    return "queries" if label == "query" else f"{label}s"
 
 
-def _kind(value: object) -> str:
+def _type_name(value: object) -> str:
     return type(value).__name__

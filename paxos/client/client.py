@@ -24,8 +24,8 @@ import trio
 from trio.lowlevel import reschedule, wait_task_rescheduled
 
 from paxos import codec
-from paxos.client.admin.methods import Administers
-from paxos.client.argument_checks import OwningRun, checked_many, checked_one
+from paxos.client.admin.methods import AdminMixin
+from paxos.client.argument_checks import OwningRun, validate_item, validate_items
 
 # These are also re-exported from this module.
 from paxos.client.freshness import LEVELS as LEVELS
@@ -33,13 +33,13 @@ from paxos.client.freshness import Answer as Answer
 from paxos.client.freshness import Freshness, freshness
 from paxos.client.freshness import LevelName as LevelName
 from paxos.client.grant_advice import with_valid_advice
-from paxos.client.pending_call import AwaitedCall, Threads, Waiting, collector
+from paxos.client.pending_call import AwaitedCall, PendingCall, ThreadBridge, collector
 from paxos.client.pending_call import Callback as Callback
 from paxos.client.platforms import check_platform
 from paxos.client.reachability import Reachability
-from paxos.client.recipes import OffersRecipes
+from paxos.client.recipes import RecipesMixin
 from paxos.client.undoable import execute_or_undo
-from paxos.clocks import read_slept_us
+from paxos.clocks import read_suspended_us
 from paxos.core import client as pure
 from paxos.core.acl import NOT_ALLOWED
 from paxos.core.client import ClientOptions
@@ -80,12 +80,12 @@ from paxos.errors import (
     RequestRefused,
     decode_failed,
 )
-from paxos.exception_groups import plain_errors
+from paxos.exception_groups import unwrap_groups
 from paxos.net import handshake
 from paxos.net.handshake import Hello, Kind
 from paxos.net.poller import Poller
-from paxos.net.status import NEWS, members_from
-from paxos.net.urls import distinct, plain, without_secrets
+from paxos.net.status import MEMBERSHIP_UPDATE, parse_members
+from paxos.net.urls import distinct, normalize_url, without_secrets
 from paxos.transport import Channel, ChannelClosed, Transport, TransportError
 
 if TYPE_CHECKING:
@@ -97,7 +97,7 @@ if TYPE_CHECKING:
 
 DEFAULT_OPTIONS = ClientOptions()
 
-_making_leases = threading.RLock()  # reentrant, because a signal handler may use the client
+_leases_lock = threading.RLock()  # reentrant, because a signal handler may use the client
 
 SOCKET_WAIT_S = 0.005
 """How long the client blocks on its socket for a response before it yields to the event loop.
@@ -111,12 +111,12 @@ FLUSH_COUNT = 256
 
 _NO_MACHINE = ""  # not a valid state machine name
 
-OwnNode = Callable[[str, bytes, float, Slot], Done | None]
-"""The signature of ``Node.read_at_once``."""
+LocalReader = Callable[[str, bytes, float, Slot], Done | None]
+"""The signature of ``Node.read_nowait``."""
 
 
 @runtime_checkable
-class Hosting(Protocol):
+class HostChannel(Protocol):
     """A channel to a node in this trio run, whose task can run the client's iterations."""
 
     def host(self, iterate: Callable[[], None]) -> Callable[[], None]:
@@ -148,7 +148,7 @@ async def running(
         options: The client's limits and timeouts.
     """
     check_platform()
-    with plain_errors(), Poller() as poller:
+    with unwrap_groups(), Poller() as poller:
         endpoints = distinct(endpoints)
         core = pure.Client(endpoints, rng, options)
         client = Client(
@@ -158,26 +158,26 @@ async def running(
             async with trio.open_nursery() as nursery:
                 # Shielded: when the caller is cancelled, its recipes still need the connection
                 # to release locks and restore queue items.
-                serving = trio.CancelScope(shield=True)
-                nursery.start_soon(_run_in, serving, client)
+                serve_scope = trio.CancelScope(shield=True)
+                nursery.start_soon(_run_in_scope, serve_scope, client)
                 try:
                     yield client
                 finally:
                     try:
                         await client.end_leases()
                     finally:
-                        serving.cancel()
+                        serve_scope.cancel()
         finally:
             client.close()
 
 
-async def _run_in(scope: trio.CancelScope, client: Client) -> None:
+async def _run_in_scope(scope: trio.CancelScope, client: Client) -> None:
     with scope:
         async with trio.open_nursery() as nursery:
             await client.run(nursery)
 
 
-class Client(OffersRecipes, Administers):
+class Client(RecipesMixin, AdminMixin):
     """A client that submits commands to a cluster, and reads and watches its state machines.
 
     Use ``paxos.open_client`` to create one. Any number of tasks can share a client, but only within
@@ -205,33 +205,33 @@ class Client(OffersRecipes, Administers):
         self._cluster = cluster
         self._timeout_s = timeout_s
         # By token: the waiting task, or a callback and the request's position in its batch.
-        self._waiting: dict[int, Waiting] = {}
+        self._waiters: dict[int, PendingCall] = {}
         # Requests from tasks that have not been passed to the core yet. They share one machine,
         # timeout, freshness and deadline.
         self._calls: dict[AwaitedCall, None] = {}
-        self._calls_to: tuple[str, float | None, Freshness | None] = ("", None, None)
-        self._calls_by = 0.0
-        self._threads: Threads | None = None
-        self._flush_wanted = False
-        self._waits = False  # the client task is blocked, so new work must wake it
-        self._wake: Callable[[], None] = poller.ring  # requests an iteration; see ``Hosting``
-        self._sleeps_until = math.inf
-        self._due_for_threads = math.inf
+        self._calls_target: tuple[str, float | None, Freshness | None] = ("", None, None)
+        self._calls_deadline = 0.0
+        self._threads: ThreadBridge | None = None
+        self._flush_requested = False
+        self._is_waiting = False  # the client task is blocked, so new work must wake it
+        self._wake: Callable[[], None] = poller.wake  # requests an iteration; see ``HostChannel``
+        self._wake_at = math.inf
+        self._threads_deadline = math.inf
         self._hosted_error: Exception | None = None  # for the client task to raise
         self._closed = False
         self._node_failure: tuple[NodeId, BaseException] | None = None
         self._connection: _Connection | None = None
-        self._learned: tuple[str, ...] = ()  # the most recently reported member URLs
-        self._proxied: dict[NodeId, str] = {}
+        self._member_urls: tuple[str, ...] = ()  # the most recently reported member URLs
+        self._proxy_urls: dict[NodeId, str] = {}
         """Proxy URLs by node ID: configured URLs that reach a node but are not advertised."""
         self._reachability = Reachability()
-        self._members = 0  # as last reported
+        self._member_count = 0  # as last reported
         self._nursery: trio.Nursery | None = None
         self._background: trio.Nursery | None = None  # for background tasks, while ``run`` runs
         self._leases: Leases | None = None
         self._reader: Client | None = None  # a second client for follower reads and watches
-        self._own_node: OwnNode | None = None
-        self._reads_anywhere = False  # any replica may serve linearizable reads
+        self._local_reader: LocalReader | None = None
+        self._allows_follower_reads = False  # any replica may serve linearizable reads
         self._measures_staleness = False  # reads use max_age, so measure system suspend time
 
     def __repr__(self) -> str:
@@ -242,7 +242,7 @@ class Client(OffersRecipes, Administers):
         state, connection = "not connected", self._connection
         if self._closed:
             state = "closed" if self._node_failure is None else "its node has failed"
-        elif connection is not None and connection.greeted:
+        elif connection is not None and connection.is_established:
             state = f"connected to {without_secrets(connection.endpoint)}"
         return f"<{kind} of {','.join(map(without_secrets, self.endpoints))}, {state}>"
 
@@ -254,7 +254,7 @@ class Client(OffersRecipes, Administers):
     @property
     def urls(self) -> tuple[str, ...]:
         """All known replica URLs: the configured ones, then those learned from the cluster."""
-        return distinct(url for url in (*self.endpoints, *self._learned) if url)
+        return distinct(url for url in (*self.endpoints, *self._member_urls) if url)
 
     @property
     def seen_through(self) -> Slot:
@@ -286,7 +286,7 @@ class Client(OffersRecipes, Administers):
             RequestRefused: The command was not applied and never will be. It is safe to retry.
             OutcomeUnknown: The command may have been applied, or may be applied later.
         """
-        call = self._call(machine, command, timeout, None)
+        call = self._queue_call(machine, command, timeout, None)
         await wait_task_rescheduled(call)
         if type(call.outcome) is Done:
             return call.outcome
@@ -304,8 +304,9 @@ class Client(OffersRecipes, Administers):
             One outcome per command: ``Done``, ``Failed``, ``Refused`` or ``Unknown``. A command
                 that does not succeed raises no exception.
         """
-        return await self._all_ended(
-            len(commands), lambda note: self._begin_commands(machine, commands, note, timeout)
+        return await self._gather(
+            len(commands),
+            lambda on_outcome: self._begin_commands(machine, commands, on_outcome, timeout),
         )
 
     def submit_nowait(
@@ -325,7 +326,7 @@ class Client(OffersRecipes, Administers):
                 outcome. It must not block. If it raises, the client stops.
             timeout: The timeout in seconds. None uses the client's default.
         """
-        self._begin_commands(machine, commands, callback, timeout, awaited=False)
+        self._begin_commands(machine, commands, callback, timeout, is_awaited=False)
 
     # --- reads ---------------------------------------------------------------
 
@@ -360,30 +361,30 @@ class Client(OffersRecipes, Administers):
             CommandFailed: The state machine rejected the query (``RequestFailed``).
             RequestRefused: The read timed out.
         """
-        query = checked_one(machine, query, "query")
-        wanted = freshness(level, max_age)
-        if max_age and self._own_node is not None:
+        query = validate_item(machine, query, "query")
+        consistency = freshness(level, max_age)
+        if max_age and self._local_reader is not None:
             self._deadline(timeout)  # raises if the client is closed or in another run
             await trio.lowlevel.checkpoint()
-            answer = self._read_here(machine, query, max_age)
+            answer = self._read_local(machine, query, max_age)
             if answer is not None:
                 return answer
         reader = self
         if self._reader is not None:
             reader = self._reader
             reader.saw(self._core.seen_through)
-        call = reader._call(machine, query, timeout, wanted)
+        call = reader._queue_call(machine, query, timeout, consistency)
         await wait_task_rescheduled(call)
         return reader._answer(call.outcome)
 
     def _begin_reads(
-        self, machine: str, queries: Sequence[bytes], wanted: Freshness, deadline: float
+        self, machine: str, queries: Sequence[bytes], consistency: Freshness, deadline: float
     ) -> range:
         """Start reads in the core client with the given freshness, and return their tokens."""
         level, max_age = Level.LINEARIZABLE, None
-        if not isinstance(wanted, str):
-            max_age = int(wanted * 1e6)
-        elif (level := LEVELS[wanted]) is Level.LINEARIZABLE and self._reads_anywhere:
+        if not isinstance(consistency, str):
+            max_age = int(consistency * 1e6)
+        elif (level := LEVELS[consistency]) is Level.LINEARIZABLE and self._allows_follower_reads:
             max_age = 0
         self._measures_staleness = self._measures_staleness or max_age is not None
         return self._core.read_all(level, machine, queries, deadline, max_age=max_age)
@@ -406,9 +407,12 @@ class Client(OffersRecipes, Administers):
             One outcome per query: ``Done`` with the result, ``Failed`` or ``Refused``. A query that
                 does not succeed raises no exception.
         """
-        wanted = freshness(level, max_age)
-        return await self._all_ended(
-            len(queries), lambda note: self._begin_queries(machine, queries, note, wanted, timeout)
+        consistency = freshness(level, max_age)
+        return await self._gather(
+            len(queries),
+            lambda on_outcome: self._begin_queries(
+                machine, queries, on_outcome, consistency, timeout
+            ),
         )
 
     def read_nowait(
@@ -446,8 +450,8 @@ class Client(OffersRecipes, Administers):
         """
         try:
             return (await self.read(_NO_MACHINE, b"", timeout=timeout)).slot
-        except RequestFailed as answered:
-            return answered.slot  # the "no such machine" failure is linearizable too
+        except RequestFailed as error:
+            return error.slot  # the "no such machine" failure is linearizable too
 
     async def watch_once(
         self, machine: str, query: bytes, *, timeout: float | None = None
@@ -466,15 +470,15 @@ class Client(OffersRecipes, Administers):
             CommandFailed: The state machine rejected the query (``RequestFailed``).
             RequestRefused: The watch timed out, or the replica has too many watches.
         """
-        query = checked_one(machine, query, "query")
+        query = validate_item(machine, query, "query")
         if self._reader is not None:
             self._reader.saw(self._core.seen_through)
             return await self._reader.watch_once(machine, query, timeout=timeout)
         deadline = self._deadline(math.inf if timeout is None else timeout)
-        call = AwaitedCall(self._forget, query)
+        call = AwaitedCall(self._cancel_call, query)
         call.token = self._core.watch(machine, query, deadline)
-        self._waiting[call.token] = call
-        self._want_flush()
+        self._waiters[call.token] = call
+        self._request_flush()
         await wait_task_rescheduled(call)
         return self._answer(call.outcome)
 
@@ -489,7 +493,9 @@ class Client(OffersRecipes, Administers):
         self, machine: str, command: bytes, undo: Undo, *, timeout: float | None = None
     ) -> tuple[Slot, bytes]:
         """Like ``execute``, but undo the command on cancellation; see ``UndoingClient``."""
-        return await execute_or_undo(lambda ask: ask(self), machine, command, undo, timeout)
+        return await execute_or_undo(
+            lambda function: function(self), machine, command, undo, timeout
+        )
 
     async def query(
         self,
@@ -506,61 +512,61 @@ class Client(OffersRecipes, Administers):
 
         Later commands of this client wait for the response, so the result does not reflect them.
         """
-        query = checked_one(machine, query, "query")
+        query = validate_item(machine, query, "query")
         pure.check_name(machine)
         if self._closed:
             return partial(self.read, machine, query)  # raises the reason
         self._owning_run.check()
         self._begin_calls()
-        hold, ended = self._core.hold_commands(), trio.Event()
+        hold, done = self._core.hold_commands(), trio.Event()
         outcomes: list[Outcome] = []
 
-        def note(_position: int, outcome: Outcome) -> None:
+        def on_outcome(_position: int, outcome: Outcome) -> None:
             self._core.release_commands(hold)
-            self._want_flush()
+            self._request_flush()
             outcomes.append(outcome)
-            ended.set()
+            done.set()
 
         async def result() -> Answer:
-            await ended.wait()
+            await done.wait()
             return (self._reader or self)._answer(outcomes[0])
 
-        self._begin_queries(machine, [query], note, "linearizable", None)
+        self._begin_queries(machine, [query], on_outcome, "linearizable", None)
         return result
 
     # --- requests from other threads -----------------------------------------
 
-    def _serve_threads(self, threads: Threads) -> None:
-        """Collect requests from ``threads`` in every loop iteration. ``_ring`` wakes the loop."""
+    def _attach_threads(self, threads: ThreadBridge) -> None:
+        """Collect requests from ``threads`` in every loop iteration; see ``_request_iteration``."""
         self._threads = threads
 
-    def _ring(self) -> None:
+    def _request_iteration(self) -> None:
         """Request an event loop iteration. This is thread-safe."""
         self._wake()
 
     # --- follower reads; see ``paxos.client.follower_reads`` -----------------
 
-    def _read_through(self, reader: Client) -> None:
+    def _set_reader(self, reader: Client) -> None:
         """Delegate reads and watches to ``reader``, which may use any replica."""
-        self._reader, reader._reads_anywhere = reader, True
+        self._reader, reader._allows_follower_reads = reader, True
 
-    def _read_from(self, node: OwnNode) -> None:
+    def _set_local_reader(self, node: LocalReader) -> None:
         """Let an embedded node in this trio run serve ``max_age`` reads directly."""
-        self._own_node = node
+        self._local_reader = node
 
-    def _read_here(self, machine: str, query: bytes, max_age: float) -> Answer | None:
+    def _read_local(self, machine: str, query: bytes, max_age: float) -> Answer | None:
         """Read directly from the embedded node. Return None if a regular request is needed."""
-        if self._own_node is None or self._closed:
+        if self._local_reader is None or self._closed:
             return None
-        done = self._own_node(machine, query, max_age, self.seen_through)
+        done = self._local_reader(machine, query, max_age, self.seen_through)
         if done is None:
             return None
-        self._core.saw(done.slot)
+        self._core.observe_slot(done.slot)
         return Answer.of(done)
 
     def saw(self, slot: Slot) -> None:
         """Make later session reads and watches reflect at least ``slot``."""
-        self._core.saw(slot)
+        self._core.observe_slot(slot)
 
     @property
     def connected_to(self) -> str | None:
@@ -570,14 +576,14 @@ class Client(OffersRecipes, Administers):
 
     def move(self, url: str) -> None:
         """Switch to the replica at ``url``, including for requests that are in flight."""
-        self._leave()
-        self._carry_out(self._core.move(url, self._now()))
-        self._poller.ring()
+        self._disconnect()
+        self._execute(self._core.switch_endpoint(url, self._now()))
+        self._poller.wake()
 
     def rest(self) -> None:
         """Close the connection if no request is pending. The next request reconnects."""
-        if self._connection is not None and not (self._waiting or self._calls):
-            self._lose(self._connection, "the idle connection was closed")
+        if self._connection is not None and not (self._waiters or self._calls):
+            self._on_connection_lost(self._connection, "the idle connection was closed")
 
     # --- leases, for recipes -------------------------------------------------
 
@@ -586,16 +592,16 @@ class Client(OffersRecipes, Administers):
         """The client's lease keeper; see ``statemachines.recipes.protocols``."""
         from paxos.client.leases import Leases  # lazy: most programs use no leases
 
-        with _making_leases:  # other threads also use this property
+        with _leases_lock:  # other threads also use this property
             if self._leases is None:
-                self._leases = Leases(self, self._owning_run.soon, self._begin_task)
+                self._leases = Leases(self, self._owning_run.call_soon, self._begin_task)
             return self._leases
 
     def cancelled_with(self, lease: KeptLease) -> AbstractContextManager[object]:
         """Return a context manager that cancels its body when ``lease`` is lost."""
-        from paxos.client.leases import CancelledBody
+        from paxos.client.leases import LeaseCancelScope
 
-        return CancelledBody(lease)
+        return LeaseCancelScope(lease)
 
     async def end_leases(self) -> None:
         """Revoke the remaining leases. Call this before closing the client."""
@@ -627,16 +633,16 @@ class Client(OffersRecipes, Administers):
         commands: Sequence[bytes],
         callback: Callback,
         timeout: float | None,
-        awaited: bool = True,
+        is_awaited: bool = True,
     ) -> Sequence[int]:
-        """Like ``submit_nowait``, but return one token per command for ``_give_up``."""
-        commands = checked_many(machine, commands, "command")
+        """Like ``submit_nowait``, but return one token per command for ``_cancel``."""
+        commands = validate_items(machine, commands, "command")
         deadline = self._deadline(timeout)
         self._begin_calls()  # preserves the submission order
-        tokens = self._core.submit(machine, commands, deadline, awaited)
+        tokens = self._core.submit(machine, commands, deadline, is_awaited)
         for position, token in enumerate(tokens):
-            self._waiting[token] = (callback, position)
-        self._want_flush()
+            self._waiters[token] = (callback, position)
+        self._request_flush()
         return tokens
 
     def _begin_queries(
@@ -644,69 +650,73 @@ class Client(OffersRecipes, Administers):
         machine: str,
         queries: Sequence[bytes],
         callback: Callback,
-        wanted: Freshness,
+        consistency: Freshness,
         timeout: float | None,
     ) -> Sequence[int]:
-        """Like ``read_nowait``, but return one token per query for ``_give_up``."""
-        queries = checked_many(machine, queries, "query")
+        """Like ``read_nowait``, but return one token per query for ``_cancel``."""
+        queries = validate_items(machine, queries, "query")
         if self._reader is not None:
             self._reader.saw(self._core.seen_through)
-            tokens = self._reader._begin_queries(machine, queries, callback, wanted, timeout)
+            tokens = self._reader._begin_queries(machine, queries, callback, consistency, timeout)
             return [~token for token in tokens]  # negative tokens belong to the reader
-        tokens = self._begin_reads(machine, queries, wanted, self._deadline(timeout))
+        tokens = self._begin_reads(machine, queries, consistency, self._deadline(timeout))
         for position, token in enumerate(tokens):
-            self._waiting[token] = (callback, position)
-        self._want_flush()
+            self._waiters[token] = (callback, position)
+        self._request_flush()
         return tokens
 
-    async def _all_ended(
+    async def _gather(
         self, count: int, start: Callable[[Callback], Sequence[int]]
     ) -> list[Outcome]:
         """Start requests and wait for all outcomes. Cancellation cancels the requests."""
         if not count:
             return []
-        ended: list[Outcome] = []
-        all_ended = trio.Event()
+        results: list[Outcome] = []
+        done = trio.Event()
 
         def finish(outcomes: list[Outcome]) -> None:
-            nonlocal ended
-            ended = outcomes
-            all_ended.set()
+            nonlocal results
+            results = outcomes
+            done.set()
 
         tokens = start(collector(count, finish))
         try:
-            await all_ended.wait()
+            await done.wait()
         finally:
-            if not ended:
-                self._give_up(tokens)
-        return ended
+            if not results:
+                self._cancel(tokens)
+        return results
 
-    def _want_flush(self) -> None:
+    def _request_flush(self) -> None:
         # Wake at most once per iteration, so that requests are batched until the task runs.
-        if not self._flush_wanted:
-            self._flush_wanted = True
-            if self._waits:
+        if not self._flush_requested:
+            self._flush_requested = True
+            if self._is_waiting:
                 self._wake()
 
-    def _call(
-        self, machine: str, item: bytes, timeout: float | None, wanted: Freshness | None
+    def _queue_call(
+        self, machine: str, item: bytes, timeout: float | None, consistency: Freshness | None
     ) -> AwaitedCall:
-        """Queue a command, or a query if ``wanted`` is not None. The caller must then wait."""
+        """Queue a command, or a query if ``consistency`` is not None. The caller must then wait."""
         # Requests from one loop iteration go to the core as one batch, which is cheaper.
-        if self._calls and type(item) is bytes and self._calls_to == (machine, timeout, wanted):
+        if (
+            self._calls
+            and type(item) is bytes
+            and self._calls_target == (machine, timeout, consistency)
+        ):
             self._owning_run.check()
             if len(self._calls) >= FLUSH_COUNT and self._connection is not None:
                 self._flush()
         else:
-            item = checked_one(machine, item, "command" if wanted is None else "query")
+            item = validate_item(machine, item, "command" if consistency is None else "query")
             pure.check_name(machine)
             deadline = self._deadline(timeout)
             self._begin_calls()
-            self._calls_to, self._calls_by = (machine, timeout, wanted), deadline
-        call = AwaitedCall(self._forget, item)
+            self._calls_target, self._calls_deadline = (machine, timeout, consistency), deadline
+        call = AwaitedCall(self._cancel_call, item)
         self._calls[call] = None
-        if not self._flush_wanted:
-            self._want_flush()
+        if not self._flush_requested:
+            self._request_flush()
         return call
 
     def _begin_calls(self) -> None:
@@ -714,34 +724,34 @@ class Client(OffersRecipes, Administers):
         if not self._calls:
             return
         calls, self._calls = self._calls, {}
-        (machine, _, wanted), by = self._calls_to, self._calls_by
+        (machine, _, consistency), deadline = self._calls_target, self._calls_deadline
         items = [call.item for call in calls]
-        if wanted is not None:
-            tokens: Iterable[int] = self._begin_reads(machine, items, wanted, by)
-        elif len(items) <= self._core.room:
-            tokens = self._core.submit(machine, items, by)
+        if consistency is not None:
+            tokens: Iterable[int] = self._begin_reads(machine, items, consistency, deadline)
+        elif len(items) <= self._core.free_capacity:
+            tokens = self._core.submit(machine, items, deadline)
         else:  # submit one by one, so that only the commands over the limit are refused
-            tokens = [self._core.submit(machine, (item,), by)[0] for item in items]
-        waiting = self._waiting
+            tokens = [self._core.submit(machine, (item,), deadline)[0] for item in items]
+        waiters = self._waiters
         for call, token in zip(calls, tokens, strict=True):
             call.token = token
-            waiting[token] = call
+            waiters[token] = call
 
-    def _forget(self, call: AwaitedCall) -> None:
+    def _cancel_call(self, call: AwaitedCall) -> None:
         """Drop the request of a cancelled task."""
         if call in self._calls:
             del self._calls[call]
         else:
-            self._give_up((call.token,))
+            self._cancel((call.token,))
 
-    def _give_up(self, tokens: Sequence[int]) -> None:
+    def _cancel(self, tokens: Sequence[int]) -> None:
         """Cancel pending requests. A cancelled command may still be applied."""
         for token in tokens:
-            if self._waiting.pop(token, None) is not None:
+            if self._waiters.pop(token, None) is not None:
                 self._core.cancel(token)
-        self._want_flush()
+        self._request_flush()
         if self._reader is not None:
-            self._reader._give_up([~token for token in tokens if token < 0])
+            self._reader._cancel([~token for token in tokens if token < 0])
 
     def _answer(self, outcome: Outcome | None) -> Answer:
         assert outcome is not None
@@ -766,23 +776,23 @@ class Client(OffersRecipes, Administers):
         if self._closed and self._node_failure is not None:
             return self._closed_error(in_flight=isinstance(outcome, Unknown))
         if isinstance(outcome, Unknown):
-            cause = self._reachability.no_quorum(self._members)
+            cause = self._reachability.quorum_error(self._member_count)
             reason = f"{outcome.reason}: {cause}" if cause else outcome.reason
             if outcome.request is None:
                 return OutcomeUnknown(reason)
             name = str(outcome.request)
             return OutcomeUnknown(f"request {name}: {reason}", name)
         connection, reachability = self._connection, self._reachability
-        is_connected = connection is not None and connection.greeted
-        if self._reader is not None and not reachability.is_troubled and not is_connected:
+        is_connected = connection is not None and connection.is_established
+        if self._reader is not None and not reachability.has_errors and not is_connected:
             return self._reader.error(outcome)
-        return reachability.refusal(outcome.reason, self._members, is_connected=is_connected)
+        return reachability.refusal(outcome.reason, self._member_count, is_connected=is_connected)
 
-    def _note_node_failure(self, node: NodeId, error: BaseException) -> None:
+    def _record_node_failure(self, node: NodeId, error: BaseException) -> None:
         """Record that the client is about to be closed because its embedded node failed."""
         self._node_failure = node, error
         if self._reader is not None:
-            self._reader._note_node_failure(node, error)
+            self._reader._record_node_failure(node, error)
 
     def _closed_error(self, *, in_flight: bool = False) -> RequestRefused | OutcomeUnknown:
         """Return the error for a request that ends because the client is closed."""
@@ -791,11 +801,11 @@ class Client(OffersRecipes, Administers):
                 return OutcomeUnknown("the client was closed before the response arrived")
             return RequestRefused("the client is closed")
         node, cause = self._node_failure
-        why = f"{type(cause).__name__}: {cause}"
+        reason = f"{type(cause).__name__}: {cause}"
         error = (
-            OutcomeUnknown(f"embedded node {node} failed before the response arrived: {why}")
+            OutcomeUnknown(f"embedded node {node} failed before the response arrived: {reason}")
             if in_flight
-            else NodeFailed(f"embedded node {node} has failed and must be restarted: {why}")
+            else NodeFailed(f"embedded node {node} has failed and must be restarted: {reason}")
         )
         error.__cause__ = cause
         return error
@@ -815,68 +825,68 @@ class Client(OffersRecipes, Administers):
     async def _serve(self) -> None:
         core = self._core
         while True:
-            if self._flush_wanted:
-                self._poller.ring()  # a callback made a request after the last flush
-            due = core.next_deadline()
-            self._poller.patience_s = SOCKET_WAIT_S if self._is_alone else 0.0
-            self._waits = True
-            self._sleeps_until = min(due, self._due_for_threads)
-            rung = await self._poller.wait(self._sleeps_until)
-            self._waits = False
+            if self._flush_requested:
+                self._poller.wake()  # a callback made a request after the last flush
+            deadline = core.next_deadline()
+            self._poller.patience_s = SOCKET_WAIT_S if self._can_block else 0.0
+            self._is_waiting = True
+            self._wake_at = min(deadline, self._threads_deadline)
+            ready = await self._poller.wait(self._wake_at)
+            self._is_waiting = False
             if self._hosted_error is not None:
                 raise self._hosted_error
             connection, threads = self._connection, self._threads
             if threads is not None:
-                threads.begin_pass()
-            if connection is not None and connection.channel in rung:
-                self._take(connection)
+                threads.begin_iteration()
+            if connection is not None and connection.channel in ready:
+                self._receive(connection)
                 if threads is None:
                     await self._yield_to_callers()
             if threads is not None:
-                threads.begin_all()
+                threads.start_queued()
             now = self._now()
-            if now >= due and now >= core.next_deadline():
+            if now >= deadline and now >= core.next_deadline():
                 self._handle(DeadlinePassed())
-            if self._flush_wanted:
+            if self._flush_requested:
                 self._flush()
             self._transmit()
             if threads is not None:
-                self._due_for_threads = threads.end_pass()
+                self._threads_deadline = threads.end_iteration()
 
     def _iterate_hosted(self) -> None:
         """Receive and send in the task of the embedded node. Deadlines stay with ``_serve``."""
         connection, threads = self._connection, self._threads
         assert connection is not None  # leaving the connection ends the hosting
-        if not self._waits or self._background is None or self._hosted_error is not None:
-            self._poller.ring(connection.channel)  # the client task is busy or is ending
+        if not self._is_waiting or self._background is None or self._hosted_error is not None:
+            self._poller.wake(connection.channel)  # the client task is busy or is ending
             return
-        self._waits = False
+        self._is_waiting = False
         try:
             if threads is not None:
-                threads.begin_pass()
-            self._take(connection)
+                threads.begin_iteration()
+            self._receive(connection)
             if threads is not None:
-                threads.begin_all()
-            if self._flush_wanted:
+                threads.start_queued()
+            if self._flush_requested:
                 self._flush()
             self._transmit()
             if threads is not None:
-                self._due_for_threads = threads.end_pass()
+                self._threads_deadline = threads.end_iteration()
         except Exception as error:  # noqa: BLE001 - a callback's error is raised by the client task
             self._hosted_error = error
-            self._poller.ring()
-        self._waits = True
-        if self._flush_wanted:
+            self._poller.wake()
+        self._is_waiting = True
+        if self._flush_requested:
             self._wake()  # a callback made a request after the flush
-        if min(self._core.next_deadline(), self._due_for_threads) < self._sleeps_until:
-            self._poller.ring()
+        if min(self._core.next_deadline(), self._threads_deadline) < self._wake_at:
+            self._poller.wake()
 
     @property
-    def _is_alone(self) -> bool:
+    def _can_block(self) -> bool:
         """Whether the client can block on its socket without delaying other tasks."""
-        if self._threads is None or self._reader is not None or not self._threads.are_alone:
+        if self._threads is None or self._reader is not None or not self._threads.can_block:
             return False
-        return self._connection is not None and self._connection.greeted
+        return self._connection is not None and self._connection.is_established
 
     async def _yield_to_callers(self) -> None:
         """Yield to the tasks that just got a response, since they often send another request.
@@ -885,31 +895,31 @@ class Client(OffersRecipes, Administers):
         woken. It yields twice, because trio may schedule this task before the ones it woke.
         """
         for _ in range(2):
-            if not self._flush_wanted:
+            if not self._flush_requested:
                 await trio.lowlevel.cancel_shielded_checkpoint()  # the next wait is cancellable
 
     def _flush(self) -> None:
         """Send the queued requests."""
-        self._flush_wanted = False
+        self._flush_requested = False
         self._begin_calls()
-        self._carry_out(self._core.flush(self._now(), self._slept_s()))
+        self._execute(self._core.flush(self._now(), self._suspended_s()))
         self._transmit()
 
     def _handle(self, event: ClientEvent) -> None:
-        self._carry_out(self._core.handle(event, self._now(), self._slept_s()))
+        self._execute(self._core.handle(event, self._now(), self._suspended_s()))
 
-    def _slept_s(self) -> float:
-        return read_slept_us() / 1e6 if self._measures_staleness else 0.0
+    def _suspended_s(self) -> float:
+        return read_suspended_us() / 1e6 if self._measures_staleness else 0.0
 
-    def _carry_out(self, effects: Sequence[ClientEffect]) -> None:
+    def _execute(self, effects: Sequence[ClientEffect]) -> None:
         for effect in effects:
             if isinstance(effect, Ended):
-                waiting = self._waiting.pop(effect.token, None)
-                if type(waiting) is AwaitedCall:
-                    waiting.outcome = effect.outcome
-                    reschedule(waiting.task)
-                elif waiting is not None:
-                    callback, position = waiting
+                waiter = self._waiters.pop(effect.token, None)
+                if type(waiter) is AwaitedCall:
+                    waiter.outcome = effect.outcome
+                    reschedule(waiter.task)
+                elif waiter is not None:
+                    callback, position = waiter
                     callback(position, effect.outcome)
             elif isinstance(effect, Transmit):
                 if self._connection is not None:
@@ -924,26 +934,26 @@ class Client(OffersRecipes, Administers):
         self._closed = True
         if self._reader is not None:
             self._reader.close()
-        self._leave()
+        self._disconnect()
         self._begin_calls()
         unknown = Unknown(self._closed_error(in_flight=True).reason)
-        self._carry_out([Ended(token, unknown) for token in self._waiting])
+        self._execute([Ended(token, unknown) for token in self._waiters])
 
     # --- the connection ------------------------------------------------------
 
     def _connect(self, endpoint: str) -> None:
-        before = self._connection
-        if before is not None and not before.greeted:
-            why = "connection timed out"
-            self._reachability.note_lost(before.endpoint, why, self._now())
-        self._leave()
+        previous = self._connection
+        if previous is not None and not previous.is_established:
+            reason = "connection timed out"
+            self._reachability.record_lost(previous.endpoint, reason, self._now())
+        self._disconnect()
         assert self._nursery is not None
         self._connection = connection = _Connection(endpoint)
         self._nursery.start_soon(self._dial, connection, self._nursery)
 
     async def _dial(self, connection: _Connection, nursery: trio.Nursery) -> None:
         url = connection.endpoint
-        with connection.dialling:
+        with connection.dial_scope:
             try:
                 transport = self._transport_for(url)
                 channel = await transport.connect(url, self._poller, nursery)
@@ -952,55 +962,55 @@ class Client(OffersRecipes, Administers):
                     channel.close()
                     return
                 connection.channel = channel
-                if isinstance(channel, Hosting):
+                if isinstance(channel, HostChannel):
                     self._wake = channel.host(self._iterate_hosted)
                 hello = Hello(self._cluster, Kind.CLIENT, feature=FEATURE)
                 channel.send_nowait([handshake.encode(hello)])
             except (TransportError, ChannelClosed) as error:
-                self._lose(connection, str(error))
+                self._on_connection_lost(connection, str(error))
                 return
             # Poll the channel now: data may have arrived before it was stored above.
-            self._poller.ring(channel)
+            self._poller.wake(channel)
 
-    def _leave(self) -> None:
+    def _disconnect(self) -> None:
         connection, self._connection = self._connection, None
         if connection is not None:
-            connection.dialling.cancel()
+            connection.dial_scope.cancel()
             if connection.channel is not None:
                 connection.channel.close()
-        if self._wake != self._poller.ring:
+        if self._wake != self._poller.wake:
             # The node will not run an iteration that was already requested, so the client must.
-            self._wake = self._poller.ring
+            self._wake = self._poller.wake
             self._wake()
 
-    def _lose(self, connection: _Connection, why: str) -> None:
+    def _on_connection_lost(self, connection: _Connection, reason: str) -> None:
         if connection is not self._connection:
             return
         now = self._now()
-        self._reachability.note_lost(connection.endpoint, why, now)
-        self._leave()
-        if denial := self._reachability.denial(self.endpoints, self.urls, now):
-            self._carry_out(self._core.abandon(denial))
-        self._handle(Disconnected(connection.endpoint, why))
-        self._poller.ring()
+        self._reachability.record_lost(connection.endpoint, reason, now)
+        self._disconnect()
+        if denial := self._reachability.denial_reason(self.endpoints, self.urls, now):
+            self._execute(self._core.abandon(denial))
+        self._handle(Disconnected(connection.endpoint, reason))
+        self._poller.wake()
 
-    def _take(self, connection: _Connection) -> None:
+    def _receive(self, connection: _Connection) -> None:
         assert connection.channel is not None
         try:
             frames = connection.channel.receive_nowait()
-            if frames and not connection.greeted:
-                self._greet(connection, frames.pop(0))
-            for _, messages in groupby(map(codec.decode_answer, frames), _answers_read):
-                self._answered(connection, list(messages))
+            if frames and not connection.is_established:
+                self._finish_handshake(connection, frames.pop(0))
+            for _, messages in groupby(map(codec.decode_answer, frames), _is_read_response):
+                self._on_responses(connection, list(messages))
         except (
             ChannelClosed,
             codec.ProtocolError,
             handshake.HandshakeInvalid,
             handshake.HandshakeRefused,
         ) as error:
-            self._lose(connection, str(error))
+            self._on_connection_lost(connection, str(error))
 
-    def _greet(self, connection: _Connection, frame: bytes) -> None:
+    def _finish_handshake(self, connection: _Connection, frame: bytes) -> None:
         welcome = handshake.decode_answer(frame)
         if self._cluster and welcome.cluster != self._cluster:
             raise handshake.HandshakeInvalid(
@@ -1009,67 +1019,69 @@ class Client(OffersRecipes, Administers):
         # Pin the cluster ID. A different cluster at the same addresses would not know this client's
         # session or requests.
         self._cluster = welcome.cluster
-        connection.greeted = True
-        self._proxied = {
-            node: url for node, url in self._proxied.items() if url != connection.endpoint
+        connection.is_established = True
+        self._proxy_urls = {
+            node: url for node, url in self._proxy_urls.items() if url != connection.endpoint
         }
-        own = welcome.members.get(welcome.node, "")
-        if connection.endpoint in self.endpoints and plain(own) != plain(connection.endpoint):
-            self._proxied[welcome.node] = connection.endpoint
-        self._learn(connection, welcome.members)
-        self._reachability.note_connected(connection.endpoint)
+        advertised = welcome.members.get(welcome.node, "")
+        if connection.endpoint in self.endpoints and normalize_url(advertised) != normalize_url(
+            connection.endpoint
+        ):
+            self._proxy_urls[welcome.node] = connection.endpoint
+        self._update_members(connection, welcome.members)
+        self._reachability.record_connected(connection.endpoint)
         self._handle(Connected(connection.endpoint, welcome.feature))
 
-    def _learn(self, connection: _Connection, members: Mapping[NodeId, str]) -> None:
+    def _update_members(self, connection: _Connection, members: Mapping[NodeId, str]) -> None:
         """Update the replica URLs from the member list that the connected replica reported.
 
         Behind a proxy, the advertised URLs may be unreachable from this client. The configured URLs
         therefore take precedence until the client knows which node each one reaches.
         """
-        self._members = len(members)
-        given = {plain(url): url for url in self.endpoints}
+        self._member_count = len(members)
+        configured = {normalize_url(url): url for url in self.endpoints}
         members = {
-            node: self._proxied.get(node) or given.get(plain(url), url)
+            node: self._proxy_urls.get(node) or configured.get(normalize_url(url), url)
             for node, url in members.items()
         }
         untried: list[str] = []
-        if connection.endpoint in self._proxied.values():
+        if connection.endpoint in self._proxy_urls.values():
             untried = [url for url in self.endpoints if url not in members.values()]
         connection.members = members
         if untried:
             connection.members = {
                 node: url for node, url in members.items() if url in self.endpoints
             }
-        self._learned = (*untried, *members.values())
-        self._core.learn(self._learned)
+        self._member_urls = (*untried, *members.values())
+        self._core.update_endpoints(self._member_urls)
 
-    def _answered(self, connection: _Connection, messages: Sequence[ClientAnswer]) -> None:
+    def _on_responses(self, connection: _Connection, messages: Sequence[ClientAnswer]) -> None:
         """Handle consecutive responses. Either all of them are read responses, or none is."""
         if connection is self._connection:
-            self._note_response(connection.endpoint, messages[-1])
-        if _answers_read(messages[0]) and connection is self._connection:
+            self._record_response(connection.endpoint, messages[-1])
+        if _is_read_response(messages[0]) and connection is self._connection:
             self._handle(ReadsAnswered(cast("Sequence[ReadAnswer]", messages)))
             return
         for message in messages:
             if connection is not self._connection:
                 return  # an earlier frame redirected the client to another replica
-            if isinstance(message, StatusAnswer) and message.number == NEWS:
-                members = members_from(message.document)
+            if isinstance(message, StatusAnswer) and message.number == MEMBERSHIP_UPDATE:
+                members = parse_members(message.document)
                 if members is not None:
-                    self._learn(connection, members)
+                    self._update_members(connection, members)
                 continue
             leader_url = None
             if isinstance(message, Redirect):
                 leader_url = connection.members.get(message.leader)
             self._handle(Answered(message, leader_url))
 
-    def _note_response(self, url: str, message: ClientAnswer) -> None:
+    def _record_response(self, url: str, message: ClientAnswer) -> None:
         if isinstance(message, Redirect) or (
             isinstance(message, ReadAnswer) and message.status == Status.REFUSED
         ):
-            self._reachability.note_declined(url)
-        elif self._reachability.is_troubled and not isinstance(message, StatusAnswer | Overloaded):
-            self._reachability.note_served()
+            self._reachability.record_declined(url)
+        elif self._reachability.has_errors and not isinstance(message, StatusAnswer | Overloaded):
+            self._reachability.record_served()
 
     def _transmit(self) -> None:
         connection = self._connection
@@ -1079,23 +1091,23 @@ class Client(OffersRecipes, Administers):
         try:
             connection.channel.send_nowait(outgoing)
         except ChannelClosed as error:
-            self._lose(connection, str(error))
+            self._on_connection_lost(connection, str(error))
 
 
 class _Connection:
     """The state of a connection to one replica, from the first attempt until it closes."""
 
-    __slots__ = ("channel", "dialling", "endpoint", "greeted", "members", "outgoing")
+    __slots__ = ("channel", "dial_scope", "endpoint", "is_established", "members", "outgoing")
 
     def __init__(self, endpoint: str) -> None:
         self.endpoint = endpoint
-        self.dialling = trio.CancelScope()
+        self.dial_scope = trio.CancelScope()
         self.channel: Channel | None = None
-        self.greeted = False
+        self.is_established = False
         self.members: Mapping[NodeId, str] = {}
         """Member URLs by node ID, as reported by the replica."""
         self.outgoing: list[bytes] = []
 
 
-def _answers_read(message: ClientAnswer) -> bool:
+def _is_read_response(message: ClientAnswer) -> bool:
     return isinstance(message, ReadAnswer)

@@ -72,11 +72,11 @@ async def sleep(seconds: float) -> None:
 
 
 async def run_all(
-    functions: Iterable[Callable[[], Coroutine[Any, Any, None]]], within_s: float
+    functions: Iterable[Callable[[], Coroutine[Any, Any, None]]], timeout_s: float
 ) -> None:
     """Run functions concurrently in the caller's event loop. Cancel those that take too long."""
     if in_trio():
-        with trio.move_on_after(within_s):
+        with trio.move_on_after(timeout_s):
             async with trio.open_nursery() as nursery:
                 for function in functions:
                     nursery.start_soon(function)
@@ -84,6 +84,6 @@ async def run_all(
         import asyncio
 
         with suppress(TimeoutError):  # a function's own error is wrapped in an exception group
-            async with asyncio.timeout(within_s), asyncio.TaskGroup() as group:
+            async with asyncio.timeout(timeout_s), asyncio.TaskGroup() as group:
                 for function in functions:
                     group.create_task(function())

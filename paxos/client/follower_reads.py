@@ -17,21 +17,21 @@ import trio
 from paxos.client.admin.discovery import node_status
 from paxos.client.client import Client, running
 from paxos.core.client import ClientOptions
-from paxos.core.config import FEATURE_AGES
+from paxos.core.config import FEATURE_FOLLOWER_READS
 from paxos.errors import NoReplicaReachable
-from paxos.exception_groups import plain_errors
+from paxos.exception_groups import unwrap_groups
 from paxos.transport import Transport
 
 if TYPE_CHECKING:
     import random
 
-RETURN_S = 5.0
+FAILBACK_INTERVAL_S = 5.0
 """How often the nearby replica is probed while another replica serves the reads."""
 
 
 @asynccontextmanager
-async def running_near(
-    near: str,
+async def open_with_follower_reads(
+    near_url: str,
     endpoints: Sequence[str],
     transport_for: Callable[[str], Transport],
     rng: random.Random,
@@ -40,16 +40,16 @@ async def running_near(
     timeout_s: float,
     options: ClientOptions,
 ) -> AsyncIterator[Client]:
-    """Run a client like ``running``, but send reads and watches to the replica at ``near``."""
+    """Run a client like ``running``, but send reads and watches to the replica at ``near_url``."""
     run = partial(running, cluster=cluster, timeout_s=timeout_s, options=options)
     async with (
         run(endpoints, transport_for, rng) as client,
-        run((near, *endpoints), transport_for, rng) as reader,
+        run((near_url, *endpoints), transport_for, rng) as reader,
     ):
-        client._read_through(reader)
-        with plain_errors():
+        client._set_reader(reader)
+        with unwrap_groups():
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(_return, reader, near, transport_for, cluster)
+                nursery.start_soon(_fail_back, reader, near_url, transport_for, cluster)
                 try:
                     yield client
                 finally:
@@ -57,18 +57,20 @@ async def running_near(
                 nursery.cancel_scope.cancel()
 
 
-async def _return(
-    reader: Client, near: str, transport_for: Callable[[str], Transport], cluster: str
+async def _fail_back(
+    reader: Client, near_url: str, transport_for: Callable[[str], Transport], cluster: str
 ) -> None:
     """Move reads back to the nearby replica whenever it can serve them."""
     while True:
-        await trio.sleep(RETURN_S)
-        if reader.connected_to in (None, near):
+        await trio.sleep(FAILBACK_INTERVAL_S)
+        if reader.connected_to in (None, near_url):
             continue
         try:
-            status = await node_status(near, transport_for, cluster=cluster, timeout_s=RETURN_S)
+            status = await node_status(
+                near_url, transport_for, cluster=cluster, timeout_s=FAILBACK_INTERVAL_S
+            )
         except NoReplicaReachable:
             continue
         # A replica with no leader, or below the required feature level, would redirect the reads.
-        if status["leader"] and status["configuration"]["feature"] >= FEATURE_AGES:
-            reader.move(near)
+        if status["leader"] and status["configuration"]["feature"] >= FEATURE_FOLLOWER_READS:
+            reader.move(near_url)

@@ -13,9 +13,9 @@ from itertools import takewhile
 from paxos.core.acl import ADMINISTER, IMPERSONATE, MEMBER, PATH_CHARS_MAX, Grant, grant_fault
 
 STORE = "config"
-"""The state machine that ``paxos access`` assumes for ``KEY_RIGHTS`` on a path."""
+"""The state machine that ``paxos access`` assumes for ``KEY_PERMISSIONS`` on a path."""
 
-KEY_RIGHTS = ("read", "write", "lease")
+KEY_PERMISSIONS = ("read", "write", "lease")
 
 _ADVICE = re.compile(
     r"(.*?; an administrator can )(allow it|grant some): paxos access grant (.+)", re.DOTALL
@@ -24,19 +24,19 @@ _ADVICE = re.compile(
 
 def with_valid_advice(reason: str) -> str:
     """Return a permission error with advice that the command line accepts."""
-    found = _ADVICE.fullmatch(reason)
-    missing = _parsed(found[3]) if found else None
-    if found is None or missing is None:
+    match = _ADVICE.fullmatch(reason)
+    missing = _parse_grant(match[3]) if match else None
+    if match is None or missing is None:
         return reason
-    if missing.path and missing.right in KEY_RIGHTS:
-        _, named, machine = found[1].partition(f" may not {missing.right} {missing.path} in ")
+    if missing.path and missing.right in KEY_PERMISSIONS:
+        _, separator, machine = match[1].partition(f" may not {missing.right} {missing.path} in ")
         machine = machine.removesuffix("; an administrator can ")
-        if named and machine != STORE:
+        if separator and machine != STORE:
             missing = missing._replace(machine=machine)
-    grant, action = grantable(missing), found[2]
+    grant, action = narrowest_grant(missing), match[2]
     if grant.right != ADMINISTER and grant.path != missing.path.removesuffix("/"):
         action = "allow a parent path"
-    return f"{found[1]}{action}: {grant_command(grant)}"
+    return f"{match[1]}{action}: {grant_command(grant)}"
 
 
 def grant_command(grant: Grant) -> str:
@@ -47,7 +47,7 @@ def grant_command(grant: Grant) -> str:
     return f"paxos access grant {machine}-- {grant._replace(machine='')}"
 
 
-def _parsed(arguments: str) -> Grant | None:
+def _parse_grant(arguments: str) -> Grant | None:
     """Invert ``str(grant)``. Return None for any other text, such as corrected advice."""
     try:
         words = shlex.split(arguments)
@@ -56,25 +56,25 @@ def _parsed(arguments: str) -> Grant | None:
     if "--" in words[:3:2]:
         return None
     match words:
-        case [who, right]:
-            return Grant(who, right)
-        case [who, right, path]:
-            return Grant(who, right, "", path)
-        case [who, right, "--machine", machine]:
-            return Grant(who, right, machine)
+        case [principal, permission]:
+            return Grant(principal, permission)
+        case [principal, permission, path]:
+            return Grant(principal, permission, "", path)
+        case [principal, permission, "--machine", machine]:
+            return Grant(principal, permission, machine)
     return None
 
 
-def grantable(missing: Grant) -> Grant:
+def narrowest_grant(missing: Grant) -> Grant:
     """Return the narrowest valid grant that covers ``missing``."""
     if missing.right == ADMINISTER:
         return Grant(missing.who, ADMINISTER)
     if missing.right in (IMPERSONATE, MEMBER):
         return missing
     root = "/" if missing.path.startswith("/") else ""
-    below = missing.path[: PATH_CHARS_MAX + 1].removeprefix(root).split("/")
+    parts = missing.path[: PATH_CHARS_MAX + 1].removeprefix(root).split("/")
     # The command line rejects a * segment, because it looks like a wildcard.
-    segments = list(takewhile(lambda each: each not in ("", "*"), below))
+    segments = list(takewhile(lambda each: each not in ("", "*"), parts))
     while segments and grant_fault(missing._replace(path=root + "/".join(segments))):
         segments.pop()
     return missing._replace(path=root + "/".join(segments) if segments else "")

@@ -26,7 +26,7 @@ from statemachines.edge_config.client import EdgeConfigClient, LeaseEnded
 from statemachines.recipes.protocols import Cleanup, Renewed
 from statemachines.recipes.protocols import KeptLease as KeptLeasePort
 
-Soon = Callable[[Callable[[], object]], None]
+CallSoon = Callable[[Callable[[], object]], None]
 
 RENEWALS = 3
 """The number of renewals per lease duration."""
@@ -52,7 +52,7 @@ UNDO_CLOSE_TIMEOUT_S = 4.0
 This is long enough for a failover, because an undo that does not complete can lose data.
 """
 
-UNDO_PAUSE_S_MAX = 2.0
+UNDO_BACKOFF_S_MAX = 2.0
 """The maximum backoff between two attempts to undo a cancelled call."""
 
 
@@ -63,9 +63,9 @@ class KeptLease:
         store: A client of the state machine that granted the lease.
         lease: The lease ID.
         seconds: The lease duration.
-        sent: When the grant request was sent.
-        renewed: See ``LeaseKeeper.keep``.
-        soon: Schedules a function in the client thread.
+        sent_at: When the grant request was sent.
+        restore: See ``LeaseKeeper.keep``.
+        call_soon: Schedules a function in the client thread.
     """
 
     def __init__(
@@ -73,35 +73,35 @@ class KeptLease:
         store: EdgeConfigClient,
         lease: int,
         seconds: float,
-        sent: float,
-        renewed: Renewed | None,
-        soon: Soon,
+        sent_at: float,
+        restore: Renewed | None,
+        call_soon: CallSoon,
     ) -> None:
         self.lease = lease
         self._store = store
         self._seconds = seconds
-        self._sent = sent  # when the last acknowledged grant or renewal was sent
-        self._renewed = renewed
-        self._soon = soon
-        self._process = os.getpid()
+        self._sent_at = sent_at  # when the last acknowledged grant or renewal was sent
+        self._restore = restore
+        self._call_soon = call_soon
+        self._pid = os.getpid()
         # Protects the next three attributes. It is reentrant for the sake of signal handlers.
         self._lock = threading.RLock()
-        self._late = False  # a caller has observed the expiry
+        self._expired = False  # a caller has observed the expiry
         self._lost = False
-        self._tell: list[Callable[[], object]] = []
+        self._callbacks: list[Callable[[], object]] = []
         self._released = False  # the holder no longer needs the lease
-        self._ended = 0  # the ID of a lease that the holder has already revoked
-        self._asleep = trio.CancelScope()
+        self._revoked_id = 0  # the ID of a lease that the holder has already revoked
+        self._sleep_scope = trio.CancelScope()
         self._finished = trio.Event()
 
     @property
     def lost(self) -> bool:
         """Whether the lease may have expired. Once true, this stays true."""
-        if self._process != os.getpid():
+        if self._pid != os.getpid():
             return True  # this is a forked child, and the lease belongs to the parent
         with self._lock:
-            self._late = self._is_late()
-            return self._late or self._lost
+            self._expired = self._is_expired()
+            return self._expired or self._lost
 
     @property
     def seconds_left(self) -> float:
@@ -112,7 +112,7 @@ class KeptLease:
         """Call ``tell`` in the client thread when the lease is lost, or now if it already is."""
         with self._lock:
             if not self._lost:
-                self._tell.append(tell)
+                self._callbacks.append(tell)
                 return
         tell()
 
@@ -125,45 +125,45 @@ class KeptLease:
         self._release(0)
         return self._finished
 
-    def _release(self, ended: int) -> None:
-        if self._process == os.getpid():
-            self._released, self._ended = True, ended
-            self._soon(self.wake)
+    def _release(self, revoked_id: int) -> None:
+        if self._pid == os.getpid():
+            self._released, self._revoked_id = True, revoked_id
+            self._call_soon(self.wake)
 
-    def _is_late(self) -> bool:
-        return self._late or read_elapsed_s() >= self._trusted_until()
+    def _is_expired(self) -> bool:
+        return self._expired or read_elapsed_s() >= self._trusted_until()
 
     def _trusted_until(self) -> float:
-        if self._renewed is not None:
+        if self._restore is not None:
             return math.inf  # an expired lease is replaced, so it is never lost
-        return self._sent + TRUSTED_FRACTION * self._seconds
+        return self._sent_at + TRUSTED_FRACTION * self._seconds
 
     # --- in the client's event loop -----------------------------------------------------------
 
     def wake(self) -> None:
         """Make ``run`` check the lease now."""
-        self._asleep.cancel()
+        self._sleep_scope.cancel()
 
     async def run(self) -> None:
         """Renew the lease until it is lost or released, and then revoke it."""
         try:
             while not (self._released or self._lost):
-                if self._is_late():
-                    self._lose()
-                elif (early := self._sent + self._seconds / RENEWALS - read_elapsed_s()) > 0:
-                    with trio.move_on_after(early) as self._asleep:
+                if self._is_expired():
+                    self._mark_lost()
+                elif (delay := self._sent_at + self._seconds / RENEWALS - read_elapsed_s()) > 0:
+                    with trio.move_on_after(delay) as self._sleep_scope:
                         await trio.sleep_forever()
                 else:
                     await self._renew()
-            if self._ended != self.lease:  # the lease may have been replaced in the meantime
-                await self._end()
+            if self._revoked_id != self.lease:  # the lease may have been replaced in the meantime
+                await self._revoke()
         finally:
-            self._lose()  # also when the client closes, because renewals stop
+            self._mark_lost()  # also when the client closes, because renewals stop
             self._finished.set()
 
     async def _renew(self) -> None:
-        sent = read_elapsed_s()
-        with trio.move_on_after(self._trusted_until() - sent):
+        sent_at = read_elapsed_s()
+        with trio.move_on_after(self._trusted_until() - sent_at):
             try:
                 await self._store.renew(self.lease)
             except LeaseEnded:
@@ -172,24 +172,24 @@ class KeptLease:
                 await trio.sleep(RETRY_S)  # refused or unknown; the next attempt may succeed
             else:
                 with self._lock:
-                    if not self._is_late():
-                        self._sent = sent
+                    if not self._is_expired():
+                        self._sent_at = sent_at
 
     async def _replace(self) -> None:
-        if self._renewed is None:
-            self._lose()
+        if self._restore is None:
+            self._mark_lost()
             return
         try:
-            sent = read_elapsed_s()
-            granted = await self._store.grant(self._seconds)
-            await self._renewed(self._store, granted.lease)
-            self.lease, self._sent = granted.lease, sent
+            sent_at = read_elapsed_s()
+            grant = await self._store.grant(self._seconds)
+            await self._restore(self._store, grant.lease)
+            self.lease, self._sent_at = grant.lease, sent_at
         except PaxosError:
             await trio.sleep(RETRY_S)  # the next renewal fails again and retries this
 
-    async def _end(self) -> None:
-        lapses = read_elapsed_s() + self._seconds
-        while read_elapsed_s() < lapses:
+    async def _revoke(self) -> None:
+        expires_at = read_elapsed_s() + self._seconds
+        while read_elapsed_s() < expires_at:
             try:
                 await self._store.end(self.lease)
             except PaxosError:
@@ -197,12 +197,12 @@ class KeptLease:
             else:
                 return
 
-    def _lose(self) -> None:
+    def _mark_lost(self) -> None:
         with self._lock:
             self._lost = True
-            told, self._tell = self._tell, []
-        for tell in told:
-            tell()
+            callbacks, self._callbacks = self._callbacks, []
+        for callback in callbacks:
+            callback()
 
 
 async def wake_after_suspend(leases: Collection[KeptLease]) -> None:
@@ -213,10 +213,10 @@ async def wake_after_suspend(leases: Collection[KeptLease]) -> None:
     lag = read_elapsed_s() - trio.current_time()
     while leases:
         await trio.sleep(SLEEP_MAX_S)
-        if (present := read_elapsed_s() - trio.current_time()) > lag + SUSPEND_S_MIN:
-            lag = present
-            for kept in leases:
-                kept.wake()
+        if (current_lag := read_elapsed_s() - trio.current_time()) > lag + SUSPEND_S_MIN:
+            lag = current_lag
+            for handle in leases:
+                handle.wake()
 
 
 class Leases:
@@ -224,23 +224,23 @@ class Leases:
 
     Args:
         client: The client.
-        soon: Schedules a function in the client thread.
-        begin: Starts a background task, unless the client is closed.
+        call_soon: Schedules a function in the client thread.
+        start_task: Starts a background task, unless the client is closed.
     """
 
     def __init__(
         self,
         client: MachineClient,
-        soon: Soon,
-        begin: Callable[[Callable[[], Awaitable[None]]], None],
+        call_soon: CallSoon,
+        start_task: Callable[[Callable[[], Awaitable[None]]], None],
     ) -> None:
         self._client = client
-        self._soon = soon
-        self._begin = begin
-        self._kept: set[KeptLease] = set()
+        self._call_soon = call_soon
+        self._start_task = start_task
+        self._active: set[KeptLease] = set()
         self._checks_suspend = False
-        self._undoing: set[trio.Event] = set()
-        self._none_left = trio.Event()
+        self._pending_undos: set[trio.Event] = set()
+        self._all_released = trio.Event()
 
     def now(self) -> float:
         """Return a monotonic time in seconds that includes system suspend."""
@@ -256,28 +256,28 @@ class Leases:
     ) -> KeptLease:
         """Start renewing a lease; see ``LeaseKeeper.keep``."""
         store = EdgeConfigClient(self._client, machine)
-        kept = KeptLease(store, lease, seconds, sent, renewed, self._soon)
-        self._soon(partial(self._start, kept))
-        return kept
+        handle = KeptLease(store, lease, seconds, sent, renewed, self._call_soon)
+        self._call_soon(partial(self._start, handle))
+        return handle
 
-    def _start(self, kept: KeptLease) -> None:
-        self._kept.add(kept)
-        self._begin(partial(self._run, kept))
+    def _start(self, handle: KeptLease) -> None:
+        self._active.add(handle)
+        self._start_task(partial(self._run, handle))
         if not self._checks_suspend:
             self._checks_suspend = True
-            self._begin(self._check_suspend)
+            self._start_task(self._check_suspend)
 
     async def _check_suspend(self) -> None:
-        await wake_after_suspend(self._kept)
+        await wake_after_suspend(self._active)
         self._checks_suspend = False
 
-    async def _run(self, kept: KeptLease) -> None:
+    async def _run(self, handle: KeptLease) -> None:
         try:
-            await kept.run()
+            await handle.run()
         finally:
-            self._kept.discard(kept)
-            if not self._kept:
-                self._none_left.set()
+            self._active.discard(handle)
+            if not self._active:
+                self._all_released.set()
 
     def undo(
         self, machine: str, attempt: Callable[[EdgeConfigClient], Awaitable[None]], what: str
@@ -287,26 +287,26 @@ class Leases:
         store = EdgeConfigClient(self._client, machine)
 
         async def retry() -> None:
-            pause_s, reason = RETRY_S, "no answer"
+            backoff_s, reason = RETRY_S, "no answer"
             try:
                 while True:
                     try:
                         return await attempt(store)
                     except PaxosError as error:
                         reason = str(error)
-                    await trio.sleep(pause_s)
-                    pause_s = min(2 * pause_s, UNDO_PAUSE_S_MAX)
+                    await trio.sleep(backoff_s)
+                    backoff_s = min(2 * backoff_s, UNDO_BACKOFF_S_MAX)
             except trio.Cancelled:
                 logging.getLogger("paxos").warning(
                     "the client was closed before it could %s (%s); check that key", what, reason
                 )
                 raise
             finally:
-                self._undoing.discard(finished)
+                self._pending_undos.discard(finished)
                 finished.set()
 
-        self._undoing.add(finished)
-        self._soon(partial(self._begin, retry))
+        self._pending_undos.add(finished)
+        self._call_soon(partial(self._start_task, retry))
         return finished
 
     async def end_all(self) -> None:
@@ -314,16 +314,16 @@ class Leases:
 
         Other clients then do not have to wait for the leases to expire.
         """
-        if self._undoing:
+        if self._pending_undos:
             with trio.move_on_after(UNDO_CLOSE_TIMEOUT_S):
-                for finished in self._undoing.copy():
+                for finished in self._pending_undos.copy():
                     await finished.wait()
-        if self._kept:
-            self._none_left = trio.Event()
-            for kept in self._kept:
-                kept.drop()
+        if self._active:
+            self._all_released = trio.Event()
+            for handle in self._active:
+                handle.drop()
             with trio.move_on_after(CLOSE_TIMEOUT_S):
-                await self._none_left.wait()
+                await self._all_released.wait()
 
 
 async def wait_for_cleanup(cleanup: Cleanup) -> None:
@@ -332,7 +332,7 @@ async def wait_for_cleanup(cleanup: Cleanup) -> None:
         await cleanup.wait()
 
 
-class CancelledBody:
+class LeaseCancelScope:
     """A trio cancel scope that is cancelled when a lease is lost."""
 
     def __init__(self, lease: KeptLeasePort) -> None:

@@ -13,20 +13,20 @@ Callback = Callable[[int, Outcome], None]
 """Called in a background task with a request's index and outcome. It must not block."""
 
 
-class Threads(Protocol):
+class ThreadBridge(Protocol):
     """The hooks through which the client serves requests from other threads."""
 
     @property
-    def are_alone(self) -> bool:
+    def can_block(self) -> bool:
         """Whether the client is the only task that needs its event loop."""
 
-    def begin_pass(self) -> None:
+    def begin_iteration(self) -> None:
         """Called when the client wakes up, before it delivers results."""
 
-    def begin_all(self) -> None:
+    def start_queued(self) -> None:
         """Start the requests that were queued since the last iteration."""
 
-    def end_pass(self) -> float:
+    def end_iteration(self) -> float:
         """Called before the client sleeps. Return the latest time at which it must wake up."""
 
 
@@ -35,7 +35,7 @@ class AwaitedCall:
     """A task that waits for one request.
 
     Args:
-        forget: Called with this object if the task is cancelled.
+        on_cancel: Called with this object if the task is cancelled.
         item: The command or query.
 
     Attributes:
@@ -45,10 +45,10 @@ class AwaitedCall:
         outcome: The request's outcome, or None while it is pending.
     """
 
-    __slots__ = ("_forget", "item", "outcome", "task", "token")
+    __slots__ = ("_on_cancel", "item", "outcome", "task", "token")
 
-    def __init__(self, forget: Callable[[AwaitedCall], None], item: bytes) -> None:
-        self._forget = forget
+    def __init__(self, on_cancel: Callable[[AwaitedCall], None], item: bytes) -> None:
+        self._on_cancel = on_cancel
         self.task = current_task()
         self.item = item
         self.token = 0
@@ -56,23 +56,23 @@ class AwaitedCall:
 
     def __call__(self, _: object) -> Abort:
         """Handle cancellation. This is the abort function for ``wait_task_rescheduled``."""
-        self._forget(self)
+        self._on_cancel(self)
         return Abort.SUCCEEDED
 
 
-Waiting = tuple[Callback, int] | AwaitedCall
+PendingCall = tuple[Callback, int] | AwaitedCall
 
 
 def collector(count: int, finish: Callable[[list[Outcome]], object]) -> Callback:
     """Return a callback that gathers ``count`` outcomes in order and passes them to ``finish``."""
     outcomes: list[Any] = [None] * count
-    missing = count
+    remaining = count
 
     def collect(position: int, outcome: Outcome) -> None:
-        nonlocal missing
+        nonlocal remaining
         outcomes[position] = outcome
-        missing -= 1
-        if not missing:
+        remaining -= 1
+        if not remaining:
             finish(outcomes)
 
     return collect

@@ -13,9 +13,9 @@ import re
 from collections.abc import Collection
 
 from paxos.errors import ConnectionDenied, NoQuorum, NoReplicaReachable, RequestRefused
-from paxos.net.urls import troubles_text
+from paxos.net.urls import format_url_errors
 
-DENIED_S = 5.0
+DENIAL_GRACE_S = 5.0
 """How long denials must last before they count as permanent.
 
 A replica that has just started denies valid tokens until it has applied its log, and new
@@ -30,82 +30,82 @@ _DENIAL = re.compile(
 )
 
 
-def is_denial(why: str) -> bool:
+def is_denial(reason: str) -> bool:
     """Return whether a connection error is permanent."""
-    return _DENIAL.search(why) is not None
+    return _DENIAL.search(reason) is not None
 
 
 class Reachability:
     """What a client has learned about the replicas since one of them last served a request.
 
     Attributes:
-        is_troubled: Whether anything is recorded. This is cheap enough to test for every response.
+        has_errors: Whether anything is recorded. This is cheap enough to test for every response.
     """
 
     def __init__(self) -> None:
-        self.is_troubled = False
+        self.has_errors = False
         self._errors: dict[str, str] = {}  # the last connection error, by URL
         self._declined: dict[str, None] = {}  # URLs that respond, but redirect or refuse
         self._denied_since = math.inf
 
-    def note_connected(self, url: str) -> None:
+    def record_connected(self, url: str) -> None:
         """Record a completed handshake."""
         self._errors.pop(url, None)
         self._denied_since = math.inf
 
-    def note_lost(self, url: str, why: str, now: float) -> None:
+    def record_lost(self, url: str, reason: str, now: float) -> None:
         """Record a connection that failed or ended."""
-        self.is_troubled = True
-        self._errors[url] = why
+        self.has_errors = True
+        self._errors[url] = reason
         self._declined.pop(url, None)
-        if is_denial(why):
+        if is_denial(reason):
             self._denied_since = min(self._denied_since, now)
 
-    def note_declined(self, url: str) -> None:
+    def record_declined(self, url: str) -> None:
         """Record a redirect or a refused read."""
-        self.is_troubled = True
+        self.has_errors = True
         self._declined[url] = None
 
-    def note_served(self) -> None:
+    def record_served(self) -> None:
         """Record any other response. The earlier problems may have ended too."""
-        self.is_troubled, self._errors, self._declined = False, {}, {}
+        self.has_errors, self._errors, self._declined = False, {}, {}
 
-    def denial(self, given: Collection[str], known: Collection[str], now: float) -> str:
+    def denial_reason(self, configured: Collection[str], known: Collection[str], now: float) -> str:
         """Return why retrying is pointless, or "" if a replica may still accept the client.
 
         Args:
-            given: The configured URLs. At least half as many URLs must deny the client, so that one
-                outdated address does not turn an outage into a permanent error.
+            configured: The configured URLs. At least half as many URLs must deny the client, so
+                that one outdated address does not turn an outage into a permanent error.
             known: These and the URLs learned from the cluster. All of them must have failed.
             now: The current time.
         """
         errors = self._errors
-        if now < self._denied_since + DENIED_S or not all(url in errors for url in known):
+        if now < self._denied_since + DENIAL_GRACE_S or not all(url in errors for url in known):
             return ""
-        if 2 * sum(map(is_denial, errors.values())) < len(given):
+        if 2 * sum(map(is_denial, errors.values())) < len(configured):
             return ""
-        return f"{_DENIED} ({troubles_text(errors)})"
+        return f"{_DENIED} ({format_url_errors(errors)})"
 
-    def no_quorum(self, members: int) -> str:
+    def quorum_error(self, members: int) -> str:
         """Say which replicas respond and which do not, if a majority is missing, or return ""."""
         errors, declined = dict(self._errors), list(self._declined)  # other threads call this too
         if not declined or 2 * len(errors) < max(members, 1):
             return ""
         return (
             f"no quorum (responding: {', '.join(declined)}; not responding:"
-            f" {troubles_text(errors)})"
+            f" {format_url_errors(errors)})"
         )
 
     def refusal(self, reason: str, members: int, *, is_connected: bool) -> RequestRefused:
         """Return the exception for a request that was refused for ``reason``."""
         if reason.startswith(_DENIED):
             return ConnectionDenied(reason)
-        if why := self.no_quorum(members):
-            return NoQuorum(f"{why}; {reason.removesuffix(': no replica answered')}")
+        if quorum_error := self.quorum_error(members):
+            return NoQuorum(f"{quorum_error}; {reason.removesuffix(': no replica answered')}")
         if is_connected:
             return RequestRefused(reason)
-        troubles = troubles_text(dict(self._errors))
-        text = f"{reason} ({troubles})" if troubles else reason
+        errors = format_url_errors(dict(self._errors))
+        text = f"{reason} ({errors})" if errors else reason
         return RequestRefused(text) if self._declined else NoReplicaReachable(text)
 
 

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
             """See ``Client.read_barrier``."""
 
 
-class OffersRecipes:
+class RecipesMixin:
     """A mixin for the trio and asyncio clients. It imports each feature on first use."""
 
     @cached_property
@@ -197,9 +197,9 @@ class OffersRecipes:
 
         :meta private:
         """
-        from statemachines.recipes.barrier import meet
+        from statemachines.recipes.barrier import wait_at_barrier
 
-        await meet(self, name, size, seconds=seconds, wait=wait)
+        await wait_at_barrier(self, name, size, seconds=seconds, wait=wait)
 
     def counter(self: RecipeClient, name: str) -> Counter:
         """Return the distributed counter ``name``."""
@@ -241,7 +241,7 @@ async def call_barrier(
         raise TypeError("barrier() needs a name and a count, as in barrier('start', 3)")
     if timeout is not None:
         raise TypeError(f"barrier(name, count) has no timeout argument: use wait={timeout!r}")
-    from statemachines.recipes.barrier import meet
+    from statemachines.recipes.barrier import wait_at_barrier
 
-    await meet(client, name, count, seconds=seconds, wait=wait)
+    await wait_at_barrier(client, name, count, seconds=seconds, wait=wait)
     return None

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-from paxos.client.argument_checks import checked_one
+from paxos.client.argument_checks import validate_item
 from paxos.core.client_events import Done, Outcome
 from paxos.core.errors import PaxosError
 from paxos.core.ids import Slot
@@ -25,23 +25,27 @@ if TYPE_CHECKING:
 CLEANUP_S = 1.0
 """How long a cancelled call waits for its cleanup."""
 
-InClient = Callable[[Callable[["Client"], Awaitable[Any]]], Awaitable[Any]]
+ClientRunner = Callable[[Callable[["Client"], Awaitable[Any]]], Awaitable[Any]]
 """Runs a function in the event loop of the trio client, and returns its result."""
 
 
 async def execute_or_undo(
-    in_client: InClient, machine: str, command: bytes, undo: Undo, timeout_s: float | None = None
+    run_with_client: ClientRunner,
+    machine: str,
+    command: bytes,
+    undo: Undo,
+    timeout_s: float | None = None,
 ) -> tuple[Slot, bytes]:
     """Implement ``UndoingClient.execute_or_undo`` for trio, asyncio and plain threads."""
-    request = _Request(machine, checked_one(machine, command, "command"), undo, timeout_s)
+    request = _Request(machine, validate_item(machine, command, "command"), undo, timeout_s)
     try:
-        done: Done = await in_client(request.send)
+        done: Done = await run_with_client(request.send)
         return done.slot, done.data
     except (Exception, GeneratorExit):
         raise  # there is nothing to undo, or this coroutine may not await
     except BaseException:
         with suppress(PaxosError):  # the client is closed; the cancellation is raised instead
-            await in_client(request.abandon)
+            await run_with_client(request.abandon)
         raise
 
 
@@ -55,29 +59,29 @@ class _Request:
         self._timeout_s = timeout_s
         self._tokens: Sequence[int] = ()
         self._outcome: Outcome | None = None
-        self._answered = trio.Event()
+        self._done = trio.Event()
 
     async def send(self, client: Client) -> Done:
         await trio.lowlevel.checkpoint_if_cancelled()
         self._tokens = client._begin_commands(
-            self._machine, [self._command], self._note, self._timeout_s
+            self._machine, [self._command], self._on_outcome, self._timeout_s
         )
-        await self._answered.wait()
+        await self._done.wait()
         assert self._outcome is not None
         if isinstance(self._outcome, Done):
             return self._outcome
         raise client.error(self._outcome)
 
-    def _note(self, _position: int, outcome: Outcome) -> None:
+    def _on_outcome(self, _position: int, outcome: Outcome) -> None:
         self._outcome = outcome
-        self._answered.set()
+        self._done.set()
 
     async def abandon(self, client: Client) -> None:
         if not self._tokens:
             return  # ``send`` was cancelled before it started
         with trio.move_on_after(CLEANUP_S, shield=True):
             if client.connected_to is not None:
-                await self._answered.wait()
+                await self._done.wait()
             if isinstance(self._outcome, Done):
                 await client.submit_many(self._machine, self._undo(self._outcome.data))
-        client._give_up(self._tokens)
+        client._cancel(self._tokens)

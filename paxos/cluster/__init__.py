@@ -9,7 +9,7 @@ log. A node that joins later has its own cluster file, whose ``[[joined]]`` tabl
 and further peers to contact at startup.
 """
 
-from paxos.cluster.bootstrap import create_data_directory, found
+from paxos.cluster.bootstrap import bootstrap_cluster, create_data_directory, found
 from paxos.cluster.model import (
     ALPHA,
     FILE_NAME,
@@ -42,11 +42,13 @@ __all__ = [
     "NodeEntry",
     "PartName",
     "StorageKind",
+    "bootstrap_cluster",
     "create_data_directory",
     "dump",
-    "found",
     "load",
     "parse",
     "with_tls",
     "write_durably",
 ]
+# Names from earlier releases.
+__all__ += ["found"]

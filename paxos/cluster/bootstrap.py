@@ -26,7 +26,7 @@ from paxos.core.ids import NodeId
 from paxos.runtime.options import NodeOptions
 
 
-def found(
+def bootstrap_cluster(
     directory: str | os.PathLike[str],
     *,
     replicas: int,
@@ -72,13 +72,13 @@ def found(
         raise ClusterFileInvalid(f"replicas must be between 1 and {FOUNDERS_MAX}, not {replicas}")
     if secure:
         transport = transports.ENCRYPTED_AS[transport]
-    where = [f"127.0.0.1:{base_port + node}" for node in range(replicas)]
+    addresses = [f"127.0.0.1:{base_port + node}" for node in range(replicas)]
     if hosts:
-        where = [f"{host}:{base_port}" for host in hosts]
+        addresses = [f"{host}:{base_port}" for host in hosts]
     nodes = tuple(
         NodeEntry(
             node,
-            f"{transport}://{where[node - 1]}",
+            f"{transport}://{addresses[node - 1]}",
             f"node-{node}",
             secrets.randbelow(2**62) + 1,
         )
@@ -90,7 +90,7 @@ def found(
         nodes,
         dict(machines),
         storage=storage,
-        tls=authority.FIRST_SETTINGS if secure else None,
+        tls=authority.INITIAL_SETTINGS if secure else None,
         serving=NodeOptions(http=http),
     )
     # Parse the generated text. This validates every argument and proves that the file is readable.
@@ -104,7 +104,7 @@ def found(
         for entry in nodes:
             create_data_directory(cluster, entry.id)
         if secure:
-            authority.Authority(directory, cluster.cluster).found(cluster.urls)
+            authority.Authority(directory, cluster.cluster).create(cluster.urls)
         write_durably(cluster.path, text)
     except BaseException:
         for entry in nodes:
@@ -136,3 +136,7 @@ def create_data_directory(cluster: ClusterFile, node: NodeId) -> None:
         from paxos.storage import segments
 
         segments.create(cluster.data_directory(node), cluster.identity(node))
+
+
+# Names from earlier releases.
+found = bootstrap_cluster

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import transports
 from paxos.security.credentials import Credentials
 from paxos.security.settings import CredentialsInvalid
-from paxos.security.tokens import ENVIRONMENT
+from paxos.security.tokens import TOKEN_ENV_VAR
 from transports.tls_only import tls_only
 
 if TYPE_CHECKING:
@@ -37,7 +37,7 @@ def credentials_of(cluster: ClusterFile, node: NodeId | None = None) -> Callable
                 f"{cluster.path}: no certificates are configured, but a TLS connection needs them;"
                 " `paxos init --secure` creates a cluster file with a [tls] table"
             )
-        token = os.environ.get(ENVIRONMENT, "").strip() if node is None else ""
+        token = os.environ.get(TOKEN_ENV_VAR, "").strip() if node is None else ""
         files = cluster.tls.files(cluster.path, cluster.cluster, node, shows_token=bool(token))
         if token:
             from paxos.security.token_credentials import (
@@ -59,11 +59,11 @@ def transports_of(cluster: ClusterFile, node: NodeId | None = None) -> Callable[
         cluster: The cluster file.
         node: The node that presents its certificate, or None for a client.
     """
-    found = partial(
+    factory = partial(
         transports.transport_for,
         origins=cluster.serving.origins,
         credentials=credentials_of(cluster, node),
         forwarders=cluster.serving.forwarded_by,
         proxy=cluster.serving.connect_proxy,
     )
-    return tls_only(found) if cluster.requires_tls else found
+    return tls_only(factory) if cluster.requires_tls else factory

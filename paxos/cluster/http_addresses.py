@@ -14,38 +14,43 @@ from urllib.parse import urlsplit
 from paxos.cluster.model import ClusterFile, NodeEntry
 
 _PORTS = range(1024, 65536)
-_ON_EVERY_HOST = ("0.0.0.0", "::", "127.0.0.1", "::1", "localhost")  # noqa: S104 - only compared
+_GENERIC_HOSTS = ("0.0.0.0", "::", "127.0.0.1", "::1", "localhost")  # noqa: S104 - only compared
 
 
 def with_http(
-    entry: NodeEntry, like: ClusterFile, others: Sequence[NodeEntry], replaced: int | None = None
+    entry: NodeEntry,
+    template: ClusterFile,
+    others: Sequence[NodeEntry],
+    replaced_id: int | None = None,
 ) -> NodeEntry:
     """Return a new node's entry, with its own ``http`` unless ``serving.http`` is enough.
 
     Args:
         entry: The new node.
-        like: The cluster file to inherit from.
+        template: The cluster file to inherit from.
         others: The nodes whose ports are in use.
-        replaced: The ID of the node that it replaces.
+        replaced_id: The ID of the node that it replaces.
     """
-    monitored = [each for each in like.entries if like.http(each.id)]
+    monitored = [each for each in template.entries if template.http(each.id)]
     if not monitored:
         return entry
-    model = next((each for each in monitored if each.id == replaced), monitored[0])
-    url, model_url = urlsplit(entry.url), urlsplit(model.url)
+    reference = next((each for each in monitored if each.id == replaced_id), monitored[0])
+    url, reference_url = urlsplit(entry.url), urlsplit(reference.url)
     neighbors = [each for each in others if urlsplit(each.url).hostname == url.hostname]
-    if not model.http and not neighbors:
+    if not reference.http and not neighbors:
         return entry
-    host, _, port = like.http(model.id).rpartition(":")
-    if url.hostname != model_url.hostname and host.strip("[]") not in _ON_EVERY_HOST:
+    host, _, port = template.http(reference.id).rpartition(":")
+    if url.hostname != reference_url.hostname and host.strip("[]") not in _GENERIC_HOSTS:
         # The endpoints have no authentication, so never guess another network to serve them on.
-        is_own = host.strip("[]") == model_url.hostname and url.hostname
-        host = url.netloc.rpartition(":")[0] if is_own and url.port else "127.0.0.1"
-    taken = {url.port, *(urlsplit(each.url).port for each in neighbors)}
-    taken |= {urlsplit(f"//{each.http or like.serving.http}").port for each in neighbors}
-    wanted = int(port) + (url.port - model_url.port if url.port and model_url.port else 0)
-    first = wanted if wanted in _PORTS else int(port)
-    free = next(each for each in chain(range(first, _PORTS.stop), _PORTS) if each not in taken)
+        is_node_host = host.strip("[]") == reference_url.hostname and url.hostname
+        host = url.netloc.rpartition(":")[0] if is_node_host and url.port else "127.0.0.1"
+    used_ports = {url.port, *(urlsplit(each.url).port for each in neighbors)}
+    used_ports |= {urlsplit(f"//{each.http or template.serving.http}").port for each in neighbors}
+    preferred = int(port) + (
+        url.port - reference_url.port if url.port and reference_url.port else 0
+    )
+    first = preferred if preferred in _PORTS else int(port)
+    free = next(each for each in chain(range(first, _PORTS.stop), _PORTS) if each not in used_ports)
     return replace(entry, http=f"{host}:{free}")
 
 

@@ -25,32 +25,32 @@ def load_machines(machines: Mapping[str, str]) -> dict[str, StateMachine]:
     Raises:
         MachineInvalid: A class cannot be imported or instantiated, or lacks a required method.
     """
-    return {name: _load_machine(name, where) for name, where in machines.items()}
+    return {name: _load_machine(name, location) for name, location in machines.items()}
 
 
-def _load_machine(name: str, where: str) -> StateMachine:
-    if not where:
+def _load_machine(name: str, location: str) -> StateMachine:
+    if not location:
         raise MachineInvalid(
             f"state machine {name!r} has no class in cluster.toml, because an application passes an"
             f" instance: add --machine {name}=MODULE:CLASS, or name it in [machines]"
         )
-    module_name, _, class_name = where.partition(":")
-    what = f"state machine {name!r} ({where})"
+    module_name, _, class_name = location.partition(":")
+    label = f"state machine {name!r} ({location})"
     try:
-        made: StateMachine = getattr(importlib.import_module(module_name), class_name)()
+        machine: StateMachine = getattr(importlib.import_module(module_name), class_name)()
     except ModuleNotFoundError as error:
         raise MachineInvalid(
-            f"{what}: no module {error.name!r}; install it, or put its directory on PYTHONPATH"
+            f"{label}: no module {error.name!r}; install it, or put its directory on PYTHONPATH"
         ) from error
     except AttributeError as error:
-        raise MachineInvalid(f"{what}: {error}; check the spelling of the class") from error
+        raise MachineInvalid(f"{label}: {error}; check the spelling of the class") from error
     except Exception as error:
         # Application code can raise any exception on import or construction.
         raise MachineInvalid(
-            f"{what}: cannot be loaded: {type(error).__name__}: {error}"
+            f"{label}: cannot be loaded: {type(error).__name__}: {error}"
         ) from error
-    check_machine(name, made)
-    return made
+    check_machine(name, machine)
+    return machine
 
 
 def check_machine(name: str, machine: StateMachine) -> None:
@@ -60,13 +60,14 @@ def check_machine(name: str, machine: StateMachine) -> None:
         MachineInvalid: It is a class instead of an instance, or lacks one of the four methods.
     """
     if isinstance(machine, type):
-        made = machine.__name__
+        class_name = machine.__name__
         raise MachineInvalid(
-            f"state machine {name!r} is the class {made}, but an instance is required: {made}()"
+            f"state machine {name!r} is the class {class_name}, but an instance is required:"
+            f" {class_name}()"
         )
-    verbs = ("apply", "query", "snapshot", "restore")
-    missing = [verb for verb in verbs if not callable(getattr(machine, verb, None))]
-    if len(missing) == len(verbs) and callable(machine):
+    methods = ("apply", "query", "snapshot", "restore")
+    missing = [method for method in methods if not callable(getattr(machine, method, None))]
+    if len(missing) == len(methods) and callable(machine):
         raise MachineInvalid(
             f"state machine {name!r} is a {type(machine).__name__}, but an instance is required;"
             " if it is a factory, call it"
@@ -74,5 +75,5 @@ def check_machine(name: str, machine: StateMachine) -> None:
     if missing:
         raise MachineInvalid(
             f"state machine {name!r} ({type(machine).__qualname__}) has no method"
-            f" {' and no '.join(missing)}; a state machine needs {', '.join(verbs)}"
+            f" {' and no '.join(missing)}; a state machine needs {', '.join(methods)}"
         )

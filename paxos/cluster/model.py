@@ -22,7 +22,7 @@ from paxos.core.quorum import Quorums
 from paxos.runtime.options import NodeOptions
 from paxos.security.settings import TlsSettings
 from paxos.storage.base import Identity
-from transports.tls_only import encrypted, is_encrypted
+from transports.tls_only import is_encrypted, to_tls_url
 
 FILE_NAME = "cluster.toml"
 
@@ -223,7 +223,7 @@ class ClusterFile:
         """The URL that clients dial for each node, as of when the file was written."""
         if not self.requires_tls:
             return {entry.id: entry.url for entry in self.entries}
-        return {entry.id: encrypted(entry.url) for entry in self.entries}
+        return {entry.id: to_tls_url(entry.url) for entry in self.entries}
 
     def listens(self, node: NodeId, url: str | None = None) -> str:
         """Return the URL on which ``node`` listens: ``url`` if one is given, else the file's.
@@ -233,9 +233,13 @@ class ClusterFile:
         Raises:
             ClusterFileInvalid: The cluster requires TLS, and the URL is a Unix socket.
         """
-        own = self.node(node).url
-        chosen = self.member_url(url or own)
-        return encrypted(chosen) if self.tls is not None or is_encrypted(own) else chosen
+        configured = self.node(node).url
+        listen_url = self.member_url(url or configured)
+        return (
+            to_tls_url(listen_url)
+            if self.tls is not None or is_encrypted(configured)
+            else listen_url
+        )
 
     def member_url(self, url: str) -> str:
         """Return ``url`` with a TLS scheme if the cluster requires TLS, otherwise unchanged.
@@ -250,7 +254,7 @@ class ClusterFile:
                 f"{url}: a Unix socket cannot verify certificates, but {self.path} requires them;"
                 " use a tls:// or wss:// URL"
             )
-        return encrypted(url)
+        return to_tls_url(url)
 
     def node(self, node: NodeId) -> NodeEntry:
         """Return the entry of ``node``.

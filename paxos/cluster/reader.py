@@ -80,33 +80,33 @@ def parse(text: str, path: Path) -> ClusterFile:
         document = parse_toml(text)
     except InputInvalid as error:
         raise ClusterFileInvalid(f"{path}: {error}") from error
-    top = _Table(path, "", document)
-    top.refuse_unknown({*KEYS[""], *(name for name in KEYS if name), "tls"})
-    nodes = _nodes(top)
-    joined = _joined(top, nodes)
-    limits = top.dataclass("limits", Limits)
+    root = _Table(path, "", document)
+    root.reject_unknown_keys({*KEYS[""], *(name for name in KEYS if name), "tls"})
+    nodes = _nodes(root)
+    joined = _joined_nodes(root, nodes)
+    limits = root.dataclass("limits", Limits)
     _check_sizes(path, limits)
-    made = ClusterFile(
+    cluster = ClusterFile(
         path=path,
-        cluster=top.take("cluster", check_cluster_id),
+        cluster=root.read("cluster", check_cluster_id),
         nodes=nodes,
-        machines=_machines(top),
-        alpha=top.take("alpha", partial(_integer, at_least=1), ALPHA),
+        machines=_machines(root),
+        alpha=root.read("alpha", partial(_integer, at_least=1), ALPHA),
         limits=limits,
-        timing=top.dataclass("timing", Timing),
-        serving=top.dataclass("serving", NodeOptions),
-        storage=top.take("storage", partial(_one_of, StorageKind), "segments"),
+        timing=root.dataclass("timing", Timing),
+        serving=root.dataclass("serving", NodeOptions),
+        storage=root.read("storage", partial(_one_of, StorageKind), "segments"),
         # A hand-written file may omit the key. The cluster then starts at the first feature level.
-        feature=top.take("feature", _feature, FEATURE_FIRST),
+        feature=root.read("feature", _feature, FEATURE_FIRST),
         joined=joined,
-        tls=_tls(top),
+        tls=_tls(root),
     )
-    _check_parts(top, made)
-    return made
+    _check_roles(root, cluster)
+    return cluster
 
 
-def _tls(top: _Table) -> TlsSettings | None:
-    table = top.table("tls")
+def _tls(root: _Table) -> TlsSettings | None:
+    table = root.table("tls")
     if not table.values:
         return None
     try:
@@ -115,17 +115,17 @@ def _tls(top: _Table) -> TlsSettings | None:
         raise table.invalid(str(error)) from error
 
 
-def _check_parts(top: _Table, made: ClusterFile) -> None:
-    for entry in made.nodes:
-        if made.feature < FEATURE_MEMBERSHIP and entry.part != "voter":
-            raise top.invalid(
+def _check_roles(root: _Table, cluster: ClusterFile) -> None:
+    for entry in cluster.nodes:
+        if cluster.feature < FEATURE_MEMBERSHIP and entry.part != "voter":
+            raise root.invalid(
                 f"node {entry.id} is a {entry.part}, which is not supported at feature level"
-                f" {made.feature}"
+                f" {cluster.feature}"
             )
     try:
-        made.configurations()
+        cluster.configurations()
     except ConfigurationInvalid as error:
-        raise top.invalid(f"the nodes do not form a valid cluster: {error}") from error
+        raise root.invalid(f"the nodes do not form a valid cluster: {error}") from error
 
 
 _REQUIRED: Any = object()
@@ -140,18 +140,22 @@ class _Table:
         self._name = name
 
     def invalid(self, text: str) -> ClusterFileInvalid:
-        where = f"{self.path}: {self._name}" if self._name else f"{self.path}"
-        return ClusterFileInvalid(f"{where}: {text}")
+        location = f"{self.path}: {self._name}" if self._name else f"{self.path}"
+        return ClusterFileInvalid(f"{location}: {text}")
 
-    def refuse_unknown(self, known: Iterable[str]) -> None:
+    def reject_unknown_keys(self, known: Iterable[str]) -> None:
         names = sorted(known)
         for key in self.values:
             if key not in names:
-                near = difflib.get_close_matches(key, names, n=1)
-                hint = f"did you mean {near[0]!r}?" if near else f"valid keys: {', '.join(names)}"
+                matches = difflib.get_close_matches(key, names, n=1)
+                hint = (
+                    f"did you mean {matches[0]!r}?"
+                    if matches
+                    else f"valid keys: {', '.join(names)}"
+                )
                 raise self.invalid(f"unknown key {key!r}; {hint}")
 
-    def take(self, key: str, check: Callable[[Any], T], default: T = _REQUIRED) -> T:
+    def read(self, key: str, check: Callable[[Any], T], default: T = _REQUIRED) -> T:
         """Return the value of ``key``, validated by ``check``, which raises ValueError."""
         if key not in self.values:
             if default is _REQUIRED:
@@ -176,19 +180,19 @@ class _Table:
         table = self.table(key)
         defaults = kind()
         names = [item.name for item in fields(defaults)]  # type: ignore[arg-type]
-        table.refuse_unknown(names)
-        chosen = {
-            name: table.take(name, _check_like(name, getattr(defaults, name)))
+        table.reject_unknown_keys(names)
+        settings = {
+            name: table.read(name, _validator_for(name, getattr(defaults, name)))
             for name in names
             if name in table.values
         }
         try:
-            return kind(**chosen)
+            return kind(**settings)
         except ConfigurationInvalid as error:
             raise table.invalid(str(error)) from error
 
 
-def _check_like(name: str, default: object) -> Callable[[Any], Any]:
+def _validator_for(name: str, default: object) -> Callable[[Any], Any]:
     special = {"http": check_http, "forwarded_by": _forwarders, "connect_proxy": _connect_proxy}
     if name in special:
         return special[name]
@@ -243,13 +247,13 @@ def _text(value: object) -> str:
 
 
 def _origins(value: object) -> tuple[str, ...]:
-    wanted = 'it must be a list of browser origins, like ["https://console.example"]'
+    hint = 'it must be a list of browser origins, like ["https://console.example"]'
     if not isinstance(value, list):
-        raise ValueError(wanted)
+        raise ValueError(hint)
     for each in value:
         scheme, _, host = each.partition("://") if isinstance(each, str) else ("", "", "")
         if not scheme or not host or "/" in host:
-            raise ValueError(f"{wanted}: only scheme, host and port, without a path")
+            raise ValueError(f"{hint}: only scheme, host and port, without a path")
     return tuple(value)
 
 
@@ -289,38 +293,38 @@ def check_cluster_id(value: object) -> str:
 def check_url(value: object) -> str:
     """Return a valid node URL, or raise ``ValueError``."""
     text = _text(value)
-    wanted = "write it like tcp://127.0.0.1:7001"
+    hint = "write it like tcp://127.0.0.1:7001"
     parts = urlsplit(text)
     known = transports.schemes()
     if parts.scheme not in known:
-        raise ValueError(f"its scheme must be one of {', '.join(known)}: {wanted}")
+        raise ValueError(f"its scheme must be one of {', '.join(known)}: {hint}")
     if parts.scheme not in HOST_AND_PORT:
         return text  # the transport validates the rest of the URL
     is_web = parts.scheme in WEB_PORTS
     try:
         port = parts.port
     except ValueError as error:
-        raise ValueError(f"its port must be between 1 and 65535: {wanted}") from error
+        raise ValueError(f"its port must be between 1 and 65535: {hint}") from error
     if not parts.hostname or not (port or (is_web and port is None)):
-        raise ValueError(f"it needs a host and a port from 1 to 65535: {wanted}")
+        raise ValueError(f"it needs a host and a port from 1 to 65535: {hint}")
     has_path = parts.path not in ("", "/") and not is_web
     if has_path or parts.query or parts.fragment or parts.username:
-        raise ValueError(f"nothing may follow the port or precede the host: {wanted}")
+        raise ValueError(f"nothing may follow the port or precede the host: {hint}")
     return text
 
 
 def check_http(value: object) -> str:
     """Return a valid ``host:port`` or an empty string, or raise ``ValueError``."""
-    wanted = 'it must be a host and a port, like "127.0.0.1:9101" or "[::1]:9101"'
+    hint = 'it must be a host and a port, like "127.0.0.1:9101" or "[::1]:9101"'
     if not isinstance(value, str):
-        raise ValueError(wanted)
+        raise ValueError(hint)
     try:
         parts = urlsplit(f"//{value}")
         is_address = parts.hostname and parts.port and parts.netloc == value
     except ValueError as error:
-        raise ValueError(wanted) from error
+        raise ValueError(hint) from error
     if value and not (is_address and "@" not in value):
-        raise ValueError(wanted)
+        raise ValueError(hint)
     return value
 
 
@@ -335,82 +339,82 @@ def _machine_class(value: object) -> str:
     return text
 
 
-def _nodes(top: _Table) -> tuple[NodeEntry, ...]:
-    entries = top.values.get("nodes")
+def _nodes(root: _Table) -> tuple[NodeEntry, ...]:
+    entries = root.values.get("nodes")
     if not isinstance(entries, list) or not entries:
-        raise top.invalid("no nodes are defined: write one [[nodes]] table for each")
+        raise root.invalid("no nodes are defined: write one [[nodes]] table for each")
     if len(entries) > FOUNDERS_MAX:
-        raise top.invalid(
+        raise root.invalid(
             f"it has {len(entries)} nodes; more than {FOUNDERS_MAX} are not supported"
         )
-    nodes = [_node(top, "nodes", position, entry) for position, entry in enumerate(entries, 1)]
-    _refuse_same(top, "nodes", "id", [node.id for node in nodes])
-    _refuse_same(top, "nodes", "url", [node.url.rstrip("/") for node in nodes])
-    _refuse_same(top, "nodes", "data", [os.path.normpath(node.data) for node in nodes])
+    nodes = [_node(root, "nodes", position, entry) for position, entry in enumerate(entries, 1)]
+    _reject_duplicates(root, "nodes", "id", [node.id for node in nodes])
+    _reject_duplicates(root, "nodes", "url", [node.url.rstrip("/") for node in nodes])
+    _reject_duplicates(root, "nodes", "data", [os.path.normpath(node.data) for node in nodes])
     missing = sorted(set(range(1, len(nodes) + 1)) - {node.id for node in nodes})
     if missing:
-        raise top.invalid(
+        raise root.invalid(
             f"node {missing[0]} is missing: {len(nodes)} nodes need the IDs 1 to {len(nodes)}"
         )
     return tuple(sorted(nodes, key=lambda node: node.id))
 
 
-def _joined(top: _Table, nodes: Sequence[NodeEntry]) -> tuple[NodeEntry, ...]:
-    entries = top.values.get("joined", [])
+def _joined_nodes(root: _Table, nodes: Sequence[NodeEntry]) -> tuple[NodeEntry, ...]:
+    entries = root.values.get("joined", [])
     if not isinstance(entries, list):
-        raise top.invalid("'joined' must be tables: write [[joined]] on a line of its own")
+        raise root.invalid("'joined' must be tables: write [[joined]] on a line of its own")
     if len(nodes) + len(entries) > MEMBERS_MAX:
-        raise top.invalid(f"it lists more than {MEMBERS_MAX} nodes")
-    joined = [_node(top, "joined", position, entry) for position, entry in enumerate(entries, 1)]
-    _refuse_same(top, "joined", "id", [node.id for node in joined])
+        raise root.invalid(f"it lists more than {MEMBERS_MAX} nodes")
+    joined = [_node(root, "joined", position, entry) for position, entry in enumerate(entries, 1)]
+    _reject_duplicates(root, "joined", "id", [node.id for node in joined])
     # A removed node's URL may be reused, but its data directory may not.
     directories = [os.path.normpath(node.data) for node in nodes]
-    _refuse_same(top, "joined", "data", [os.path.normpath(node.data) for node in joined])
+    _reject_duplicates(root, "joined", "data", [os.path.normpath(node.data) for node in joined])
     for position, node in enumerate(joined, 1):
         if node.id <= len(nodes):
-            raise top.invalid(
+            raise root.invalid(
                 f"[[joined]] number {position} has the ID {node.id} of an initial node; IDs are"
                 " never reused"
             )
         if os.path.normpath(node.data) in directories:
-            raise top.invalid(
+            raise root.invalid(
                 f"[[joined]] number {position} has the 'data' of an initial node, {node.data!r};"
                 " give it its own directory"
             )
     return tuple(sorted(joined, key=lambda node: node.id))
 
 
-def _node(top: _Table, kind: str, position: int, entry: object) -> NodeEntry:
+def _node(root: _Table, kind: str, position: int, entry: object) -> NodeEntry:
     name = f"[[{kind}]] number {position}"
     if not isinstance(entry, dict):
-        raise top.invalid(f"{name} must be a table: write [[{kind}]] on a line of its own")
-    table = _Table(top.path, name, entry)
-    table.refuse_unknown(KEYS[kind])
+        raise root.invalid(f"{name} must be a table: write [[{kind}]] on a line of its own")
+    table = _Table(root.path, name, entry)
+    table.reject_unknown_keys(KEYS[kind])
     return NodeEntry(
-        id=table.take("id", partial(_integer, at_least=1)),
-        url=table.take("url", check_url),
-        data=table.take("data", _text),
-        incarnation=table.take("incarnation", partial(_integer, at_least=0)),
-        part=table.take("part", partial(_one_of, PartName), "voter"),
-        http=table.take("http", check_http, ""),
+        id=table.read("id", partial(_integer, at_least=1)),
+        url=table.read("url", check_url),
+        data=table.read("data", _text),
+        incarnation=table.read("incarnation", partial(_integer, at_least=0)),
+        part=table.read("part", partial(_one_of, PartName), "voter"),
+        http=table.read("http", check_http, ""),
     )
 
 
-def _refuse_same(top: _Table, kind: str, key: str, values: list[Any]) -> None:
+def _reject_duplicates(root: _Table, kind: str, key: str, values: list[Any]) -> None:
     for position, value in enumerate(values):
         if value in values[:position]:
             first = values.index(value) + 1
-            raise top.invalid(
+            raise root.invalid(
                 f"[[{kind}]] number {first} and number {position + 1} have the same {key!r},"
                 f" {value!r}; give each node its own"
             )
 
 
-def _machines(top: _Table) -> dict[str, str]:
-    table = top.table("machines")
+def _machines(root: _Table) -> dict[str, str]:
+    table = root.table("machines")
     if not table.values:
         raise table.invalid('no state machine is defined: write name = "module:Class"')
-    return {name: table.take(name, _machine_class) for name in table.values}
+    return {name: table.read(name, _machine_class) for name in table.values}
 
 
 def _check_sizes(path: Path, limits: Limits) -> None:

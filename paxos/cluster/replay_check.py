@@ -67,11 +67,11 @@ def check_directory(directory: Path, machines: Mapping[str, StateMachine]) -> No
         return
     if previous or (previous is None and any(current.values())):
         loaded = read_directory(directory).loaded
-        held = replay(loaded.records, compacted_through=loaded.compacted_through).held
+        entries = replay(loaded.records, compacted_through=loaded.compacted_through).held
         after = 0 if loaded.snapshot is None else loaded.snapshot.through
         # Check undecided slots too. A decision is written later than its value, so the last slots
         # of a run may be decided although the log does not say so.
-        values = {slot: each.value for slot, each in held.items() if slot > after}
+        values = {slot: each.value for slot, each in entries.items() if slot > after}
         try:
             snapshot = loaded.snapshot and open_snapshot(directory, loaded.snapshot)
             check_values(directory, machines, values, snapshot)
@@ -112,8 +112,8 @@ def check_values(
     """
     previous = _read_schemas(directory)
     typed = {name: each for name, each in machines.items() if isinstance(each, HasCommandSchema)}
-    activated = _activated_in(snapshot)
-    typed = {n: m for n, m in typed.items() if n not in activated or not activated[n].schema}
+    activations = _activations_in(snapshot)
+    typed = {n: m for n, m in typed.items() if n not in activations or not activations[n].schema}
     is_first = snapshot is None or not snapshot.head.results_digest
     for slot, value in sorted(values.items()):
         if value.stamp is None:
@@ -121,27 +121,31 @@ def check_values(
         for submit in codec.unpack_batch(value.commands):
             # An entry of epoch 0 is ignored outside the first batch.
             if isinstance(submit, Activate) and (submit.epoch or is_first):
-                activated.setdefault(submit.machine, submit)
+                activations.setdefault(submit.machine, submit)
                 if submit.schema:
                     typed.pop(submit.machine, None)
             if not isinstance(submit, Submit):
                 continue
             name = submit.machine
-            if ROSTER in activated and name not in names_in(activated[ROSTER]):
+            if ROSTER in activations and name not in names_in(activations[ROSTER]):
                 continue  # it is pending, or was added with an activation entry
             if previous is not None and name not in previous:
                 continue
             if previous is not None and name not in machines:
-                raise _refusal(directory, name, slot, "this node does not run it", is_certain=True)
+                raise _replay_error(
+                    directory, name, slot, "this node does not run it", is_certain=True
+                )
             if name in typed:
                 schema = None if previous is None else previous[name]
                 for command in submit.commands:
-                    if why := typed[name].replay_error(command, schema):
-                        raise _refusal(directory, name, slot, why, is_certain=schema is not None)
+                    if reason := typed[name].replay_error(command, schema):
+                        raise _replay_error(
+                            directory, name, slot, reason, is_certain=schema is not None
+                        )
         is_first = False
 
 
-def _activated_in(snapshot: Snapshot | None) -> dict[str, Activate]:
+def _activations_in(snapshot: Snapshot | None) -> dict[str, Activate]:
     """Return the activation entries that are in force in a snapshot."""
     parts = () if snapshot is None else snapshot.parts()
     before_machines = takewhile(lambda part: part.section in (SESSIONS, ACCESS, VERSIONS), parts)
@@ -169,11 +173,11 @@ def _read_schemas(directory: Path) -> Schemas | None:
     return schemas
 
 
-def _refusal(
-    directory: Path, machine: str, slot: Slot, why: str, *, is_certain: bool
+def _replay_error(
+    directory: Path, machine: str, slot: Slot, reason: str, *, is_certain: bool
 ) -> ConfigurationInvalid:
     text = (
-        f"state machine {machine!r} cannot replay slot {slot} of the log in {directory}: {why}."
+        f"state machine {machine!r} cannot replay slot {slot} of the log in {directory}: {reason}."
         " Running this code would lose acknowledged writes, so nothing was changed. Restore the"
         " previous name and definition. To retire a command, stop using it and run `paxos snapshot`"
         " with the previous code first"

@@ -20,7 +20,7 @@ from paxos.replay.startup import can_observe, check_at_startup, is_enforced
 from paxos.storage.base import Storage, StorageError
 
 
-async def open_checked(
+async def open_validated_storage(
     cluster: ClusterFile, node: NodeId, machines: Mapping[str, StateMachine]
 ) -> tuple[Storage, Recording | None]:
     """Open the log of ``node``. Return it, and where the node records its results, if at all.
@@ -50,8 +50,8 @@ async def _check_results(
     cluster: ClusterFile, node: NodeId, machines: Mapping[str, StateMachine]
 ) -> Recording | None:
     built_in = tuple(name for name, machine in machines.items() if is_built_in(machine))
-    own = tuple(name for name in machines if name not in built_in)
-    if not own:
+    custom = tuple(name for name in machines if name not in built_in)
+    if not custom:
         return None
     run = Run(
         secrets.randbits(62),
@@ -60,13 +60,15 @@ async def _check_results(
         cluster.alpha,
         cluster.limits.sessions_max,
         cluster.limits.session_requests_max,
-        own,
+        custom,
         built_in,
     )
     directory = cluster.data_directory(node)
     enforced = tuple(name for name, machine in machines.items() if is_enforced(machine))
-    observes = cluster.storage == "segments" and all(can_observe(machines[n]) for n in enforced)
-    if enforced and not observes:
+    is_observable = cluster.storage == "segments" and all(
+        can_observe(machines[n]) for n in enforced
+    )
+    if enforced and not is_observable:
         try:
             history = await trio.to_thread.run_sync(read_history, directory)
         except (StorageError, OSError) as error:
@@ -77,4 +79,4 @@ async def _check_results(
             check_at_startup(history, run, machines)
             return Recording(directory, run, history.record)
     record = await trio.to_thread.run_sync(read_record, directory, cluster.cluster)
-    return Recording(directory, run, record, enforced if observes and record.run else ())
+    return Recording(directory, run, record, enforced if is_observable and record.run else ())

@@ -41,7 +41,7 @@ A node that restarted with an empty log would forget its votes and could undo de
 def _open_memory(identity: Identity) -> Storage:
     from paxos.storage.memory import MemoryStorage
 
-    before = _memory_logs.get(identity)
-    log = MemoryStorage(identity) if before is None else before.reopen(identity)
+    previous = _memory_logs.get(identity)
+    log = MemoryStorage(identity) if previous is None else previous.reopen(identity)
     _memory_logs[identity] = log
     return log

@@ -10,8 +10,8 @@ from typing import Any
 from paxos.cluster.model import KEYS, LATER_KEYS, ClusterFile
 from paxos.runtime.options import NodeOptions
 from paxos.security.settings import KEYS as TLS_KEYS
-from paxos.security.settings import TlsSettings, said
-from paxos.storage.disk import rename_durably, sync_written
+from paxos.security.settings import TlsSettings, to_table
+from paxos.storage.disk import flush_and_fsync, rename_durably
 
 _TLS_TITLE = "# TLS certificates: paths of PEM files, relative to this file."
 
@@ -48,7 +48,7 @@ def with_tls(text: str, settings: TlsSettings) -> str:
 
 def _tls_entries(settings: TlsSettings) -> list[str]:
     lines = []
-    for key, value in said(settings).items():
+    for key, value in to_table(settings).items():
         lines.append(f"# {TLS_KEYS[key]}")
         if isinstance(value, str):
             lines.append(f"{key} = {_toml(value)}")
@@ -56,7 +56,7 @@ def _tls_entries(settings: TlsSettings) -> list[str]:
             lines.append(f"{key} = {str(value).lower()}")
         else:
             lines.append(f"[tls.{key}]")
-            lines += [f"{_toml(name, key=True)} = {_toml(told)}" for name, told in value.items()]
+            lines += [f"{_toml(name, key=True)} = {_toml(item)}" for name, item in value.items()]
     return lines
 
 
@@ -69,9 +69,9 @@ def _entries(table: str, values: Mapping[str, Any], comments: bool = True) -> li
     for key, value in values.items():
         if comments:
             lines.append(f"# {KEYS[table][key]}")
-        is_silent = key in LATER_KEYS and value == getattr(NodeOptions(), key)
-        if comments or not is_silent:
-            lines.append(f"{'# ' * is_silent}{key} = {_toml(value)}")
+        is_commented_out = key in LATER_KEYS and value == getattr(NodeOptions(), key)
+        if comments or not is_commented_out:
+            lines.append(f"{'# ' * is_commented_out}{key} = {_toml(value)}")
     return lines
 
 
@@ -100,8 +100,8 @@ def write_durably(path: Path, text: str) -> None:
     Raises:
         OSError: The write failed. The previous contents are intact.
     """
-    beside = path.with_suffix(".tmp")
-    with beside.open("x", encoding="utf-8") as file:
+    temporary = path.with_suffix(".tmp")
+    with temporary.open("x", encoding="utf-8") as file:
         file.write(text)
-        sync_written(file)
-    rename_durably(beside, path)
+        flush_and_fsync(file)
+    rename_durably(temporary, path)

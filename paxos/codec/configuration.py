@@ -46,7 +46,7 @@ def pack(configuration: Configuration) -> bytes:
         ValueError: The configuration exceeds a limit of the format. This is a bug in the caller.
     """
     try:
-        packed = _packed(configuration)
+        packed = _encode(configuration)
         unpack(packed)
     except (ConfigurationInvalid, OverflowError) as error:
         raise ValueError(f"the configuration cannot be encoded: {error}") from error
@@ -63,19 +63,19 @@ def unpack(packed: bytes) -> Configuration:
     if len(packed) > CONFIGURATION_BYTES_MAX:
         raise ConfigurationInvalid(f"the configuration is too large: {len(packed)} bytes")
     try:
-        configuration = _unpacked(packed)
+        configuration = _decode(packed)
     except (ValueError, UnpackException) as error:
         raise ConfigurationInvalid(
             f"not a configuration: {error or type(error).__name__}"
         ) from error
-    if _packed(configuration) != packed:
+    if _encode(configuration) != packed:
         raise ConfigurationInvalid("the configuration is not in canonical encoding")
     return configuration
 
 
-def _packed(configuration: Configuration) -> bytes:
-    places = {member.voter: place for place, member in enumerate(configuration.members)}
-    phase1, phase2 = _phases(configuration.quorums, places)
+def _encode(configuration: Configuration) -> bytes:
+    indexes = {member.voter: index for index, member in enumerate(configuration.members)}
+    phase1, phase2 = _encode_phases(configuration.quorums, indexes)
     head = (
         configuration.version,
         configuration.feature,
@@ -88,18 +88,20 @@ def _packed(configuration: Configuration) -> bytes:
     return packer.pack(head) + b"".join(map(packer.pack, configuration.members))
 
 
-def _phases(quorums: QuorumSystem, places: dict[Voter, int]) -> tuple[int | bytes, int | bytes]:
+def _encode_phases(
+    quorums: QuorumSystem, indexes: dict[Voter, int]
+) -> tuple[int | bytes, int | bytes]:
     if isinstance(quorums, Quorums):
         return quorums.phase1, quorums.phase2
-    return _named(quorums.phase1_sets, places), _named(quorums.phase2_sets, places)
+    return _encode_sets(quorums.phase1_sets, indexes), _encode_sets(quorums.phase2_sets, indexes)
 
 
-def _named(sets: Collection[Collection[Voter]], places: dict[Voter, int]) -> bytes:
-    rows = sorted(sorted(places[voter] for voter in quorum) for quorum in sets)
+def _encode_sets(sets: Collection[Collection[Voter]], indexes: dict[Voter, int]) -> bytes:
+    rows = sorted(sorted(indexes[voter] for voter in quorum) for quorum in sets)
     return b"".join(bytes([len(row), *row]) for row in rows)
 
 
-def _unpacked(packed: bytes) -> Configuration:
+def _decode(packed: bytes) -> Configuration:
     unpacker = Unpacker(
         None,
         max_buffer_size=CONFIGURATION_BYTES_MAX,
@@ -113,7 +115,7 @@ def _unpacked(packed: bytes) -> Configuration:
     head, *rows = unpacker
     if type(head) is not tuple:
         raise ValueError("the header is not an array")
-    version, feature, next_node, count, phase1, phase2, *held = head
+    version, feature, next_node, count, phase1, phase2, *hold_flag = head
     if not 1 <= len(rows) <= NODES_MAX or len(rows) != _number(count):
         raise ValueError(f"found {len(rows)} members, expected {count} (1 to {NODES_MAX} allowed)")
     members = tuple(map(_member, rows))
@@ -123,43 +125,43 @@ def _unpacked(packed: bytes) -> Configuration:
         members,
         _number(feature),
         _number(next_node),
-        bool(held),
+        bool(hold_flag),
     )
 
 
 def _member(row: object) -> Member:
     if type(row) is not tuple:
         raise ValueError("a member is not an array")
-    node, incarnation, part, url, priority = row
+    node, incarnation, role, url, priority = row
     if type(url) is not str:
         raise ValueError("a member's URL is not a string")
-    return Member(_number(node), _number(incarnation), Part(_number(part)), url, _number(priority))
+    return Member(_number(node), _number(incarnation), Part(_number(role)), url, _number(priority))
 
 
 def _quorums(phase1: Any, phase2: Any, members: Sequence[Member]) -> QuorumSystem:
     voters = frozenset(member.voter for member in members if member.part)
     if type(phase1) is bytes and type(phase2) is bytes:
-        return QuorumSets(voters, _sets(phase1, members), _sets(phase2, members))
+        return QuorumSets(voters, _decode_sets(phase1, members), _decode_sets(phase2, members))
     return Quorums(voters, _number(phase1), _number(phase2))
 
 
-def _sets(named: bytes, members: Sequence[Member]) -> frozenset[frozenset[Voter]]:
-    found: set[frozenset[Voter]] = set()
+def _decode_sets(encoded: bytes, members: Sequence[Member]) -> frozenset[frozenset[Voter]]:
+    quorums: set[frozenset[Voter]] = set()
     start = 0
-    while start < len(named):
-        if len(found) == QUORUM_SETS_MAX:
+    while start < len(encoded):
+        if len(quorums) == QUORUM_SETS_MAX:
             raise ValueError(f"one phase lists more than {QUORUM_SETS_MAX} quorums")
-        end = start + 1 + named[start]
-        places = named[start + 1 : end]
-        if any(place >= len(members) for place in places):
+        end = start + 1 + encoded[start]
+        indexes = encoded[start + 1 : end]
+        if any(index >= len(members) for index in indexes):
             raise ValueError("a quorum refers to an unknown member")
-        found.add(frozenset(members[place].voter for place in places))
+        quorums.add(frozenset(members[index].voter for index in indexes))
         start = end
-    return frozenset(found)
+    return frozenset(quorums)
 
 
-def _number(found: object) -> int:
+def _number(value: object) -> int:
     # isinstance would also accept bool.
-    if type(found) is not int or not 0 <= found <= _NUMBER_MAX:
-        raise ValueError(f"expected a number from 0 to 2**63-1, found {found!r:.40}")
-    return found
+    if type(value) is not int or not 0 <= value <= _NUMBER_MAX:
+        raise ValueError(f"expected a number from 0 to 2**63-1, found {value!r:.40}")
+    return value

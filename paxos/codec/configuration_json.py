@@ -15,12 +15,12 @@ from paxos.core.ids import Voter
 from paxos.core.quorum import Quorums, QuorumSets, QuorumSystem
 
 
-def configuration_fields(governing: Governing) -> dict[str, Any]:
+def configuration_fields(active: Governing) -> dict[str, Any]:
     """Return the JSON fields of a configuration and of the first slot in which it is active."""
-    configuration = governing.configuration
+    configuration = active.configuration
     return {
         "version": configuration.version,
-        "first": governing.first,
+        "first": active.first,
         "feature": configuration.feature,
         "next_node": configuration.next_node,
         "holds_versions": configuration.holds_versions,
@@ -48,7 +48,7 @@ def _sets(sets: frozenset[frozenset[Voter]]) -> list[list[int]]:
     return sorted(sorted(voter.node for voter in quorum) for quorum in sets)
 
 
-def governing_from(fields: Mapping[str, Any]) -> Governing:
+def configuration_from_fields(fields: Mapping[str, Any]) -> Governing:
     """Decode a configuration, and the first slot in which it is active, from JSON fields.
 
     Raises:
@@ -81,13 +81,15 @@ def governing_from(fields: Mapping[str, Any]) -> Governing:
 
 
 def _quorums_from(fields: Mapping[str, Any], voters: Mapping[int, Voter]) -> QuorumSystem:
-    everyone = frozenset(voters.values())
+    all_voters = frozenset(voters.values())
     if "phase1" in fields:
-        return Quorums(everyone, int(fields["phase1"]), int(fields["phase2"]))
+        return Quorums(all_voters, int(fields["phase1"]), int(fields["phase2"]))
     return QuorumSets(
-        everyone, _named(fields["phase1_sets"], voters), _named(fields["phase2_sets"], voters)
+        all_voters,
+        _sets_from(fields["phase1_sets"], voters),
+        _sets_from(fields["phase2_sets"], voters),
     )
 
 
-def _named(sets: Any, voters: Mapping[int, Voter]) -> frozenset[frozenset[Voter]]:
+def _sets_from(sets: Any, voters: Mapping[int, Voter]) -> frozenset[frozenset[Voter]]:
     return frozenset(frozenset(voters[node] for node in quorum) for quorum in sets)

@@ -41,7 +41,7 @@ STATE_DIGEST_BYTES_MAX = 64
 """Maximum length of a state digest. The minimum is 1."""
 
 
-PLACE_BYTES_MAX = 16
+LOCATION_ID_BYTES_MAX = 16
 """Maximum length of a log location ID. The minimum is 1."""
 
 
@@ -91,79 +91,79 @@ _new_ballot: Callable[[tuple[int, int]], Ballot] = partial(tuple.__new__, Ballot
 new_result: Callable[[tuple[int, int, int, bytes]], Result] = partial(tuple.__new__, Result)
 
 
-def wrong_field(wanted: str, found: object) -> ProtocolError:
+def field_error(expected: str, raw: object) -> ProtocolError:
     """Return the error for a field that is not what was expected."""
-    return ProtocolError(f"expected {wanted}, found {type(found).__name__} {found!r:.40}")
+    return ProtocolError(f"expected {expected}, found {type(raw).__name__} {raw!r:.40}")
 
 
-def check_integer(found: Wire) -> int:
+def check_integer(raw: Wire) -> int:
     """Validate an integer from 0 to ``INTEGER_MAX``."""
     # The shift is 0 exactly for 0..2**63-1 (and -1 for every negative number in msgpack's range).
-    if type(found) is not int or found >> 63:
-        raise wrong_field("a number from 0 to 2**63-1", found)
-    return found
+    if type(raw) is not int or raw >> 63:
+        raise field_error("a number from 0 to 2**63-1", raw)
+    return raw
 
 
-def check_positive(found: Wire) -> int:
+def check_positive(raw: Wire) -> int:
     """Validate an integer from 1 to ``INTEGER_MAX``."""
-    if type(found) is not int or found >> 63 or not found:
-        raise wrong_field("a number from 1 to 2**63-1", found)
-    return found
+    if type(raw) is not int or raw >> 63 or not raw:
+        raise field_error("a number from 1 to 2**63-1", raw)
+    return raw
 
 
-def check_truth(found: Wire) -> bool:
+def check_bool(raw: Wire) -> bool:
     """Validate a boolean."""
-    if type(found) is not bool:
-        raise wrong_field("true or false", found)
-    return found
+    if type(raw) is not bool:
+        raise field_error("true or false", raw)
+    return raw
 
 
-def check_bytes(found: Wire) -> bytes:
+def check_bytes(raw: Wire) -> bytes:
     """Validate a byte string."""
-    if type(found) is not bytes:
-        raise wrong_field("bytes", found)
-    return found
+    if type(raw) is not bytes:
+        raise field_error("bytes", raw)
+    return raw
 
 
-def check_text(found: Wire) -> str:
+def check_text(raw: Wire) -> str:
     """Validate a string. The unpacker has already limited it to ``TEXT_BYTES_MAX`` bytes."""
-    if type(found) is not str:
-        raise wrong_field("a string", found)
-    return found
+    if type(raw) is not str:
+        raise field_error("a string", raw)
+    return raw
 
 
-def check_status(found: Wire) -> int:
+def check_status(raw: Wire) -> int:
     """Validate the number of a ``Status``."""
-    if type(found) is not int or not 0 <= found <= STATUS_MAX:
-        raise wrong_field("a status", found)
-    return found
+    if type(raw) is not int or not 0 <= raw <= STATUS_MAX:
+        raise field_error("a status", raw)
+    return raw
 
 
-def check_level(found: Wire) -> Level:
+def check_level(raw: Wire) -> Level:
     """Validate a read consistency level."""
-    if type(found) is not int or found not in _LEVELS:
-        raise wrong_field("a read level", found)
-    return _LEVELS[found]
+    if type(raw) is not int or raw not in _LEVELS:
+        raise field_error("a read level", raw)
+    return _LEVELS[raw]
 
 
-def check_ballot(found: Wire) -> Ballot:
+def check_ballot(raw: Wire) -> Ballot:
     """Validate a ballot: a round and a node."""
-    if type(found) is not tuple:
-        raise wrong_field("a ballot", found)
-    round_, node = found
+    if type(raw) is not tuple:
+        raise field_error("a ballot", raw)
+    round_, node = raw
     if type(round_) is not int or type(node) is not int or (round_ | node) >> 63:
-        raise wrong_field("a ballot", found)
-    return _new_ballot(found)
+        raise field_error("a ballot", raw)
+    return _new_ballot(raw)
 
 
-def check_value(found: Wire) -> Value:
+def check_value(raw: Wire) -> Value:
     """Validate the value of a slot."""
-    if type(found) is not tuple:
-        raise wrong_field("a value", found)
-    if len(found) == 3:
-        return _extended(found)
-    if len(found) == 4:
-        stamp, commands, calendar, follows = found
+    if type(raw) is not tuple:
+        raise field_error("a value", raw)
+    if len(raw) == 3:
+        return _check_extended_value(raw)
+    if len(raw) == 4:
+        stamp, commands, calendar, follows = raw
         return Value(
             check_integer(stamp),
             check_bytes(commands),
@@ -171,9 +171,9 @@ def check_value(found: Wire) -> Value:
             check_integer(calendar),
             check_integer(follows),
         )
-    stamp, commands = found
+    stamp, commands = raw
     if type(commands) is not bytes:
-        raise wrong_field("a value's commands as bytes", commands)
+        raise field_error("a value's commands as bytes", commands)
     if stamp is None:
         if commands:
             raise ProtocolError("a no-op must not contain commands")
@@ -181,8 +181,8 @@ def check_value(found: Wire) -> Value:
     return Value(check_integer(stamp), commands)
 
 
-def _extended(found: tuple[Wire, Wire, Wire]) -> Value:
-    stamp, commands, packed = found
+def _check_extended_value(raw: tuple[Wire, Wire, Wire]) -> Value:
+    stamp, commands, packed = raw
     if stamp is not None:
         return Value(check_integer(stamp), check_bytes(commands), None, check_integer(packed))
     if len(check_bytes(commands)) > TEXT_BYTES_MAX:
@@ -207,24 +207,24 @@ def wire_value(value: Value) -> tuple[object, ...]:
     return (None, value.commands, configuration_codec.pack(value.change.configuration))
 
 
-def check_name(found: Wire) -> SnapshotName:
+def check_name(raw: Wire) -> SnapshotName:
     """Validate a snapshot name."""
-    if type(found) is not tuple:
-        raise wrong_field("a snapshot's name", found)
-    through, size, digest = found
+    if type(raw) is not tuple:
+        raise field_error("a snapshot's name", raw)
+    through, size, digest = raw
     if len(check_bytes(digest)) != DIGEST_BYTES:
         raise ProtocolError(f"invalid snapshot digest length: {len(digest)} bytes")
     return SnapshotName(check_positive(through), check_positive(size), digest)
 
 
-def check_log_end(found: Wire) -> LogEnd:
+def check_log_end(raw: Wire) -> LogEnd:
     """Validate a log position."""
-    if type(found) is not tuple:
-        raise wrong_field("the end of a log", found)
-    batch, place = found
-    if not 1 <= len(check_bytes(place)) <= PLACE_BYTES_MAX:
-        raise ProtocolError(f"invalid log location ID length: {len(place)} bytes")
-    return LogEnd(check_positive(batch), place)
+    if type(raw) is not tuple:
+        raise field_error("the end of a log", raw)
+    batch, location_id = raw
+    if not 1 <= len(check_bytes(location_id)) <= LOCATION_ID_BYTES_MAX:
+        raise ProtocolError(f"invalid log location ID length: {len(location_id)} bytes")
+    return LogEnd(check_positive(batch), location_id)
 
 
 def read_fields(payload: bytes) -> Wire:
@@ -240,17 +240,17 @@ def read_fields(payload: bytes) -> Wire:
         max_str_len=TEXT_BYTES_MAX,
     )
     if type(fields) is not tuple:
-        raise wrong_field("an array of fields", fields)
+        raise field_error("an array of fields", fields)
     return fields
 
 
 def new_unpacker(size: int) -> Unpacker:
     """Return an empty Unpacker with capacity for ``size`` bytes and a trailing nil."""
-    room = size + len(NIL)
+    capacity = size + len(NIL)
     return Unpacker(
         None,
-        read_size=min(room, _READ_BYTES),
-        max_buffer_size=room,
+        read_size=min(capacity, _READ_BYTES),
+        max_buffer_size=capacity,
         use_list=False,
         max_array_len=_ARRAY_MAX,
         max_map_len=0,
@@ -275,7 +275,7 @@ def read_fields_and_items(payload: bytes) -> tuple[Wire, list[Wire]]:
     """Return the array of fields after the tag byte, and the items that follow it."""
     fields, *items = read_objects(new_unpacker(len(payload)), memoryview(payload)[1:])
     if type(fields) is not tuple:
-        raise wrong_field("an array of fields", fields)
+        raise field_error("an array of fields", fields)
     return fields, items
 
 
@@ -287,16 +287,16 @@ Row: TypeAlias = tuple[type[Any], tuple[_Check, ...]]
 """A class whose fields are encoded as one array, and a validator for each field."""
 
 
-def check_configuration(found: Wire) -> Configuration:
+def check_configuration(raw: Wire) -> Configuration:
     """Validate an encoded configuration."""
-    return configuration_codec.unpack(check_bytes(found))
+    return configuration_codec.unpack(check_bytes(raw))
 
 
-def check_peer(found: Wire) -> Voter:
+def check_peer(raw: Wire) -> Voter:
     """Validate a node ID with its incarnation."""
-    if type(found) is not tuple:
-        raise wrong_field("a node and its incarnation", found)
-    node, incarnation = found
+    if type(raw) is not tuple:
+        raise field_error("a node and its incarnation", raw)
+    node, incarnation = raw
     return Voter(check_positive(node), check_integer(incarnation))
 
 
@@ -307,7 +307,7 @@ def check_text_length(text: str) -> str:
     return text
 
 
-_WRITE: dict[_Check, Callable[[Any], object]] = {
+_FIELD_ENCODERS: dict[_Check, Callable[[Any], object]] = {
     check_configuration: configuration_codec.pack,
     check_text: check_text_length,
 }
@@ -322,11 +322,11 @@ def table_encoders(rows: Mapping[int, Row]) -> dict[type[Any], Callable[[Any], b
 def _encoder(tag: int, kind: type[Any], checks: Sequence[_Check]) -> Callable[[Any], bytes]:
     first = bytes((tag,))
     names = [field.name for field in dataclasses.fields(kind)]
-    parts = [(name, _WRITE.get(check)) for name, check in zip(names, checks, strict=True)]
+    parts = [(name, _FIELD_ENCODERS.get(check)) for name, check in zip(names, checks, strict=True)]
 
-    def encode(made: object) -> bytes:
+    def encode(instance: object) -> bytes:
         fields = [
-            getattr(made, name) if write is None else write(getattr(made, name))
+            getattr(instance, name) if write is None else write(getattr(instance, name))
             for name, write in parts
         ]
         return first + packer.pack(fields)
@@ -336,12 +336,12 @@ def _encoder(tag: int, kind: type[Any], checks: Sequence[_Check]) -> Callable[[A
 
 def table_decoders(rows: Mapping[int, Row]) -> dict[int, Callable[[bytes], Any]]:
     """Return a decoder for each tag in a table."""
-    return {tag: partial(_decoded, kind, checks) for tag, (kind, checks) in rows.items()}
+    return {tag: partial(_decode_row, kind, checks) for tag, (kind, checks) in rows.items()}
 
 
-def _decoded(kind: type[_M], checks: Sequence[_Check], payload: bytes) -> _M:
+def _decode_row(kind: type[_M], checks: Sequence[_Check], payload: bytes) -> _M:
     fields = read_fields(payload)
-    return kind(*[check(found) for check, found in zip(checks, fields, strict=True)])
+    return kind(*[check(raw) for check, raw in zip(checks, fields, strict=True)])
 
 
 def decode_tagged(table: Mapping[int, Callable[[bytes], _M]], payload: bytes, kind: str) -> _M:
@@ -358,35 +358,35 @@ def decode_tagged(table: Mapping[int, Callable[[bytes], _M]], payload: bytes, ki
 # --- configurations -----------------------------------------------------------------------------
 
 
-def encode_governing(governing: Sequence[Governing]) -> bytes:
+def encode_configurations(timeline: Sequence[Governing]) -> bytes:
     """Encode the active configurations of a range of slots, as stored in a snapshot header."""
-    rows = [(each.first, configuration_codec.pack(each.configuration)) for each in governing]
+    rows = [(each.first, configuration_codec.pack(each.configuration)) for each in timeline]
     return b"".join(map(packer.pack, rows))
 
 
-def decode_governing(packed: bytes) -> tuple[Governing, ...]:
+def decode_configurations(packed: bytes) -> tuple[Governing, ...]:
     """Decode a non-empty sequence of configurations with consecutive versions.
 
     Raises:
         ProtocolError: The bytes are invalid. No other exception is raised for any input.
     """
     try:
-        governing = tuple(
-            map(_governing, read_objects(new_unpacker(len(packed)), memoryview(packed)))
+        timeline = tuple(
+            map(_check_timeline_entry, read_objects(new_unpacker(len(packed)), memoryview(packed)))
         )
     except DECODE_ERRORS as error:
         raise ProtocolError(f"not a sequence of configurations: {error}") from error
-    if not governing:
+    if not timeline:
         raise ProtocolError("the sequence of configurations is empty")
-    for before, after in pairwise(governing):
-        follows = after.configuration.version == before.configuration.version + 1
-        if not follows or after.first <= before.first:
+    for before, after in pairwise(timeline):
+        is_consecutive = after.configuration.version == before.configuration.version + 1
+        if not is_consecutive or after.first <= before.first:
             raise ProtocolError("the configurations are not consecutive")
-    return governing
+    return timeline
 
 
-def _governing(found: Wire) -> Governing:
-    if type(found) is not tuple:
-        raise wrong_field("a configuration with its first slot", found)
-    first, packed = found
+def _check_timeline_entry(raw: Wire) -> Governing:
+    if type(raw) is not tuple:
+        raise field_error("a configuration with its first slot", raw)
+    first, packed = raw
     return Governing(check_positive(first), configuration_codec.unpack(check_bytes(packed)))

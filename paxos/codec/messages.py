@@ -16,6 +16,7 @@ from paxos.codec.fields import (
     Row,
     Wire,
     check_ballot,
+    check_bool,
     check_bytes,
     check_configuration,
     check_integer,
@@ -26,9 +27,9 @@ from paxos.codec.fields import (
     check_status,
     check_text,
     check_text_length,
-    check_truth,
     check_value,
     decode_tagged,
+    field_error,
     new_result,
     pack_items,
     read_fields,
@@ -36,7 +37,6 @@ from paxos.codec.fields import (
     table_decoders,
     table_encoders,
     wire_value,
-    wrong_field,
 )
 from paxos.codec.packer import packer
 from paxos.codec.submissions import (
@@ -113,7 +113,7 @@ PROTOCOL_VERSION = 1
 """The message format version. Later additions are sent only to peers that support them."""
 
 
-def _within(offset: Wire, name: SnapshotName) -> int:
+def _check_offset(offset: Wire, name: SnapshotName) -> int:
     if check_integer(offset) > name.size:
         raise ProtocolError(f"offset {offset} is beyond the end of a snapshot of {name.size} bytes")
     return int(offset)
@@ -135,10 +135,10 @@ def _wire_tail(m: Heartbeat) -> tuple[object, ...]:
     return (*digests, *(None,) * (2 - len(digests)), m.log_end)
 
 
-def _tail(found: Sequence[Wire]) -> tuple[StateDigest, StateDigest, LogEnd]:
-    if len(found) < 3:
-        return (*_digests(found), NO_LOG_END)
-    snapshot, results, end = found
+def _tail(raw: Sequence[Wire]) -> tuple[StateDigest, StateDigest, LogEnd]:
+    if len(raw) < 3:
+        return (*_digests(raw), NO_LOG_END)
+    snapshot, results, end = raw
     return (
         NO_DIGEST if snapshot is None else _state_digest(snapshot),
         NO_DIGEST if results is None else _state_digest(results),
@@ -146,19 +146,19 @@ def _tail(found: Sequence[Wire]) -> tuple[StateDigest, StateDigest, LogEnd]:
     )
 
 
-def _digests(found: Sequence[Wire]) -> tuple[StateDigest, StateDigest]:
-    if not found:
+def _digests(raw: Sequence[Wire]) -> tuple[StateDigest, StateDigest]:
+    if not raw:
         return NO_DIGEST, NO_DIGEST
-    if len(found) == 1:
-        return _state_digest(found[0]), NO_DIGEST
-    snapshot, results = found
+    if len(raw) == 1:
+        return _state_digest(raw[0]), NO_DIGEST
+    snapshot, results = raw
     return NO_DIGEST if snapshot is None else _state_digest(snapshot), _state_digest(results)
 
 
-def _state_digest(found: Wire) -> StateDigest:
-    if type(found) is not tuple:
-        raise wrong_field("a state digest", found)
-    slot, digest = found
+def _state_digest(raw: Wire) -> StateDigest:
+    if type(raw) is not tuple:
+        raise field_error("a state digest", raw)
+    slot, digest = raw
     if not 1 <= len(check_bytes(digest)) <= STATE_DIGEST_BYTES_MAX:
         raise ProtocolError(f"invalid state digest length: {len(digest)} bytes")
     return StateDigest(check_positive(slot), digest)
@@ -172,36 +172,36 @@ def _wire_ranges(ranges: Sequence[tuple[Slot, Slot]]) -> tuple[bytes, ...]:
     return (b"".join(_RANGE.pack(*each) for each in ranges),) if ranges else ()
 
 
-def _ranges(found: Sequence[Wire]) -> tuple[tuple[Slot, Slot], ...]:
-    if not found:
+def _ranges(raw: Sequence[Wire]) -> tuple[tuple[Slot, Slot], ...]:
+    if not raw:
         return ()
-    (packed,) = found
+    (packed,) = raw
     if not check_bytes(packed) or len(packed) % _RANGE.size:
         raise ProtocolError(f"invalid length for slot ranges: {len(packed)} bytes")
     ranges = tuple(_RANGE.iter_unpack(packed))
-    below = 0
+    previous_last = 0
     for first, last in ranges:
-        if not below < first <= last <= INTEGER_MAX:
+        if not previous_last < first <= last <= INTEGER_MAX:
             raise ProtocolError(
-                f"slot range {first} to {last} is invalid or does not follow slot {below}"
+                f"slot range {first} to {last} is invalid or does not follow slot {previous_last}"
             )
-        below = last
+        previous_last = last
     return ranges
 
 
-def _report(found: Wire) -> Report:
-    if type(found) is not tuple:
-        raise wrong_field("a report", found)
-    slot, ballot, value = found
+def _report(raw: Wire) -> Report:
+    if type(raw) is not tuple:
+        raise field_error("a report", raw)
+    slot, ballot, value = raw
     return Report(
         check_positive(slot), None if ballot is None else check_ballot(ballot), check_value(value)
     )
 
 
-def _results(found: list[Wire]) -> tuple[Result, ...]:
-    for result in found:
+def _results(raw: list[Wire]) -> tuple[Result, ...]:
+    for result in raw:
         if type(result) is not tuple:
-            raise wrong_field("a result", result)
+            raise field_error("a result", result)
         request, status, slot, data = result
         if (
             type(request) is not int
@@ -211,8 +211,8 @@ def _results(found: list[Wire]) -> tuple[Result, ...]:
             or (request | slot) >> 63
             or not 0 <= status <= STATUS_MAX
         ):
-            raise wrong_field("a result", result)
-    return tuple(map(new_result, found))
+            raise field_error("a result", result)
+    return tuple(map(new_result, raw))
 
 
 # Messages on the per-command hot path have dedicated functions below, which are faster than the
@@ -262,15 +262,15 @@ _ANSWER_ROWS: dict[int, Row] = {
 
 def _encode_promise(m: Promise) -> bytes:
     fields = (m.ballot, m.above, m.through)
-    marks = (m.decided_through, m.compacted_through, m.clock)
+    progress = (m.decided_through, m.compacted_through, m.clock)
     reports = [(r.slot, r.ballot, wire_value(r.value)) for r in m.reports]
-    doubt = _wire_ranges(m.unknown)
-    return b"".join((b"\x12", packer.pack(fields + marks + doubt), pack_items(reports)))
+    unknown = _wire_ranges(m.unknown)
+    return b"".join((b"\x12", packer.pack(fields + progress + unknown), pack_items(reports)))
 
 
 def _decode_promise(payload: bytes) -> Promise:
     fields, items = read_fields_and_items(payload)
-    ballot, above, through, decided_through, compacted_through, clock, *doubt = fields
+    ballot, above, through, decided_through, compacted_through, clock, *unknown = fields
     if through is not None and check_integer(through) <= check_integer(above):
         raise ProtocolError(f"a partial promise covers no slot above {above}")
     return Promise(
@@ -281,7 +281,7 @@ def _decode_promise(payload: bytes) -> Promise:
         check_integer(compacted_through),
         check_integer(clock),
         tuple(map(_report, items)),
-        _ranges(doubt),
+        _ranges(unknown),
     )
 
 
@@ -318,7 +318,7 @@ def _decode_heartbeat(payload: bytes) -> Heartbeat:
     return Heartbeat(
         check_integer(number),
         check_ballot(ballot),
-        check_truth(connected),
+        check_bool(connected),
         check_integer(decided_through),
         *_tail(tail),
     )
@@ -330,12 +330,12 @@ def _encode_heartbeat_answer(m: HeartbeatAnswer) -> bytes:
 
 
 def _decode_heartbeat_answer(payload: bytes) -> HeartbeatAnswer:
-    number, promised, leader, sound, decided_through, clock, *digests = read_fields(payload)
+    number, promised, leader, can_vote, decided_through, clock, *digests = read_fields(payload)
     return HeartbeatAnswer(
         check_integer(number),
         check_ballot(promised),
         check_ballot(leader),
-        check_truth(sound),
+        check_bool(can_vote),
         check_integer(decided_through),
         check_integer(clock),
         *_digests(digests),
@@ -362,13 +362,13 @@ def _encode_supports(m: Supports) -> bytes:
 
 def _decode_supports(payload: bytes) -> Supports:
     (wants_answer,), items = read_fields_and_items(payload)
-    return Supports(check_truth(wants_answer), tuple(map(_support, items)))
+    return Supports(check_bool(wants_answer), tuple(map(_support, items)))
 
 
-def _support(found: Wire) -> Support:
-    if type(found) is not tuple:
-        raise wrong_field("the versions of a state machine", found)
-    machine, oldest, newest, schema = found
+def _support(raw: Wire) -> Support:
+    if type(raw) is not tuple:
+        raise field_error("the versions of a state machine", raw)
+    machine, oldest, newest, schema = raw
     return Support(
         check_text(machine), check_positive(oldest), check_positive(newest), check_bytes(schema)
     )
@@ -384,7 +384,7 @@ def _encode_snapshot_request(m: SnapshotRequest) -> bytes:
 def _decode_snapshot_request(payload: bytes) -> SnapshotRequest:
     fields, offset = read_fields(payload)
     name = check_name(fields)
-    return SnapshotRequest(name, _within(offset, name))
+    return SnapshotRequest(name, _check_offset(offset, name))
 
 
 def _encode_snapshot_chunk(m: SnapshotChunk) -> bytes:
@@ -398,7 +398,7 @@ def _decode_snapshot_chunk(payload: bytes) -> SnapshotChunk:
     name = check_name(fields)
     if len(check_bytes(data)) > SNAPSHOT_CHUNK_BYTES_MAX:
         raise ProtocolError(f"the snapshot chunk is too large: {len(data)} bytes")
-    _within(check_integer(offset) + len(data), name)
+    _check_offset(check_integer(offset) + len(data), name)
     return SnapshotChunk(name, offset, data)
 
 

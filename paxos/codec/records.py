@@ -71,9 +71,9 @@ def _encode_accepted_record(r: AcceptedRecord) -> bytes:
 
 
 def _decode_accepted_record(payload: bytes) -> AcceptedRecord:
-    ballot, slot, found = read_fields(payload)
+    ballot, slot, raw = read_fields(payload)
     return AcceptedRecord(
-        check_ballot(ballot), check_positive(slot), _value_in_record(payload, found)
+        check_ballot(ballot), check_positive(slot), _value_in_record(payload, raw)
     )
 
 
@@ -82,14 +82,14 @@ def _encode_decided_record(r: DecidedRecord) -> bytes:
 
 
 def _decode_decided_record(payload: bytes) -> DecidedRecord:
-    slot, found = read_fields(payload)
-    return DecidedRecord(check_positive(slot), _value_in_record(payload, found))
+    slot, raw = read_fields(payload)
+    return DecidedRecord(check_positive(slot), _value_in_record(payload, raw))
 
 
-def _value_in_record(payload: bytes, found: Wire) -> Value:
+def _value_in_record(payload: bytes, raw: Wire) -> Value:
     # The format number must match the content, so that an older release can tell from the number
     # alone that it cannot decode a record.
-    value = check_value(found)
+    value = check_value(raw)
     if payload[0] >> 4 != _version_of(value):
         raise ProtocolError(f"{value} is not allowed in a record of this format")
     return value

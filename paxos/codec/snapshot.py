@@ -21,7 +21,7 @@ import struct
 import zlib
 from collections.abc import Callable, Iterable, Iterator
 
-from paxos.codec import ProtocolError, decode_governing, encode_governing
+from paxos.codec import ProtocolError, decode_configurations, encode_configurations
 from paxos.core.errors import PaxosError
 from paxos.core.snapshot import Snapshot, SnapshotHead, SnapshotPart
 
@@ -40,8 +40,8 @@ All but the last are at least half this size.
 _MAGIC = b"paxsnap"
 _VERSIONS = (SNAPSHOT_VERSION, SNAPSHOT_VERSION_CALENDAR)
 _RECORD = struct.Struct(">BII")  # kind, body length, running checksum
-_UNSUMMED = struct.Struct(">BI")
-_NUMBERS = struct.Struct(">QQQB")  # through, time, log_bytes, length of the results digest
+_RECORD_PREFIX = struct.Struct(">BI")
+_HEAD_FIELDS = struct.Struct(">QQQB")  # through, time, log_bytes, length of the results digest
 _CALENDAR = struct.Struct(">Q")
 _END = struct.Struct(">QQ")
 
@@ -58,8 +58,8 @@ class SnapshotInvalid(PaxosError):
 
 def encode(snapshot: Snapshot) -> Iterator[bytes]:
     """Yield the encoded snapshot in pieces, reading its parts lazily."""
-    dated = snapshot.head.calendar is not None
-    magic = _MAGIC + bytes([SNAPSHOT_VERSION_CALENDAR if dated else SNAPSHOT_VERSION])
+    has_calendar = snapshot.head.calendar is not None
+    magic = _MAGIC + bytes([SNAPSHOT_VERSION_CALENDAR if has_calendar else SNAPSHOT_VERSION])
     writer = _Writer(magic)
     pending = bytearray(magic)
     section: str | None = None
@@ -141,27 +141,27 @@ def verify(pieces: Iterable[bytes]) -> SnapshotHead:
 
 def _encode_head(head: SnapshotHead) -> bytes:
     digest = head.results_digest
-    numbers = _NUMBERS.pack(head.through, head.time, head.log_bytes, len(digest))
+    numbers = _HEAD_FIELDS.pack(head.through, head.time, head.log_bytes, len(digest))
     calendar = b"" if head.calendar is None else _CALENDAR.pack(head.calendar)
-    return numbers + digest + calendar + encode_governing(head.governing)
+    return numbers + digest + calendar + encode_configurations(head.governing)
 
 
 def _decode_head(body: bytes, version: int) -> SnapshotHead:
     try:
-        through, time, log_bytes, length = _NUMBERS.unpack_from(body)
-        governing_at = _NUMBERS.size + length
-        digest = body[_NUMBERS.size : governing_at]
+        through, time, log_bytes, length = _HEAD_FIELDS.unpack_from(body)
+        timeline_offset = _HEAD_FIELDS.size + length
+        digest = body[_HEAD_FIELDS.size : timeline_offset]
         calendar: int | None = None
         if version == SNAPSHOT_VERSION_CALENDAR:
-            (calendar,) = _CALENDAR.unpack_from(body, governing_at)
-            governing_at += _CALENDAR.size
+            (calendar,) = _CALENDAR.unpack_from(body, timeline_offset)
+            timeline_offset += _CALENDAR.size
     except struct.error:
         raise SnapshotInvalid("the snapshot's header is too short") from None
     try:
-        governing = decode_governing(body[governing_at:])
+        timeline = decode_configurations(body[timeline_offset:])
     except ProtocolError as error:
         raise SnapshotInvalid(f"the snapshot's header cannot be read: {error}") from error
-    return SnapshotHead(through, time, log_bytes, digest, governing, calendar)
+    return SnapshotHead(through, time, log_bytes, digest, timeline, calendar)
 
 
 class _Writer:
@@ -173,7 +173,7 @@ class _Writer:
         self._bytes = 0
 
     def record(self, kind: int, body: bytes | memoryview) -> bytes:
-        start = _UNSUMMED.pack(kind, len(body))
+        start = _RECORD_PREFIX.pack(kind, len(body))
         self._checksum = zlib.crc32(body, zlib.crc32(start, self._checksum))
         self._records += 1
         self._bytes += len(body)
@@ -188,8 +188,8 @@ class _Reader:
 
     def __init__(self, pieces: Iterable[bytes]) -> None:
         self._pieces = iter(pieces)
-        self._held = b""
-        self._at = 0
+        self._buffer = b""
+        self._position = 0
         self._offset = 0  # position in the whole stream
         self._checksum = 0
         self._records = 0
@@ -200,9 +200,9 @@ class _Reader:
         if magic[:-1] != _MAGIC:
             raise SnapshotInvalid("not a snapshot: the magic bytes are missing")
         if magic[-1] not in _VERSIONS:
-            known = " and ".join(map(str, _VERSIONS))
+            supported = " and ".join(map(str, _VERSIONS))
             raise SnapshotInvalid(
-                f"the snapshot has format {magic[-1]}; this release reads {known}"
+                f"the snapshot has format {magic[-1]}; this release reads {supported}"
             )
         self._checksum = zlib.crc32(magic)
         kind, body = self._record(_HEAD_BYTES_MAX)
@@ -214,7 +214,7 @@ class _Reader:
         section: str | None = None
         chunk: list[bytes] = []
         while True:
-            at, records, total = self._offset, self._records, self._bytes
+            record_offset, records, total = self._offset, self._records, self._bytes
             kind, body = self._record(_BODY_BYTES_MAX)
             if kind == _KIND_END and body == _END.pack(records, total) and not chunk:
                 break
@@ -227,28 +227,30 @@ class _Reader:
                 yield SnapshotPart(section, b"".join(chunk))
                 chunk.clear()
             else:
-                raise SnapshotInvalid(f"the snapshot has an unexpected record at byte {at}")
-        if self._at < len(self._held) or any(self._pieces):
+                raise SnapshotInvalid(
+                    f"the snapshot has an unexpected record at byte {record_offset}"
+                )
+        if self._position < len(self._buffer) or any(self._pieces):
             raise SnapshotInvalid(f"the snapshot has trailing data at byte {self._offset}")
 
     def _record(self, body_bytes_max: int) -> tuple[int, bytes]:
-        at = self._offset
+        record_offset = self._offset
         kind, length, checksum = _RECORD.unpack(self._take(_RECORD.size))
         if length > body_bytes_max:
-            raise SnapshotInvalid(f"the snapshot is corrupt at byte {at}")
+            raise SnapshotInvalid(f"the snapshot is corrupt at byte {record_offset}")
         body = self._take(length)
-        start = _UNSUMMED.pack(kind, length)
+        start = _RECORD_PREFIX.pack(kind, length)
         self._checksum = zlib.crc32(body, zlib.crc32(start, self._checksum))
         if checksum != self._checksum:
-            raise SnapshotInvalid(f"the snapshot is corrupt at byte {at}")
+            raise SnapshotInvalid(f"the snapshot is corrupt at byte {record_offset}")
         self._records += 1
         self._bytes += length
         return kind, body
 
     def _take(self, length: int) -> bytes:
-        end = self._at + length
-        if end > len(self._held):
-            pieces, missing = [self._held[self._at :]], end - len(self._held)
+        end = self._position + length
+        if end > len(self._buffer):
+            pieces, missing = [self._buffer[self._position :]], end - len(self._buffer)
             while missing > 0:
                 piece = next(self._pieces, None)
                 if piece is None:
@@ -257,8 +259,8 @@ class _Reader:
                     )
                 pieces.append(piece)
                 missing -= len(piece)
-            self._held, self._at, end = b"".join(pieces), 0, length
-        taken = self._held[self._at : end]
-        self._at = end
+            self._buffer, self._position, end = b"".join(pieces), 0, length
+        data = self._buffer[self._position : end]
+        self._position = end
         self._offset += length
-        return taken
+        return data

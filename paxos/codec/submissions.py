@@ -18,10 +18,10 @@ from paxos.codec.fields import (
     check_positive,
     check_text,
     check_text_length,
+    field_error,
     new_unpacker,
     pack_items,
     read_objects,
-    wrong_field,
 )
 from paxos.codec.packer import packer
 from paxos.core import versions
@@ -113,7 +113,7 @@ def _submit(payload: bytes, unpacker: Unpacker) -> Submit:
         )
     if set(map(type, commands)) != BYTES_ONLY:
         other = next(each for each in commands if type(each) is not bytes)
-        raise wrong_field("a command as bytes", other)
+        raise field_error("a command as bytes", other)
     return Submit(
         check_integer(session), first, check_integer(acked_through), check_text(machine), commands
     )
@@ -165,7 +165,7 @@ def read_submission(client: ClientId, frame: bytes) -> Submission:
     return Submission(client, session, first, packer.pack(frame), tag == SUBMIT_NAMED)
 
 
-def name_mark(name: str) -> bytes:
+def encode_sender(name: str) -> bytes:
     """Return the prefix that marks the next submission in a batch as sent by ``name``.
 
     Raises:
@@ -181,55 +181,55 @@ def unpack_batch(commands: bytes) -> list[Submit | OpenSession | Malformed | Pro
     body becomes ``Malformed`` and does not affect the others. Invalid framing ends the batch with
     one ``Malformed(0, 0)``.
     """
-    payloads, whole = _payloads(commands)
+    payloads, is_complete = _payloads(commands)
     unpacker = new_unpacker(len(commands))
-    found: list[Submit | OpenSession | Malformed | Proved | VersionEntry] = []
+    items: list[Submit | OpenSession | Malformed | Proved | VersionEntry] = []
     is_named = False
     for payload in payloads:
         if type(payload) is str:
-            found.append(Proved(payload))
+            items.append(Proved(payload))
             is_named = True
             continue
         if type(payload) is not bytes:
             entry = _version_entry(payload)
             if entry is None:
-                whole = False
+                is_complete = False
                 break
-            found.append(entry)
+            items.append(entry)
             continue
         try:
-            found.append(_submission(payload, unpacker))
+            items.append(_submission(payload, unpacker))
         except DECODE_ERRORS:
-            found.append(_malformed(payload))
+            items.append(_malformed(payload))
             unpacker = new_unpacker(len(commands))
-    if is_named and type(found[-1]) is Proved:
-        found.pop()  # a name with no submission after it
-        whole = False
-    if not whole:
-        found.append(Malformed(0, 0))
-    return found
+    if is_named and type(items[-1]) is Proved:
+        items.pop()  # a name with no submission after it
+        is_complete = False
+    if not is_complete:
+        items.append(Malformed(0, 0))
+    return items
 
 
-def submits_of(session: SessionId, commands: bytes) -> list[Submit]:
+def session_submits(session: SessionId, commands: bytes) -> list[Submit]:
     """Return the Submits of one session in a batch, in order."""
-    found = unpack_batch(commands)
-    return [each for each in found if isinstance(each, Submit) and each.session == session]
+    items = unpack_batch(commands)
+    return [each for each in items if isinstance(each, Submit) and each.session == session]
 
 
-def first_requests(mark: bytes, commands: bytes) -> list[RequestNumber]:
+def first_requests(session_bytes: bytes, commands: bytes) -> list[RequestNumber]:
     """Return the first request number of each of a session's Submits in a batch.
 
     This is a fast byte search without decoding, so the result may include false positives.
 
     Args:
-        mark: The session ID as 8 bytes.
+        session_bytes: The session ID as 8 bytes.
         commands: The batch.
     """
-    found, at = [], commands.find(mark)
-    while at >= 0:
-        found.append(int.from_bytes(commands[at + 8 : at + 16], "big"))
-        at = commands.find(mark, at + 1)
-    return found
+    numbers, offset = [], commands.find(session_bytes)
+    while offset >= 0:
+        numbers.append(int.from_bytes(commands[offset + 8 : offset + 16], "big"))
+        offset = commands.find(session_bytes, offset + 1)
+    return numbers
 
 
 def _payloads(commands: bytes) -> tuple[list[Wire], bool]:
@@ -258,9 +258,9 @@ def _submission(payload: bytes, unpacker: Unpacker) -> Submit | OpenSession:
 
 
 def _version_entry(item: Wire) -> VersionEntry | None:
-    """Decode an item of a batch that ``versions.for_batch`` wrote, or return None."""
+    """Decode an item of a batch that ``versions.encode_batch_item`` wrote, or return None."""
     try:
-        return versions.from_batch(*map(check_bytes, item)) if type(item) is tuple else None
+        return versions.decode_batch_item(*map(check_bytes, item)) if type(item) is tuple else None
     except DECODE_ERRORS:
         return None
 

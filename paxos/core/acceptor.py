@@ -26,7 +26,7 @@ from paxos.core.records import (
     Record,
     Recovered,
     WatermarkRecord,
-    without,
+    subtract_range,
 )
 from paxos.core.value import Value
 
@@ -44,18 +44,20 @@ class Acceptor:
 
     def __init__(self, recovered: Recovered, promise_bytes_max: int) -> None:
         self._promised = recovered.promised
-        self._held = recovered.held
+        self._entries = recovered.held
         self._compacted_through = recovered.compacted_through
         self._unknown = recovered.unknown
         covered = recovered.snapshot[0].through if recovered.snapshot else 0
         # Accepted slots that are not known to be decided. Only these can be marked as decided by a
         # watermark, which is the leader's commit index.
         self._undecided = {
-            slot: None for slot, held in self._held.items() if not held.decided and slot > covered
+            slot: None
+            for slot, entry in self._entries.items()
+            if not entry.decided and slot > covered
         }
-        self._highest = max(self._held, default=0)
+        self._highest = max(self._entries, default=0)
         self._watermark = (BALLOT_ZERO, 0)  # the latest one, as (ballot, slot)
-        self._unrecorded: tuple[WatermarkRecord, ...] = ()  # watermarks not yet written
+        self._pending_watermarks: tuple[WatermarkRecord, ...] = ()  # watermarks not yet written
         self._promise_bytes_max = promise_bytes_max
 
     @property
@@ -80,7 +82,7 @@ class Acceptor:
 
     def held(self, slot: Slot) -> Held | None:
         """Return this node's entry for ``slot``, or None."""
-        return self._held.get(slot)
+        return self._entries.get(slot)
 
     def handle_prepare(
         self, prepare: Prepare, decided_through: Slot, leader: Ballot, clock: int
@@ -123,25 +125,28 @@ class Acceptor:
         if ballot < self._promised:
             return [Send(ballot.node, Nack(ballot, self._promised, leader, decided_through))]
         then = (Send(ballot.node, Accepted(ballot, slot, decided_through)),)
-        held = self._held.get(slot)
-        if held is None:
-            self._held[slot] = Held(ballot, value, False)
+        entry = self._entries.get(slot)
+        if entry is None:
+            self._entries[slot] = Held(ballot, value, False)
             self._undecided[slot] = None
             self._highest = max(self._highest, slot)
-        elif (held.decided or held.ballot == ballot) and held.value != value:
+        elif (entry.decided or entry.ballot == ballot) and entry.value != value:
             return None
-        elif held.ballot == ballot and not self._is_unknown(slot):
+        elif entry.ballot == ballot and not self._is_unknown(slot):
             return [Persist((), then)]
         else:
-            self._held[slot] = Held(ballot, value, held.decided)
+            self._entries[slot] = Held(ballot, value, entry.decided)
         if self._unknown:
             self._clear_unknown(slot)
         self._promised = ballot
         self.note_watermark(ballot, accept.decided_through)
-        records: tuple[Record, ...] = (*self._unrecorded, AcceptedRecord(ballot, slot, value))
-        self._unrecorded = ()
-        noted_ballot, noted_through = self._watermark
-        if ballot == noted_ballot and slot <= noted_through:
+        records: tuple[Record, ...] = (
+            *self._pending_watermarks,
+            AcceptedRecord(ballot, slot, value),
+        )
+        self._pending_watermarks = ()
+        last_ballot, last_through = self._watermark
+        if ballot == last_ballot and slot <= last_through:
             # This Accept arrived after the watermark that covers it. Lower ``_watermark``, so that
             # the leader's next watermark is written to the log instead of skipped as a duplicate.
             self._watermark = (ballot, slot - 1)
@@ -153,11 +158,11 @@ class Acceptor:
         Unwritten watermarks of other ballots stay queued, because a watermark covers only the
         values that were accepted at its own ballot.
         """
-        noted_ballot, noted_through = self._watermark
-        if through == 0 or (ballot == noted_ballot and through <= noted_through):
+        last_ballot, last_through = self._watermark
+        if through == 0 or (ballot == last_ballot and through <= last_through):
             return
-        kept = [record for record in self._unrecorded if record.ballot != ballot]
-        self._unrecorded = (*kept, WatermarkRecord(ballot, through))
+        kept = [record for record in self._pending_watermarks if record.ballot != ballot]
+        self._pending_watermarks = (*kept, WatermarkRecord(ballot, through))
         self._watermark = (ballot, through)
 
     def flush_watermark(self) -> tuple[WatermarkRecord, ...]:
@@ -165,7 +170,7 @@ class Acceptor:
 
         Once they are durable, recovery finds every decision that this node knows.
         """
-        records, self._unrecorded = self._unrecorded, ()
+        records, self._pending_watermarks = self._pending_watermarks, ()
         return records
 
     def under_watermark(self, ballot: Ballot, through: Slot) -> list[tuple[Slot, Value]]:
@@ -174,9 +179,9 @@ class Acceptor:
         Only values accepted here at exactly ``ballot``, in slots up to ``through``, qualify.
         """
         return [
-            (slot, self._held[slot].value)
+            (slot, self._entries[slot].value)
             for slot in self._undecided
-            if slot <= through and self._held[slot].ballot == ballot
+            if slot <= through and self._entries[slot].ballot == ballot
         ]
 
     def mark_decided(self, slot: Slot, value: Value, ballot: Ballot | None) -> bool:
@@ -192,28 +197,28 @@ class Acceptor:
         self._undecided.pop(slot, None)
         if self._unknown:
             self._clear_unknown(slot)
-        held = self._held.get(slot)
-        if held is None:
-            self._held[slot] = Held(BALLOT_ZERO, value, True)
+        entry = self._entries.get(slot)
+        if entry is None:
+            self._entries[slot] = Held(BALLOT_ZERO, value, True)
             self._highest = max(self._highest, slot)
             return False
         # Replace the entry instead of mutating it, so that reports in flight do not change.
-        self._held[slot] = Held(held.ballot, value, True)
-        return held.ballot == ballot
+        self._entries[slot] = Held(entry.ballot, value, True)
+        return entry.ballot == ballot
 
     def compact(self, through: Slot) -> None:
         """Discard the slots up to ``through``. They must be decided and in a durable snapshot."""
         if through <= self._compacted_through:
             return
-        if through - self._compacted_through > len(self._held):
-            gone = [slot for slot in self._held if slot <= through]
+        if through - self._compacted_through > len(self._entries):
+            compacted_slots = [slot for slot in self._entries if slot <= through]
         else:
-            gone = list(range(self._compacted_through + 1, through + 1))
-        for slot in gone:
-            self._held.pop(slot, None)
+            compacted_slots = list(range(self._compacted_through + 1, through + 1))
+        for slot in compacted_slots:
+            self._entries.pop(slot, None)
             self._undecided.pop(slot, None)
         self._compacted_through = through
-        self._unknown = without(self._unknown, 0, through)
+        self._unknown = subtract_range(self._unknown, 0, through)
 
     def kept_from(self, through: Slot, entries_max: int, bytes_max: int) -> Slot:
         """Return the slot through which to compact, keeping a tail for slightly lagging peers.
@@ -223,8 +228,8 @@ class Acceptor:
         """
         size, slot = 0, through
         while slot > self._compacted_through and through - slot < entries_max:
-            held = self._held.get(slot)
-            size += 0 if held is None else room(held.value)
+            entry = self._entries.get(slot)
+            size += 0 if entry is None else room(entry.value)
             if size > bytes_max:
                 break
             slot -= 1
@@ -239,13 +244,13 @@ class Acceptor:
         values: list[Value] = []
         size = 0
         for slot in range(after + 1, through + 1):
-            held = self._held.get(slot)
-            if held is None or not held.decided:
+            entry = self._entries.get(slot)
+            if entry is None or not entry.decided:
                 break
-            size += room(held.value)
+            size += room(entry.value)
             if values and size > self._promise_bytes_max:
                 break
-            values.append(held.value)
+            values.append(entry.value)
         return tuple(values)
 
     def _reports(self, after: Slot) -> list[tuple[Slot, Slot | None, tuple[Report, ...]]]:
@@ -257,26 +262,26 @@ class Acceptor:
         part: list[Report] = []
         above, size = after, 0
         for slot in self.slots_above(after):
-            held = self._held[slot]
-            size += room(held.value)
+            entry = self._entries[slot]
+            size += room(entry.value)
             if part and size > self._promise_bytes_max:
                 parts.append((above, slot - 1, tuple(part)))
-                above, part, size = slot - 1, [], room(held.value)
-            part.append(Report(slot, None if held.decided else held.ballot, held.value))
+                above, part, size = slot - 1, [], room(entry.value)
+            part.append(Report(slot, None if entry.decided else entry.ballot, entry.value))
         parts.append((above, None, tuple(part)))
         return parts
 
     def slots_above(self, after: Slot) -> list[Slot]:
         """Return the occupied slots above ``after`` in order. Large gaps are not scanned."""
-        if self._highest - after > len(self._held):
-            return sorted(slot for slot in self._held if slot > after)
-        return [slot for slot in range(after + 1, self._highest + 1) if slot in self._held]
+        if self._highest - after > len(self._entries):
+            return sorted(slot for slot in self._entries if slot > after)
+        return [slot for slot in range(after + 1, self._highest + 1) if slot in self._entries]
 
     def _is_unknown(self, slot: Slot) -> bool:
         return any(first <= slot <= last for first, last in self._unknown)
 
     def _clear_unknown(self, slot: Slot) -> None:
-        self._unknown = without(self._unknown, slot, slot)
+        self._unknown = subtract_range(self._unknown, slot, slot)
 
 
 def room(value: Value) -> int:

@@ -22,7 +22,7 @@ from typing import Any, NamedTuple
 from paxos.core.config import FEATURE, FEATURE_KV, FEATURE_OWNERS
 from paxos.core.errors import ensure
 from paxos.core.ids import SessionId, Slot
-from paxos.core.state_machine import CommandFailed, Need, Ownership, Stamp, WorkerNeed
+from paxos.core.state_machine import CommandFailed, Ownership, RequiredPermission, Stamp, WorkerNeed
 
 ACCESS = ".access"
 """The reserved state machine name for changing and querying the ACL.
@@ -90,10 +90,10 @@ GRANTS_MAX = 10_000
 DID_MAX = 1_000
 """The number of most recent changes that the audit log keeps."""
 
-_PLAIN = frozenset("ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789@%+=:,./-_")
+_SHELL_SAFE = frozenset("ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789@%+=:,./-_")
 """Characters that need no shell quoting."""
 
-_GRANT, _REVOKE, _DID, _OWNS = "grant", "revoke", "did", "owns"
+_GRANT, _REVOKE, _AUDIT, _OWNER = "grant", "revoke", "did", "owns"
 
 
 class Grant(NamedTuple):
@@ -120,10 +120,10 @@ class Grant(NamedTuple):
         words = [self.who, self.right, *([self.path] if self.path else [])]
         if self.machine:
             words += ["--machine", self.machine]
-        return " ".join(map(_quoted, words))
+        return " ".join(map(_shell_quote, words))
 
 
-class Did(NamedTuple):
+class AuditEntry(NamedTuple):
     """An audit log entry: slot, wall-clock time in microseconds, administrator and action."""
 
     slot: Slot
@@ -142,8 +142,13 @@ class NotAllowed(CommandFailed):
 
 def is_name(text: str) -> bool:
     """Whether ``text`` is a valid client name, and not a group or ``EVERYONE``."""
-    short = 0 < len(text) <= NAME_CHARS_MAX
-    return short and text != EVERYONE and not text.startswith(GROUP) and not _has_controls(text)
+    has_valid_length = 0 < len(text) <= NAME_CHARS_MAX
+    return (
+        has_valid_length
+        and text != EVERYONE
+        and not text.startswith(GROUP)
+        and not _has_control_chars(text)
+    )
 
 
 class AccessControlList:
@@ -160,7 +165,7 @@ class AccessControlList:
 
     def __init__(self) -> None:
         self.grants: dict[Grant, None] = {}
-        self.did: deque[Did] = deque(maxlen=DID_MAX)
+        self.did: deque[AuditEntry] = deque(maxlen=DID_MAX)
         self.tokens: dict[str, str] = {}
         self.task_logs: Collection[str] = ("tasks",)
         self.feature = FEATURE
@@ -169,15 +174,15 @@ class AccessControlList:
         self._groups: dict[str, list[str]] = {}  # the groups of each name, sorted
         # (who, right, machine) -> path -> grant
         self._paths: dict[tuple[str, str, str], dict[str, Grant]] = {}
-        self._known: Counter[str] = Counter()  # the permissions of each name and group
-        self._bearers: dict[str, list[str]] = {}  # the names of each token hash, oldest first
+        self._permission_counts: Counter[str] = Counter()  # the permissions of each name and group
+        self._token_names: dict[str, list[str]] = {}  # the names of each token hash, oldest first
         self._administrators = 0  # client names only
 
     # --- permission checks ---
 
     def is_known(self, name: str) -> bool:
         """Whether a client has any permission."""
-        return any(who in self._known for who in self.speaks_for(name))
+        return any(who in self._permission_counts for who in self.speaks_for(name))
 
     def speaks_for(self, name: str) -> tuple[str, ...]:
         """Return the principals whose grants apply: the name, ``EVERYONE`` and its groups.
@@ -209,10 +214,10 @@ class AccessControlList:
 
         An administrator is covered only by a grant that names it.
         """
-        covering = (name,) if self.administers(name) else self.speaks_for(name)
+        principals = (name,) if self.administers(name) else self.speaks_for(name)
         for who in self.speaks_for(gateway):
             paths = self._paths.get((who, IMPERSONATE, ""), {})
-            for each in covering:
+            for each in principals:
                 if each in paths:
                     return paths[each]
         return None
@@ -226,22 +231,22 @@ class AccessControlList:
         if self.grants and self.impersonation(gateway, name) is None:
             raise refusal(gateway, Grant(gateway, IMPERSONATE, "", name))
 
-    def why(self, name: str, machine: str, need: Need) -> Grant | None:
+    def why(self, name: str, machine: str, need: RequiredPermission) -> Grant | None:
         """Return a grant that satisfies ``need``, or None if access is denied."""
         right, path = need
-        includes = machine in self.task_logs or self.feature < FEATURE_OWNERS
-        sufficient = (right, *INCLUDED_IN.get(right, ())) if includes else (right,)
+        has_implied = machine in self.task_logs or self.feature < FEATURE_OWNERS
+        sufficient = (right, *INCLUDED_IN.get(right, ())) if has_implied else (right,)
         if isinstance(need, WorkerNeed):
             sufficient = (right, "claim")
         for who in self.speaks_for(name):
             if (who, ADMINISTER, "") in self._paths:
                 return Grant(who, ADMINISTER)
             for each in sufficient:
-                for where in (machine, ""):
-                    paths = self._paths.get((who, each, where))
-                    found = None if paths is None else _covering(paths, path)
-                    if found is not None:
-                        return found
+                for scope in (machine, ""):
+                    paths = self._paths.get((who, each, scope))
+                    grant = None if paths is None else _covering_grant(paths, path)
+                    if grant is not None:
+                        return grant
         return None
 
     # --- the state machine interface ---
@@ -253,7 +258,7 @@ class AccessControlList:
             CommandFailed: The changes are invalid.
             NotAllowed: The client may not change the ACL.
         """
-        changes = list(_changes(command, self.feature))
+        changes = list(_parse_changes(command, self.feature))
         if self.grants and not self.administers(name):
             raise refusal(name, Grant(name, ADMINISTER))
         if not self.grants and changes[0] != (_GRANT, Grant(name, ADMINISTER)):
@@ -268,7 +273,7 @@ class AccessControlList:
                 self._add(grant)
             else:
                 self._remove(grant)
-            self.did.append(Did(at.slot, at.calendar, plain(name), f"{verb} {grant}"))
+            self.did.append(AuditEntry(at.slot, at.calendar, plain(name), f"{verb} {grant}"))
         return b""
 
     def _validate(self, changes: Iterable[tuple[str, Grant]]) -> None:
@@ -281,7 +286,7 @@ class AccessControlList:
         added = {grant: after - (grant in self.grants) for grant, after in exists.items()}
         if len(self.grants) + sum(added.values()) > GRANTS_MAX:
             raise CommandFailed(f"too many grants: the limit is {GRANTS_MAX}")
-        if not self._administrators + sum(n for g, n in added.items() if _names_administrator(g)):
+        if not self._administrators + sum(n for g, n in added.items() if _is_admin_grant(g)):
             raise CommandFailed(
                 "somebody must be able to change rights: grant another name to administer first"
             )
@@ -289,7 +294,7 @@ class AccessControlList:
     def query(self, name: str, query: bytes) -> bytes:
         """Return the whole ACL, unless the query is one of these, which need no permission.
 
-        - ``mine`` returns the caller's grants.
+        - ``get_own_grants`` returns the caller's grants.
         - ``token``, a tab and a token hash returns the token's name, or nothing if it is invalid.
         - ``impersonate``, a tab and a name returns nothing if the caller may impersonate the name.
 
@@ -303,12 +308,12 @@ class AccessControlList:
             self.check_impersonation(name, plain(argument))
             return b""
         if query == b"mine":
-            whom = self.speaks_for(name)
-            mine = sorted(grant for grant in self.grants if grant.who in whom)
-            return _text([("", plain(name)), *((_GRANT, *grant) for grant in mine)])
+            principals = self.speaks_for(name)
+            own_grants = sorted(grant for grant in self.grants if grant.who in principals)
+            return _encode_lines([("", plain(name)), *((_GRANT, *grant) for grant in own_grants)])
         if self.grants and not self.administers(name):
             raise refusal(name, Grant(name, ADMINISTER))
-        return _text([("", plain(name)), *self._lines()])
+        return _encode_lines([("", plain(name)), *self._lines()])
 
     def name_administrator(self, name: str) -> None:
         """Make ``name`` an administrator, when a cluster is bootstrapped with an existing ACL."""
@@ -323,36 +328,41 @@ class AccessControlList:
         Equal tables produce equal bytes.
         """
         lines = self._lines()
-        return (_text(each) for each in [(*lines, *((_OWNS, who, str(s)) for s, who in owners))])
+        return (
+            _encode_lines(each)
+            for each in [(*lines, *((_OWNER, who, str(s)) for s, who in owners))]
+        )
 
     def restore(self, chunks: Iterable[bytes]) -> dict[SessionId, str]:
         """Replace the table from ``chunks``, which may be empty, and return the session owners."""
         grants: dict[Grant, None] = {}
         owners: dict[SessionId, str] = {}
         self.did.clear()
-        recorded = b"".join(chunks).decode()
-        for line in recorded.split("\n") if recorded else ():
+        text = b"".join(chunks).decode()
+        for line in text.split("\n") if text else ():
             kind, *fields = line.split("\t")
             if kind == _GRANT:
                 grants[Grant(*fields)] = None
-            elif kind == _DID:
-                slot, calendar, by, what = fields
-                self.did.append(Did(int(slot), int(calendar), by, what))
+            elif kind == _AUDIT:
+                slot, calendar, author, action = fields
+                self.did.append(AuditEntry(int(slot), int(calendar), author, action))
             else:
-                ensure(kind == _OWNS, f"the snapshot's ACL has an unknown entry type {kind!r}")
+                ensure(kind == _OWNER, f"the snapshot's ACL has an unknown entry type {kind!r}")
                 *name, session = fields
                 owners[int(session)] = PROVED_BY.join(name)
-        self._take(grants)
+        self._replace_grants(grants)
         return owners
 
     def _lines(self) -> list[tuple[str, ...]]:
-        done = [(_DID, str(slot), str(at), by, what) for slot, at, by, what in self.did]
-        return [*((_GRANT, *grant) for grant in sorted(self.grants)), *done]
+        audit_lines = [
+            (_AUDIT, str(slot), str(at), author, action) for slot, at, author, action in self.did
+        ]
+        return [*((_GRANT, *grant) for grant in sorted(self.grants)), *audit_lines]
 
-    def _take(self, grants: Iterable[Grant]) -> None:
+    def _replace_grants(self, grants: Iterable[Grant]) -> None:
         self.version += 1
-        self.grants, self.tokens, self._paths, self._groups, self._bearers = {}, {}, {}, {}, {}
-        self._known, self._administrators = Counter(), 0
+        self.grants, self.tokens, self._paths, self._groups, self._token_names = {}, {}, {}, {}, {}
+        self._permission_counts, self._administrators = Counter(), 0
         for grant in grants:
             self._add(grant)
 
@@ -362,33 +372,33 @@ class AccessControlList:
         who, right, _, path = grant
         self.grants[grant] = None
         self._paths.setdefault(grant[:3], {})[path] = grant
-        self._administrators += _names_administrator(grant)
+        self._administrators += _is_admin_grant(grant)
         if right == MEMBER:
             insort(self._groups.setdefault(who, []), GROUP + path)
         elif right == BEARER:
-            self._bearers.setdefault(path, []).append(who)
+            self._token_names.setdefault(path, []).append(who)
             self.tokens[path] = who
         else:
-            self._known[who] += 1
+            self._permission_counts[who] += 1
 
     def _remove(self, grant: Grant) -> None:
         who, right, _, path = grant
         del self.grants[grant], self._paths[grant[:3]][path]
         _drop_if_empty(self._paths, grant[:3])
-        self._administrators -= _names_administrator(grant)
+        self._administrators -= _is_admin_grant(grant)
         if right == MEMBER:
             self._groups[who].remove(GROUP + path)
             _drop_if_empty(self._groups, who)
         elif right == BEARER:
-            names = self._bearers[path]
+            names = self._token_names[path]
             names.remove(who)
             if names:
                 self.tokens[path] = names[-1]
             else:
-                del self.tokens[path], self._bearers[path]
+                del self.tokens[path], self._token_names[path]
         else:
-            self._known[who] -= 1
-            _drop_if_empty(self._known, who)
+            self._permission_counts[who] -= 1
+            _drop_if_empty(self._permission_counts, who)
 
 
 def _drop_if_empty(table: dict[Any, Any], key: object) -> None:
@@ -396,11 +406,11 @@ def _drop_if_empty(table: dict[Any, Any], key: object) -> None:
         del table[key]
 
 
-def _names_administrator(grant: Grant) -> bool:
+def _is_admin_grant(grant: Grant) -> bool:
     return grant.right == ADMINISTER and is_name(grant.who)
 
 
-def _covering(paths: Mapping[str, Grant], path: str | None) -> Grant | None:
+def _covering_grant(paths: Mapping[str, Grant], path: str | None) -> Grant | None:
     """Return the grant for ``path`` or its nearest ancestor, or any grant if ``path`` is None."""
     if path is None:
         return next(iter(paths.values()))
@@ -423,10 +433,10 @@ def no_rights(name: str) -> NotAllowed:
         return NotAllowed(
             f"{NOT_ALLOWED}this cluster has rights, and who asks proved no name: show a certificate"
         )
-    who, doubt = plain(name), ", or its token was revoked" if PROVED_BY in name else ""
+    who, token_hint = plain(name), ", or its token was revoked" if PROVED_BY in name else ""
     return NotAllowed(
-        f"{NOT_ALLOWED}{who} has no rights in this cluster{doubt}; an administrator can grant"
-        f" some: paxos access grant {_quoted(who)} read"
+        f"{NOT_ALLOWED}{who} has no rights in this cluster{token_hint}; an administrator can grant"
+        f" some: paxos access grant {_shell_quote(who)} read"
     )
 
 
@@ -436,12 +446,12 @@ def refusal(name: str, missing: Grant) -> NotAllowed:
         return no_rights(name)
     name = plain(name)
     missing = missing._replace(who=name)
-    what = f"{missing.right} {missing.path}".strip()
-    where = f" in {missing.machine}" if missing.machine else ""
+    action = f"{missing.right} {missing.path}".strip()
+    scope = f" in {missing.machine}" if missing.machine else ""
     if missing.path:
         missing = missing._replace(machine="")  # a replicated text; clients restore the machine
     return NotAllowed(
-        f"{NOT_ALLOWED}{name} may not {what}{where}; an administrator can allow it:"
+        f"{NOT_ALLOWED}{name} may not {action}{scope}; an administrator can allow it:"
         f" paxos access grant {missing}"
     )
 
@@ -463,17 +473,17 @@ def not_owner(name: str, ownership: Ownership) -> NotAllowed:
 def read_answer(answer: bytes) -> tuple[str, AccessControlList]:
     """Parse the result of ``query`` into the caller's name and the ACL."""
     first, _, rest = answer.partition(b"\n")
-    rights = AccessControlList()
-    rights.restore([rest])
-    return first.decode().removeprefix("\t"), rights
+    acl = AccessControlList()
+    acl.restore([rest])
+    return first.decode().removeprefix("\t"), acl
 
 
 def change(verb: str, grants: Iterable[Grant]) -> bytes:
     """Return the command that grants or revokes all of ``grants``."""
-    return _text([(verb, *grant) for grant in grants])
+    return _encode_lines([(verb, *grant) for grant in grants])
 
 
-def _has_controls(text: str) -> bool:
+def _has_control_chars(text: str) -> bool:
     """Whether ``text`` has a control character.
 
     Unlike ``str.isprintable``, this check gives the same result on every Python version.
@@ -481,16 +491,16 @@ def _has_controls(text: str) -> bool:
     return any(character < " " or "\x7f" <= character <= "\x9f" for character in text)
 
 
-def _quoted(word: str) -> str:
+def _shell_quote(word: str) -> str:
     """Quote a word for a POSIX shell."""
-    return word if word and _PLAIN.issuperset(word) else "'" + word.replace("'", "'\\''") + "'"
+    return word if word and _SHELL_SAFE.issuperset(word) else "'" + word.replace("'", "'\\''") + "'"
 
 
-def _text(lines: Iterable[Iterable[str]]) -> bytes:
+def _encode_lines(lines: Iterable[Iterable[str]]) -> bytes:
     return "\n".join(map("\t".join, lines)).encode()
 
 
-def _changes(command: bytes, feature: int) -> Iterator[tuple[str, Grant]]:
+def _parse_changes(command: bytes, feature: int) -> Iterator[tuple[str, Grant]]:
     lines = command.decode(errors="replace").split("\n")
     if len(lines) > CHANGES_MAX:
         raise CommandFailed(f"too many changes at once: the limit is {CHANGES_MAX}")
@@ -499,9 +509,9 @@ def _changes(command: bytes, feature: int) -> Iterator[tuple[str, Grant]]:
         if verb not in (_GRANT, _REVOKE) or len(fields) != len(Grant._fields):
             raise CommandFailed("malformed: not a change of rights")
         grant = Grant(*fields)
-        fault = grant_fault(grant, feature)
-        if fault:
-            raise CommandFailed(fault)
+        error = grant_fault(grant, feature)
+        if error:
+            raise CommandFailed(error)
         yield verb, grant
 
 
@@ -513,10 +523,10 @@ def grant_fault(grant: Grant, feature: int = FEATURE) -> str:
         return f"{who!r} is no name: give that in a certificate, group:NAME or everyone"
     if right == BEARER and is_name(who) and len(path) == TOKEN_HASH_CHARS and not machine:
         return ""
-    rights = (*PLAIN_RIGHTS, ADMINISTER, *([IMPERSONATE] if feature >= FEATURE_KV else []))
-    if right not in (*rights, MEMBER):
-        every = ", ".join(rights)
-        return f"there is no right {right!r}: there are {every} and {MEMBER}"
+    permissions = (*PLAIN_RIGHTS, ADMINISTER, *([IMPERSONATE] if feature >= FEATURE_KV else []))
+    if right not in (*permissions, MEMBER):
+        choices = ", ".join(permissions)
+        return f"there is no right {right!r}: there are {choices} and {MEMBER}"
     if right == IMPERSONATE:
         if machine or not (path == EVERYONE or is_name(path.removeprefix(GROUP))):
             return "impersonate takes a name, group:NAME or everyone, and no state machine"
@@ -526,10 +536,14 @@ def grant_fault(grant: Grant, feature: int = FEATURE) -> str:
     if right == ADMINISTER and (machine or path):
         return f"to {ADMINISTER} is a right in the whole cluster: leave out where"
     trimmed = path.rstrip("/") if feature >= FEATURE_KV else path.strip("/")
-    if trimmed != path or "//" in path or len(path) > PATH_CHARS_MAX or _has_controls(path):
+    if trimmed != path or "//" in path or len(path) > PATH_CHARS_MAX or _has_control_chars(path):
         return f"no right counts below {path!r}: a path is segments between single slashes"
     return ""
 
 
 Rights = AccessControlList
 """The name of ``AccessControlList`` in release 0.3.0."""
+
+
+# Names from earlier releases.
+Did = AuditEntry

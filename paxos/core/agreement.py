@@ -68,7 +68,7 @@ from paxos.core.value import Value
 
 
 @dataclass(slots=True)
-class Learned:
+class Decisions:
     """The decisions learned in one step.
 
     Attributes:
@@ -88,7 +88,7 @@ class Agreement:
 
     Args:
         me: This node.
-        accepts: Whether this node votes. A non-voter still learns, and may propose.
+        is_acceptor: Whether this node votes. A non-voter still learns, and may propose.
         configurations: The voters of each slot.
         recovered: The state recovered from storage.
         limits: Size and count limits.
@@ -107,7 +107,7 @@ class Agreement:
     def __init__(
         self,
         me: Voter,
-        accepts: bool,
+        is_acceptor: bool,
         configurations: Configurations,
         recovered: Recovered,
         limits: Limits,
@@ -115,7 +115,7 @@ class Agreement:
         dropped: Counter[str],
     ) -> None:
         self._me = me
-        self._accepts = accepts
+        self._is_acceptor = is_acceptor
         self._dropped = dropped
         self.configurations = configurations
         self.acceptor = Acceptor(recovered, limits.promise_bytes_max)
@@ -160,7 +160,7 @@ class Agreement:
         disk must not be full, because the vote could not become durable, and messages that wait for
         the write would accumulate.
         """
-        if not self._accepts:
+        if not self._is_acceptor:
             self._dropped["not an acceptor"] += 1
         elif ballot.node != sender.node:
             self._dropped["a ballot of another node"] += 1
@@ -189,7 +189,7 @@ class Agreement:
         through = self.learner.decided_through
         if not self.proposer.start_leading(through):
             return False
-        self.proposer.note_time(applied, now)
+        self.proposer.record_applied_time(applied, now)
         self.proposer.start_clock(through, now)
         self.learner.count_at(self.proposer.ballot)
         return True
@@ -200,12 +200,12 @@ class Agreement:
         This node votes like any other: it receives its own Accepted once the vote is durable. The
         requests to other nodes are emitted first and do not wait for that write.
         """
-        accepts = self.proposer.propose(self.learner.decided_through, latest_stamp, now)
-        for accept in accepts:
+        proposals = self.proposer.propose(self.learner.decided_through, latest_stamp, now)
+        for accept in proposals:
             self.learner.open(accept.slot, accept.value)
             voters = self.configurations.at(accept.slot).voters
             out.extend([Send(voter.node, accept) for voter in voters if voter != self._me])
-        for accept in accepts:
+        for accept in proposals:
             self.on_accept(self._me, accept, accept.ballot, out)
 
     def resend(self, now: Instant) -> list[Effect]:
@@ -223,14 +223,14 @@ class Agreement:
 
     # --- learning ---
 
-    def on_promise(self, sender: Voter, m: Promise, now: Instant) -> Learned | None:
+    def on_promise(self, sender: Voter, m: Promise, now: Instant) -> Decisions | None:
         """Count a promise, and learn the values that it reports as decided."""
         if self.disk_full:
             return None
         decided = self.proposer.handle_promise(sender, m, self.learner.decided_through, now)
         return self._learn([(each.slot, each.value) for each in decided]) if decided else None
 
-    def on_accepted(self, sender: Voter, m: Accepted) -> Learned | None:
+    def on_accepted(self, sender: Voter, m: Accepted) -> Decisions | None:
         """Count a vote for one of this node's proposals."""
         if sender == self._me:
             self.proposer.written(m.ballot, m.slot)
@@ -239,14 +239,14 @@ class Agreement:
         value = self.learner.handle_accepted(sender, m)
         return None if value is None else self._learn([(m.slot, value)], m.ballot)
 
-    def on_watermark(self, ballot: Ballot, through: Slot) -> Learned | None:
+    def on_watermark(self, ballot: Ballot, through: Slot) -> Decisions | None:
         """Learn that the proposals of ``ballot`` in slots up to ``through`` are decided."""
         if self.disk_full:
             return None
-        marked = self.acceptor.under_watermark(ballot, through)
-        return self._learn(marked, ballot, through) if marked else None
+        decided = self.acceptor.under_watermark(ballot, through)
+        return self._learn(decided, ballot, through) if decided else None
 
-    def on_decided(self, m: Decided) -> Learned | None:
+    def on_decided(self, m: Decided) -> Decisions | None:
         """Learn the decided values that a peer sent for catch-up."""
         if self.disk_full:
             self._dropped["disk full"] += 1
@@ -263,7 +263,7 @@ class Agreement:
         decided: list[tuple[Slot, Value]],
         ballot: Ballot | None = None,
         watermark: Slot | None = None,
-    ) -> Learned:
+    ) -> Decisions:
         """Learn decided values, and arrange for the decisions to become durable.
 
         A decision becomes durable in one of two ways. Usually a watermark record, written with the
@@ -307,7 +307,7 @@ class Agreement:
                 through = watermark  # never exceed the leader's watermark
             self.acceptor.note_watermark(ballot, through)
         self._reconfigure(ready)
-        return Learned(ready, writes, was_preempted)
+        return Decisions(ready, writes, was_preempted)
 
     def _reconfigure(self, ready: list[tuple[Slot, Value]]) -> None:
         """Apply the membership changes among the newly ready slots."""
@@ -329,31 +329,31 @@ class Agreement:
 
     # --- snapshots ---
 
-    def recall(self, held: Mapping[Slot, Held]) -> Learned:
+    def recover_decisions(self, entries: Mapping[Slot, Held]) -> Decisions:
         """Relearn the decisions in this node's own log at startup."""
         ready: list[tuple[Slot, Value]] = []
-        for slot, each in sorted(held.items()):
+        for slot, each in sorted(entries.items()):
             if each.decided and not self.learner.is_decided(slot):
                 ready += self.learner.decide(slot, each.value)
         self._reconfigure(ready)
-        return Learned(ready, [], False)
+        return Decisions(ready, [], False)
 
-    def install(self, through: Slot, governing: Sequence[Governing]) -> Learned:
+    def install(self, through: Slot, timeline: Sequence[Governing]) -> Decisions:
         """Advance to a durable snapshot. Every slot that it covers is decided.
 
         If this node has a proposal in flight for a covered slot, the snapshot does not reveal
         whether that value won. The ballot then ends, as it would if the value were known to have
         lost.
         """
-        self.configurations.install(governing)
+        self.configurations.install(timeline)
         was_preempted = not self.proposer.handle_installed(through)
         if was_preempted:
             self.stop()
         ready = self.learner.install(through)
         self._reconfigure(ready)
-        return Learned(ready, [], was_preempted)
+        return Decisions(ready, [], was_preempted)
 
-    def forget(self, through: Slot, out: list[Effect]) -> None:
+    def compact(self, through: Slot, out: list[Effect]) -> None:
         """Compact the slots up to ``through``, which a durable snapshot must cover.
 
         From now on, this node reports those slots as decided and compacted, never as empty.

@@ -25,25 +25,25 @@ from paxos.core.acl import (
 from paxos.core.config import (
     FEATURE,
     FEATURE_HIDDEN_PATHS,
+    FEATURE_LRU_TIEBREAK,
     FEATURE_OWNERS,
     FEATURE_SHARED_USE,
-    FEATURE_TIES_BY_USE,
 )
 from paxos.core.ids import SessionId
 from paxos.core.sessions import Session, SessionTable
 from paxos.core.state_machine import (
     FromFeature,
     Guarded,
-    Need,
     Ownership,
+    RequiredPermission,
     SharedUse,
     StateMachine,
     StoredNeed,
 )
 
-_WHOLE_COMMAND = (Need("write"),)
-_WHOLE_QUERY = (Need("read"),)
-_ADMINISTER = Need(ADMINISTER)
+_DEFAULT_COMMAND_NEEDS = (RequiredPermission("write"),)
+_DEFAULT_QUERY_NEEDS = (RequiredPermission("read"),)
+_ADMINISTER = RequiredPermission(ADMINISTER)
 
 
 class Authorizer:
@@ -54,26 +54,26 @@ class Authorizer:
         sessions: The session table.
 
     Attributes:
-        rights: The ACL. It is enforced only once it has a grant.
+        acl: The ACL. It is enforced only once it has a grant.
     """
 
     def __init__(self, machines: Mapping[str, StateMachine], sessions: SessionTable) -> None:
-        self.rights = AccessControlList()
+        self.acl = AccessControlList()
         self._sessions = sessions
-        self.guard(machines)
+        self.set_machines(machines)
 
-    def guard(self, machines: Mapping[str, StateMachine]) -> None:
+    def set_machines(self, machines: Mapping[str, StateMachine]) -> None:
         """Set the state machines whose requests are checked."""
-        self.rights.task_logs = [n for n, m in machines.items() if getattr(m, "is_task_log", False)]
+        self.acl.task_logs = [n for n, m in machines.items() if getattr(m, "is_task_log", False)]
         self._guarded = {n: m for n, m in machines.items() if isinstance(m, Guarded)}
 
     def open_session(self, name: str) -> SessionId:
         """Open a session for ``name``. A client without permissions gets an unusable ID."""
-        if not self.rights.grants:
+        if not self.acl.grants:
             return self._sessions.open()
-        if not self.rights.is_known(name):
+        if not self.acl.is_known(name):
             return self._sessions.skip_id()
-        return self._sessions.open(name, ties_by_use=self.rights.feature >= FEATURE_TIES_BY_USE)
+        return self._sessions.open(name, lru_tiebreak=self.acl.feature >= FEATURE_LRU_TIEBREAK)
 
     def session_of(self, session: SessionId, name: str) -> Session | None:
         """Return the session and mark it as used if the client ``name`` opened it, else None."""
@@ -89,14 +89,14 @@ class Authorizer:
             CommandFailed: The command is malformed.
         """
         guarded = self._guarded.get(machine)
-        needs: Iterable[Need | Ownership]
-        needs = _WHOLE_COMMAND if guarded is None else guarded.command_needs(command)
-        if (feature := self.rights.feature) < FEATURE:
+        needs: Iterable[RequiredPermission | Ownership]
+        needs = _DEFAULT_COMMAND_NEEDS if guarded is None else guarded.command_needs(command)
+        if (feature := self.acl.feature) < FEATURE:
             needs = takewhile(
                 lambda n: not isinstance(n, FromFeature) or n.feature <= feature, needs
             )
         # A command's refusal is replicated state, so its text depends on the feature level.
-        self._check(name, machine, needs, hides=self.rights.feature >= FEATURE_HIDDEN_PATHS)
+        self._check(name, machine, needs, hide_paths=self.acl.feature >= FEATURE_HIDDEN_PATHS)
 
     def check_query(self, name: str, machine: str, query: bytes) -> None:
         """Check that ``name`` may read everything that a query or watch could return.
@@ -106,34 +106,42 @@ class Authorizer:
             CommandFailed: The query is malformed.
         """
         guarded = self._guarded.get(machine)
-        needs = _WHOLE_QUERY if guarded is None else guarded.query_needs(query)
-        self._check(name, machine, needs, hides=True)
+        needs = _DEFAULT_QUERY_NEEDS if guarded is None else guarded.query_needs(query)
+        self._check(name, machine, needs, hide_paths=True)
 
     def _check(
-        self, name: str, machine: str, needs: Iterable[Need | Ownership], *, hides: bool
+        self,
+        name: str,
+        machine: str,
+        needs: Iterable[RequiredPermission | Ownership],
+        *,
+        hide_paths: bool,
     ) -> None:
         if machine == ACCESS:
             return  # the ACL checks its own commands and queries
         if THROUGH in name:  # checked first, because ownership compares only the caller's name
             caller, _, gateway = name.partition(THROUGH)
-            self.rights.check_impersonation(gateway, caller)
+            self.acl.check_impersonation(gateway, caller)
         for need in needs:
             if isinstance(need, Ownership):
                 if not self._owns(name, machine, need):
                     raise not_owner(name, need)
-            elif self.rights.why(name, machine, need) is None:
-                stored = hides and isinstance(need, StoredNeed)
-                if stored and self.rights.why(name, machine, Need("read", need.path)) is None:
+            elif self.acl.why(name, machine, need) is None:
+                is_stored_path = hide_paths and isinstance(need, StoredNeed)
+                if (
+                    is_stored_path
+                    and self.acl.why(name, machine, RequiredPermission("read", need.path)) is None
+                ):
                     raise hidden_refusal(name, need.right, machine)
                 raise refusal(name, Grant(name, need.right, machine, need.path or ""))
 
     def _owns(self, name: str, machine: str, ownership: Ownership) -> bool:
-        rights = self.rights
+        acl = self.acl
         if ownership.owner:
-            if ownership.owner == plain(name) or rights.why(name, machine, _ADMINISTER):
+            if ownership.owner == plain(name) or acl.why(name, machine, _ADMINISTER):
                 return True
-            if not isinstance(ownership, SharedUse) or rights.feature < FEATURE_SHARED_USE:
+            if not isinstance(ownership, SharedUse) or acl.feature < FEATURE_SHARED_USE:
                 return False
-        return rights.feature < FEATURE_OWNERS or all(
-            rights.why(name, machine, need) is not None for need in ownership.fallback
+        return acl.feature < FEATURE_OWNERS or all(
+            acl.why(name, machine, need) is not None for need in ownership.fallback
         )

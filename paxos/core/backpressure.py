@@ -15,7 +15,7 @@ from itertools import islice
 
 from paxos.core.ids import ClientId
 from paxos.core.messages import FreshRead, Level, Read, Watch
-from paxos.core.reads.staleness import TakenRead
+from paxos.core.reads.staleness import TimedRead
 
 SMALL_ANSWER_BYTES_MAX = 1024
 """Responses up to this size are not counted.
@@ -54,9 +54,9 @@ class Backpressure:
 
     def defer(self, client: ClientId, request: Read | Watch) -> None:
         """Keep a request of a congested client, in the form in which it arrived."""
-        if isinstance(request, TakenRead):
-            asked = (request.number, request.level, request.machine, request.query)
-            request = FreshRead(*asked, request.at_least, request.max_age)
+        if isinstance(request, TimedRead):
+            fields = (request.number, request.level, request.machine, request.query)
+            request = FreshRead(*fields, request.at_least, request.max_age)
         self.deferred.setdefault(client, deque()).append(request)
 
     def cancel(self, client: ClientId, number: int) -> None:

@@ -25,7 +25,7 @@ have neither their values nor a snapshot.
 """
 
 
-class CatchingUp:
+class CatchUpTracker:
     """One node's catch-up requests.
 
     Args:
@@ -39,50 +39,55 @@ class CatchingUp:
         self._learner = agreement.learner
         self._acceptor = agreement.acceptor
         self._elector = elector
-        self._asked: Voter | None = None
-        self._signs = 0  # messages from that peer since the request
+        self._source: Voter | None = None
+        self._messages_since_request = 0  # messages from that peer since the request
 
-    def heard(self, sender: Voter, through: Slot, now: Instant, out: list[Effect]) -> None:
+    def on_peer_progress(
+        self, sender: Voter, through: Slot, now: Instant, out: list[Effect]
+    ) -> None:
         """Request missing slots from a peer that knows the decisions up to ``through``.
 
         Another follower is not asked if this node has accepted the next slot from the current
         leader, because the leader's watermark will decide it.
         """
         if through <= self._learner.decided_through or sender == self._me:
-            if sender == self._asked:
-                self._signs = CATCH_UP_SWITCH_AFTER  # this peer has nothing more, so allow another
+            if sender == self._source:
+                self._messages_since_request = (
+                    CATCH_UP_SWITCH_AFTER  # this peer has nothing more, so allow another
+                )
             return
         leader = self._elector.leader(now)
-        held = self._acceptor.held(self._learner.decided_through + 1)
-        if held is not None and held.ballot == leader and leader.node != sender.node:
+        entry = self._acceptor.held(self._learner.decided_through + 1)
+        if entry is not None and entry.ballot == leader and leader.node != sender.node:
             return
         threshold = CATCH_UP_SWITCH_AFTER
-        if sender == self._asked:
-            self._signs += 1
+        if sender == self._source:
+            self._messages_since_request += 1
             threshold += CATCH_UP_REPEAT
-        elif self._asked not in self._elector.reached(now):
-            self._signs = CATCH_UP_SWITCH_AFTER
-        if self._signs >= threshold:
-            self.ask(sender, out)
+        elif self._source not in self._elector.reachable(now):
+            self._messages_since_request = CATCH_UP_SWITCH_AFTER
+        if self._messages_since_request >= threshold:
+            self.enqueue(sender, out)
 
-    def heard_in_passing(self, sender: Voter, through: Slot, out: list[Effect]) -> None:
+    def on_accept(self, sender: Voter, through: Slot, out: list[Effect]) -> None:
         """Request missing slots after an Accept shows that its sender is ahead.
 
-        Unlike ``heard``, this never retries a request, because Accept messages are too frequent.
+        Unlike ``on_peer_progress``, this never retries a request, because Accept messages are too
+        frequent.
         """
-        if self._asked is None and through > self._learner.decided_through:
-            self.ask(sender, out)
+        if self._source is None and through > self._learner.decided_through:
+            self.enqueue(sender, out)
 
-    def ask(self, peer: Voter, out: list[Effect]) -> None:
+    def enqueue(self, peer: Voter, out: list[Effect]) -> None:
         """Request the decided values above this node's decided prefix."""
-        self._asked, self._signs = peer, 0
+        self._source, self._messages_since_request = peer, 0
         out.append(Send(peer.node, CatchUp(self._learner.decided_through)))
 
-    def answered(self) -> None:
+    def on_response(self) -> None:
         """Record that values arrived, so that any peer may be asked for more."""
-        self._asked = None
+        self._source = None
 
-    def disconnected(self, peer: Voter) -> None:
+    def on_disconnected(self, peer: Voter) -> None:
         """Abandon the outstanding request if it was sent to the disconnected peer."""
-        if peer == self._asked:
-            self._asked = None
+        if peer == self._source:
+            self._source = None

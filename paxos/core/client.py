@@ -42,7 +42,7 @@ from paxos.core.client_events import (
     Transmit,
     Unknown,
 )
-from paxos.core.config import FEATURE, FEATURE_AGES, FEATURE_URGENT
+from paxos.core.config import FEATURE, FEATURE_FOLLOWER_READS, FEATURE_URGENT
 from paxos.core.ids import RequestName, RequestNumber, SessionId, Slot
 from paxos.core.messages import (
     AdminAnswer,
@@ -80,7 +80,7 @@ WINDOW_BYTES = 2 * 1024 * 1024
 """No further command is sent while this many bytes are in flight. That fills two batches."""
 
 
-_RESERVE = 8
+_URGENT_RESERVE_DIVISOR = 8
 """Urgent commands may exceed ``requests_max`` and ``window_max`` by one part in this many."""
 
 
@@ -159,11 +159,11 @@ class ClientOptions:
 class _Session:
     """A session and its outstanding requests."""
 
-    __slots__ = ("following", "id", "offset", "sent")
+    __slots__ = ("id", "next_number", "offset", "sent")
 
     def __init__(self, session: SessionId) -> None:
         self.id = session
-        self.following: RequestNumber = 1
+        self.next_number: RequestNumber = 1
         """The next request number to assign."""
         self.offset = 0
         """The bytes of all commands that were assigned a number."""
@@ -173,18 +173,18 @@ class _Session:
     @property
     def acked_through(self) -> RequestNumber:
         """Every request up to this number has ended."""
-        return next(iter(self.sent), self.following) - 1
+        return next(iter(self.sent), self.next_number) - 1
 
 
 class _Request:
-    """One command. ``frame`` and ``doubtful`` track its attempts."""
+    """One command. ``frame`` and ``maybe_applied`` track its attempts."""
 
     __slots__ = (
         "command",
-        "doubtful",
         "frame",
         "kind",
         "machine",
+        "maybe_applied",
         "number",
         "offset",
         "session",
@@ -204,7 +204,7 @@ class _Request:
         self.number: RequestNumber = 0
         self.frame: RequestNumber = 0
         """The first request number of the unanswered Submit that holds this command, or 0."""
-        self.doubtful = False
+        self.maybe_applied = False
         """Whether an attempt was still unanswered when its connection closed."""
 
     @property
@@ -257,8 +257,10 @@ class Client:
     ) -> None:
         if not endpoints:
             raise ValueError("a client needs at least one endpoint")
-        self._given = tuple(dict.fromkeys(endpoints))  # a duplicate would break the rotation
-        self._endpoints = self._given  # the configured endpoints plus discovered ones
+        self._seed_endpoints = tuple(
+            dict.fromkeys(endpoints)
+        )  # a duplicate would break the rotation
+        self._endpoints = self._seed_endpoints  # the configured endpoints plus discovered ones
         self._rng = rng
         self._options = options
         self._seen_through: Slot = 0
@@ -268,11 +270,11 @@ class Client:
         self._holds: list[int] = []  # ascending; commands from the first token on are not sent
         self._open: dict[int, _Request | _Query] = {}  # every token that has not ended
         self._deadlines: list[tuple[float, int, list[int]]] = []  # (time, start, [start, stop])
-        self._late: list[ClientEffect] = []  # effects for the next flush() or handle()
+        self._pending_effects: list[ClientEffect] = []  # effects for the next flush() or handle()
         # Each request is either in _unsent, by token, or in its session's `sent`.
         self._unsent: dict[int, _Request] = {}
         self._urgent: dict[int, bool] = {}  # unsent urgent tokens, and whether holds apply to them
-        self._unawaited = 0  # the last command whose caller did not wait for it
+        self._last_nowait_token = 0  # the last command whose caller did not wait for it
         self._session: _Session | None = None  # the session for new requests
         self._sessions: dict[SessionId, _Session] = {}  # also expired ones with open requests
         self._nonce = 0  # of the session being opened, or 0
@@ -280,40 +282,44 @@ class Client:
         self._resend = False  # whether a numbered request may need to be sent on this connection
         self._submit_after = -math.inf  # after Overloaded, submit nothing before this time
         # Unfinished reads and watches, by token. Each is in exactly one of these three.
-        self._unasked: dict[int, _Query] = {}
+        self._unsent_queries: dict[int, _Query] = {}
         self._reads: dict[int, _Query] = {}  # sent on this connection
         self._watches: dict[int, _Query] = {}  # sent on this connection
-        self._unwatched: list[int] = []  # canceled watches whose CancelWatch is not yet sent
-        self._ask_after = -math.inf  # after a refused read, send no read before this time
+        self._canceled_watches: list[int] = []  # canceled watches whose CancelWatch is not yet sent
+        self._query_after = -math.inf  # after a refused read, send no read before this time
         self._at_limit_since = math.inf  # since when excess reads were retried without success
         # The connection.
         self._state = _ConnectionState.DISCONNECTED
-        self._here = self._endpoints[0]  # the current endpoint, or the next to connect to
+        self._endpoint = self._endpoints[0]  # the current endpoint, or the next to connect to
         self._position = 0  # the index in _endpoints of the last one tried
         self._dial_at = -math.inf
-        self._quiet_since = -math.inf  # when the last message arrived, or the wait began
+        self._idle_since = -math.inf  # when the last message arrived, or the wait began
         self._probed_at = math.inf  # when a keepalive probe was sent since then
         self._feature = FEATURE  # the connected replica's highest feature level
-        self._slept = 0.0  # this machine's total suspended time, as last reported
-        self._leads = False  # whether the replica is presumed to lead; cleared by a refused read
+        self._suspended_s = 0.0  # this machine's total suspended time, as last reported
+        self._is_leader = (
+            False  # whether the replica is presumed to lead; cleared by a refused read
+        )
         self._consecutive_failures = 0  # failed connections since the last response
         self._response_timeout_s = options.silence_timeout_s  # the current response timeout
         self._consecutive_redirects = 0  # consecutive redirects without progress
         self._last_failed = ""  # the last failed endpoint; redirects to it are ignored for a while
         self._last_failure = ""
         self._avoid_until = -math.inf
-        self._obstacle = "no replica answered"  # why requests are delayed, for error messages
-        self._answers: dict[type[ClientAnswer], Callable[[Any, float, list[ClientEffect]], None]]
-        self._answers = {
+        self._delay_reason = "no replica answered"  # why requests are delayed, for error messages
+        self._response_handlers: dict[
+            type[ClientAnswer], Callable[[Any, float, list[ClientEffect]], None]
+        ]
+        self._response_handlers = {
             SessionOpened: self._handle_session_opened,
             Results: self._handle_results,
             Overloaded: self._handle_overloaded,
             ReadAnswer: self._handle_read_answer,
             FreshAnswer: self._handle_read_answer,
-            StatusAnswer: self._handle_unasked,
-            AdminAnswer: self._handle_unasked,
-            SnapshotOffer: self._handle_unasked,
-            SnapshotChunk: self._handle_unasked,
+            StatusAnswer: self._handle_unsolicited,
+            AdminAnswer: self._handle_unsolicited,
+            SnapshotOffer: self._handle_unsolicited,
+            SnapshotChunk: self._handle_unsolicited,
         }
 
     # --- public interface ---
@@ -324,7 +330,7 @@ class Client:
         return self._seen_through
 
     @property
-    def room(self) -> int:
+    def free_capacity(self) -> int:
         """The number of further requests that ``requests_max`` allows."""
         return self._options.requests_max - len(self._open)
 
@@ -336,19 +342,19 @@ class Client:
         """
         waiting = (request for each in self._sessions.values() for request in each.sent.values())
         oldest = min(waiting, key=_token_of, default=None)
-        return None if oldest is None else oldest.name, self._obstacle
+        return None if oldest is None else oldest.name, self._delay_reason
 
-    def saw(self, slot: Slot) -> None:
+    def observe_slot(self, slot: Slot) -> None:
         """Record a slot that another client has seen, so that session reads reflect it too."""
         self._seen_through = max(self._seen_through, slot)
 
-    def move(self, endpoint: str, now: float) -> list[ClientEffect]:
+    def switch_endpoint(self, endpoint: str, now: float) -> list[ClientEffect]:
         """Switch to another endpoint, and retry all unanswered requests there."""
-        out = self._taken_late()
-        self._leave(endpoint, now)
-        return self._settle(now, out)
+        out = self._take_pending_effects()
+        self._reconnect(endpoint, now)
+        return self._run_due_work(now, out)
 
-    def learn(self, endpoints: Sequence[str]) -> None:
+    def update_endpoints(self, endpoints: Sequence[str]) -> None:
         """Replace the discovered endpoints with the current members' addresses.
 
         The new order is: configured endpoints that are members, other members, and then configured
@@ -357,10 +363,10 @@ class Client:
         that the list does not grow as members are replaced.
         """
         members = [each for each in dict.fromkeys(endpoints) if each]
-        present = [each for each in self._given if each in members]
-        others = [each for each in members if each not in present]
-        gone = [each for each in self._given if each not in members]
-        self._endpoints = (*present, *others, *gone)
+        member_seeds = [each for each in self._seed_endpoints if each in members]
+        others = [each for each in members if each not in member_seeds]
+        non_members = [each for each in self._seed_endpoints if each not in members]
+        self._endpoints = (*member_seeds, *others, *non_members)
 
     def submit(
         self, machine: str, commands: Sequence[bytes], deadline: float, awaited: bool = True
@@ -386,32 +392,36 @@ class Client:
         tokens = range(start, start + len(commands))
         self._next_token = tokens.stop
         options = self._options
-        entered, unsent = self._open, self._unsent
-        if len(commands) > self.room and not self._fit_reserve(commands):
-            self._late.extend([Ended(token, self._too_many()) for token in tokens])
+        open_requests, unsent = self._open, self._unsent
+        if len(commands) > self.free_capacity and not self._fits_reserve(commands):
+            self._pending_effects.extend(
+                [Ended(token, self._overload_refusal()) for token in tokens]
+            )
             return tokens
-        longest, token = options.command_bytes_max, start
-        for given in commands:
-            command = given if type(given) is bytes else bytes(given)  # the caller may reuse it
-            if (size := len(command)) > longest:
-                text = f"a command may have {longest} bytes, not {size}"
-                self._late.append(Ended(token, Refused(text)))
+        limit, token = options.command_bytes_max, start
+        for original in commands:
+            command = (
+                original if type(original) is bytes else bytes(original)
+            )  # the caller may reuse it
+            if (size := len(command)) > limit:
+                text = f"a command may have {limit} bytes, not {size}"
+                self._pending_effects.append(Ended(token, Refused(text)))
             else:
-                entered[token] = unsent[token] = _Request(token, machine, command, size)
+                open_requests[token] = unsent[token] = _Request(token, machine, command, size)
                 if not awaited:
-                    self._unawaited = token
-                elif command is not given and isinstance(given, Urgent):
-                    self._expedite(unsent[token], isinstance(given, Handover))
+                    self._last_nowait_token = token
+                elif command is not original and isinstance(original, Urgent):
+                    self._mark_urgent(unsent[token], isinstance(original, Handover))
             token += 1
-        self._expect_by(deadline, start, token)
+        self._add_deadline(deadline, start, token)
         return tokens
 
-    def _fit_reserve(self, commands: Sequence[bytes]) -> bool:
-        room = self.room + self._options.requests_max // _RESERVE
-        return len(commands) <= room and all(isinstance(each, Urgent) for each in commands)
+    def _fits_reserve(self, commands: Sequence[bytes]) -> bool:
+        capacity = self.free_capacity + self._options.requests_max // _URGENT_RESERVE_DIVISOR
+        return len(commands) <= capacity and all(isinstance(each, Urgent) for each in commands)
 
-    def _expedite(self, request: _Request, is_handover: bool) -> None:
-        if not (is_handover and self._unawaited in self._open):
+    def _mark_urgent(self, request: _Request, is_handover: bool) -> None:
+        if not (is_handover and self._last_nowait_token in self._open):
             request.kind = UrgentSubmit
             self._urgent[request.token] = is_handover
 
@@ -458,12 +468,14 @@ class Client:
         check_name(machine)
         if at_least is None:
             at_least = self._seen_through if level is Level.SESSION or max_age else 0
-        asked = enumerate(map(bytes, queries), self._next_token)
+        numbered = enumerate(map(bytes, queries), self._next_token)
         if max_age is None:
-            return self._ask([Read(n, level, machine, q, at_least) for n, q in asked], deadline)
+            return self._queue_queries(
+                [Read(n, level, machine, q, at_least) for n, q in numbered], deadline
+            )
         level = Level.LINEARIZABLE
-        reads = [FreshRead(n, level, machine, q, at_least, max_age) for n, q in asked]
-        return self._ask(reads, deadline)
+        reads = [FreshRead(n, level, machine, q, at_least, max_age) for n, q in numbered]
+        return self._queue_queries(reads, deadline)
 
     def watch(self, machine: str, query: bytes, deadline: float) -> int:
         """Queue a watch, which waits for a state machine event and survives reconnections.
@@ -481,7 +493,7 @@ class Client:
         """
         check_name(machine)
         watch = Watch(self._next_token, machine, bytes(query), self._seen_through)
-        return self._ask((watch,), deadline)[0]
+        return self._queue_queries((watch,), deadline)[0]
 
     def cancel(self, token: int) -> None:
         """Cancel ``token``, so that it gets no outcome. A command may still be applied.
@@ -494,9 +506,9 @@ class Client:
 
     def abandon(self, reason: str) -> list[ClientEffect]:
         """End every operation now: as Unknown if it may have been applied, or else as Refused."""
-        out = self._taken_late()
+        out = self._take_pending_effects()
         for entry in list(self._open.values()):
-            if isinstance(entry, _Request) and (entry.frame or entry.doubtful):
+            if isinstance(entry, _Request) and (entry.frame or entry.maybe_applied):
                 self._end(entry, Unknown(f"it was sent, and then {reason}", entry.name), out)
             else:
                 self._end(entry, Refused(reason), out)
@@ -518,36 +530,36 @@ class Client:
             now: Monotonic seconds. This clock may stop while the machine is suspended.
             slept: The total suspended time that ``now`` did not count, in seconds.
         """
-        self._flushed, self._slept = self._next_token, slept
-        return self._settle(now, self._taken_late())
+        self._flushed, self._suspended_s = self._next_token, slept
+        return self._run_due_work(now, self._take_pending_effects())
 
     def handle(self, event: ClientEvent, now: float, slept: float = 0.0) -> list[ClientEffect]:
         """Handle an event and return the effects in order. The clocks are as for ``flush``."""
-        self._slept = slept
-        out = self._taken_late()
+        self._suspended_s = slept
+        out = self._take_pending_effects()
         match event:
             case Answered(message=Redirect(), leader_url=leader_url):
                 self._handle_redirect(leader_url, now)
             case Answered(message=message):
-                self._quiet_since, self._probed_at = now, math.inf
+                self._idle_since, self._probed_at = now, math.inf
                 self._consecutive_failures = 0
-                self._answers[type(message)](message, now, out)
+                self._response_handlers[type(message)](message, now, out)
             case ReadsAnswered(messages=messages):
-                self._quiet_since, self._probed_at = now, math.inf
+                self._idle_since, self._probed_at = now, math.inf
                 self._consecutive_failures = 0
                 for message in messages:
                     self._handle_read_answer(message, now, out)
             case Connected(endpoint=endpoint, feature=feature):
                 self._feature = feature
                 self._handle_connected(endpoint, now)
-            case Disconnected(endpoint=endpoint, why=why):
-                if endpoint == self._here and self._state is not _ConnectionState.DISCONNECTED:
-                    self._try_next(now, why)
+            case Disconnected(endpoint=endpoint, why=reason):
+                if endpoint == self._endpoint and self._state is not _ConnectionState.DISCONNECTED:
+                    self._fail_over(now, reason)
             case DeadlinePassed():
                 pass  # Timers are checked after every event.
             case _:
                 assert_never(event)
-        return self._settle(now, out)
+        return self._run_due_work(now, out)
 
     def next_deadline(self) -> float:
         """Return when the next ``DeadlinePassed`` event is due, or infinity if none is."""
@@ -556,11 +568,11 @@ class Client:
             return min(due, self._dial_at) if self._open else due
         if self._state is _ConnectionState.UP:
             # _settle() has already reset any expired pause to -inf.
-            for pause in (self._submit_after, self._ask_after):
+            for pause in (self._submit_after, self._query_after):
                 if pause != -math.inf:
                     due = min(due, pause)
-        answer_due = self._answer_due()
-        return min(due, self._silent_at(answer_due), self._probe_at(answer_due))
+        response_due = self._response_deadline()
+        return min(due, self._idle_deadline(response_due), self._probe_at(response_due))
 
     # --- responses ---
 
@@ -573,14 +585,14 @@ class Client:
             return  # Invalid: this session's request numbers are already in use.
         self._nonce, self._opening = 0, False
         self._session = self._sessions[message.session] = _Session(message.session)
-        self._progressed()
+        self._reset_retry_state()
 
     def _handle_results(self, message: Results, now: float, out: list[ClientEffect]) -> None:
         session = self._sessions.get(message.session)
         if session is None:
             return
-        self._progressed()
-        sent, entered = session.sent, self._open
+        self._reset_retry_state()
+        sent, open_requests = session.sent, self._open
         expired: dict[int, _Request] = {}
         for number, status, slot, data in message.results:
             request = sent.get(number)
@@ -588,16 +600,16 @@ class Client:
                 continue  # Already ended: a duplicate response, or one after the deadline.
             if status in _APPLIED:
                 token = request.token
-                del sent[number], entered[token]
+                del sent[number], open_requests[token]
                 out.append(Ended(token, _APPLIED[status](slot, data)))
-            elif request.frame or request.doubtful:
-                self._not_applied(request, status, _text(data), expired, out)
+            elif request.frame or request.maybe_applied:
+                self._handle_rejected(request, status, _text(data), expired, out)
         self._seen_through = max([self._seen_through, *[slot for _, _, slot, _ in message.results]])
         if expired:
             self._unsent = expired | self._unsent
         self._retire(session)
 
-    def _not_applied(
+    def _handle_rejected(
         self,
         request: _Request,
         status: int,
@@ -610,9 +622,9 @@ class Client:
         assert session is not None
         if status == Status.EXPIRED and session is self._session:
             self._session = None
-        if request.doubtful:
-            why = f"an earlier attempt had no answer; now: {reason}"
-            self._end(request, Unknown(why, request.name), out)
+        if request.maybe_applied:
+            detail = f"an earlier attempt had no answer; now: {reason}"
+            self._end(request, Unknown(detail, request.name), out)
         elif status == Status.EXPIRED:
             del session.sent[request.number]
             request.session, request.number, request.frame = None, 0, 0
@@ -626,19 +638,19 @@ class Client:
             if not self._opening or message.session != self._nonce:
                 return
             self._opening = False
-        elif not self._take_back(message.session, first):
+        elif not self._mark_for_resend(message.session, first):
             return
-        self._obstacle = message.reason
+        self._delay_reason = message.reason
         hint = min(message.retry_after_ms / 1000, self._options.backoff_max_s)
-        self._submit_after = max(self._submit_after, now + max(hint, self._pause(0)))
+        self._submit_after = max(self._submit_after, now + max(hint, self._backoff(0)))
 
-    def _take_back(self, session_id: SessionId, first: RequestNumber) -> bool:
+    def _mark_for_resend(self, session_id: SessionId, first: RequestNumber) -> bool:
         """Mark the Submit that starts at ``first`` for resending. Return whether it was found."""
         session = self._sessions.get(session_id)
         if session is None:
             return False
         found = False
-        for number in range(max(first, session.acked_through + 1), session.following):
+        for number in range(max(first, session.acked_through + 1), session.next_number):
             request = session.sent.get(number)
             if request is None:
                 continue
@@ -659,14 +671,16 @@ class Client:
         pending = (
             self._reads.pop(token, None)
             or self._watches.pop(token, None)
-            or self._unasked.pop(token, None)  # it was requeued, but this response is still valid
+            or self._unsent_queries.pop(
+                token, None
+            )  # it was requeued, but this response is still valid
         )
         if pending is None:
             return
-        asked = pending.message
-        linearizable = isinstance(asked, Read) and asked.level is _LINEARIZABLE
+        request = pending.message
+        linearizable = isinstance(request, Read) and request.level is _LINEARIZABLE
         if linearizable and not isinstance(message, FreshAnswer):
-            self._progressed()
+            self._reset_retry_state()
         if pending.reason:
             self._at_limit_since = math.inf  # retrying at this replica works
         self._response_timeout_s = self._options.silence_timeout_s
@@ -674,9 +688,9 @@ class Client:
             self._seen_through = message.slot
         del self._open[token]
         outcome = _APPLIED[status](message.slot, message.data)
-        if isinstance(asked, FreshRead) and isinstance(outcome, Done):
-            told = message.age / 1e6 if isinstance(message, FreshAnswer) else 0.0
-            outcome.age = told + now + self._slept - pending.sent_at
+        if isinstance(request, FreshRead) and isinstance(outcome, Done):
+            reported_age_s = message.age / 1e6 if isinstance(message, FreshAnswer) else 0.0
+            outcome.age = reported_age_s + now + self._suspended_s - pending.sent_at
         out.append(Ended(token, outcome))
 
     def _handle_refused_query(
@@ -686,27 +700,27 @@ class Client:
         pending = self._reads.get(token) or self._watches.get(token)
         if pending is None:
             return
-        asked = pending.message
-        if not isinstance(asked, Read) or asked.level is not _LINEARIZABLE:
-            del (self._reads if isinstance(asked, Read) else self._watches)[token]
+        request = pending.message
+        if not isinstance(request, Read) or request.level is not _LINEARIZABLE:
+            del (self._reads if isinstance(request, Read) else self._watches)[token]
             del self._open[token]
             out.append(Ended(token, Refused(reason)))
             return
         pending.reason = reason
-        is_scheduled = self._ask_after != -math.inf
-        stays = is_scheduled or self._is_worth_retrying_here(pending, now)
-        self._unasked[token] = self._reads.pop(token)
-        if not stays:
-            self._leave(self._next_endpoint(), now + self._pause(0))
+        is_scheduled = self._query_after != -math.inf
+        keep_connection = is_scheduled or self._should_keep_connection(pending, now)
+        self._unsent_queries[token] = self._reads.pop(token)
+        if not keep_connection:
+            self._reconnect(self._next_endpoint(), now + self._backoff(0))
         elif not is_scheduled:
-            self._ask_after = now + self._pause(0)
+            self._query_after = now + self._backoff(0)
 
-    def _is_worth_retrying_here(self, refused: _Query, now: float) -> bool:
+    def _should_keep_connection(self, refused: _Query, now: float) -> bool:
         """Decide whether to keep the connection after a refused read, and count the refusal."""
         if refused is next(iter(self._reads.values())):
             # The leader may just be busy. Fail over only if it refuses again without progress.
-            leads, self._leads = self._leads, False
-            return leads
+            is_leader, self._is_leader = self._is_leader, False
+            return is_leader
         # The replica admitted earlier reads, so it is probably at ``Limits.reads_max``. Failing
         # over would discard them, and the next replica would refuse in the same way.
         self._at_limit_since = min(self._at_limit_since, now)
@@ -715,7 +729,9 @@ class Client:
         self._back_off_timeout()
         return False
 
-    def _handle_unasked(self, message: ClientAnswer, now: float, out: list[ClientEffect]) -> None:
+    def _handle_unsolicited(
+        self, message: ClientAnswer, now: float, out: list[ClientEffect]
+    ) -> None:
         """Ignore a response to a kind of request that this client never sends."""
 
     def _handle_redirect(self, leader_url: str | None, now: float) -> None:
@@ -723,65 +739,65 @@ class Client:
             return  # From the previous connection, whose redirect was already followed.
         self._consecutive_failures = 0
         if leader_url is None:
-            self._obstacle = "no replica led"
+            self._delay_reason = "no replica led"
         elif leader_url == self._last_failed and self._last_failure:
-            self._obstacle = f"the leader could not be used: {self._last_failure}"
+            self._delay_reason = f"the leader could not be used: {self._last_failure}"
         else:
-            self._obstacle = f"the leader, said to be at {leader_url}, did not take it"
-        if leader_url in (None, self._here) or (
+            self._delay_reason = f"the leader, said to be at {leader_url}, did not take it"
+        if leader_url in (None, self._endpoint) or (
             leader_url == self._last_failed and now < self._avoid_until
         ):
-            target, at_once = self._next_endpoint(), False
+            target, is_immediate = self._next_endpoint(), False
         else:
             assert leader_url is not None
-            target, at_once = leader_url, self._consecutive_redirects == 0
+            target, is_immediate = leader_url, self._consecutive_redirects == 0
         self._consecutive_redirects += 1
-        self._leave(target, now if at_once else now + self._pause(0))
+        self._reconnect(target, now if is_immediate else now + self._backoff(0))
 
     # --- connection management ---
 
     def _handle_connected(self, endpoint: str, now: float) -> None:
-        if endpoint == self._here and self._state is _ConnectionState.CONNECTING:
+        if endpoint == self._endpoint and self._state is _ConnectionState.CONNECTING:
             self._state = _ConnectionState.UP
-            self._leads = True
-            self._quiet_since, self._probed_at = now, math.inf
+            self._is_leader = True
+            self._idle_since, self._probed_at = now, math.inf
 
-    def _progressed(self) -> None:
+    def _reset_retry_state(self) -> None:
         """Reset the retry state after a response that only a leader sends."""
-        self._leads = True
+        self._is_leader = True
         self._consecutive_redirects = 0
         self._response_timeout_s = self._options.silence_timeout_s
-        self._obstacle = "too much was waiting before it"
+        self._delay_reason = "too much was waiting before it"
 
-    def _answer_due(self) -> float:
+    def _response_deadline(self) -> float:
         """Return when the response timeout expires, or infinity if no response is due."""
-        quiet = self._quiet_since
+        idle_since = self._idle_since
         if self._state is _ConnectionState.CONNECTING:
-            return quiet + self._options.silence_timeout_s
+            return idle_since + self._options.silence_timeout_s
         if self._state is _ConnectionState.UP and self._reads:
-            return quiet + self._response_timeout_s
+            return idle_since + self._response_timeout_s
         if self._state is _ConnectionState.UP and (self._opening or self._awaits_results()):
-            return max(quiet, self._submit_after) + self._response_timeout_s
+            return max(idle_since, self._submit_after) + self._response_timeout_s
         return math.inf
 
     def _awaits_results(self) -> bool:
         """Whether a numbered request has not ended."""
         return any(map(_sent, self._sessions.values()))
 
-    def _silent_at(self, answer_due: float) -> float:
+    def _idle_deadline(self, response_due: float) -> float:
         """Return when a silent connection is abandoned, or infinity if never."""
-        if answer_due == math.inf and self._watches:
-            return self._probed_at + self._half_watch_silence_s
-        return answer_due
+        if response_due == math.inf and self._watches:
+            return self._probed_at + self._keepalive_interval_s
+        return response_due
 
-    def _probe_at(self, answer_due: float) -> float:
+    def _probe_at(self, response_due: float) -> float:
         """Return when to send a keepalive probe, or infinity if none is needed."""
-        if answer_due == math.inf and self._watches and self._probed_at == math.inf:
-            return self._quiet_since + self._half_watch_silence_s
+        if response_due == math.inf and self._watches and self._probed_at == math.inf:
+            return self._idle_since + self._keepalive_interval_s
         return math.inf
 
     @property
-    def _half_watch_silence_s(self) -> float:
+    def _keepalive_interval_s(self) -> float:
         return max(self._options.watch_silence_timeout_s, self._response_timeout_s) / 2
 
     def _back_off_timeout(self) -> None:
@@ -790,102 +806,102 @@ class Client:
         A timeout may mean that the whole cluster is overloaded, so the next replica gets more time.
         """
         options = self._options
-        longest = min(2.0 * self._response_timeout_s, options.silence_timeout_max_s)
-        spread = longest * (1.0 - self._rng.random() / 2)
-        self._response_timeout_s = max(spread, options.silence_timeout_s)
+        limit = min(2.0 * self._response_timeout_s, options.silence_timeout_max_s)
+        jittered = limit * (1.0 - self._rng.random() / 2)
+        self._response_timeout_s = max(jittered, options.silence_timeout_s)
 
-    def _try_next(self, now: float, why: str = "") -> None:
+    def _fail_over(self, now: float, reason: str = "") -> None:
         """Fail over to the next endpoint: immediately the first time, then with backoff."""
         failures = self._consecutive_failures
         self._consecutive_failures += 1
-        self._obstacle = "no replica answered"
-        self._last_failed, self._last_failure = self._here, why
+        self._delay_reason = "no replica answered"
+        self._last_failed, self._last_failure = self._endpoint, reason
         self._avoid_until = now + self._options.silence_timeout_s
-        pause = self._pause((failures - 1) // len(self._endpoints)) if failures else 0.0
-        self._leave(self._next_endpoint(), now + pause)
+        pause = self._backoff((failures - 1) // len(self._endpoints)) if failures else 0.0
+        self._reconnect(self._next_endpoint(), now + pause)
 
     def _next_endpoint(self) -> str:
-        if self._here in self._endpoints:
-            self._position = self._endpoints.index(self._here)
+        if self._endpoint in self._endpoints:
+            self._position = self._endpoints.index(self._endpoint)
         self._position = (self._position + 1) % len(self._endpoints)
         return self._endpoints[self._position]
 
-    def _pause(self, doublings: int) -> float:
+    def _backoff(self, doublings: int) -> float:
         options = self._options
-        longest = min(options.backoff_min_s * 2.0 ** min(doublings, 32), options.backoff_max_s)
-        return longest * (1.0 - self._rng.random() / 2)
+        limit = min(options.backoff_min_s * 2.0 ** min(doublings, 32), options.backoff_max_s)
+        return limit * (1.0 - self._rng.random() / 2)
 
-    def _leave(self, endpoint: str, dial_at: float) -> None:
+    def _reconnect(self, endpoint: str, dial_at: float) -> None:
         """Abandon the connection. Its unanswered commands are permanently in doubt."""
         for session in self._sessions.values():
             for request in session.sent.values():
                 if request.frame:
-                    request.doubtful = True
+                    request.maybe_applied = True
                     request.frame = 0
         self._resend = True
         self._opening = False
-        self._unasked = self._reads | self._watches | self._unasked
+        self._unsent_queries = self._reads | self._watches | self._unsent_queries
         self._reads, self._watches = {}, {}
-        self._unwatched.clear()
-        self._submit_after = self._ask_after = -math.inf
+        self._canceled_watches.clear()
+        self._submit_after = self._query_after = -math.inf
         self._at_limit_since = math.inf
-        self._leads = False
+        self._is_leader = False
         self._state = _ConnectionState.DISCONNECTED
-        self._here = endpoint
+        self._endpoint = endpoint
         self._dial_at = dial_at
 
     # --- timers and bookkeeping ---
 
-    def _taken_late(self) -> list[ClientEffect]:
-        out, self._late = self._late, []
+    def _take_pending_effects(self) -> list[ClientEffect]:
+        out, self._pending_effects = self._pending_effects, []
         return out
 
-    def _settle(self, now: float, out: list[ClientEffect]) -> list[ClientEffect]:
+    def _run_due_work(self, now: float, out: list[ClientEffect]) -> list[ClientEffect]:
         """Perform all work that is due. This runs after every event."""
         self._expire(now, out)
-        answer_due = self._answer_due()
-        if now >= self._silent_at(answer_due):
-            if self._state is _ConnectionState.UP and now >= answer_due:
+        response_due = self._response_deadline()
+        if now >= self._idle_deadline(response_due):
+            if self._state is _ConnectionState.UP and now >= response_due:
                 self._back_off_timeout()
-            self._try_next(now)
+            self._fail_over(now)
         if self._state is _ConnectionState.UP:
-            idle, unwatched = answer_due == math.inf, not self._watches
+            idle, has_no_watches = response_due == math.inf, not self._watches
             self._send(now, out)
-            if idle and (unwatched or self._answer_due() != math.inf):
+            if idle and (has_no_watches or self._response_deadline() != math.inf):
                 # No response was due until now, so the silence does not count.
-                self._quiet_since, self._probed_at = now, math.inf
-            elif now >= self._probe_at(self._answer_due()):
+                self._idle_since, self._probed_at = now, math.inf
+            elif now >= self._probe_at(self._response_deadline()):
                 self._probed_at = now
                 out.append(Transmit(Read(_KEEPALIVE, Level.LOCAL, "", b"", 0)))
         elif self._state is _ConnectionState.DISCONNECTED and self._open and now >= self._dial_at:
             self._state = _ConnectionState.CONNECTING
-            self._quiet_since = now
-            out.append(Connect(self._here))
+            self._idle_since = now
+            out.append(Connect(self._endpoint))
         return out
 
     def _expire(self, now: float, out: list[ClientEffect]) -> None:
         """End the operations whose deadline has passed, and drop obsolete deadlines."""
-        heap, entered = self._deadlines, self._open
+        heap, open_requests = self._deadlines, self._open
         while heap:
             deadline, _, tokens = heap[0]
             start, stop = tokens
-            while start < stop and start not in entered:
+            while start < stop and start not in open_requests:
                 start += 1
             tokens[0] = start
             if start < stop and deadline > now:
                 return
             heappop(heap)
             for token in range(start, stop):
-                entry = entered.get(token)
+                entry = open_requests.get(token)
                 if entry is not None:
-                    self._end(entry, self._overdue(entry), out)
+                    self._end(entry, self._timeout_outcome(entry), out)
 
-    def _overdue(self, entry: _Request | _Query) -> Refused | Unknown:
+    def _timeout_outcome(self, entry: _Request | _Query) -> Refused | Unknown:
         if isinstance(entry, _Query):
-            return Refused(entry.reason or f"no answer before the deadline: {self._obstacle}")
-        if entry.frame or entry.doubtful:
+            return Refused(entry.reason or f"no answer before the deadline: {self._delay_reason}")
+        if entry.frame or entry.maybe_applied:
             return Unknown("it was sent, and no answer came before the deadline", entry.name)
-        return Refused(f"it was not taken before the deadline: {self._obstacle}")
+        return Refused(f"it was not taken before the deadline: {self._delay_reason}")
 
     def _end(self, entry: _Request | _Query, outcome: Outcome, out: list[ClientEffect]) -> None:
         self._forget(entry)
@@ -895,10 +911,10 @@ class Client:
         token = entry.token
         del self._open[token]
         if isinstance(entry, _Query):
-            self._unasked.pop(token, None)
+            self._unsent_queries.pop(token, None)
             self._reads.pop(token, None)
             if self._watches.pop(token, None) is not None:
-                self._unwatched.append(token)
+                self._canceled_watches.append(token)
             return
         if entry.session is None:
             del self._unsent[token]
@@ -912,47 +928,53 @@ class Client:
         if session is not self._session and not session.sent:
             self._sessions.pop(session.id, None)
 
-    def _expect_by(self, deadline: float, start: int, stop: int) -> None:
+    def _add_deadline(self, deadline: float, start: int, stop: int) -> None:
         if deadline == math.inf:
             return
-        heap, entered = self._deadlines, self._open
-        if len(heap) > 2 * len(entered) + 64:
+        heap, open_requests = self._deadlines, self._open
+        if len(heap) > 2 * len(open_requests) + 64:
             # Most heap entries are for finished tokens, stuck behind an unfinished token's entry.
-            heap[:] = [due for due in heap if any(token in entered for token in range(*due[2]))]
+            heap[:] = [
+                due for due in heap if any(token in open_requests for token in range(*due[2]))
+            ]
             heapify(heap)
         heappush(heap, (deadline, start, [start, stop]))
 
-    def _ask(self, messages: Sequence[Read | Watch], deadline: float) -> range:
+    def _queue_queries(self, messages: Sequence[Read | Watch], deadline: float) -> range:
         """Queue reads or watches, numbered with the next tokens. Refuse those over the limits."""
         tokens = range(self._next_token, self._next_token + len(messages))
         self._next_token = tokens.stop
-        room, entered, unasked = max(self.room, 0), self._open, self._unasked
-        longest = self._options.query_bytes_max
-        for message in messages[:room]:
-            if len(message.query) > longest:
-                text = f"a query may have {longest} bytes, not {len(message.query)}"
-                self._late.append(Ended(message.number, Refused(text)))
+        capacity, open_requests, unsent = (
+            max(self.free_capacity, 0),
+            self._open,
+            self._unsent_queries,
+        )
+        limit = self._options.query_bytes_max
+        for message in messages[:capacity]:
+            if len(message.query) > limit:
+                text = f"a query may have {limit} bytes, not {len(message.query)}"
+                self._pending_effects.append(Ended(message.number, Refused(text)))
             else:
-                entered[message.number] = unasked[message.number] = _Query(message)
-        for token in tokens[room:]:
-            self._late.append(Ended(token, self._too_many()))
-        if room:
-            self._expect_by(deadline, tokens.start, tokens.stop)
+                open_requests[message.number] = unsent[message.number] = _Query(message)
+        for token in tokens[capacity:]:
+            self._pending_effects.append(Ended(token, self._overload_refusal()))
+        if capacity:
+            self._add_deadline(deadline, tokens.start, tokens.stop)
         return tokens
 
-    def _too_many(self) -> Refused:
-        most = self._options.requests_max
-        return Refused(f"a client may have {most} requests under way, and these would be more")
+    def _overload_refusal(self) -> Refused:
+        limit = self._options.requests_max
+        return Refused(f"a client may have {limit} requests under way, and these would be more")
 
     # --- sending ---
 
     def _send(self, now: float, out: list[ClientEffect]) -> None:
-        if self._unwatched:
-            out.extend([Transmit(CancelWatch(token)) for token in self._unwatched])
-            self._unwatched.clear()
-        if now >= self._ask_after:
-            self._ask_after = -math.inf
-            if self._unasked:
+        if self._canceled_watches:
+            out.extend([Transmit(CancelWatch(token)) for token in self._canceled_watches])
+            self._canceled_watches.clear()
+        if now >= self._query_after:
+            self._query_after = -math.inf
+            if self._unsent_queries:
                 self._send_queries(now, out)
         if now >= self._submit_after:
             self._submit_after = -math.inf
@@ -961,18 +983,18 @@ class Client:
             self._send_urgent(self._session, out)
 
     def _send_queries(self, now: float, out: list[ClientEffect]) -> None:
-        left: dict[int, _Query] = {}
-        for token, pending in self._unasked.items():
+        remaining: dict[int, _Query] = {}
+        for token, pending in self._unsent_queries.items():
             if token >= self._flushed:
-                left[token] = pending
+                remaining[token] = pending
                 continue
             message = pending.message
             (self._reads if isinstance(message, Read) else self._watches)[token] = pending
-            pending.sent_at = now + self._slept
-            if isinstance(message, FreshRead) and self._feature < FEATURE_AGES:
+            pending.sent_at = now + self._suspended_s
+            if isinstance(message, FreshRead) and self._feature < FEATURE_FOLLOWER_READS:
                 message = Read(token, message.level, message.machine, message.query, 0)
             out.append(Transmit(message))
-        self._unasked = left
+        self._unsent_queries = remaining
 
     def _send_requests(self, out: list[ClientEffect]) -> None:
         if self._resend:
@@ -980,11 +1002,11 @@ class Client:
             for session in self._sessions.values():
                 unanswered = [r for r in session.sent.values() if not r.frame]
                 self._transmit(session, unanswered, out)
-        below = min(self._flushed, self._holds[0]) if self._holds else self._flushed
-        if next(iter(self._unsent), below) >= below:
+        token_limit = min(self._flushed, self._holds[0]) if self._holds else self._flushed
+        if next(iter(self._unsent), token_limit) >= token_limit:
             return
         if self._session is not None:
-            self._transmit(self._session, self._number(self._session, below), out)
+            self._transmit(self._session, self._assign_numbers(self._session, token_limit), out)
         elif not self._opening:
             self._opening = True
             self._nonce = self._nonce or 1 + self._rng.getrandbits(62)
@@ -993,30 +1015,32 @@ class Client:
     def _send_urgent(self, session: _Session, out: list[ClientEffect]) -> None:
         """Send the urgent commands that the window, a hold or backpressure has left unsent."""
         window = self._options.window_max
-        last = session.acked_through + window + window // _RESERVE
-        below = min([self._flushed, *self._holds[:1]])
-        taken: list[_Request] = []
+        last = session.acked_through + window + window // _URGENT_RESERVE_DIVISOR
+        token_limit = min([self._flushed, *self._holds[:1]])
+        batch: list[_Request] = []
         for token, is_held in list(self._urgent.items()):
             if token not in self._unsent:
                 del self._urgent[token]
-            elif token < (below if is_held else self._flushed) and session.following <= last:
+            elif (
+                token < (token_limit if is_held else self._flushed) and session.next_number <= last
+            ):
                 del self._urgent[token]
-                request = session.sent[session.following] = self._unsent.pop(token)
-                request.session, request.number = session, session.following
+                request = session.sent[session.next_number] = self._unsent.pop(token)
+                request.session, request.number = session, session.next_number
                 request.offset = session.offset
-                session.following += 1
-                taken.append(request)
-        self._transmit(session, taken, out)
+                session.next_number += 1
+                batch.append(request)
+        self._transmit(session, batch, out)
 
-    def _number(self, session: _Session, below: int) -> list[_Request]:
+    def _assign_numbers(self, session: _Session, token_limit: int) -> list[_Request]:
         """Assign request numbers to the commands below a token, as far as the window allows."""
         unsent, sent = self._unsent, session.sent
-        number, offset, acked_through = session.following, session.offset, session.acked_through
-        room = self._options.window_max - (number - 1 - acked_through)
+        number, offset, acked_through = session.next_number, session.offset, session.acked_through
+        capacity = self._options.window_max - (number - 1 - acked_through)
         window_end = (sent[acked_through + 1].offset if sent else offset) + WINDOW_BYTES
-        taken: list[_Request] = []
-        for token, request in islice(unsent.items(), max(room, 0)):
-            if token >= below or offset >= window_end:
+        batch: list[_Request] = []
+        for token, request in islice(unsent.items(), max(capacity, 0)):
+            if token >= token_limit or offset >= window_end:
                 break
             request.session = session
             request.number = number
@@ -1024,14 +1048,14 @@ class Client:
             sent[number] = request
             number += 1
             offset += request.size
-            taken.append(request)
-        session.following, session.offset = number, offset
-        if len(taken) == len(unsent):
+            batch.append(request)
+        session.next_number, session.offset = number, offset
+        if len(batch) == len(unsent):
             unsent.clear()
         else:
-            for request in taken:
+            for request in batch:
                 del unsent[request.token]
-        return taken
+        return batch
 
     def _transmit(
         self, session: _Session, requests: list[_Request], out: list[ClientEffect]
@@ -1041,7 +1065,7 @@ class Client:
             return
         options, acked_through = self._options, session.acked_through
         commands: list[bytes] = []
-        first = following = room = 0
+        first = next_number = bytes_left = 0
         machine, kind = "", Submit
         if self._feature < FEATURE_URGENT:
             for request in requests:
@@ -1049,8 +1073,8 @@ class Client:
         for request in requests:
             number, size = request.number, request.size
             if (
-                number != following
-                or size > room
+                number != next_number
+                or size > bytes_left
                 or request.machine != machine
                 or request.kind is not kind
                 or len(commands) == options.submission_commands_max
@@ -1059,11 +1083,11 @@ class Client:
                     submit = kind(session.id, first, acked_through, machine, tuple(commands))
                     out.append(Transmit(submit))
                 commands, first, machine, kind = [], number, request.machine, request.kind
-                room = options.submission_bytes_max
+                bytes_left = options.submission_bytes_max
             commands.append(request.command)
             request.frame = first
-            room -= size
-            following = number + 1
+            bytes_left -= size
+            next_number = number + 1
         out.append(Transmit(kind(session.id, first, acked_through, machine, tuple(commands))))
 
 

@@ -20,26 +20,28 @@ class Routes:
     """A map from sessions, or from session nonces, to the client that waits for their results.
 
     Args:
-        bound: The maximum number of keys per client. The oldest is evicted first.
+        limit: The maximum number of keys per client. The oldest is evicted first.
     """
 
-    def __init__(self, bound: int) -> None:
-        self._bound = bound
+    def __init__(self, limit: int) -> None:
+        self._limit = limit
         self._owner: dict[Hashable, ClientId] = {}
-        self._waits: dict[ClientId, dict[Hashable, None]] = {}  # each client's keys, oldest first
+        self._keys_by_client: dict[
+            ClientId, dict[Hashable, None]
+        ] = {}  # each client's keys, oldest first
 
     def add(self, client: ClientId, key: Hashable) -> None:
         """Route the results for ``key`` to ``client`` from now on."""
-        before = self._owner.get(key)
-        if before == client:
+        previous = self._owner.get(key)
+        if previous == client:
             return
-        if before is not None:
-            del self._waits[before][key]
-        waits = self._waits.setdefault(client, {})
-        if len(waits) >= self._bound:
-            oldest = next(iter(waits))
-            del waits[oldest], self._owner[oldest]
-        waits[key] = None
+        if previous is not None:
+            del self._keys_by_client[previous][key]
+        keys = self._keys_by_client.setdefault(client, {})
+        if len(keys) >= self._limit:
+            oldest = next(iter(keys))
+            del keys[oldest], self._owner[oldest]
+        keys[key] = None
         self._owner[key] = client
 
     def owner(self, key: Hashable) -> ClientId | None:
@@ -48,53 +50,53 @@ class Routes:
 
     def clients(self) -> list[ClientId]:
         """Return every client that has added a route."""
-        return list(self._waits)
+        return list(self._keys_by_client)
 
-    def gone(self, client: ClientId) -> None:
+    def remove_client(self, client: ClientId) -> None:
         """Forget a client."""
-        for key in self._waits.pop(client, {}):
+        for key in self._keys_by_client.pop(client, {}):
             del self._owner[key]
 
 
 class ClientRouting:
     """The connected clients of one node, by connection ID.
 
-    ``waiting`` and ``watching`` are plain attributes because they are checked for every slot. Treat
-    them as read-only.
+    ``waiting`` and ``watches_by_client`` are plain attributes because they are checked for every
+    slot. Treat them as read-only.
 
     Attributes:
         waiting: The reads that wait for a slot to be applied.
-        watching: The pending watches, by client and number.
-        watched: The number of pending watches for each state machine.
-        watched_from: The highest ``at_least`` of any current or past watch.
+        watches_by_client: The pending watches, by client and number.
+        watch_counts: The number of pending watches for each state machine.
+        max_watch_slot: The highest ``at_least`` of any current or past watch.
     """
 
     def __init__(self, limits: Limits) -> None:
         self._limits = limits
-        self.proved: dict[ClientId, ClientProved] = {}
+        self.identities: dict[ClientId, ClientProved] = {}
         self.sessions = Routes(limits.routes_max)  # by session ID, or by (ID, name) with ACLs
-        self.openings = Routes(limits.routes_max)  # by nonce
+        self.pending_opens = Routes(limits.routes_max)  # by nonce
         self._reads: dict[ClientId, int] = {}  # the number that wait for a slot or a barrier
         self.waiting: list[tuple[Slot, int, ClientId, Read]] = []  # a heap, by required slot
         self._arrivals = 0
-        self.watching: dict[ClientId, dict[int, Watch]] = {}
-        self.watched: Counter[str] = Counter()
-        self.watched_from = Slot(0)
+        self.watches_by_client: dict[ClientId, dict[int, Watch]] = {}
+        self.watch_counts: Counter[str] = Counter()
+        self.max_watch_slot = Slot(0)
         # The pending watches again, by state machine, query, and client and number.
         self._by_query: dict[str, dict[bytes, dict[tuple[ClientId, int], Watch]]] = {}
 
     def name(self, client: ClientId) -> str:
         """Return the client's authenticated name, or an empty string."""
-        proved = self.proved.get(client)
-        return "" if proved is None else proved.name
+        identity = self.identities.get(client)
+        return "" if identity is None else identity.name
 
     def is_waiting(self, client: ClientId) -> bool:
         """Whether the client has a pending read or watch."""
-        return client in self._reads or client in self.watching
+        return client in self._reads or client in self.watches_by_client
 
-    def routed(self) -> list[ClientId]:
+    def routed_clients(self) -> list[ClientId]:
         """Return every client that has submitted something here."""
-        return list(dict.fromkeys(self.openings.clients() + self.sessions.clients()))
+        return list(dict.fromkeys(self.pending_opens.clients() + self.sessions.clients()))
 
     # --- reads ---
 
@@ -118,7 +120,7 @@ class ClientRouting:
             self._arrivals += 1
             heapq.heappush(self.waiting, (slot, self._arrivals, client, read))
 
-    def reads_at(self, applied_through: Slot) -> list[tuple[ClientId, Read]]:
+    def take_ready_reads(self, applied_through: Slot) -> list[tuple[ClientId, Read]]:
         """Remove, release and return the reads whose required slot is applied."""
         ready: list[tuple[ClientId, Read]] = []
         while self.waiting and self.waiting[0][0] <= applied_through:
@@ -132,54 +134,60 @@ class ClientRouting:
     def add_watch(self, client: ClientId, watch: Watch) -> bool:
         """Register a watch. Return False if the client is at its limit."""
         self.drop_watch(client, watch.number)
-        watches = self.watching.setdefault(client, {})
+        watches = self.watches_by_client.setdefault(client, {})
         if len(watches) >= self._limits.watches_max:
             return False
         watches[watch.number] = watch
-        self.watched[watch.machine] += 1
+        self.watch_counts[watch.machine] += 1
         queries = self._by_query.setdefault(watch.machine, {})
         queries.setdefault(watch.query, {})[client, watch.number] = watch
-        self.watched_from = max(self.watched_from, watch.at_least)
+        self.max_watch_slot = max(self.max_watch_slot, watch.at_least)
         return True
 
     def drop_watch(self, client: ClientId, number: int) -> None:
         """Remove a watch that has completed or was canceled."""
-        watches = self.watching.get(client, {})
+        watches = self.watches_by_client.get(client, {})
         watch = watches.pop(number, None)
         if watch is not None:
-            self._uncount(client, watch)
+            self._unindex_watch(client, watch)
         if not watches:
-            self.watching.pop(client, None)
+            self.watches_by_client.pop(client, None)
 
-    def _uncount(self, client: ClientId, watch: Watch) -> None:
+    def _unindex_watch(self, client: ClientId, watch: Watch) -> None:
         queries = self._by_query[watch.machine]
         del queries[watch.query][client, watch.number]
         if not queries[watch.query]:
             del queries[watch.query]
-        self.watched[watch.machine] -= 1
-        if not self.watched[watch.machine]:
-            del self.watched[watch.machine], self._by_query[watch.machine]
+        self.watch_counts[watch.machine] -= 1
+        if not self.watch_counts[watch.machine]:
+            del self.watch_counts[watch.machine], self._by_query[watch.machine]
 
-    def watches_among(self, named: Mapping[str, Collection[bytes]]) -> list[tuple[ClientId, Watch]]:
-        """Return the watches with the ``named`` queries, and all those of other state machines."""
+    def matching_watches(
+        self, changed: Mapping[str, Collection[bytes]]
+    ) -> list[tuple[ClientId, Watch]]:
+        """Return the watches with the ``changed`` queries, and all those of other machines."""
         return [
             (client, watch)
             for machine, queries in self._by_query.items()
-            for query in named.get(machine, queries)
+            for query in changed.get(machine, queries)
             for (client, _), watch in queries.get(query, {}).items()
         ]
 
     def watches(self) -> list[tuple[ClientId, Watch]]:
         """Return every waiting watch."""
-        return [(c, watch) for c, watches in self.watching.items() for watch in watches.values()]
+        return [
+            (c, watch)
+            for c, watches in self.watches_by_client.items()
+            for watch in watches.values()
+        ]
 
-    def gone(self, client: ClientId) -> None:
+    def remove_client(self, client: ClientId) -> None:
         """Forget a client."""
-        self.proved.pop(client, None)
-        self.sessions.gone(client)
-        self.openings.gone(client)
+        self.identities.pop(client, None)
+        self.sessions.remove_client(client)
+        self.pending_opens.remove_client(client)
         if self._reads.pop(client, None) is not None:
             self.waiting = [entry for entry in self.waiting if entry[2] != client]
             heapq.heapify(self.waiting)
-        for watch in self.watching.pop(client, {}).values():
-            self._uncount(client, watch)
+        for watch in self.watches_by_client.pop(client, {}).values():
+            self._unindex_watch(client, watch)

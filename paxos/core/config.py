@@ -29,7 +29,7 @@ FEATURE_MEMBERSHIP = 2
 
 All members must support this level.
 """
-FEATURE_COPIES = 3
+FEATURE_ROLLBACK_DETECTION = 3
 """The feature level that detects rolled-back data directories.
 
 Nodes exchange their log positions and persist them.
@@ -39,12 +39,12 @@ FEATURE_CALENDAR = 3
 
 A timestamp then has two parts: elapsed time, and a date that follows the voters' wall clocks.
 """
-FEATURE_AGES = 3
+FEATURE_FOLLOWER_READS = 3
 """The feature level that adds follower reads, both linearizable and with bounded staleness.
 
 Any replica serves them, and requests only a read barrier from the leader.
 """
-FEATURE_RIGHTS = 3
+FEATURE_ACL = 3
 """The feature level that adds ACLs. The log records permissions and each submission's sender."""
 FEATURE_REQUESTS = 4
 """The feature level at which replicas can report the outcome of a given request.
@@ -71,7 +71,7 @@ FEATURE_SHARED_USE = 6
 """The feature level at which ``SharedUse`` admits callers other than the owner."""
 FEATURE_KV = 7
 """The feature level at which the configuration store accepts any key and etcd's operations."""
-FEATURE_TIES_BY_USE = 7
+FEATURE_LRU_TIEBREAK = 7
 """The feature level at which session eviction breaks ties between owners by recency of use."""
 FEATURE_EXACT_REQUESTS = 8
 """The feature level at which typed state machines accept commands in request format 2."""
@@ -251,14 +251,14 @@ class Configurations:
         if alpha < 1:
             raise ConfigurationInvalid(f"alpha must be at least 1, not {alpha}")
         self.alpha = alpha
-        self._founding = founding
+        self._bootstrap = founding
         self._timeline = [Governing(1, founding)]  # sorted by first slot, and so by version
-        self._firsts = [1]
-        self._note_latest()
+        self._first_slots = [1]
+        self._update_latest()
 
-    def _note_latest(self) -> None:
+    def _update_latest(self) -> None:
         self.latest_first, self.latest = self._timeline[-1]
-        self._only = (self.latest,)
+        self._latest_only = (self.latest,)
 
     def at(self, slot: Slot) -> Configuration:
         """Return the configuration that governs ``slot``.
@@ -267,12 +267,12 @@ class Configurations:
         """
         if slot >= self.latest_first:
             return self.latest
-        return self._timeline[max(0, bisect_right(self._firsts, slot) - 1)].configuration
+        return self._timeline[max(0, bisect_right(self._first_slots, slot) - 1)].configuration
 
     def live(self, decided_through: Slot) -> tuple[Configuration, ...]:
         """Return the configurations that govern the alpha slots above ``decided_through``."""
         if decided_through + 1 >= self.latest_first:
-            return self._only
+            return self._latest_only
         return tuple(each.configuration for each in self.governing(decided_through))
 
     def after(self, version: int) -> tuple[Governing, ...]:
@@ -288,8 +288,8 @@ class Configurations:
 
         A snapshot at ``through`` must contain them. See ``recorded``.
         """
-        start = max(0, bisect_right(self._firsts, through + 1) - 1)
-        stop = bisect_right(self._firsts, through + self.alpha)
+        start = max(0, bisect_right(self._first_slots, through + 1) - 1)
+        stop = bisect_right(self._first_slots, through + self.alpha)
         return tuple(self._timeline[start:stop])
 
     def recorded(self, through: Slot) -> tuple[Governing, ...]:
@@ -301,7 +301,7 @@ class Configurations:
         """
         return tuple(
             Governing(first, configuration.at_addresses({}))
-            if configuration.version == self._founding.version
+            if configuration.version == self._bootstrap.version
             else Governing(first, configuration)
             for first, configuration in self.governing(through)
         )
@@ -328,10 +328,10 @@ class Configurations:
         if change.configuration.version != self.latest.version + 1:
             return False
         first = slot + self.alpha
-        ensure(first > self._firsts[-1], f"a change at slot {slot} comes out of order")
+        ensure(first > self._first_slots[-1], f"a change at slot {slot} comes out of order")
         self._timeline.append(Governing(first, change.configuration))
-        self._firsts.append(first)
-        self._note_latest()
+        self._first_slots.append(first)
+        self._update_latest()
         return True
 
     def install(self, governing: Sequence[Governing]) -> None:
@@ -342,17 +342,17 @@ class Configurations:
             "a snapshot's configurations are out of order",
         )
         # Snapshots omit the bootstrap URLs, so take them from this node's cluster file.
-        urls = {member.voter: member.url for member in self._founding.members}
+        urls = {member.voter: member.url for member in self._bootstrap.members}
         self._timeline = [
             Governing(first, configuration.at_addresses(urls))
-            if configuration.version == self._founding.version
+            if configuration.version == self._bootstrap.version
             else Governing(first, configuration)
             for first, configuration in governing
         ]
-        self._firsts = [each.first for each in self._timeline]
-        self._note_latest()
+        self._first_slots = [each.first for each in self._timeline]
+        self._update_latest()
 
     def forget(self, through: Slot) -> None:
         """Drop configurations that govern no slot above ``through``."""
-        keep = max(0, bisect_right(self._firsts, through + 1) - 1)
-        del self._timeline[:keep], self._firsts[:keep]
+        keep = max(0, bisect_right(self._first_slots, through + 1) - 1)
+        del self._timeline[:keep], self._first_slots[:keep]

@@ -14,10 +14,10 @@ class CopyableError(Exception):
     """
 
     def __reduce__(self) -> tuple[object, ...]:
-        return _copy_of, (type(self), self.args), self.__dict__
+        return _reconstruct, (type(self), self.args), self.__dict__
 
 
-def _copy_of(kind: type[Exception], args: tuple[object, ...]) -> Exception:
+def _reconstruct(kind: type[Exception], args: tuple[object, ...]) -> Exception:
     return kind.__new__(kind, *args)
 
 

@@ -33,7 +33,7 @@ class Received:
         return f"{self.sender} -> {self.message}"
 
 
-_WRAPPED = (b"\xc4", b"\xc5", b"\xc6")
+_MSGPACK_BIN_TAGS = (b"\xc4", b"\xc5", b"\xc6")
 """The first byte of a msgpack byte string, which is how a batch delimits its submissions."""
 
 
@@ -67,7 +67,7 @@ class Submission:
         needs_name: bool = False,
         is_urgent: bool = False,
     ) -> None:
-        if payload[:1] not in _WRAPPED:
+        if payload[:1] not in _MSGPACK_BIN_TAGS:
             raise ValueError(
                 "the payload of a Submission is not wrapped for a batch: create the Submission with"
                 " paxos.codec.read_submission(client, frame)"
@@ -242,7 +242,7 @@ class SnapshotFetched:
     name: SnapshotName
     snapshot: Snapshot
     restored: Executor | None = None
-    """An executor from ``Executor.blank`` that has already restored it."""
+    """An executor from ``Executor.empty_copy`` that has already restored it."""
 
     def __str__(self) -> str:
         return f"fetched {self.name}"

@@ -24,7 +24,7 @@ from operator import attrgetter
 from typing import cast
 
 from paxos.core import hooks
-from paxos.core.acl import ACCESS, Did, NotAllowed, no_rights, plain
+from paxos.core.acl import ACCESS, AuditEntry, NotAllowed, no_rights, plain
 from paxos.core.authorizer import Authorizer
 from paxos.core.config import (
     FEATURE_FIRST,
@@ -34,11 +34,15 @@ from paxos.core.config import (
     Governing,
 )
 from paxos.core.divergence.recent_results import RecentResults
-from paxos.core.divergence.snapshot_digests import SnapshotDigest, SnapshotDigests, omits_texts
+from paxos.core.divergence.snapshot_digests import (
+    SnapshotDigest,
+    SnapshotDigests,
+    omits_error_texts,
+)
 from paxos.core.errors import CommandUnreadable, ConfigurationInvalid, InvariantBroken, ensure
 from paxos.core.ids import SessionId, Slot
 from paxos.core.messages import Malformed, OpenSession, Proved, Result, Status, Submit, VersionEntry
-from paxos.core.recursion import even_recursion_budget
+from paxos.core.recursion import set_recursion_budget
 from paxos.core.replicated_clock import CHECKPOINT_US, TIMER_CHECKPOINT_US, Moment
 from paxos.core.results import Applied, describe_failure, result_pieces
 from paxos.core.sessions import Session, SessionTable
@@ -46,16 +50,16 @@ from paxos.core.snapshot import SESSIONS, Snapshot, SnapshotHead, SnapshotPart
 from paxos.core.state_machine import (
     CRASHED,
     CommandFailed,
+    ReportsChangedQueries,
+    ReportsChanges,
     Stamp,
     StateMachine,
-    Stirring,
-    StirringByQuery,
     Watchable,
     batched,
 )
 from paxos.core.timers import Timers
 from paxos.core.value import Value
-from paxos.core.versions import SWITCH_PREFIX, VERSIONS, Versions, incompatible
+from paxos.core.versions import SWITCH_PREFIX, VERSIONS, Versions, incompatible_error
 
 Submissions = Iterable[Submit | OpenSession | Malformed | Proved | VersionEntry]
 
@@ -63,7 +67,7 @@ Unpack = Callable[[bytes], Submissions]
 """Decodes a batch into submissions. It is injected because the core does not import the codec."""
 
 
-Note = Callable[[str, Slot, BaseException], None]
+ErrorCallback = Callable[[str, Slot, BaseException], None]
 """A callback for unexpected exceptions and permission errors: (machine name, slot, exception)."""
 
 OnResults = Callable[[Slot, list[bytes]], None]
@@ -88,7 +92,7 @@ SLOT_OVERHEAD_BYTES = 64
 RESULTS_WINDOW_SLOTS = 65_536
 """The minimum number of recent slots for which the results digest is kept."""
 
-ANY_SIZE = sys.maxsize
+NO_SIZE_LIMIT = sys.maxsize
 """A size limit that no state reaches."""
 
 _SAME_MACHINES_HINT = (
@@ -111,10 +115,10 @@ class Executor:
         session_requests_max: See ``Limits``.
 
     Attributes:
-        note: A replaceable callback for unexpected state machine exceptions and permission errors.
-            It does not affect results.
+        on_error: A replaceable callback for unexpected state machine exceptions and permission
+            errors. It does not affect results.
         on_results: An optional callback for the results of each batch.
-        rights: The ACL.
+        acl: The ACL.
         versions: The versions of the state machines.
         snapshot_digests: The digests of the snapshots that were written or restored, from feature
             level 6 on.
@@ -127,25 +131,29 @@ class Executor:
         sessions_max: int,
         session_requests_max: int,
     ) -> None:
-        self.note: Note = _note_nothing
+        self.on_error: ErrorCallback = _ignore_error
         ensure(SESSIONS not in machines, "a state machine needs a name")
         for reserved in (ACCESS, VERSIONS):
             ensure(reserved not in machines, f"no state machine can be named {reserved}")
         self.on_results: OnResults | None = None
         self._machines: Mapping[str, StateMachine] = dict(sorted(machines.items()))
         self.versions = Versions(self._machines)
-        self.versions.on_roster = self._follow_roster
+        self.versions.on_roster = self._sync_roster
         self.snapshot_digests = SnapshotDigests()
         self._watchable = {n: m for n, m in self._machines.items() if isinstance(m, Watchable)}
-        self._stirring = {n: m for n, m in self._machines.items() if isinstance(m, Stirring)}
-        self._by_query = {n: m for n, m in self._machines.items() if isinstance(m, StirringByQuery)}
+        self._change_trackers = {
+            n: m for n, m in self._machines.items() if isinstance(m, ReportsChanges)
+        }
+        self._query_trackers = {
+            n: m for n, m in self._machines.items() if isinstance(m, ReportsChangedQueries)
+        }
         self._unpack = unpack
         self._sessions_max = sessions_max
         self._session_requests_max = session_requests_max
         self._sessions = SessionTable(sessions_max)
         self._authorizer = Authorizer(self._machines, self._sessions)
-        self.rights = self._authorizer.rights
-        self.rights.feature = FEATURE_FIRST
+        self.acl = self._authorizer.acl
+        self.acl.feature = FEATURE_FIRST
         self._applied_through: Slot = 0
         self.moment = Moment(0, 0)
         """Replicated time and the corresponding calendar time."""
@@ -159,17 +167,17 @@ class Executor:
         self._window_after: Slot = 0
         self._window = bytearray()
         self._digest = (-1, 0, b"")  # the last attempt at a state digest: slot, size limit, result
-        self._follow_roster()
+        self._sync_roster()
 
-    def _follow_roster(self) -> None:
+    def _sync_roster(self) -> None:
         """Limit everything that is replicated to the running state machines.
 
         A pending one still answers reads, from the initial state that it will start with.
         """
         self._machines = self.versions.running
         self._batched = {n: batched(m) for n, m in self._machines.items()}
-        self._timers = Timers(self._machines, self._note_now)
-        self._authorizer.guard(self._machines)
+        self._timers = Timers(self._machines, self._report_error)
+        self._authorizer.set_machines(self._machines)
 
     @property
     def applied_through(self) -> Slot:
@@ -209,7 +217,7 @@ class Executor:
 
     def session(self, session_id: SessionId) -> tuple[Session | None, bool]:
         """Return a session without marking it as used, and whether its ID was ever assigned."""
-        return self._sessions.look(session_id)
+        return self._sessions.peek(session_id)
 
     @property
     def results_digest(self) -> bytes:
@@ -222,10 +230,10 @@ class Executor:
         They are kept for the last ``RESULTS_WINDOW_SLOTS`` slots, but not for slots before a
         restored snapshot.
         """
-        at = (slot - self._window_after - 1) * _RESULTS_BYTES
-        if not 0 <= at < len(self._window):
+        offset = (slot - self._window_after - 1) * _RESULTS_BYTES
+        if not 0 <= offset < len(self._window):
             return None
-        return bytes(self._window[at : at + _RESULTS_BYTES])
+        return bytes(self._window[offset : offset + _RESULTS_BYTES])
 
     def submissions_in(self, value: Value) -> Submissions:
         """Decode the submissions in a value."""
@@ -233,7 +241,7 @@ class Executor:
 
     def recent_results_at(self, slot: Slot) -> list[bytes]:
         """Return a slot's results in the format of ``result_pieces``, if they are still kept."""
-        return self._recent.beginning_with(b"%d [" % slot)
+        return self._recent.find_by_prefix(b"%d [" % slot)
 
     def apply(self, slot: Slot, value: Value, feature: int = FEATURE_FIRST) -> Applied:
         """Apply one decided value. Slots must come in order, each once.
@@ -247,11 +255,11 @@ class Executor:
         if slot != self._applied_through + 1:
             raise InvariantBroken(f"slot {slot} after {self._applied_through}")
         self._applied_through = slot
-        self.rights.feature = feature
+        self.acl.feature = feature
         self.log_bytes += value.size + SLOT_OVERHEAD_BYTES
         applied = NOTHING_APPLIED
         if value.stamp is not None:
-            counter, taken = even_recursion_budget()
+            counter, budget_delta = set_recursion_budget()
             try:
                 if value.commands.startswith(SWITCH_PREFIX):
                     self.versions.switch(self._unpack(value.commands), self._stamp(0))
@@ -265,7 +273,7 @@ class Executor:
                     self._timers.fire(time, self._stamp, jumped)
                 applied = self._apply_batch(slot, value)
             finally:
-                counter.value += taken
+                counter.value += budget_delta
             pieces = result_pieces(slot, applied, feature < FEATURE_VERSIONS)
             joined = b"\0".join(pieces)
             self._recent.add(pieces, joined)
@@ -274,25 +282,25 @@ class Executor:
             if self.on_results is not None:
                 self.on_results(slot, pieces)
         elif value.commands:
-            self._note_changer(slot, value)
-        self._note_results()
+            self._audit_membership_change(slot, value)
+        self._record_results_digest()
         return applied
 
-    def _note_changer(self, slot: Slot, value: Value) -> None:
+    def _audit_membership_change(self, slot: Slot, value: Value) -> None:
         """Add a membership change and its requester to the audit log."""
         assert value.change is not None
-        by = value.commands.decode(errors="replace")
-        what = f"change members to configuration {value.change.configuration.version}"
-        self.rights.did.append(Did(slot, self.moment.calendar, by, what))
+        requester = value.commands.decode(errors="replace")
+        action = f"change members to configuration {value.change.configuration.version}"
+        self.acl.did.append(AuditEntry(slot, self.moment.calendar, requester, action))
 
-    def _note_results(self) -> None:
+    def _record_results_digest(self) -> None:
         self._window += self._results_digest[:_RESULTS_BYTES].ljust(_RESULTS_BYTES, b"\0")
         if len(self._window) >= 2 * RESULTS_WINDOW_SLOTS * _RESULTS_BYTES:
             self._window_after += RESULTS_WINDOW_SLOTS
             del self._window[: RESULTS_WINDOW_SLOTS * _RESULTS_BYTES]
 
-    def _note_now(self, machine: str, error: BaseException) -> None:
-        self.note(machine, self._applied_through, error)
+    def _report_error(self, machine: str, error: BaseException) -> None:
+        self.on_error(machine, self._applied_through, error)
 
     def _stamp(self, position: int, machine: str = "") -> Stamp:
         """Return the stamp for a position in the slot that is being applied."""
@@ -300,10 +308,10 @@ class Executor:
         at = _new_stamp((self._applied_through, position, time))
         if self._has_calendar:
             at.calendar = calendar
-        if self.rights.feature >= FEATURE_OWNERS:
-            at.feature = self.rights.feature
+        if self.acl.feature >= FEATURE_OWNERS:
+            at.feature = self.acl.feature
         if machine in self.versions.active:
-            at.version = self.versions.of(machine)
+            at.version = self.versions.version_of(machine)
         return at
 
     def _apply_batch(self, slot: Slot, value: Value) -> Applied:
@@ -321,7 +329,7 @@ class Executor:
                 self.versions.apply(submission, self._stamp(position), self._unpack(value.commands))
             else:
                 failed = Result(submission.first, Status.REFUSED, slot, b"malformed submission")
-                applied.of(submission.session, name).append(failed)
+                applied.results_for(submission.session, name).append(failed)
             name = ""
         return applied
 
@@ -332,35 +340,35 @@ class Executor:
             return Status.FAILED, self._unknown_machine(machine)
         try:
             if machine == ACCESS:
-                return Status.DONE, self.rights.query(name, query)
-            if self.rights.grants:
+                return Status.DONE, self.acl.query(name, query)
+            if self.acl.grants:
                 self._authorizer.check_query(name, machine, query)
             return Status.DONE, hooks.checked_result(machines[machine].query(query))
         except BaseException as error:  # noqa: BLE001 - the exception becomes the result
             return Status.FAILED, self._failure(machine, error)
 
-    def stirred(self, *, by_query: bool) -> dict[str, Collection[bytes]]:
+    def changed_watches(self, *, by_query: bool) -> dict[str, Collection[bytes]]:
         """Return the watch queries that may have had events since the previous call, by machine.
 
         If a state machine is missing from the result, all its watches must be polled.
         """
-        found: dict[str, Collection[bytes]] = {}
-        precise = self._by_query if by_query else {}
-        for name, indexed in precise.items():
+        changed: dict[str, Collection[bytes]] = {}
+        query_trackers = self._query_trackers if by_query else {}
+        for name, tracker in query_trackers.items():
             try:
-                if (queries := hooks.checked_queries(indexed.stirred_queries())) is not None:
-                    found[name] = queries
+                if (queries := hooks.checked_queries(tracker.stirred_queries())) is not None:
+                    changed[name] = queries
             except BaseException as error:  # noqa: BLE001 - polling every watch is always correct
                 hooks.raise_if_fatal(error)
-                self._note_now(name, error)
-        for name, machine in self._stirring.items():
+                self._report_error(name, error)
+        for name, machine in self._change_trackers.items():
             try:
-                if name not in precise and not hooks.checked_stirs(machine.stirs()):
-                    found[name] = ()
+                if name not in query_trackers and not hooks.checked_change_flag(machine.stirs()):
+                    changed[name] = ()
             except BaseException as error:  # noqa: BLE001 - polling every watch is always correct
                 hooks.raise_if_fatal(error)
-                self._note_now(name, error)
-        return found
+                self._report_error(name, error)
+        return changed
 
     def watch(
         self, machine: str, query: bytes, name: str = "", *, is_new: bool = True
@@ -376,30 +384,30 @@ class Executor:
         if watched is None:
             return Status.FAILED, f"state machine {machine!r} cannot be watched".encode()
         try:
-            if is_new and self.rights.grants:
+            if is_new and self.acl.grants:
                 self._authorizer.check_query(name, machine, query)
             answer = watched.watch(query)
-            if answer is not None and not is_new and self.rights.grants:
+            if answer is not None and not is_new and self.acl.grants:
                 self._authorizer.check_query(name, machine, query)
             return None if answer is None else (Status.DONE, hooks.checked_result(answer))
         except BaseException as error:  # noqa: BLE001 - the exception becomes the result
             return Status.FAILED, self._failure(machine, error)
 
-    def snapshot(self, governing: tuple[Governing, ...]) -> Snapshot:
+    def snapshot(self, timeline: tuple[Governing, ...]) -> Snapshot:
         """Return a point-in-time snapshot at ``applied_through``.
 
         Its parts can be read later and incrementally, but only once, and only until the next
         snapshot is taken.
 
         Args:
-            governing: The configurations of the following slots. See ``Configurations.governing``.
+            timeline: The configurations of the following slots. See ``Configurations.governing``.
         """
-        head = self._head(governing)
-        digest = SnapshotDigest(head) if omits_texts(governing) else None
+        head = self._head(timeline)
+        digest = SnapshotDigest(head) if omits_error_texts(timeline) else None
         hash_ = None if digest is None else digest.sessions.update
         sections = [(SESSIONS, iter(self._sessions.capture(hash_)))]
-        if self.rights.grants:
-            sections.append((ACCESS, self.rights.capture(self._sessions.owners())))
+        if self.acl.grants:
+            sections.append((ACCESS, self.acl.capture(self._sessions.owners())))
         sections.append((VERSIONS, iter(self.versions.capture())))
         sections += [(name, hooks.take_snapshot(each)) for name, each in self._machines.items()]
 
@@ -410,19 +418,19 @@ class Executor:
 
         def hashed_parts() -> Iterator[SnapshotPart]:
             assert digest is not None
-            yield from digest.passing(parts())
+            yield from digest.hash_parts(parts())
             self.snapshot_digests.add(head.through, digest.digest())
 
         return Snapshot(head, parts if digest is None else hashed_parts)
 
-    def _head(self, governing: tuple[Governing, ...]) -> SnapshotHead:
+    def _head(self, timeline: tuple[Governing, ...]) -> SnapshotHead:
         time, calendar = self.moment
         return SnapshotHead(
             self._applied_through,
             time,
             self.log_bytes,
             self._results_digest,
-            governing,
+            timeline,
             calendar if self._has_calendar else None,
         )
 
@@ -457,11 +465,11 @@ class Executor:
         # Such a snapshot has the initial states of whichever state machines its node had.
         precedes_roster = feature >= FEATURE_ROSTER and not head.results_digest
         missing = dict.fromkeys((SESSIONS, ACCESS, *self.versions.machines))
-        parts = digest.passing(chain((first,), parts))
-        for section, of_section in groupby(parts, key=attrgetter("section")):
+        parts = digest.hash_parts(chain((first,), parts))
+        for section, section_parts in groupby(parts, key=attrgetter("section")):
             if section == VERSIONS:  # it precedes the state machines
-                self.versions.restore(part.chunk for part in of_section)
-                self.versions.follow_roster(head.through, has_started=self.has_started)
+                self.versions.restore(part.chunk for part in section_parts)
+                self.versions.sync_roster(head.through, has_started=self.has_started)
                 continue
             if section not in (SESSIONS, ACCESS) and section not in self._machines:
                 if precedes_roster:
@@ -474,60 +482,60 @@ class Executor:
             text = f"the snapshot at slot {head.through} holds {section!r} twice"
             ensure(section in missing, text)
             del missing[section]
-            self._adopt(section, head)
-            self._restore_section(section, (part.chunk for part in of_section))
+            self._adopt_version(section, head)
+            self._restore_section(section, (part.chunk for part in section_parts))
         ensure(SESSIONS not in missing, f"the snapshot at slot {head.through} has no sessions")
         for name in missing:
             if name == ACCESS or (name in self._machines and not precedes_roster):
-                self._adopt(name, head)
-                self._restore_nothing(name, head.through)
-        if omits_texts(head.governing):
+                self._adopt_version(name, head)
+                self._restore_empty(name, head.through)
+        if omits_error_texts(head.governing):
             deque(self._sessions.chunks(digest.sessions.update), maxlen=0)
             self.snapshot_digests.add(head.through, digest.digest())
-        self._move_to(head, feature)
+        self._set_position(head, feature)
         return True
 
-    def blank(self) -> Executor | None:
+    def empty_copy(self) -> Executor | None:
         """Return an executor in which another thread may restore a snapshot, if that is safe."""
-        machines = hooks.blank_copies(self.versions.machines)
+        machines = hooks.empty_copies(self.versions.machines)
         if not machines:
             return None
         return Executor(machines, self._unpack, self._sessions_max, self._session_requests_max)
 
     def install(self, restored: Executor) -> None:
-        """Like ``restore``, but take over the snapshot that a ``blank`` executor has restored."""
+        """Like ``restore``, but take over the snapshot that an ``empty_copy`` has restored."""
         self.continue_from(restored)
         for name, machine in self._machines.items():
-            self._adopt(name, self._head(()))
+            self._adopt_version(name, self._head(()))
             hooks.take_state(machine, restored._machines[name])
         if (digest := restored.snapshot_digests.get(self._applied_through)) is not None:
             self.snapshot_digests.add(self._applied_through, digest)
 
     def continue_from(self, other: Executor) -> None:
         """Copy all replicated state of another executor, except that of its state machines."""
-        acl = other.rights.capture(other._sessions.owners()) if other.rights.grants else ()
+        acl = other.acl.capture(other._sessions.owners()) if other.acl.grants else ()
         self._restore_section(SESSIONS, other._sessions.chunks())
         self._restore_section(ACCESS, acl)
         self.versions.restore(other.versions.capture())
-        self.versions.follow_roster(other.applied_through, has_started=self.has_started)
-        self._move_to(other._head(()), other.rights.feature)
+        self.versions.sync_roster(other.applied_through, has_started=self.has_started)
+        self._set_position(other._head(()), other.acl.feature)
 
-    def _move_to(self, head: SnapshotHead, feature: int) -> None:
+    def _set_position(self, head: SnapshotHead, feature: int) -> None:
         self._applied_through = head.through
-        self.rights.feature = feature
+        self.acl.feature = feature
         self._has_calendar = head.calendar is not None
         self.moment = Moment(head.time, head.time if head.calendar is None else head.calendar)
         self.log_bytes, self._results_digest = head.log_bytes, head.results_digest
         self._window_after, self._window = head.through - 1, bytearray()
         self._recent = RecentResults()
-        self._note_results()
+        self._record_results_digest()
 
-    def _adopt(self, section: str, head: SnapshotHead) -> None:
+    def _adopt_version(self, section: str, head: SnapshotHead) -> None:
         """Switch a state machine to a snapshot's version. Before the first batch, it has none."""
         if section in self._machines and head.results_digest:
             self.versions.adopt(section, head.through)
 
-    def _restore_nothing(self, name: str, through: Slot) -> None:
+    def _restore_empty(self, name: str, through: Slot) -> None:
         """Restore a state machine that has no chunks in the snapshot.
 
         Either its state was empty, or it did not exist. If the machine rejects empty input, the
@@ -546,13 +554,13 @@ class Executor:
 
     def _restore_section(self, section: str, chunks: Iterable[bytes]) -> None:
         if section == ACCESS:
-            self._sessions.give(self.rights.restore(chunks))
+            self._sessions.set_owners(self.acl.restore(chunks))
         elif section == SESSIONS:
             self._sessions.restore(chunks)
         else:
             hooks.restore(section, self._machines[section], chunks)
 
-    def digest(self, bytes_max: int = ANY_SIZE) -> bytes:
+    def digest(self, bytes_max: int = NO_SIZE_LIMIT) -> bytes:
         """Return a digest of the whole replicated state at ``applied_through``.
 
         All replicas have equal digests at equal slots. This reads the whole state, so avoid it on
@@ -563,67 +571,71 @@ class Executor:
         """
         slot, tried_bytes, digest = self._digest
         if slot != self._applied_through or (not digest and bytes_max > tried_bytes):
-            digest = self._take_digest(bytes_max)
+            digest = self._compute_digest(bytes_max)
             self._digest = (self._applied_through, bytes_max, digest)
         return digest
 
-    def _take_digest(self, bytes_max: int) -> bytes:
-        total, room = blake2b(digest_size=16), bytes_max
+    def _compute_digest(self, bytes_max: int) -> bytes:
+        total, bytes_left = blake2b(digest_size=16), bytes_max
         time, calendar = self.moment
-        told = f"{self._applied_through} {time}"
-        total.update((f"{told} {calendar}" if self._has_calendar else told).encode())
-        with_texts = self.rights.feature < FEATURE_VERSIONS
+        header = f"{self._applied_through} {time}"
+        total.update((f"{header} {calendar}" if self._has_calendar else header).encode())
+        with_texts = self.acl.feature < FEATURE_VERSIONS
         for chunk in self._sessions.chunks(None if with_texts else total.update):
-            room -= len(chunk)
-            if room < 0:
+            bytes_left -= len(chunk)
+            if bytes_left < 0:
                 return b""
             if with_texts:
                 total.update(chunk)
         total.update(b"".join(self.versions.capture()))
-        if self.rights.grants:
-            total.update(b"".join(self.rights.capture(self._sessions.owners())))
+        if self.acl.grants:
+            total.update(b"".join(self.acl.capture(self._sessions.owners())))
         for name, machine in self._machines.items():
             # Chunk boundaries are not part of the state, so they must not affect the digest.
             part = blake2b(digest_size=16)
             try:
                 for chunk in hooks.read_snapshot(machine):
-                    room -= len(chunk)
-                    if room < 0:
+                    bytes_left -= len(chunk)
+                    if bytes_left < 0:
                         return b""
                     part.update(chunk)
             except MemoryError:
                 raise
             except Exception as error:  # noqa: BLE001 - a status request must not stop the node
-                self.note(name, self._applied_through, error)
+                self.on_error(name, self._applied_through, error)
                 return b""
             total.update(name.encode() + b"\0" + part.digest())
         return total.digest()
 
     def _apply_submit(self, submit: Submit, position: int, applied: Applied, name: str) -> int:
         slot, session_id = self._applied_through, submit.session
-        out = applied.of(session_id, name) if name else applied.results.setdefault(session_id, [])
+        out = (
+            applied.results_for(session_id, name)
+            if name
+            else applied.results.setdefault(session_id, [])
+        )
         # Without any grant, everything is allowed, so skip the permission checks.
-        authorizer = self._authorizer if self.rights.grants else None
+        authorizer = self._authorizer if self.acl.grants else None
         if authorizer is None:
             session = self._sessions.use(session_id)
         else:
             session = authorizer.session_of(session_id, name)
         if session is None:
-            status, why = self._no_session(session_id, name)
+            status, reason = self._session_error(session_id, name)
             numbers = range(submit.first, submit.first + len(submit.commands))
-            out.extend(Result(n, status, slot, why) for n in numbers)
+            out.extend(Result(n, status, slot, reason) for n in numbers)
             return position
         session.acknowledge(submit.acked_through)
         acked_through, results = session.acked_through, session.results
         highest = acked_through + self._session_requests_max
         if authorizer is None and len(submit.commands) > 1:
-            made = self._apply_together(submit, session, highest, position)
-            if made:
-                out.extend(made)
-                return position + len(made)
-        apply, (time, calendar) = self._apply_of(submit.machine, name), self.moment
-        has_calendar, feature = self._has_calendar, self.rights.feature
-        version = self.versions.of(submit.machine) if self.versions.active else 1
+            new_results = self._apply_batched(submit, session, highest, position)
+            if new_results:
+                out.extend(new_results)
+                return position + len(new_results)
+        apply, (time, calendar) = self._apply_function(submit.machine, name), self.moment
+        has_calendar, feature = self._has_calendar, self.acl.feature
+        version = self.versions.version_of(submit.machine) if self.versions.active else 1
         for request, command in enumerate(submit.commands, submit.first):
             if request <= acked_through:
                 continue
@@ -645,19 +657,19 @@ class Executor:
                             at.caller = plain(name)
                         if version > 1:
                             at.version = version
-                    given = apply(command, at)
-                    data = given if type(given) is bytes else hooks.checked_result(given)
+                    returned = apply(command, at)
+                    data = returned if type(returned) is bytes else hooks.checked_result(returned)
                     status = _DONE
                 except BaseException as error:  # noqa: BLE001 - the exception becomes the result
                     status, data = _FAILED, self._command_failure(submit.machine, error)
                 result = results[request] = _new_result((request, status, slot, data))
                 position += 1
             out.append(result)
-        if authorizer is None and self.rights.grants:
+        if authorizer is None and self.acl.grants:
             session.owner = name  # this session made the first grant; it needs an owner to retry
         return position
 
-    def _apply_together(
+    def _apply_batched(
         self, submit: Submit, session: Session, highest: int, position: int
     ) -> list[Result]:
         """Apply a submission with one ``apply_all`` call, and return the results.
@@ -676,43 +688,45 @@ class Executor:
             return []
         slot = self._applied_through
         try:
-            given = machine.apply_all(commands, self._stamp(position, submit.machine))
-            items = hooks.checked_results(given, len(commands), self.rights.feature)
+            returned = machine.apply_all(commands, self._stamp(position, submit.machine))
+            items = hooks.checked_results(returned, len(commands), self.acl.feature)
         except BaseException as error:  # noqa: BLE001 - the exception becomes every result
-            why = self._command_failure(submit.machine, error)
+            reason = self._command_failure(submit.machine, error)
             items = None
         else:
-            why = b"apply_all did not return one result for each command"
+            reason = b"apply_all did not return one result for each command"
         if items is None:
-            made = [Result(request, _FAILED, slot, why) for request in requests]
+            new_results = [Result(request, _FAILED, slot, reason) for request in requests]
         elif set(map(type, items)) == _BYTES_ONLY:
             done = zip(requests, repeat(_DONE), repeat(slot), items)
-            made = list(map(_new_result, cast("Iterable[tuple[int, int, int, bytes]]", done)))
+            new_results = list(
+                map(_new_result, cast("Iterable[tuple[int, int, int, bytes]]", done))
+            )
         else:
-            made = [
+            new_results = [
                 Result(request, _DONE, slot, item)
                 if isinstance(item, bytes)
                 else Result(request, _FAILED, slot, self._describe(submit.machine, item))
                 for request, item in zip(requests, items, strict=True)
             ]
-        session.results.update(zip(requests, made, strict=True))
-        return made
+        session.results.update(zip(requests, new_results, strict=True))
+        return new_results
 
-    def _no_session(self, session_id: SessionId, name: str) -> tuple[Status, bytes]:
+    def _session_error(self, session_id: SessionId, name: str) -> tuple[Status, bytes]:
         """Return the status and reason for a submission that has no usable session.
 
         A session that was opened before the first grant is reported as expired to every client. The
         client then opens a new session, and its permissions are checked on that one. They cannot be
         checked earlier, because the leader may not have recorded who sent this submission.
         """
-        is_there = session_id in self._sessions
-        if self.rights.grants and not is_there and not self.rights.is_known(name):
+        exists = session_id in self._sessions
+        if self.acl.grants and not exists and not self.acl.is_known(name):
             return Status.REFUSED, self._failure(ACCESS, no_rights(name))
         return Status.EXPIRED, b"session expired"
 
     def _command_failure(self, machine: str, error: BaseException) -> bytes:
         if isinstance(error, CommandUnreadable):
-            raise incompatible(machine, self._applied_through, str(error)) from None
+            raise incompatible_error(machine, self._applied_through, str(error)) from None
         return self._failure(machine, error)
 
     def _failure(self, machine: str, error: BaseException) -> bytes:
@@ -721,17 +735,17 @@ class Executor:
         return self._describe(machine, error)
 
     def _describe(self, machine: str, error: BaseException) -> bytes:
-        text = describe_failure(error, self.rights.feature)
+        text = describe_failure(error, self.acl.feature)
         is_rejection = isinstance(error, CommandFailed) and not text.startswith(_CRASHED)
         if not is_rejection or isinstance(error, NotAllowed):
-            self._note_now(machine, error)
+            self._report_error(machine, error)
         return text
 
-    def _apply_of(self, machine: str, name: str) -> Apply:
+    def _apply_function(self, machine: str, name: str) -> Apply:
         if machine in self._machines:
             return self._machines[machine].apply
         if machine == ACCESS and name:
-            return partial(self.rights.apply, name)
+            return partial(self.acl.apply, name)
         text = self._unknown_machine(machine).decode()
 
         def refuse(_command: bytes, _at: Stamp) -> bytes:
@@ -740,9 +754,9 @@ class Executor:
         return refuse
 
     def _unknown_machine(self, machine: str) -> bytes:
-        known = ", ".join(self._machines) or "none"
-        return f"no state machine is named {machine!r}; this cluster has: {known}".encode()
+        names = ", ".join(self._machines) or "none"
+        return f"no state machine is named {machine!r}; this cluster has: {names}".encode()
 
 
-def _note_nothing(_machine: str, _slot: Slot, _error: BaseException) -> None:
+def _ignore_error(_machine: str, _slot: Slot, _error: BaseException) -> None:
     pass

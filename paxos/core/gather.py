@@ -24,7 +24,7 @@ from paxos.core.ids import ClientId
 WAIT_MAX_S = 0.003
 """The longest time that a batch waits."""
 
-PROMPT_S = 3 * WAIT_MAX_S
+BUSY_WINDOW_S = 3 * WAIT_MAX_S
 """A connection is busy if it is in a new batch this soon after its previous one was decided."""
 
 MISSES_MAX = 4
@@ -34,7 +34,7 @@ PAUSE_S = 0.5
 """The length of that pause. Afterwards, a single miss starts the next one."""
 
 
-class Gather:
+class GroupCommit:
     """The connections that the next batch waits for. All times are in monotonic seconds.
 
     Attributes:
@@ -44,15 +44,15 @@ class Gather:
     def __init__(self) -> None:
         self.deadline = math.inf
         self._slot_s = 0.0  # how long the latest batch took to be decided
-        # The latest decisions, with their connections. Few slots fit into ``PROMPT_S``.
+        # The latest decisions, with their connections. Few slots fit into ``BUSY_WINDOW_S``.
         self._recent: deque[tuple[float, Collection[ClientId]]] = deque(maxlen=4)
         self._expected: set[ClientId] = set()
         self._expected_by = -math.inf
-        self._gained = False  # whether an expected connection has submitted during this wait
+        self._had_arrival = False  # whether an expected connection has submitted during this wait
         self._misses = 0
         self._paused_until = -math.inf
 
-    def built(
+    def on_batch_built(
         self, clients: Collection[ClientId], queued: Collection[ClientId], now: float
     ) -> None:
         """End the wait, and expect the busy connections of the new batch to submit again.
@@ -66,13 +66,13 @@ class Gather:
         if now >= self._expected_by:
             self._expected.clear()
         if now >= self._paused_until and self._slot_s < WAIT_MAX_S:
-            for decided_at, earlier in self._recent:
-                if now < decided_at + PROMPT_S:
-                    self._expected |= {*clients}.intersection(earlier)
+            for decided_at, recent_clients in self._recent:
+                if now < decided_at + BUSY_WINDOW_S:
+                    self._expected |= {*clients}.intersection(recent_clients)
             self._expected.difference_update(queued)
             self._expected_by = now + 2 * self._slot_s + WAIT_MAX_S
 
-    def decided(self, clients: Collection[ClientId], built_at: float, now: float) -> None:
+    def on_decided(self, clients: Collection[ClientId], built_at: float, now: float) -> None:
         """Record that a batch of these connections was decided."""
         self._slot_s = now - built_at
         self._recent.append((now, clients))
@@ -80,28 +80,28 @@ class Gather:
         if self._slot_s >= WAIT_MAX_S:
             self._expected.clear()
 
-    def submitted(self, client: ClientId) -> None:
+    def on_submitted(self, client: ClientId) -> None:
         """Record that a connection has a submission in the queue."""
         if client in self._expected:
             self._expected.remove(client)
             if self.deadline < math.inf:
-                self._gained, self._misses = True, 0
+                self._had_arrival, self._misses = True, 0
 
     def forget(self, client: ClientId) -> None:
         """Stop expecting a closed connection."""
         self._expected.discard(client)
 
-    def holds(self, now: float) -> bool:
+    def should_wait(self, now: float) -> bool:
         """Whether the submissions in the queue should wait for more. If so, a wait begins."""
         if not self._expected or now >= self._expected_by:
             return False
         if self.deadline == math.inf:
-            self.deadline, self._gained = now + min(WAIT_MAX_S, 2 * self._slot_s), False
+            self.deadline, self._had_arrival = now + min(WAIT_MAX_S, 2 * self._slot_s), False
         return now < self.deadline
 
     def expire(self, now: float) -> None:
         """End a wait whose deadline has passed."""
-        if not self._gained:
+        if not self._had_arrival:
             self._misses += 1
             if self._misses >= MISSES_MAX:
                 self._paused_until = now + PAUSE_S

@@ -6,8 +6,8 @@ A mistake in user code fails one call and does not stop the node. Every caller o
 - ``apply``, ``query`` and ``watch``: ``checked_result``. The request fails.
 - ``apply_all``: ``checked_results``. The commands of that call fail.
 - ``due``: ``checked_due``. The timer does not fire; see ``paxos.core.timers``.
-- ``stirs`` and ``stirred_queries``: ``checked_stirs`` and ``checked_queries``. All watches are
-  polled.
+- ``stirs`` and ``stirred_queries``: ``checked_change_flag`` and ``checked_queries``. All watches
+  are polled.
 - ``snapshot``: ``take_snapshot``. That snapshot is not saved.
 - ``migrate``: ``rehearse``. The version does not take effect.
 - ``restore`` and ``skip_numbers``: ``restore`` and ``skip_numbers``. There is no state to continue
@@ -17,7 +17,7 @@ A mistake in user code fails one call and does not stop the node. Every caller o
 same ``try``, and a value that is not a permission denies the request.
 
 The hooks that run in a batch are not called from here, because a wrapper would take a stack frame
-from the command; see ``RECURSION_ROOM``.
+from the command; see ``RECURSION_BUDGET``.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from typing import Any
 
 from paxos.core.config import FEATURE_STRICT_BATCHES
 from paxos.core.errors import Abort, InvariantBroken, MachineIncompatible, PaxosError
-from paxos.core.interrupts import interrupt_behind
+from paxos.core.interrupts import find_interrupt
 from paxos.core.state_machine import CommandFailed, Numbered, Stamp, StateMachine
 
 
@@ -45,7 +45,7 @@ def raise_if_fatal(error: BaseException) -> None:
     """Raise an exception from a hook if it depends on this node, and so cannot be a result."""
     if isinstance(error, MemoryError | Abort):
         raise error
-    if (interrupt := interrupt_behind(error)) is not None:
+    if (interrupt := find_interrupt(error)) is not None:
         raise interrupt
 
 
@@ -63,7 +63,7 @@ def summary(error: BaseException) -> str:
     return f"{type(error).__name__}: {message_of(error) or '(no message)'}"
 
 
-def ordinary(error: BaseException) -> Exception:
+def as_exception(error: BaseException) -> Exception:
     """Return a hook's exception, or a substitute, that is safe to raise, catch and print."""
     raise_if_fatal(error)
     if isinstance(error, Exception) and message_of(error) is not None:
@@ -76,31 +76,31 @@ def ordinary(error: BaseException) -> Exception:
 # --- results ---
 
 
-def checked_result(given: Any) -> bytes:
+def checked_result(returned: Any) -> bytes:
     """Return the result of a command, query or watch as plain bytes.
 
     Raises:
         CommandFailed: It is not bytes.
     """
-    if not issubclass(type(given), bytes):
-        raise wrong_type(given)
-    return bytes.__bytes__(given)  # a subclass could override what the codec calls
+    if not issubclass(type(returned), bytes):
+        raise result_type_error(returned)
+    return bytes.__bytes__(returned)  # a subclass could override what the codec calls
 
 
-def wrong_type(result: object) -> CommandFailed:
+def result_type_error(result: object) -> CommandFailed:
     """Return the error for a state machine result that is not bytes."""
     return CommandFailed(f"the state machine returned {type(result).__qualname__}, not bytes")
 
 
-def checked_results(given: Any, count: int, feature: int) -> list[bytes | BaseException] | None:
+def checked_results(returned: Any, count: int, feature: int) -> list[bytes | BaseException] | None:
     """Return the result of ``apply_all`` as a list, or None unless it has one item per command."""
     is_strict = feature >= FEATURE_STRICT_BATCHES
-    if type(given) is not list and is_strict and isinstance(given, Mapping | Set):
+    if type(returned) is not list and is_strict and isinstance(returned, Mapping | Set):
         return None
     try:
         # The two passes reject an iterator, as in every release.
-        are_bytes = set(map(type, given)) == {bytes}
-        items = list(given) if are_bytes else list(map(_checked_item, given))
+        are_bytes = set(map(type, returned)) == {bytes}
+        items = list(returned) if are_bytes else list(map(_checked_item, returned))
     except (TypeError, ValueError):
         return None
     if are_bytes and not is_strict:
@@ -108,47 +108,48 @@ def checked_results(given: Any, count: int, feature: int) -> list[bytes | BaseEx
     return items if len(items) == count else None
 
 
-def _checked_item(given: object) -> bytes | BaseException:
-    if isinstance(given, bytes | bytearray | memoryview):
-        return bytes(memoryview(given))
-    if isinstance(given, Exception):
-        return given
-    if isinstance(given, BaseException):
-        raise_if_fatal(given)
-    return wrong_type(given)
+def _checked_item(returned: object) -> bytes | BaseException:
+    if isinstance(returned, bytes | bytearray | memoryview):
+        return bytes(memoryview(returned))
+    if isinstance(returned, Exception):
+        return returned
+    if isinstance(returned, BaseException):
+        raise_if_fatal(returned)
+    return result_type_error(returned)
 
 
-def checked_due(given: Any) -> int | None:
+def checked_due(returned: Any) -> int | None:
     """Return the first replicated time at which a timer is due, from any kind of number.
 
     Raises:
         TypeError: The value is not a number or None.
     """
-    if given is None or type(given) is int:
-        return given
+    if returned is None or type(returned) is int:
+        return returned
     try:
-        return None if given == inf else ceil(max(given, 0))
+        return None if returned == inf else ceil(max(returned, 0))
     except (TypeError, ValueError, ArithmeticError):
         raise TypeError(
-            f"due() returned {type(given).__qualname__}, which is not a time: return microseconds"
+            f"due() returned {type(returned).__qualname__}, which is not a time: return"
+            " microseconds"
             " on the scale of at.time, or None"
         ) from None
 
 
-def checked_stirs(given: object) -> bool:
+def checked_change_flag(returned: object) -> bool:
     """Return whether watches must be polled. They are if ``stirs`` lacks a ``return``."""
-    return given is None or bool(given)
+    return returned is None or bool(returned)
 
 
-def checked_queries(given: Any) -> Collection[bytes] | None:
+def checked_queries(returned: Any) -> Collection[bytes] | None:
     """Return a copy of the result of ``stirred_queries``, without duplicates.
 
     Raises:
         TypeError: The value is not None or a collection of bytes.
     """
-    if given is None:
+    if returned is None:
         return None
-    return dict.fromkeys(map(bytes.__bytes__, given))
+    return dict.fromkeys(map(bytes.__bytes__, returned))
 
 
 # --- snapshots ---
@@ -157,16 +158,16 @@ def checked_queries(given: Any) -> Collection[bytes] | None:
 def take_snapshot(machine: StateMachine) -> Iterator[bytes]:
     """Capture a state for reading after later commands. A failure is raised when it is read."""
     try:
-        given = machine.snapshot()
+        returned = machine.snapshot()
         # A generator function has captured nothing yet, and a collection may be the state itself.
-        is_live = isinstance(given, Collection) or (
-            isinstance(given, GeneratorType)
-            and given.gi_code is getattr(machine.snapshot, "__code__", None)
+        is_live = isinstance(returned, Collection) or (
+            isinstance(returned, GeneratorType)
+            and returned.gi_code is getattr(machine.snapshot, "__code__", None)
         )
-        chunks = _checked_chunks(iter(given))
+        chunks = _checked_chunks(iter(returned))
         return iter(list(chunks)) if is_live else chunks
     except BaseException as error:  # noqa: BLE001 - the node reports it and keeps serving
-        return _failing(ordinary(error))
+        return _raising_iterator(as_exception(error))
 
 
 def read_snapshot(machine: StateMachine) -> Iterator[bytes]:
@@ -179,7 +180,7 @@ def read_snapshot(machine: StateMachine) -> Iterator[bytes]:
     try:
         chunks = iter(machine.snapshot() if in_place is None else in_place(machine))
     except BaseException as error:  # noqa: BLE001 - raised when it is read
-        return _failing(ordinary(error))
+        return _raising_iterator(as_exception(error))
     return _checked_chunks(chunks)
 
 
@@ -188,17 +189,17 @@ def _checked_chunks(chunks: Iterator[Any]) -> Iterator[bytes]:
         try:
             chunk = next(chunks)
             if type(chunk) is not bytes:
-                chunk = _copy_of_chunk(chunk)
+                chunk = _copy_chunk(chunk)
         except StopIteration:
             return
         except BaseException as error:  # noqa: BLE001 - raised as an ordinary exception
-            failure = ordinary(error)
+            failure = as_exception(error)
             break
         yield chunk
     raise failure
 
 
-def _copy_of_chunk(chunk: Any) -> bytes:
+def _copy_chunk(chunk: Any) -> bytes:
     try:
         return bytes(memoryview(chunk))
     except TypeError:
@@ -208,7 +209,7 @@ def _copy_of_chunk(chunk: Any) -> bytes:
         ) from None
 
 
-def _failing(error: Exception) -> Iterator[bytes]:
+def _raising_iterator(error: Exception) -> Iterator[bytes]:
     yield from ()
     raise error
 
@@ -219,7 +220,7 @@ def restore(name: str, machine: StateMachine, chunks: Iterable[bytes]) -> None:
     Raises:
         MachineIncompatible: ``restore`` failed, other than with one of this library's errors.
     """
-    unreadable: list[BaseException] = []
+    read_errors: list[BaseException] = []
 
     def source() -> Iterator[bytes]:
         try:
@@ -227,47 +228,47 @@ def restore(name: str, machine: StateMachine, chunks: Iterable[bytes]) -> None:
         except GeneratorExit:
             raise
         except BaseException as error:
-            unreadable.append(error)
+            read_errors.append(error)
             raise
 
     try:
         _check_has_run("restore", machine.restore(source()))  # type: ignore[func-returns-value]
     except BaseException as error:
         raise_if_fatal(error)
-        if not unreadable:
+        if not read_errors:
             if isinstance(error, PaxosError) and message_of(error) is not None:
                 raise
             raise MachineIncompatible(
                 f"state machine {name!r} cannot restore its snapshot: {summary(error)}. The"
                 " snapshot is intact: correct restore() and start again"
             ) from error
-    if unreadable:
-        raise unreadable[0]
+    if read_errors:
+        raise read_errors[0]
 
 
-def blank_copies(machines: Mapping[str, Any]) -> dict[str, StateMachine] | None:
+def empty_copies(machines: Mapping[str, Any]) -> dict[str, StateMachine] | None:
     """Return instances that another thread may restore, or None unless all machines have one.
 
     Only this library's own classes do. ``take_state`` then installs the result in constant time.
     """
-    blanks = {n: m._blank() if "_blank" in vars(type(m)) else None for n, m in machines.items()}
-    made = {name: each for name, each in blanks.items() if each is not None}
-    return made if len(made) == len(machines) else None
+    copies = {n: m._blank() if "_blank" in vars(type(m)) else None for n, m in machines.items()}
+    available = {name: each for name, each in copies.items() if each is not None}
+    return available if len(available) == len(machines) else None
 
 
 def take_state(machine: Any, restored: StateMachine) -> None:
-    """Give a state machine the state of its copy from ``blank_copies``."""
+    """Give a state machine the state of its copy from ``empty_copies``."""
     machine._take_state(restored)
 
 
-def skip_numbers(name: str, machine: Numbered, least: int) -> None:
+def skip_numbers(name: str, machine: Numbered, minimum: int) -> None:
     """Call a state machine's ``skip_numbers``.
 
     Raises:
         MachineIncompatible: It failed.
     """
     try:
-        _check_has_run("skip_numbers", machine.skip_numbers(least))  # type: ignore[func-returns-value]
+        _check_has_run("skip_numbers", machine.skip_numbers(minimum))  # type: ignore[func-returns-value]
     except BaseException as error:
         raise_if_fatal(error)
         raise MachineIncompatible(
@@ -296,7 +297,7 @@ def rehearse(name: str, machine: StateMachine, version: int, at: Stamp) -> Itera
     except InvariantBroken:
         raise
     except BaseException as error:  # noqa: BLE001 - the node reports it and keeps serving
-        return _failing(ordinary(error))
+        return _raising_iterator(as_exception(error))
 
 
 def _migrate_copy(name: str, machine: Any, version: int, at: Stamp) -> Iterator[bytes]:
@@ -310,23 +311,23 @@ def _migrate_copy(name: str, machine: Any, version: int, at: Stamp) -> Iterator[
         restore(name, trial, before)
     except PaxosError:
         if list(read_snapshot(machine)) != before:
-            _put_back(name, machine, before)
+            _restore_original(name, machine, before)
         raise
     try:
         for each in range(at.version + 1, version + 1):
             _check_has_run("migrate", trial.migrate(at.at_version(each)))
         return take_snapshot(trial)
     finally:
-        _put_back(name, machine, before)
+        _restore_original(name, machine, before)
 
 
-def _put_back(name: str, machine: StateMachine, chunks: list[bytes]) -> None:
+def _restore_original(name: str, machine: StateMachine, chunks: list[bytes]) -> None:
     try:
         restore(name, machine, chunks)
     except PaxosError as error:
         raise InvariantBroken(f"a rehearsal has changed the state, and {error}") from error
 
 
-def _check_has_run(hook: str, given: object) -> None:
-    if isinstance(given, CoroutineType | GeneratorType | AsyncGeneratorType):
+def _check_has_run(hook: str, returned: object) -> None:
+    if isinstance(returned, CoroutineType | GeneratorType | AsyncGeneratorType):
         raise TypeError(f"{hook}() did not run: define it without async and yield")

@@ -19,7 +19,7 @@ CONTEXTS_MAX = 100
 """How many chained exceptions are searched. User code can make the chain a cycle."""
 
 
-def interrupt_behind(error: BaseException) -> BaseException | None:
+def find_interrupt(error: BaseException) -> BaseException | None:
     """Return the signal's exception if ``error`` is one, or if user code replaced one with it."""
     for _ in range(CONTEXTS_MAX):
         if _is_from_signal(error):
@@ -28,8 +28,8 @@ def interrupt_behind(error: BaseException) -> BaseException | None:
         if context is None or context.__traceback__ is None:
             break
         # The context may also be an earlier Ctrl-C that the host is handling around the node.
-        catcher = context.__traceback__.tb_frame
-        if all(entry.tb_frame is not catcher for entry in _entries(error.__traceback__)):
+        handler_frame = context.__traceback__.tb_frame
+        if all(entry.tb_frame is not handler_frame for entry in _entries(error.__traceback__)):
             break
         error = context
     return None

@@ -38,7 +38,7 @@ class Learner:
         self._configurations = configurations
         self.decided_through: Slot = 0
         self._ahead: dict[Slot, Value] = {}  # decided values above a gap
-        self._counting = BALLOT_ZERO  # the ballot this node proposes at, if any
+        self._ballot = BALLOT_ZERO  # the ballot this node proposes at, if any
         self._votes: dict[Slot, set[Voter]] = {}  # for each slot in flight at that ballot
         self._values: dict[Slot, Value] = {}  # the value proposed for each of those slots
 
@@ -58,7 +58,7 @@ class Learner:
 
     def count_at(self, ballot: Ballot) -> None:
         """Discard all votes, and count only votes for ``ballot`` from now on."""
-        self._counting = ballot
+        self._ballot = ballot
         self._votes.clear()
         self._values.clear()
 
@@ -75,7 +75,7 @@ class Learner:
                 None.
         """
         votes = self._votes.get(accepted.slot)
-        if votes is None or accepted.ballot != self._counting:
+        if votes is None or accepted.ballot != self._ballot:
             return None
         votes.add(sender)
         if not self._configurations.at(accepted.slot).quorums.is_phase2(votes):
@@ -102,17 +102,17 @@ class Learner:
         """
         ensure(through >= self.decided_through, "a snapshot older than what is decided here")
         self.decided_through = through
-        for known in (self._ahead, self._votes, self._values):
-            for slot in [slot for slot in known if slot <= through]:
-                del known[slot]
+        for table in (self._ahead, self._votes, self._values):
+            for slot in [slot for slot in table if slot <= through]:
+                del table[slot]
         return self._advance()
 
     def _advance(self) -> list[tuple[Slot, Value]]:
         """Advance ``decided_through`` to the next gap, and return the entries passed."""
         ready: list[tuple[Slot, Value]] = []
-        following = self.decided_through + 1
-        while following in self._ahead:
-            ready.append((following, self._ahead.pop(following)))
-            following += 1
-        self.decided_through = following - 1
+        next_slot = self.decided_through + 1
+        while next_slot in self._ahead:
+            ready.append((next_slot, self._ahead.pop(next_slot)))
+            next_slot += 1
+        self.decided_through = next_slot - 1
         return ready

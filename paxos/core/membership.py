@@ -20,138 +20,143 @@ from paxos.core.config import FEATURE, FEATURE_MEMBERSHIP, Configuration, Part
 from paxos.core.ids import ClientId, Instant, NodeId, Slot, Voter
 from paxos.core.messages import AdminAnswer, Status
 
-ASKERS_MAX = 64
+WAITERS_MAX = 64
 """The maximum number of requests that wait for one change or one leadership transfer."""
 
-Asker = tuple[ClientId, int]
+Waiter = tuple[ClientId, int]
 """A waiting client and its request number."""
 
 Answer = tuple[ClientId, AdminAnswer]
 
 
-class Standing(NamedTuple):
+class VoterStatus(NamedTuple):
     """The leader's view of one node, based on its promise and recent heartbeat responses."""
 
-    reached: bool = False
-    sound: bool = False
-    outbid: bool = False
+    is_reachable: bool = False
+    can_vote: bool = False
+    has_higher_promise: bool = False
     """Whether the node has promised a ballot above the leader's."""
-    behind: Slot = 0
-    """The node's replication lag in slots. See ``Elector.behind``."""
+    lag: Slot = 0
+    """The node's replication lag in slots. See ``Elector.replication_lag``."""
     promised: bool = False
     """Whether the node has promised the leader's ballot."""
 
-    def complaint(self, alpha: int) -> str:
+    def unready_reason(self, alpha: int) -> str:
         """Return why the node is not ready to vote, or an empty string if it is ready."""
-        if not self.reached:
+        if not self.is_reachable:
             return "does not answer"
-        if not self.sound:
+        if not self.can_vote:
             return "does not vote at present: is its disk full?"
-        if self.outbid:
+        if self.has_higher_promise:
             return "has promised a higher ballot"
-        return f"is {self.behind} slots behind" if self.behind > alpha else ""
+        return f"is {self.lag} slots behind" if self.lag > alpha else ""
 
 
-NOBODY = Standing()
+UNREACHABLE = VoterStatus()
 
 
-def obstacles(
-    wanted: Configuration,
+def blockers(
+    requested: Configuration,
     latest: Configuration,
-    standings: Mapping[Voter, Standing],
+    statuses: Mapping[Voter, VoterStatus],
     alpha: int,
 ) -> list[str]:
-    """Return the reasons why this leader cannot propose ``wanted`` yet.
+    """Return the reasons why this leader cannot propose ``requested`` yet.
 
     Every new voter must be reachable and caught up, the ready voters must form a phase-2 quorum,
     and a phase-1 quorum must have promised the leader's ballot. Learners are not checked.
     """
-    complaints = {
+    reasons = {
         voter: text
-        for voter in wanted.voters
-        if (text := standings.get(voter, NOBODY).complaint(alpha))
+        for voter in requested.voters
+        if (text := statuses.get(voter, UNREACHABLE).unready_reason(alpha))
     }
-    new = {voter: complaints[voter] for voter in complaints if voter not in latest.quorums.voters}
-    if not wanted.quorums.is_phase2(wanted.quorums.voters - complaints.keys()):
-        new = complaints
+    new = {voter: reasons[voter] for voter in reasons if voter not in latest.quorums.voters}
+    if not requested.quorums.is_phase2(requested.quorums.voters - reasons.keys()):
+        new = reasons
     if new:
         return [f"n{voter.node} {text}" for voter, text in new.items()]
-    promised = {voter for voter in wanted.voters if standings.get(voter, NOBODY).promised}
-    if wanted.quorums.is_phase1(promised):
+    promised = {voter for voter in requested.voters if statuses.get(voter, UNREACHABLE).promised}
+    if requested.quorums.is_phase1(promised):
         return []
-    return [f"n{v.node} has not promised" for v in wanted.voters if v not in promised]
+    return [f"n{v.node} has not promised" for v in requested.voters if v not in promised]
 
 
-def refusal(wanted: Configuration, latest: Configuration, features: Mapping[Voter, int]) -> str:
-    """Return why ``wanted`` cannot follow ``latest`` and how to fix it, or an empty string.
+def change_error(
+    requested: Configuration, latest: Configuration, features: Mapping[Voter, int]
+) -> str:
+    """Return why ``requested`` cannot follow ``latest`` and how to fix it, or an empty string.
 
     Args:
-        wanted: The requested configuration.
+        requested: The requested configuration.
         latest: The latest decided configuration.
         features: The highest feature level of each node that has connected.
     """
-    if wanted.version != latest.version + 1:
+    if requested.version != latest.version + 1:
         return (
-            f"configuration {wanted.version} was made from {wanted.version - 1}, but the latest is"
+            f"configuration {requested.version} was made from {requested.version - 1}, but"
+            " the latest is"
             f" {latest.version}: read the members again and make the change from them"
         )
     return (
-        _refusal_of_feature(wanted, latest, features)
-        or _refusal_of_ids(wanted, latest)
-        or _refusal_of_parts(wanted, latest)
+        _feature_error(requested, latest, features)
+        or _id_error(requested, latest)
+        or _role_error(requested, latest)
     )
 
 
-def _refusal_of_feature(
-    wanted: Configuration, latest: Configuration, features: Mapping[Voter, int]
+def _feature_error(
+    requested: Configuration, latest: Configuration, features: Mapping[Voter, int]
 ) -> str:
-    if not latest.feature <= wanted.feature <= FEATURE:
+    if not latest.feature <= requested.feature <= FEATURE:
         return (
-            f"feature version {wanted.feature}: it is {latest.feature} now, never goes down, and"
+            f"feature version {requested.feature}: it is {latest.feature} now, never goes down, and"
             f" this release understands {FEATURE} at most"
         )
-    same = (wanted.members, wanted.quorums) == (latest.members, latest.quorums)
+    same = (requested.members, requested.quorums) == (latest.members, latest.quorums)
     if latest.feature < FEATURE_MEMBERSHIP and not same:
         return (
             f"at feature version {latest.feature} the members are fixed:"
             f" raise it to {FEATURE_MEMBERSHIP} first (paxos upgrade)"
         )
-    if wanted.feature == latest.feature:
-        known_old = [v for v in wanted.everyone if features.get(v, FEATURE) < wanted.feature]
+    if requested.feature == latest.feature:
+        outdated = [v for v in requested.everyone if features.get(v, FEATURE) < requested.feature]
     else:
-        known_old = [v for v in wanted.everyone if features.get(v, 0) < wanted.feature]
-    if known_old:
+        outdated = [v for v in requested.everyone if features.get(v, 0) < requested.feature]
+    if outdated:
         return (
-            f"not known to understand feature version {wanted.feature}: {_names(known_old)};"
+            f"not known to understand feature version {requested.feature}: {_names(outdated)};"
             " start this release there, with the same settings (`paxos status` names those that"
             " differ), let it connect, and ask again"
         )
     return ""
 
 
-def _refusal_of_ids(wanted: Configuration, latest: Configuration) -> str:
-    for member in wanted.members:
-        before = latest.member(member.node)
-        if before is None and member.node < latest.next_node:
+def _id_error(requested: Configuration, latest: Configuration) -> str:
+    for member in requested.members:
+        previous = latest.member(member.node)
+        if previous is None and member.node < latest.next_node:
             return (
                 f"node id {member.node} was used before, and ids are never used again:"
                 f" make the new node's directory anew (the next id is {latest.next_node})"
             )
-        if before is not None and before.incarnation != member.incarnation:
+        if previous is not None and previous.incarnation != member.incarnation:
             return (
                 f"n{member.node} has another incarnation than the member of that id: a directory"
                 f" that was made anew is a new node; add it with id {latest.next_node}"
             )
-    if wanted.next_node < latest.next_node:
+    if requested.next_node < latest.next_node:
         return f"next_node must not go back: it is {latest.next_node}"
     return ""
 
 
-def _refusal_of_parts(wanted: Configuration, latest: Configuration) -> str:
+def _role_error(requested: Configuration, latest: Configuration) -> str:
     urls: dict[str, NodeId] = {}
-    for member in wanted.members:
-        before = latest.member(member.node)
-        if before is not None and (before.part is Part.WITNESS) != (member.part is Part.WITNESS):
+    for member in requested.members:
+        previous = latest.member(member.node)
+        if previous is not None and (previous.part is Part.WITNESS) != (
+            member.part is Part.WITNESS
+        ):
             return (
                 f"n{member.node} cannot become a witness, or stop being one: what it keeps differs;"
                 " add a new node and remove this one"
@@ -175,17 +180,17 @@ class Membership:
 
     def __init__(self, timeout_s: float) -> None:
         self._timeout_s = timeout_s
-        self._wanted: Configuration | None = None  # requested and not yet decided
-        self._until = 0.0  # the deadline for proposing it
-        self._askers: dict[int, list[Asker]] = {}  # waiting clients, by configuration version
+        self._requested: Configuration | None = None  # requested and not yet decided
+        self._deadline = 0.0  # the deadline for proposing it
+        self._waiters: dict[int, list[Waiter]] = {}  # waiting clients, by configuration version
         self._settled_version = 1  # the latest settled version; 1 is settled at bootstrap
         self._settled: set[Voter] = set()  # nodes that have confirmed the latest configuration
-        self._asked_version = 1  # the version for which Settle was last sent
+        self._settle_sent_version = 1  # the version for which Settle was last sent
 
     @property
-    def wanted(self) -> Configuration | None:
+    def requested(self) -> Configuration | None:
         """The configuration that was requested and is not decided yet."""
-        return self._wanted
+        return self._requested
 
     def is_settled(self, version: int) -> bool:
         """Whether this node knows that the configuration of that version is settled."""
@@ -193,12 +198,12 @@ class Membership:
 
     def is_idle(self, version: int) -> bool:
         """Whether no change is requested and the configuration of that version is settled."""
-        return self._wanted is None and version <= self._settled_version
+        return self._requested is None and version <= self._settled_version
 
-    def ask(
+    def enqueue(
         self,
-        asker: Asker,
-        wanted: Configuration,
+        waiter: Waiter,
+        requested: Configuration,
         latest: Configuration,
         features: Mapping[Voter, int],
         now: Instant,
@@ -209,70 +214,73 @@ class Membership:
             The response if the change is already done or is refused, or None if the client must
                 wait.
         """
-        number = asker[1]
-        if wanted == latest and self.is_settled(latest.version):
-            return AdminAnswer(number, Status.DONE, 0, done_text(latest))
+        number = waiter[1]
+        if requested == latest and self.is_settled(latest.version):
+            return AdminAnswer(number, Status.DONE, 0, settled_message(latest))
         text = ""
-        if self._wanted not in (None, wanted):
+        if self._requested not in (None, requested):
             text = (
-                f"another change is under way, to configuration {wanted.version}: wait until it is"
+                f"another change is under way, to configuration {requested.version}: wait"
+                " until it is"
                 " done, read the members again and make the change from them"
             )
-        elif wanted not in (latest, self._wanted):
-            text = refusal(wanted, latest, features)
-        askers = self._askers.get(wanted.version, [])
-        if len(askers) >= ASKERS_MAX:
+        elif requested not in (latest, self._requested):
+            text = change_error(requested, latest, features)
+        waiters = self._waiters.get(requested.version, [])
+        if len(waiters) >= WAITERS_MAX:
             text = "too many wait for this change: ask again once it is done"
         if text:
             return AdminAnswer(number, Status.REFUSED, 0, text)
-        self._askers[wanted.version] = [*askers, asker]
-        if wanted != latest and self._wanted is None:
-            self._wanted = wanted
-            self._until = now.monotonic + self._timeout_s
+        self._waiters[requested.version] = [*waiters, waiter]
+        if requested != latest and self._requested is None:
+            self._requested = requested
+            self._deadline = now.monotonic + self._timeout_s
         return None
 
-    def give_up(self, reasons: list[str], slot: Slot, now: Instant) -> list[Answer]:
+    def expire(self, reasons: list[str], slot: Slot, now: Instant) -> list[Answer]:
         """Refuse the requested change if ``reasons`` still block it at its deadline."""
-        if self._wanted is None or not reasons or now.monotonic < self._until:
+        if self._requested is None or not reasons or now.monotonic < self._deadline:
             return []
         text = (
-            f"configuration {self._wanted.version} was not proposed: {'; '.join(reasons)}. Start"
+            f"configuration {self._requested.version} was not proposed: {'; '.join(reasons)}. Start"
             " what is down, check addresses and network, let new nodes catch up; then ask again"
         )
         return self.refuse(text, slot)
 
     def refuse(self, text: str, slot: Slot) -> list[Answer]:
         """Refuse the requested change, if there is one."""
-        wanted, self._wanted = self._wanted, None
-        return [] if wanted is None else self._answer(wanted.version, Status.REFUSED, slot, text)
+        requested, self._requested = self._requested, None
+        return (
+            [] if requested is None else self._answer(requested.version, Status.REFUSED, slot, text)
+        )
 
-    def decided(self, latest: Configuration, slot: Slot) -> list[Answer]:
+    def on_decided(self, latest: Configuration, slot: Slot) -> list[Answer]:
         """Record that ``latest`` was decided in ``slot``, and refuse a competing request.
 
         This is called for every change in order, unless a snapshot skips some. A client that waits
         for a skipped change is also refused, and must read the members to learn the outcome.
         """
         self._settled = set()
-        wanted, self._wanted = self._wanted, None
-        if wanted in (None, latest):
+        requested, self._requested = self._requested, None
+        if requested in (None, latest):
             return []
         text = (
             f"another change became configuration {latest.version} first:"
             " read the members again and make the change from them"
         )
-        return self._answer(wanted.version, Status.REFUSED, slot, text)
+        return self._answer(requested.version, Status.REFUSED, slot, text)
 
     def unsettled(self, latest: Configuration) -> list[Voter]:
         """Return the full voters of ``latest`` that have not yet confirmed it with Settled."""
         return sorted(latest.full_voters - self._settled)
 
-    def asked_settling(self, latest: Configuration) -> None:
+    def mark_settle_sent(self, latest: Configuration) -> None:
         """Record that Settle was sent for ``latest``."""
-        self._asked_version = latest.version
+        self._settle_sent_version = latest.version
 
-    def is_asking(self, latest: Configuration) -> bool:
+    def is_settle_sent(self, latest: Configuration) -> bool:
         """Whether Settle was already sent for ``latest``."""
-        return self._asked_version == latest.version
+        return self._settle_sent_version == latest.version
 
     def handle_settled(self, voter: Voter, latest: Configuration, slot: Slot) -> list[Answer]:
         """Record that a node has durably stored, as decided, all slots before ``latest`` applies.
@@ -284,28 +292,28 @@ class Membership:
         if not latest.quorums.is_phase2(self._settled & latest.full_voters):
             return []
         self._settled_version = latest.version
-        done = sorted(version for version in self._askers if version <= latest.version)
-        text = done_text(latest)
+        done = sorted(version for version in self._waiters if version <= latest.version)
+        text = settled_message(latest)
         return [each for v in done for each in self._answer(v, Status.DONE, slot, text)]
 
     def forget(self, client: ClientId) -> None:
         """Forget a disconnected client. Its requested change continues."""
-        for version, askers in self._askers.items():
-            self._askers[version] = [asker for asker in askers if asker[0] != client]
+        for version, waiters in self._waiters.items():
+            self._waiters[version] = [waiter for waiter in waiters if waiter[0] != client]
 
     def stop(self) -> list[ClientId]:
         """Reset after losing leadership, and return the waiting clients to redirect."""
-        clients = [client for askers in self._askers.values() for client, _ in askers]
-        self._askers, self._wanted, self._settled = {}, None, set()
-        self._asked_version = 1
+        clients = [client for waiters in self._waiters.values() for client, _ in waiters]
+        self._waiters, self._requested, self._settled = {}, None, set()
+        self._settle_sent_version = 1
         return clients
 
     def _answer(self, version: int, status: Status, slot: Slot, text: str) -> list[Answer]:
-        askers = self._askers.pop(version, [])
-        return [(client, AdminAnswer(number, status, slot, text)) for client, number in askers]
+        waiters = self._waiters.pop(version, [])
+        return [(client, AdminAnswer(number, status, slot, text)) for client, number in waiters]
 
 
-def done_text(latest: Configuration) -> str:
+def settled_message(latest: Configuration) -> str:
     """Return the message that reports a configuration as settled."""
     members = ", ".join(f"n{m.node} {m.part.name.lower()}" for m in latest.members)
     return f"configuration {latest.version} is settled: {members}"

@@ -91,10 +91,10 @@ class Promise:
         reports = " ".join(str(report) for report in self.reports)
         through = "" if self.through is None else self.through
         compacted = f" compacted={self.compacted_through}" if self.compacted_through else ""
-        doubt = "".join(f" unknown={first}..{last}" for first, last in self.unknown)
+        unknown_text = "".join(f" unknown={first}..{last}" for first, last in self.unknown)
         return (
             f"Promise({self.ballot} {self.above}<..{through}"
-            f" decided={self.decided_through}{compacted}{doubt} [{reports}])"
+            f" decided={self.decided_through}{compacted}{unknown_text} [{reports}])"
         )
 
 
@@ -238,9 +238,9 @@ class HeartbeatAnswer:
     results: StateDigest = NO_DIGEST
 
     def __str__(self) -> str:
-        hears = "" if self.leader.round == 0 else f" hears={self.leader}"
+        leader_text = "" if self.leader.round == 0 else f" hears={self.leader}"
         return (
-            f"HeartbeatAnswer(#{self.number} promised={self.promised}{hears}"
+            f"HeartbeatAnswer(#{self.number} promised={self.promised}{leader_text}"
             f"{'' if self.sound else ' unsound'} decided={self.decided_through})"
         )
 

@@ -29,48 +29,48 @@ class PeerLogs:
     """The highest log position that each peer has reported.
 
     Args:
-        known: The positions recovered from this node's log.
+        positions: The positions recovered from this node's log.
 
     Attributes:
-        unwritten: Whether some positions should be added to the next write.
-        urgent: Whether they need a dedicated write, because a peer may have restarted.
+        has_unwritten: Whether some positions should be added to the next write.
+        is_urgent: Whether they need a dedicated write, because a peer may have restarted.
     """
 
-    def __init__(self, known: Mapping[Voter, LogEnd]) -> None:
-        self._known = dict(known)
-        self._due: dict[Voter, None] = {}
+    def __init__(self, positions: Mapping[Voter, LogEnd]) -> None:
+        self._positions = dict(positions)
+        self._dirty: dict[Voter, None] = {}
         self._connected: set[Voter] = set()  # peers that have not advanced since they connected
-        self.unwritten = False
-        self.urgent = False
+        self.has_unwritten = False
+        self.is_urgent = False
 
-    def connected(self, peer: Voter) -> None:
+    def on_connected(self, peer: Voter) -> None:
         """Record a new connection, which may mean that the peer has restarted."""
         self._connected.add(peer)
 
-    def of(self, peer: Voter) -> LogEnd:
+    def position(self, peer: Voter) -> LogEnd:
         """Return a peer's last known log position, or NO_LOG_END."""
-        return self._known.get(peer, NO_LOG_END)
+        return self._positions.get(peer, NO_LOG_END)
 
-    def heard(self, peer: Voter, end: LogEnd) -> None:
+    def update(self, peer: Voter, end: LogEnd) -> None:
         """Record a peer's log position, unless a later one is already known."""
-        if end.batch > self.of(peer).batch:
-            self._known[peer] = end
-            self._due[peer] = None
-            self.unwritten = True
+        if end.batch > self.position(peer).batch:
+            self._positions[peer] = end
+            self._dirty[peer] = None
+            self.has_unwritten = True
             if peer in self._connected:
                 self._connected.remove(peer)
-                self.urgent = True
+                self.is_urgent = True
 
-    def repeat(self, members: Iterable[Voter]) -> None:
+    def schedule_rewrite(self, members: Iterable[Voter]) -> None:
         """Schedule a rewrite of the current members' positions, and drop all others."""
-        still = set(members)
-        self._known = {peer: end for peer, end in self._known.items() if peer in still}
-        self._due = dict.fromkeys(self._known)
-        self.unwritten = bool(self._due)
+        current = set(members)
+        self._positions = {peer: end for peer, end in self._positions.items() if peer in current}
+        self._dirty = dict.fromkeys(self._positions)
+        self.has_unwritten = bool(self._dirty)
 
     def take(self) -> tuple[PeerLogRecord, ...]:
         """Return the pending records, which the caller must write."""
-        records = tuple(PeerLogRecord(peer, self._known[peer]) for peer in self._due)
-        self._due.clear()
-        self.unwritten = self.urgent = False
+        records = tuple(PeerLogRecord(peer, self._positions[peer]) for peer in self._dirty)
+        self._dirty.clear()
+        self.has_unwritten = self.is_urgent = False
         return records

@@ -23,7 +23,7 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 from itertools import chain
 
-from paxos.core.gather import Gather
+from paxos.core.gather import GroupCommit
 from paxos.core.ids import ClientId
 
 SHARE_BYTES = 8 * 1024
@@ -32,10 +32,10 @@ SHARE_BYTES = 8 * 1024
 This is also the minimum size of the heavy writers' shared slot.
 """
 
-MEMORY_S = 1.0
+WRITER_CLASS_TTL_S = 1.0
 """How long a heavy or light writer is remembered as such, in seconds."""
 
-SLOWER = 2.0
+SLOWDOWN_MAX = 2.0
 """The shared slot shrinks if its latency exceeds this multiple of a small slot's latency."""
 
 
@@ -46,13 +46,13 @@ class Batch:
     Attributes:
         submissions: The submissions, in order.
         sizes: Their total bytes, by connection.
-        at: When the batch was built, in monotonic seconds.
+        built_at: When the batch was built, in monotonic seconds.
         is_shared: Whether its size was limited for the benefit of light writers.
     """
 
     submissions: list[bytes]
     sizes: dict[ClientId, int]
-    at: float
+    built_at: float
     is_shared: bool = False
 
 
@@ -75,11 +75,13 @@ class ProposalQueue:
         self._heavy: dict[ClientId, float] = {}  # heavy writers, and when that status expires
         self._light_until = -math.inf  # a light writer counts as active until this time
         self._last_light: ClientId = 0  # the most recent light writer
-        self._large: Batch | None = None  # the last heavy batch, until it is decided
-        self._ended: Batch | None = None  # a decided shared batch that is not yet measured
+        self._heavy_batch: Batch | None = None  # the last heavy batch, until it is decided
+        self._unmeasured_batch: Batch | None = (
+            None  # a decided shared batch that is not yet measured
+        )
         self._share = SHARE_BYTES  # the current size limit of the shared slot
-        self._quick_s = math.inf  # the latency of a small slot
-        self._gather = Gather()
+        self._baseline_latency_s = math.inf  # the latency of a small slot
+        self._group_commit = GroupCommit()
         self._decided: list[Batch] = []  # not yet reported to ``_gather``
 
     def __bool__(self) -> bool:
@@ -90,7 +92,7 @@ class ProposalQueue:
         waiting = self._waiting.get(client)
         if waiting is None:
             waiting = self._waiting[client] = deque()
-            self._gather.submitted(client)
+            self._group_commit.on_submitted(client)
         waiting.append(submission)
         size = len(submission)
         self.waiting_bytes += size
@@ -110,32 +112,32 @@ class ProposalQueue:
         for lane in (client, ~client):
             size = sum(map(len, self._waiting.pop(lane, ())))
             self.waiting_bytes -= size
-            self._leave(lane, size)
+            self._release_bytes(lane, size)
             self._heavy.pop(lane, None)
-            self._gather.forget(lane)
+            self._group_commit.forget(lane)
 
     @property
     def deadline(self) -> float:
         """When a batch that waits for more submissions is due, in monotonic seconds."""
-        return self._gather.deadline
+        return self._group_commit.deadline
 
-    def note_time(self, now: float) -> None:
-        """Record the current time. Call it after ``decided``, and at the ``deadline``."""
+    def tick(self, now: float) -> None:
+        """Record the current time. Call it after ``on_decided``, and at the ``deadline``."""
         if self._decided:
             for batch in self._decided:
-                self._gather.decided(batch.sizes, batch.at, now)
+                self._group_commit.on_decided(batch.sizes, batch.built_at, now)
             self._decided.clear()
-        if now >= self._gather.deadline:
-            self._gather.expire(now)
+        if now >= self._group_commit.deadline:
+            self._group_commit.expire(now)
 
     def is_due(self, now: float) -> bool:
         """Whether the next batch may be built now."""
-        if self._ended is not None:
-            self._adapt_share(self._ended, now)
-            self._ended = None
-        if self.waiting_bytes < SHARE_BYTES and self._gather.holds(now):
+        if self._unmeasured_batch is not None:
+            self._adapt_share(self._unmeasured_batch, now)
+            self._unmeasured_batch = None
+        if self.waiting_bytes < SHARE_BYTES and self._group_commit.should_wait(now):
             return False
-        if self._large is None or now >= self._light_until:
+        if self._heavy_batch is None or now >= self._light_until:
             return True
         return any(not self._is_heavy(client, now) for client in self._waiting)
 
@@ -146,30 +148,30 @@ class ProposalQueue:
         for client in self._waiting:
             (heavy if self._is_heavy(client, now) else light).append(client)
         if light:
-            self._light_until, self._last_light = now + MEMORY_S, light[-1]
+            self._light_until, self._last_light = now + WRITER_CLASS_TTL_S, light[-1]
         batch = Batch([], {}, now, is_shared=now < self._light_until)
-        if heavy and (self._large is None or not batch.is_shared or not light):
+        if heavy and (self._heavy_batch is None or not batch.is_shared or not light):
             # Heavy writers go first, or a submission that fills a slot alone would starve.
-            self._large = batch
-            most = self._share if batch.is_shared else self._batch_bytes_max
-            self._fill(batch, heavy, min(most, self._batch_bytes_max))
+            self._heavy_batch = batch
+            limit = self._share if batch.is_shared else self._batch_bytes_max
+            self._fill(batch, heavy, min(limit, self._batch_bytes_max))
         if light:
             self._fill(batch, light, self._batch_bytes_max)
-        self._gather.built(batch.sizes, self._waiting, now)
+        self._group_commit.on_batch_built(batch.sizes, self._waiting, now)
         return batch
 
-    def decided(self, batch: Batch) -> None:
+    def on_decided(self, batch: Batch) -> None:
         """Record that a batch's slot was decided."""
         for client, size in batch.sizes.items():
-            self._leave(client, size)
+            self._release_bytes(client, size)
         self._decided.append(batch)
-        if batch is self._large:
-            self._large = None
-            self._ended = batch if batch.is_shared else None
+        if batch is self._heavy_batch:
+            self._heavy_batch = None
+            self._unmeasured_batch = batch if batch.is_shared else None
 
     def _is_heavy(self, client: ClientId, now: float) -> bool:
         if self._outstanding.get(client, 0) > SHARE_BYTES:
-            self._heavy[client] = now + MEMORY_S
+            self._heavy[client] = now + WRITER_CLASS_TTL_S
             if client == self._last_light:
                 self._light_until = -math.inf  # it only seemed light because it was starting up
             return True
@@ -183,48 +185,52 @@ class ProposalQueue:
 
     def _fill(self, batch: Batch, clients: Collection[ClientId], bytes_max: int) -> None:
         """Fill a batch up to ``bytes_max``, taking one submission from each client in turn."""
-        all_waiting, taken, sizes, turns = (
+        queues, submissions, sizes, rotation = (
             self._waiting,
             batch.submissions,
             batch.sizes,
             deque(clients),
         )
         filled = sum(sizes.values())
-        room = bytes_max - filled
-        while turns:
-            client = turns[0]
-            waiting = all_waiting[client]
+        bytes_left = bytes_max - filled
+        while rotation:
+            client = rotation[0]
+            waiting = queues[client]
             size = len(waiting[0])
-            room -= size
-            if taken and room < 0:
+            bytes_left -= size
+            if submissions and bytes_left < 0:
                 break
-            taken.append(waiting.popleft())
+            submissions.append(waiting.popleft())
             sizes[client] = sizes.get(client, 0) + size
             if waiting:
-                turns.rotate(-1)
+                rotation.rotate(-1)
             else:
-                turns.popleft()
-                del all_waiting[client]
+                rotation.popleft()
+                del queues[client]
         self.waiting_bytes -= sum(sizes.values()) - filled
-        for client in turns:
+        for client in rotation:
             if client in sizes:  # it was served, so move it to the back
-                all_waiting[client] = all_waiting.pop(client)
+                queues[client] = queues.pop(client)
 
-    def _leave(self, client: ClientId, size: int) -> None:
-        left = self._outstanding.get(client, 0) - size
-        if left > 0:
-            self._outstanding[client] = left
+    def _release_bytes(self, client: ClientId, size: int) -> None:
+        remaining = self._outstanding.get(client, 0) - size
+        if remaining > 0:
+            self._outstanding[client] = remaining
         else:
             self._outstanding.pop(client, None)
 
     def _adapt_share(self, batch: Batch, now: float) -> None:
         """Adapt the size of the shared slot to the latency of the last one."""
-        took_s = now - batch.at
+        latency_s = now - batch.built_at
         if self._share == SHARE_BYTES:
             # Let the baseline latency at most double per measurement. One outlier then has little
             # effect, but the baseline still adapts to a slower network.
-            self._quick_s = min(took_s, 2 * self._quick_s) if self._quick_s else took_s
-        if took_s > SLOWER * self._quick_s:
+            self._baseline_latency_s = (
+                min(latency_s, 2 * self._baseline_latency_s)
+                if self._baseline_latency_s
+                else latency_s
+            )
+        if latency_s > SLOWDOWN_MAX * self._baseline_latency_s:
             self._share = max(self._share // 2, SHARE_BYTES)
         elif 2 * sum(batch.sizes.values()) > self._share:
             self._share = self._share * 2

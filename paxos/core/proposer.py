@@ -72,8 +72,8 @@ class Attempt:
 
     Attributes:
         pending: Submissions that are waiting for a slot.
-        began: When the Prepare was first created.
-        prepared: When the Prepare was last sent.
+        started_at: When the Prepare was first created.
+        prepared_at: When the Prepare was last sent.
         parts: The parts of incomplete promises, by voter and ``Promise.above``.
         promised: The voters whose promise is complete.
         unknown: For each voter, the inclusive ranges of slots that its promise does not cover
@@ -87,11 +87,12 @@ class Attempt:
         highest_reported: The highest slot in any report.
         next_slot: The next slot to propose.
         in_flight: The undecided proposals, in slot order.
-        unwritten: The slot of the last new batch until it is durable in the local acceptor, then 0.
-        told_through: The last watermark (commit index) sent.
+        unwritten_slot: The slot of the last new batch until it is durable in the local acceptor,
+            then 0.
+        announced_through: The last watermark (commit index) sent.
         notice_at: When to send the watermark in a heartbeat, unless an Accept carries it first.
         change: A membership change that takes the next free slot, ahead of ``pending``.
-        changer: The name of the change's requester. If set, the change waits until all earlier
+        requester: The name of the change's requester. If set, the change waits until all earlier
             slots are decided.
         is_due: Whether a state machine timer has expired, which requires a batch, even an empty
             one.
@@ -101,8 +102,8 @@ class Attempt:
     """
 
     pending: ProposalQueue
-    began: Instant = _NEVER
-    prepared: Instant = _NEVER
+    started_at: Instant = _NEVER
+    prepared_at: Instant = _NEVER
     parts: dict[Voter, dict[Slot, Promise]] = field(default_factory=dict)
     promised: set[Voter] = field(default_factory=set)
     unknown: dict[Voter, tuple[tuple[Slot, Slot], ...]] = field(default_factory=dict)
@@ -113,11 +114,11 @@ class Attempt:
     highest_reported: Slot = 0
     next_slot: Slot = 0
     in_flight: dict[Slot, InFlight] = field(default_factory=dict)
-    unwritten: Slot = 0
-    told_through: Slot = 0
+    unwritten_slot: Slot = 0
+    announced_through: Slot = 0
     notice_at: float = math.inf
     change: Change | None = None
-    changer: str = ""
+    requester: str = ""
     is_due: bool = False
     preamble: bytes = b""
     pause: tuple[Slot, bytes] | None = None
@@ -171,7 +172,7 @@ class Proposer:
         """Whether phase 1 is complete, no higher ballot was seen, and this node proposes."""
 
     @property
-    def confirms(self) -> bool:
+    def can_confirm_reads(self) -> bool:
         """Whether this node can confirm reads: it won phase 1 and has seen no higher ballot."""
         return self.phase in (Phase.LEADING, Phase.READING)
 
@@ -212,14 +213,14 @@ class Proposer:
         return self.leading and bool(
             attempt.in_flight
             or attempt.pending.waiting_bytes > 0
-            or attempt.next_slot <= max(attempt.highest_reported, self._push_through)
+            or attempt.next_slot <= max(attempt.highest_reported, self._pad_through)
         )
 
     @property
     def is_changing(self) -> bool:
         """Whether a membership change is in flight, or was reported and must be proposed again."""
         values = (
-            *(flight.value for flight in self._attempt.in_flight.values()),
+            *(proposal.value for proposal in self._attempt.in_flight.values()),
             *(report.value for report in self._attempt.reports.values()),
         )
         return any(value.change is not None for value in values)
@@ -238,7 +239,11 @@ class Proposer:
         reported = decided_through >= max(
             self._attempt.highest_reported, self._attempt.compacted_through
         )
-        return reported and self._has_promises(decided_through) and self._can_tell(decided_through)
+        return (
+            reported
+            and self._has_promises(decided_through)
+            and self._has_intact_quorums(decided_through)
+        )
 
     def is_outbid_by(self, ballot: Ballot) -> bool:
         """Whether this node has an active ballot and ``ballot`` is higher."""
@@ -260,7 +265,7 @@ class Proposer:
         self._issued = max(self._issued, above).next_for(self._me.node)
         self.ballot = self._issued
         self._enter(Phase.PREPARING)
-        self._attempt.began = now
+        self._attempt.started_at = now
         self._issuing = self._attempt.missing_promises = True
         for slot, value in ahead.items():
             self._merge(Report(slot, None, value))
@@ -289,14 +294,16 @@ class Proposer:
             return []
         if sender in attempt.promised:
             return []
-        parts = self._complete(sender, promise, decided_through)
+        parts = self._collect_parts(sender, promise, decided_through)
         if parts is None:
             return []
         attempt.promised.add(sender)
-        waited_us = now.elapsed - attempt.began.elapsed  # the promise may be for any resent Prepare
+        waited_us = (
+            now.elapsed - attempt.started_at.elapsed
+        )  # the promise may be for any resent Prepare
         if waited_us <= self._timing.election_timeout_s * 1e6:
             # An older clock reading may have been queued during a process pause or a suspend.
-            self._clock.read(sender, promise.clock, now)
+            self._clock.record_reading(sender, promise.clock, now)
         self.note_compacted(max(part.compacted_through for part in parts))
         unknown = tuple(dict.fromkeys(each for part in parts for each in part.unknown))
         if unknown:
@@ -354,10 +361,10 @@ class Proposer:
         attempt.missing_promises = False
         attempt.next_slot = decided_through + 1
         attempt.reports = {s: r for s, r in attempt.reports.items() if s > decided_through}
-        attempt.told_through = 0
+        attempt.announced_through = 0
         return True
 
-    def only_read(self) -> None:
+    def enter_read_only(self) -> None:
         """Stop making new proposals at the current ballot, but continue to confirm reads."""
         self._enter(Phase.READING)
         self._attempt.change = None
@@ -403,9 +410,9 @@ class Proposer:
                 Nothing new is proposed until then.
         """
         self._attempt.change = change
-        self._attempt.changer = "" if change is None else changer
+        self._attempt.requester = "" if change is None else changer
 
-    def pass_time(self, due: int, latest_stamp: int, now: Instant) -> None:
+    def request_timer_batch(self, due: int, latest_stamp: int, now: Instant) -> None:
         """Request a batch if replicated time has reached ``due`` and nothing is in flight.
 
         Any batch advances the time in the log and so fires the timers. If no commands are queued,
@@ -452,7 +459,7 @@ class Proposer:
         accepts: list[Accept] = []
         if self.phase is not Phase.LEADING:
             return accepts
-        attempt.pending.note_time(now.monotonic)
+        attempt.pending.tick(now.monotonic)
         if attempt.next_slot <= decided_through:
             self._skip_decided(decided_through, now)
         window_end = decided_through + self._configurations.alpha
@@ -461,23 +468,23 @@ class Proposer:
             report = attempt.reports.get(slot)
             if report is not None and report.ballot is None:
                 del attempt.reports[slot]
-                self._clock.recovered(report.value, latest_stamp, now)
+                self._clock.on_recovered(report.value, latest_stamp, now)
                 attempt.next_slot += 1  # already decided
                 continue
             reported = report is not None or slot < attempt.highest_reported
-            if not reported and not self._has_new(slot, now):
+            if not reported and not self._has_new_value(slot, now):
                 break
-            if not reported and attempt.changer and slot != decided_through + 1:
+            if not reported and attempt.requester and slot != decided_through + 1:
                 break
             configuration = self._configurations.at(slot)
-            counting = self._counting(slot)
-            if slot <= attempt.compacted_through or not configuration.quorums.is_phase1(counting):
+            voters = self._promised_for(slot)
+            if slot <= attempt.compacted_through or not configuration.quorums.is_phase1(voters):
                 attempt.missing_promises = True
                 break
             batch = None
             if report is not None:
                 value = attempt.reports.pop(slot).value
-                self._clock.recovered(value, latest_stamp, now)
+                self._clock.on_recovered(value, latest_stamp, now)
             elif reported:
                 value = NOOP
             else:
@@ -485,7 +492,7 @@ class Proposer:
             attempt.next_slot += 1
             attempt.in_flight[slot] = InFlight(value, now.monotonic, batch)
             accepts.append(Accept(self.ballot, slot, value, decided_through))
-            attempt.told_through = decided_through
+            attempt.announced_through = decided_through
             attempt.notice_at = math.inf
         return accepts
 
@@ -495,13 +502,13 @@ class Proposer:
         for slot in sorted(slot for slot in attempt.reports if slot <= decided_through):
             report = attempt.reports.pop(slot)
             if slot >= attempt.next_slot and report.ballot is None:
-                self._clock.recovered(report.value, 0, now)
+                self._clock.on_recovered(report.value, 0, now)
         attempt.next_slot = decided_through + 1
 
     def written(self, ballot: Ballot, slot: Slot) -> None:
         """Record that ``slot`` is durable in the local acceptor, so the next batch can form."""
-        if ballot == self.ballot and slot >= self._attempt.unwritten:
-            self._attempt.unwritten = 0
+        if ballot == self.ballot and slot >= self._attempt.unwritten_slot:
+            self._attempt.unwritten_slot = 0
 
     def handle_decided(self, slot: Slot, value: Value) -> bool:
         """Record a decision from any source.
@@ -512,11 +519,11 @@ class Proposer:
         """
         if self.phase is Phase.IDLE:
             return True
-        flight = self._attempt.in_flight.pop(slot, None)
-        if flight is not None:
-            if flight.batch is not None:
-                self._attempt.pending.decided(flight.batch)
-            return flight.value is value or flight.value == value
+        proposal = self._attempt.in_flight.pop(slot, None)
+        if proposal is not None:
+            if proposal.batch is not None:
+                self._attempt.pending.on_decided(proposal.batch)
+            return proposal.value is value or proposal.value == value
         self._merge(Report(slot, None, value))
         return True
 
@@ -536,26 +543,26 @@ class Proposer:
     def owe_notice(self, decided_through: Slot, now: Instant) -> None:
         """Schedule a heartbeat with the new watermark, in case no Accept carries it first."""
         attempt = self._attempt
-        if attempt.told_through < decided_through and attempt.notice_at == math.inf:
+        if attempt.announced_through < decided_through and attempt.notice_at == math.inf:
             attempt.notice_at = now.monotonic + self._timing.notice_interval_s
 
     def told(self, decided_through: Slot) -> None:
         """Record that heartbeats with this watermark were sent."""
-        self._attempt.told_through = decided_through
+        self._attempt.announced_through = decided_through
         self._attempt.notice_at = math.inf
 
     def read_clock(self, sender: Voter, answer: HeartbeatAnswer, now: Instant) -> None:
         """Record the wall clock from a heartbeat response, whether or not this node leads."""
-        self._clock.read(sender, answer.clock, now)
+        self._clock.record_reading(sender, answer.clock, now)
 
-    def note_time(self, moment: Moment, now: Instant) -> None:
+    def record_applied_time(self, moment: Moment, now: Instant) -> None:
         """Record the latest timestamp that this node has applied."""
-        self._clock.applied(moment, now)
+        self._clock.on_applied(moment, now)
 
     def start_clock(self, decided_through: Slot, now: Instant) -> None:
         """Initialize the replicated clock when this node starts leading."""
-        self._clock.read(self._me, now.wall, now)
-        self._clock.lead(frozenset(self._voters(decided_through)), self.ballot)
+        self._clock.record_reading(self._me, now.wall, now)
+        self._clock.start_leading(frozenset(self._voters(decided_through)), self.ballot)
 
     # --- retransmission and timers ---
 
@@ -565,7 +572,7 @@ class Proposer:
         interval = self._timing.resend_interval_s
         due = min(attempt.notice_at, attempt.pending.deadline)
         if attempt.missing_promises and not self._issuing:
-            due = min(due, attempt.prepared.monotonic + interval)
+            due = min(due, attempt.prepared_at.monotonic + interval)
         if attempt.in_flight:
             oldest = min(map(_sent_at, attempt.in_flight.values()))
             due = min(due, oldest + interval)
@@ -592,13 +599,13 @@ class Proposer:
         # fire forever without anything being due.
         interval = self._timing.resend_interval_s
         sends: list[Effect] = []
-        due = now.monotonic >= attempt.prepared.monotonic + interval
+        due = now.monotonic >= attempt.prepared_at.monotonic + interval
         if attempt.missing_promises and not self._issuing and due:
             sends.extend(self._repeat_prepare(decided_through, now))
-        for slot, flight in attempt.in_flight.items():
-            if now.monotonic >= flight.sent_at + interval:
-                flight.sent_at = now.monotonic
-                accept = Accept(self.ballot, slot, flight.value, decided_through)
+        for slot, proposal in attempt.in_flight.items():
+            if now.monotonic >= proposal.sent_at + interval:
+                proposal.sent_at = now.monotonic
+                accept = Accept(self.ballot, slot, proposal.value, decided_through)
                 missing = (v for v in self._configurations.at(slot).voters if v not in votes[slot])
                 sends.extend(Send(voter.node, accept) for voter in missing)
         return sends
@@ -613,23 +620,23 @@ class Proposer:
         if attempt.missing_promises and missing and not self._issuing:
             prepare = Send(peer.node, Prepare(self.ballot, decided_through))
             sends.append(Persist((), (prepare,)))
-        for slot, flight in attempt.in_flight.items():
+        for slot, proposal in attempt.in_flight.items():
             if peer in self._configurations.at(slot).quorums.voters and peer not in votes[slot]:
-                accept = Accept(self.ballot, slot, flight.value, decided_through)
+                accept = Accept(self.ballot, slot, proposal.value, decided_through)
                 sends.append(Send(peer.node, accept))
         return sends
 
     @property
-    def _push_through(self) -> Slot:
+    def _pad_through(self) -> Slot:
         """The last slot before the latest configuration takes effect."""
         return self._configurations.latest_first - 1
 
     def _voters(self, decided_through: Slot) -> list[Voter]:
         """Return the voters of the live configurations and of the pending configuration."""
-        wanted = self._configurations.live(decided_through)
+        configurations = self._configurations.live(decided_through)
         if self._attempt.pending_configuration is not None:
-            wanted = (*wanted, self._attempt.pending_configuration)
-        return sorted({voter for configuration in wanted for voter in configuration.voters})
+            configurations = (*configurations, self._attempt.pending_configuration)
+        return sorted({voter for configuration in configurations for voter in configuration.voters})
 
     def _has_promises(self, decided_through: Slot) -> bool:
         """Whether phase 1 is complete for every live configuration."""
@@ -645,10 +652,12 @@ class Proposer:
             pending_configuration is not None
             and not pending_configuration.quorums.is_phase1(self._attempt.promised)
         )
-        has = self._has_promises(decided_through) and self._can_tell(decided_through)
-        return pending_incomplete or not has
+        is_complete = self._has_promises(decided_through) and self._has_intact_quorums(
+            decided_through
+        )
+        return pending_incomplete or not is_complete
 
-    def _can_tell(self, decided_through: Slot) -> bool:
+    def _has_intact_quorums(self, decided_through: Slot) -> bool:
         """Whether every slot in the alpha window has a phase-1 quorum despite log corruption.
 
         A voter does not count for a slot whose entry in its log is corrupt. The result is trivially
@@ -658,11 +667,11 @@ class Proposer:
             return True
         end = decided_through + self._configurations.alpha
         return all(
-            self._configurations.at(slot).quorums.is_phase1(self._counting(slot))
+            self._configurations.at(slot).quorums.is_phase1(self._promised_for(slot))
             for slot in range(decided_through + 1, end + 1)
         )
 
-    def _counting(self, slot: Slot) -> Set[Voter]:
+    def _promised_for(self, slot: Slot) -> Set[Voter]:
         """Return the voters that have promised and whose entry for ``slot`` is not corrupt."""
         attempt = self._attempt
         if not attempt.unknown:
@@ -674,7 +683,7 @@ class Proposer:
         }
 
     def _prepares(self, decided_through: Slot, now: Instant) -> tuple[Send, ...]:
-        self._attempt.prepared = now
+        self._attempt.prepared_at = now
         prepare = Prepare(self.ballot, decided_through)
         voters = self._voters(decided_through)
         return tuple(
@@ -683,11 +692,11 @@ class Proposer:
 
     def _repeat_prepare(self, decided_through: Slot, now: Instant) -> list[Effect]:
         if self._attempt.promised.issuperset(self._voters(decided_through)):
-            self._attempt.prepared = now
+            self._attempt.prepared_at = now
             return []
         return [Persist((), self._prepares(decided_through, now))]
 
-    def _complete(
+    def _collect_parts(
         self, sender: Voter, promise: Promise, decided_through: Slot
     ) -> list[Promise] | None:
         """Store one part of a promise.
@@ -715,11 +724,11 @@ class Proposer:
         attempt.highest_reported = max(attempt.highest_reported, slot)
         if slot < attempt.next_slot:
             return  # already proposed, and a ballot must never propose two values for a slot
-        known = attempt.reports.get(slot)
-        if known is None or outweighs(report.ballot, known.ballot):
+        current = attempt.reports.get(slot)
+        if current is None or outweighs(report.ballot, current.ballot):
             attempt.reports[slot] = report
 
-    def _has_new(self, slot: Slot, now: Instant) -> bool:
+    def _has_new_value(self, slot: Slot, now: Instant) -> bool:
         """Whether there is a new value to propose for ``slot``."""
         attempt = self._attempt
         if attempt.change is not None:
@@ -727,7 +736,7 @@ class Proposer:
         if attempt.pause is not None:
             return bool(self._entries_for(slot)) or slot < self._configurations.latest_first
         if attempt.pending.waiting_bytes:
-            return not attempt.unwritten and attempt.pending.is_due(now.monotonic)
+            return not attempt.unwritten_slot and attempt.pending.is_due(now.monotonic)
         return attempt.is_due or slot < self._configurations.latest_first
 
     def _entries_for(self, slot: Slot) -> bytes:
@@ -741,8 +750,8 @@ class Proposer:
         attempt, configuration = self._attempt, self._configurations.at(slot)
         if attempt.change is not None:
             change, attempt.change = attempt.change, None
-            by, attempt.changer = attempt.changer.encode(), ""
-            return Value(None, by, change), None
+            requester, attempt.requester = attempt.requester.encode(), ""
+            return Value(None, requester, change), None
         if attempt.pause is None:
             commands, is_needed = attempt.preamble, attempt.pending.waiting_bytes or attempt.is_due
         else:
@@ -752,8 +761,8 @@ class Proposer:
             return NOOP, None
         attempt.is_due = False
         if self._me in configuration.quorums.voters:
-            attempt.unwritten = slot
-            self._clock.read(self._me, now.wall, now)
+            attempt.unwritten_slot = slot
+            self._clock.record_reading(self._me, now.wall, now)
         batch = None
         if attempt.pending.waiting_bytes and attempt.pause is None:
             batch = attempt.pending.take(now.monotonic)

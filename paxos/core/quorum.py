@@ -83,21 +83,23 @@ class QuorumSets:
             raise ConfigurationInvalid("a configuration needs at least one voter")
         if not self.phase1_sets or not self.phase2_sets:
             raise ConfigurationInvalid("each phase needs at least one quorum")
-        for quorum in (*_in_order(self.phase1_sets), *_in_order(self.phase2_sets)):
+        for quorum in (*_sorted_quorums(self.phase1_sets), *_sorted_quorums(self.phase2_sets)):
             if not quorum:
                 raise ConfigurationInvalid("a quorum needs at least one voter")
-            strangers = set(quorum) - self.voters
-            if strangers:
+            non_voters = set(quorum) - self.voters
+            if non_voters:
                 raise ConfigurationInvalid(
-                    f"the quorum {_names(quorum)} contains {_names(sorted(strangers))},"
+                    f"the quorum {_names(quorum)} contains {_names(sorted(non_voters))},"
                     " which does not vote"
                 )
         # Bit masks keep this fast: a reconfiguration request can contain very many pairs.
-        bits = {voter: 1 << place for place, voter in enumerate(sorted(self.voters))}
-        seconds = [(sum(map(bits.__getitem__, q)), q) for q in _in_order(self.phase2_sets)]
-        for first in _in_order(self.phase1_sets):
+        bits = {voter: 1 << index for index, voter in enumerate(sorted(self.voters))}
+        phase2_masks = [
+            (sum(map(bits.__getitem__, q)), q) for q in _sorted_quorums(self.phase2_sets)
+        ]
+        for first in _sorted_quorums(self.phase1_sets):
             members = sum(map(bits.__getitem__, first))
-            for others, second in seconds:
+            for others, second in phase2_masks:
                 if not members & others:
                     raise ConfigurationInvalid(
                         f"the phase-1 quorum {_names(first)} and the phase-2 quorum"
@@ -116,7 +118,7 @@ class QuorumSets:
 QuorumSystem = Quorums | QuorumSets
 
 
-def _in_order(sets: frozenset[frozenset[Voter]]) -> list[tuple[Voter, ...]]:
+def _sorted_quorums(sets: frozenset[frozenset[Voter]]) -> list[tuple[Voter, ...]]:
     return sorted(tuple(sorted(quorum)) for quorum in sets)
 
 

@@ -151,11 +151,11 @@ def replay(
             covers an unknown slot, that slot is decided but its value cannot be reported, so
             everything that the snapshot covers is treated as compacted.
     """
-    doubted = without(unknown, 0, compacted_through)
-    if snapshot is not None and doubted and doubted[0][0] <= snapshot[0].through:
+    unknown_ranges = subtract_range(unknown, 0, compacted_through)
+    if snapshot is not None and unknown_ranges and unknown_ranges[0][0] <= snapshot[0].through:
         compacted_through = snapshot[0].through
     state = Recovered(snapshot=snapshot, compacted_through=compacted_through, unknown=unknown)
-    held = state.held
+    entries = state.held
     undecided: set[Slot] = set()
     for record in records:
         match record:
@@ -167,60 +167,62 @@ def replay(
                 state.promised = max(state.promised, ballot)
                 if slot <= compacted_through:
                     continue
-                known = held.get(slot)
-                if known is None or not known.decided:
-                    held[slot] = Held(ballot, value, False)
+                entry = entries.get(slot)
+                if entry is None or not entry.decided:
+                    entries[slot] = Held(ballot, value, False)
                     undecided.add(slot)
                 else:
-                    known.ballot = max(known.ballot, ballot)
+                    entry.ballot = max(entry.ballot, ballot)
             case DecidedRecord(slot, value):
                 if slot <= compacted_through:
                     continue
-                known = held.get(slot)
-                held[slot] = Held(BALLOT_ZERO if known is None else known.ballot, value, True)
+                entry = entries.get(slot)
+                entries[slot] = Held(BALLOT_ZERO if entry is None else entry.ballot, value, True)
                 undecided.discard(slot)
             case WatermarkRecord(ballot, through):
-                undecided -= _apply_watermark(held, undecided, ballot, through)
+                undecided -= _apply_watermark(entries, undecided, ballot, through)
             case PeerLogRecord(peer, end):
                 state.peer_logs[peer] = end
             case _:
                 assert_never(record)
-    state.unknown = _still_unknown(state)
+    state.unknown = _remaining_unknown(state)
     return state
 
 
 def _apply_watermark(
-    held: dict[Slot, Held], undecided: set[Slot], ballot: Ballot, through: Slot
+    entries: dict[Slot, Held], undecided: set[Slot], ballot: Ballot, through: Slot
 ) -> set[Slot]:
     """Mark the slots that a watermark covers as decided, and return them."""
-    covered = {slot for slot in undecided if slot <= through and held[slot].ballot == ballot}
+    covered = {slot for slot in undecided if slot <= through and entries[slot].ballot == ballot}
     for slot in sorted(covered):
-        held[slot].decided = True
+        entries[slot].decided = True
     return covered
 
 
-def without(
+def subtract_range(
     ranges: tuple[tuple[Slot, Slot], ...], first: Slot, last: Slot
 ) -> tuple[tuple[Slot, Slot], ...]:
     """Remove the slots ``first`` to ``last`` from sorted, inclusive ranges."""
-    left: list[tuple[Slot, Slot]] = []
+    remaining: list[tuple[Slot, Slot]] = []
     for start, end in ranges:
         if end < first or last < start:
-            left.append((start, end))
+            remaining.append((start, end))
             continue
         if start < first:
-            left.append((start, first - 1))
+            remaining.append((start, first - 1))
         if last < end:
-            left.append((last + 1, end))
-    return tuple(left)
+            remaining.append((last + 1, end))
+    return tuple(remaining)
 
 
-def _still_unknown(state: Recovered) -> tuple[tuple[Slot, Slot], ...]:
+def _remaining_unknown(state: Recovered) -> tuple[tuple[Slot, Slot], ...]:
     """Return the unknown ranges, excluding slots that are decided or compacted."""
-    unknown = without(state.unknown, 0, state.compacted_through)
+    unknown = subtract_range(state.unknown, 0, state.compacted_through)
     if unknown:
         first, last = unknown[0][0], unknown[-1][1]
-        inside = (s for s, held in state.held.items() if held.decided and first <= s <= last)
-        for slot in sorted(inside):
-            unknown = without(unknown, slot, slot)
+        decided_slots = (
+            s for s, entry in state.held.items() if entry.decided and first <= s <= last
+        )
+        for slot in sorted(decided_slots):
+            unknown = subtract_range(unknown, slot, slot)
     return unknown

@@ -18,7 +18,7 @@ from functools import cache
 
 from paxos.core.errors import ConfigurationInvalid
 
-RECURSION_ROOM = 899
+RECURSION_BUDGET = 899
 """The number of stack frames that the executor and a command may use below ``Executor.apply``.
 
 A command's result can depend on the recursion depth available to it, so that depth must be the same
@@ -27,7 +27,7 @@ adjust this constant to match.
 """
 
 # Earlier releases measured the depth inside a C function, which only Python 3.11 counts as a call.
-_REMAINING = RECURSION_ROOM + (sys.version_info < (3, 12))
+_REMAINING = RECURSION_BUDGET + (sys.version_info < (3, 12))
 
 _FIELDS_SEARCHED = 32
 """How many C ints of ``PyThreadState`` are read. The struct is larger in every version."""
@@ -35,8 +35,8 @@ _FIELDS_SEARCHED = 32
 _int_at = ctypes.c_int.from_address
 
 
-def even_recursion_budget() -> tuple[ctypes.c_int, int]:
-    """Give the caller ``RECURSION_ROOM`` frames, on this thread only.
+def set_recursion_budget() -> tuple[ctypes.c_int, int]:
+    """Give the caller ``RECURSION_BUDGET`` frames, on this thread only.
 
     Returns:
         The thread's counter and the amount taken from it. Undo with ``counter.value += taken``.
@@ -46,9 +46,9 @@ def even_recursion_budget() -> tuple[ctypes.c_int, int]:
     """
     thread_state, offset = locate_counter()
     counter = _int_at(thread_state() + offset)
-    taken = counter.value - _REMAINING
+    delta = counter.value - _REMAINING
     counter.value = _REMAINING
-    return counter, taken
+    return counter, delta
 
 
 @cache
@@ -68,16 +68,16 @@ def locate_counter() -> tuple[Callable[[], int], int]:
         return read(depth - 1) if depth else fields[:]
 
     top, below, deepest = read(0), read(1), read(5)
-    found = [
+    matches = [
         index
         for index in range(_FIELDS_SEARCHED - 1)
         if top[index] == below[index] + 1 == deepest[index] + 5
         and top[index + 1] == sys.getrecursionlimit()
     ]
-    if len(found) != 1:
+    if len(matches) != 1:
         raise ConfigurationInvalid(
             f"a node cannot run on Python {sys.version}: its recursion counter was not found, so"
             " replicas could disagree on a command that recurses deeply. Upgrade multipaxos, or"
             " run the node on an earlier version of CPython"
         )
-    return thread_state, found[0] * ctypes.sizeof(ctypes.c_int)
+    return thread_state, matches[0] * ctypes.sizeof(ctypes.c_int)

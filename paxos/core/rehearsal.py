@@ -47,7 +47,7 @@ class _Rehearsal:
     slot: Slot
     chunks: Iterator[bytes]
     result: ResultHash
-    began: float
+    started_at: float
     digest: bytes = PENDING
     error: str = ""
     pause_until: float = math.inf
@@ -71,7 +71,7 @@ class Rehearsals:
         self._executor = executor
         self._versions = executor.versions
         self._timeout_s = timeout_s
-        self._own: dict[str, _Rehearsal] = {}
+        self._local: dict[str, _Rehearsal] = {}
         self._reports: dict[Voter, dict[str, Rehearsed]] = {}
         self._now = 0.0  # as of the last ``advance``
         self._pauses = 0  # the final rehearsals since the last switch
@@ -81,32 +81,32 @@ class Rehearsals:
     def begin(self, entry: Rehearse) -> None:
         """Migrate a copy of the current state, as the next slot would, if this code can."""
         name, executor = entry.machine, self._executor
-        support, previous = self._versions.supported.get(name), self._own.get(name)
-        if support is None or not self._versions.of(name) < entry.version <= support.newest:
+        support, previous = self._versions.supported.get(name), self._local.get(name)
+        if support is None or not self._versions.version_of(name) < entry.version <= support.newest:
             return
-        if entry.agreed and (previous is None or entry.agreed != _agreed(previous)):
+        if entry.agreed and (previous is None or entry.agreed != _full_digest(previous)):
             return  # this process has not passed the full rehearsal, so the leader starts over
         at = Stamp(executor.applied_through + 1, 0, *executor.moment)
-        at.feature, at.version = executor.rights.feature, self._versions.of(name)
+        at.feature, at.version = executor.acl.feature, self._versions.version_of(name)
         result = ResultHash(CHECKED_BYTES if entry.agreed else None)
         chunks = rehearse(name, self._versions.machines[name], entry.version, at)
-        self._own[name] = _Rehearsal(entry, executor.applied_through, chunks, result, self._now)
+        self._local[name] = _Rehearsal(entry, executor.applied_through, chunks, result, self._now)
         self.deadline = self._now
         self._pauses += bool(entry.agreed)
 
     def advance(self, now: Instant) -> bool:
         """Hash more of each result, and return whether there is a new outcome to report."""
         self._now = now.monotonic
-        for name, own in list(self._own.items()):
-            if own.entry.version <= self._versions.of(name):
-                del self._own[name]
+        for name, own in list(self._local.items()):
+            if own.entry.version <= self._versions.version_of(name):
+                del self._local[name]
                 self._pauses = 0
         if now.monotonic < self.deadline:
             return False
-        for own in self._own.values():
+        for own in self._local.values():
             if own.digest == PENDING:
                 self._hash(own, now)
-        is_busy = any(own.digest == PENDING for own in self._own.values())
+        is_busy = any(own.digest == PENDING for own in self._local.values())
         self.deadline = now.monotonic + STEP_INTERVAL_S if is_busy else math.inf
         return not is_busy
 
@@ -118,39 +118,39 @@ class Rehearsals:
         except Exception as error:  # noqa: BLE001 - logged, and shown in the status
             raise_if_fatal(error)
             own.digest, own.error, own.chunks = FAILED, repr(error), iter(())
-            self._executor.note(entry.machine, own.slot, error)
+            self._executor.on_error(entry.machine, own.slot, error)
             return
         own.digest, own.chunks = own.result.digest(), iter(())
         if entry.agreed:
             self._versions.rehearsed[entry.machine] = (own.slot + 1, own.digest)
             # The peers learn of the entry only after this node has run it, and may be slower.
-            patience = self._timeout_s + 2 * (now.monotonic - own.began)
-            own.pause_until = now.monotonic + self._pauses * patience
+            timeout_s = self._timeout_s + 2 * (now.monotonic - own.started_at)
+            own.pause_until = now.monotonic + self._pauses * timeout_s
 
     def reports(self) -> Iterator[Rehearsed]:
         """Yield this node's report for each state machine that has a version waiting."""
         for name, support in self._versions.supported.items():
-            if support.newest > self._versions.of(name):
+            if support.newest > self._versions.version_of(name):
                 yield self._report(name)
 
     def _report(self, name: str) -> Rehearsed:
-        own, through = self._own.get(name), self._executor.applied_through
+        own, through = self._local.get(name), self._executor.applied_through
         if own is None:
             return Rehearsed(name, 0, 0, through, PENDING)
         return Rehearsed(name, own.entry.version, own.slot, through, own.digest)
 
-    def passed(self, name: str) -> int:
+    def passed_version(self, name: str) -> int:
         """Return the version whose latest rehearsal succeeded on this node, or 0."""
-        own = self._own.get(name)
+        own = self._local.get(name)
         return 0 if own is None or own.digest in (PENDING, FAILED) else own.entry.version
 
     def error(self, name: str, peers: Sequence[Voter]) -> str:
         """Return why the latest rehearsal prevents the switch, as far as this node knows."""
-        own = self._own.get(name)
+        own = self._local.get(name)
         if own is None or own.error:
             return "" if own is None else own.error
         nodes: dict[bytes, list[str]] = {}
-        for voter, report in sorted(self._known(name, peers).items()):
+        for voter, report in sorted(self._all_reports(name, peers).items()):
             if report.slot == own.slot and report.digest not in (PENDING, FAILED):
                 nodes.setdefault(report.digest, []).append(str(voter.node))
         if len(nodes) < 2:
@@ -169,19 +169,21 @@ class Rehearsals:
         """Forget the reports of a peer, which may return with other code."""
         self._reports.pop(peer, None)
 
-    def _known(self, name: str, peers: Iterable[Voter]) -> dict[Voter, Rehearsed]:
-        known = {v: self._reports[v][name] for v in peers if name in self._reports.get(v, ())}
-        return known | {self._me: self._report(name)}
+    def _all_reports(self, name: str, peers: Iterable[Voter]) -> dict[Voter, Rehearsed]:
+        reports = {v: self._reports[v][name] for v in peers if name in self._reports.get(v, ())}
+        return reports | {self._me: self._report(name)}
 
     def is_pausing(self, name: str, peers: Sequence[Voter], now: Instant) -> bool:
         """Whether the last slot is a final rehearsal, and the next is reserved for the switch.
 
         This holds for a new leader too, because a slow migration causes a failover.
         """
-        own = self._own.get(name)
+        own = self._local.get(name)
         if own is None or not self._is_final_and_current(own) or now.monotonic >= own.pause_until:
             return False
-        return not _disagree([r for r in self._known(name, peers).values() if r.slot == own.slot])
+        return not _has_conflict(
+            [r for r in self._all_reports(name, peers).values() if r.slot == own.slot]
+        )
 
     def _is_final_and_current(self, own: _Rehearsal) -> bool:
         return bool(own.entry.agreed) and own.slot == self._executor.applied_through
@@ -200,40 +202,40 @@ class Rehearsals:
             since: Rehearsals before this slot are repeated, whatever their outcome.
             is_held: Whether to stop after the full rehearsal.
         """
-        known = list(self._known(name, peers).values())
-        if len(known) <= len(peers):
+        reports = list(self._all_reports(name, peers).values())
+        if len(reports) <= len(peers):
             return None
-        slot = max(report.slot for report in known)
-        if any(report.through < slot for report in known):
+        slot = max(report.slot for report in reports)
+        if any(report.through < slot for report in reports):
             return None
-        valid = [report for report in known if report.version == version and report.slot >= since]
+        valid = [report for report in reports if report.version == version and report.slot >= since]
         if any(report.digest == FAILED for report in valid):
             return None
-        if sum(report.slot == slot for report in valid) < len(known):
+        if sum(report.slot == slot for report in valid) < len(reports):
             return Rehearse(name, version, b"")  # a member has restarted, or installed a snapshot
-        if is_held or _disagree(known) or any(report.digest == PENDING for report in known):
+        if is_held or _has_conflict(reports) or any(report.digest == PENDING for report in reports):
             return None
-        own = self._own[name]
+        own = self._local[name]
         if self._is_final_and_current(own):
             return own.digest
-        return Rehearse(name, version, _agreed(own))
+        return Rehearse(name, version, _full_digest(own))
 
-    def passes_alone(self, name: str, version: int, since: Slot) -> bool:
+    def passes_locally(self, name: str, version: int, since: Slot) -> bool:
         """Whether a full rehearsal has succeeded on this node. Begin one if there was none.
 
         This is all that a leader can check below feature level 8.
         """
-        own = self._own.get(name)
+        own = self._local.get(name)
         if own is None or own.entry.version != version or own.slot < since:
             self.begin(Rehearse(name, version, b""))
-        return self.passed(name) == version
+        return self.passed_version(name) == version
 
 
-def _agreed(own: _Rehearsal) -> bytes:
+def _full_digest(own: _Rehearsal) -> bytes:
     """Return the digest of the full rehearsal that ``own`` is, or follows."""
     return own.entry.agreed or own.digest
 
 
-def _disagree(reports: Iterable[Rehearsed]) -> bool:
+def _has_conflict(reports: Iterable[Rehearsed]) -> bool:
     digests = {report.digest for report in reports} - {PENDING}
     return FAILED in digests or len(digests) > 1

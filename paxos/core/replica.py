@@ -17,13 +17,13 @@ from typing import TYPE_CHECKING, Any
 from paxos.core.acl import ACCESS, ADMINISTER, Grant, refusal
 from paxos.core.activation import Activation, MachineStatus
 from paxos.core.administration import Administration
-from paxos.core.agreement import Agreement, Learned
+from paxos.core.agreement import Agreement, Decisions
 from paxos.core.ballot import BALLOT_ZERO, Ballot
-from paxos.core.catching_up import CatchingUp
+from paxos.core.catching_up import CatchUpTracker
 from paxos.core.client_routing import ClientRouting
 from paxos.core.config import (
-    FEATURE_COPIES,
-    FEATURE_RIGHTS,
+    FEATURE_ACL,
+    FEATURE_ROLLBACK_DETECTION,
     Configuration,
     Configurations,
     Governing,
@@ -51,7 +51,7 @@ from paxos.core.events import (
     WatchCancelled,
     WatchRequested,
 )
-from paxos.core.executor import ANY_SIZE, Executor, OnResults, Unpack
+from paxos.core.executor import NO_SIZE_LIMIT, Executor, OnResults, Unpack
 from paxos.core.ids import ClientId, Instant, NodeId, SessionId, Slot, Voter
 from paxos.core.limits import DEFAULT_LIMITS, DEFAULT_TIMING, Limits, Timing
 from paxos.core.messages import (
@@ -218,35 +218,39 @@ class Replica:
         self._me = me
         self._configurations = configurations
         self._limits = limits
-        self._executes = Role.EXECUTOR in roles
+        self._is_executor = Role.EXECUTOR in roles
         self._dropped: Counter[str] = Counter()
-        accepts = Role.ACCEPTOR in roles
+        is_acceptor = Role.ACCEPTOR in roles
         self.agreement = Agreement(
-            me, accepts, configurations, recovered, limits, timing, self._dropped
+            me, is_acceptor, configurations, recovered, limits, timing, self._dropped
         )
         # Shortcuts. Any operation that involves more than one of them goes through ``agreement``.
         self.acceptor = self.agreement.acceptor
         self.learner = self.agreement.learner
         self.proposer = self.agreement.proposer
-        proposes = Role.PROPOSER in roles
-        self.elector = Elector(me, configurations, timing, rng, proposes, now, accepts)
+        is_proposer = Role.PROPOSER in roles
+        self.elector = Elector(me, configurations, timing, rng, is_proposer, now, is_acceptor)
         self.executor = Executor(machines, unpack, limits.sessions_max, limits.session_requests_max)
         self.executor.on_results = on_results
-        self.executor.rights.feature = configurations.at(1).feature
+        self.executor.acl.feature = configurations.at(1).feature
         timeout_s = timing.election_timeout_s
         self.activation = Activation(me, self.agreement, self.elector, self.executor, timeout_s)
         self.snapshots = Snapshots(
-            me if self._executes else None,
+            me if self._is_executor else None,
             self.agreement,
             self.executor,
             limits=limits,
             timing=timing,
             recovered=recovered,
         )
-        self.administration = Administration(me, accepts, self.agreement, self.elector, timeout_s)
+        self.administration = Administration(
+            me, is_acceptor, self.agreement, self.elector, timeout_s
+        )
         self.peer_logs = PeerLogs(recovered.peer_logs)
-        self._repeated_at: Slot = recovered.compacted_through  # when peer_logs was last rewritten
-        self._catching_up = CatchingUp(me, self.agreement, self.elector)
+        self._peer_logs_rewritten_at: Slot = (
+            recovered.compacted_through
+        )  # when peer_logs was last rewritten
+        self._catch_up = CatchUpTracker(me, self.agreement, self.elector)
         self._clients = ClientRouting(limits)
         self.reads = ReadHandler(
             me,
@@ -255,7 +259,7 @@ class Replica:
             self.executor,
             self.snapshots,
             self._clients,
-            executes=self._executes,
+            is_executor=self._is_executor,
             timing=timing,
             send_heartbeats=self._send_heartbeats,
             redirect=self._redirect,
@@ -266,31 +270,31 @@ class Replica:
         self._opened: list[tuple[ClientId, SessionOpened]] = []
         self._on_event = self._event_handlers()
         self._on_message = self._message_handlers()
-        decided = self.agreement.recall(recovered.held).ready
-        for slot, value in decided if self._executes else ():
+        decided = self.agreement.recover_decisions(recovered.held).ready
+        for slot, value in decided if self._is_executor else ():
             applied = self.executor.apply(slot, value, configurations.at(slot).feature)
             on_replayed(self.executor, value, applied)
-            self.snapshots.applied(slot)
+            self.snapshots.on_applied(slot)
         self.executor.versions.on_rehearse = self.activation.rehearsals.begin
-        self.proposer.note_time(self.executor.moment, now)
+        self.proposer.record_applied_time(self.executor.moment, now)
 
     def _event_handlers(self) -> dict[type, Callable[[Any, Instant, list[Effect]], None]]:
         return {
             ReadsRequested: self.reads.on_reads,
             WatchRequested: self.reads.on_watch,
             WatchCancelled: self.reads.on_watch_cancelled,
-            ClientProved: self._on_client_proved,
+            ClientProved: self._on_client_authenticated,
             ClientGone: self._on_client_gone,
             PeerConnected: self._on_peer_connected,
             PeerDisconnected: self._on_peer_disconnected,
-            PeerWentBack: self.snapshots.on_went_back,
+            PeerWentBack: self.snapshots.on_rollback,
             DeadlinePassed: self._on_deadline,
             DiskFull: self._on_disk_full,
             AdminRequested: self._on_admin,
             SnapshotSaved: self.snapshots.on_saved,
             SnapshotNotSaved: self.snapshots.on_not_saved,
             SnapshotFetched: self._on_snapshot_fetched,
-            SnapshotSpoilt: self.snapshots.on_spoilt,
+            SnapshotSpoilt: self.snapshots.on_corrupt,
         }
 
     def _message_handlers(
@@ -346,9 +350,9 @@ class Replica:
         if type(event) is Received:
             sender, message = event.sender, event.message
             if type(message) is Accepted:
-                learned = self.agreement.on_accepted(sender, message)
-                if learned is not None:
-                    self._take_later(learned, now, out)
+                decisions = self.agreement.on_accepted(sender, message)
+                if decisions is not None:
+                    self._queue_decisions(decisions, now, out)
                 elif sender != self._me or not self.proposer.pending_bytes:
                     return out  # no quorum yet, and no batch was waiting for this vote
             elif type(message) is Accept:
@@ -363,8 +367,8 @@ class Replica:
             self._on_event[type(event)](event, now, out)
         # The event may have unblocked other work. The order of these steps matters. Request
         # promises from new members first, because proposals for their slots need them.
-        if self._configurations.latest is not self.administration.known:
-            out.extend(self.administration.reconfigured(now))
+        if self._configurations.latest is not self.administration.seen_configuration:
+            out.extend(self.administration.on_reconfigured(now))
         # Start leading before proposing, so that the values from phase 1 are proposed at once.
         phase = self.proposer.phase
         if phase is Phase.PREPARING:
@@ -376,23 +380,23 @@ class Replica:
                 self.agreement.propose(self.executor.moment.time, now, out)
             else:
                 self._apply_all(now, out)  # the permission check needs the current ACL
-                self._propose_changing(now, out)
+                self._propose_during_change(now, out)
             if self.reads.barrier.wants_round:
                 self.reads.begin_round(now, out)
         elif phase is Phase.READING:
             if self.reads.barrier.wants_round:
                 self.reads.begin_round(now, out)
-        elif self.elector.waiting:
-            self._consider_campaign(now, out)
+        elif self.elector.is_campaign_due:
+            self._maybe_campaign(now, out)
         # This step comes after proposing, because an Accept carries the watermark (commit index)
         # and so makes a separate heartbeat unnecessary.
         if self.learner.decided_through > before and not self._unapplied:
             self._after_deciding(now, out)
-        if self.reads.ages.wants_barrier:
+        if self.reads.staleness.wants_barrier:
             self.reads.request_barrier(now, out)
         # Finally, emit any captured snapshot, and the records that piggyback on other writes.
         self.snapshots.flush(out)
-        if self.peer_logs.unwritten:
+        if self.peer_logs.has_unwritten:
             self._write_peer_logs(out)
         return _without_replies(out) if self.snapshots.must_stop else out
 
@@ -417,13 +421,15 @@ class Replica:
 
     def _write_peer_logs(self, out: list[Effect]) -> None:
         """Add the peers' log positions to another write, or write them alone if it is urgent."""
-        alone = self.peer_logs.urgent and not self.agreement.disk_full
-        if not alone and not any(isinstance(each, Persist) and each.records for each in out):
+        needs_own_write = self.peer_logs.is_urgent and not self.agreement.disk_full
+        if not needs_own_write and not any(
+            isinstance(each, Persist) and each.records for each in out
+        ):
             return
-        if self.acceptor.compacted_through > self._repeated_at:
-            self._repeated_at = self.acceptor.compacted_through
+        if self.acceptor.compacted_through > self._peer_logs_rewritten_at:
+            self._peer_logs_rewritten_at = self.acceptor.compacted_through
             live = self._configurations.live(self.learner.decided_through)
-            self.peer_logs.repeat(voter for each in live for voter in each.everyone)
+            self.peer_logs.schedule_rewrite(voter for each in live for voter in each.everyone)
         out.append(Persist(self.peer_logs.take(), ()))
 
     def next_deadline(self) -> float:
@@ -437,13 +443,13 @@ class Replica:
         return self._leader(now).node
 
     @property
-    def ages(self) -> Staleness:
+    def staleness(self) -> Staleness:
         """The staleness tracker for reads. An edge replaces it to track its own copy instead."""
-        return self.reads.ages
+        return self.reads.staleness
 
-    @ages.setter
-    def ages(self, ages: Staleness) -> None:
-        self.reads.ages = ages
+    @staleness.setter
+    def staleness(self, staleness: Staleness) -> None:
+        self.reads.staleness = staleness
 
     def is_waiting(self, client: ClientId) -> bool:
         """Whether the client has a pending read or watch."""
@@ -477,37 +483,41 @@ class Replica:
             slot = next(iter(self.proposer.in_flight), 0)
         if slot not in self.proposer.in_flight or not self.proposer.leading:
             return None
-        flight, voted = self.proposer.in_flight[slot], self.learner.votes.get(slot, frozenset())
+        proposal, voted = self.proposer.in_flight[slot], self.learner.votes.get(slot, frozenset())
         others = self._configurations.at(slot).quorums.voters - voted
         return Waiting(
             slot,
-            now.monotonic - (flight.sent_at if flight.batch is None else flight.batch.at),
+            now.monotonic
+            - (proposal.sent_at if proposal.batch is None else proposal.batch.built_at),
             tuple(sorted(voter.node for voter in voted)),
-            {voter.node: self.elector.silent_s(voter, now) for voter in sorted(others)},
+            {
+                voter.node: self.elector.seconds_since_response(voter, now)
+                for voter in sorted(others)
+            },
         )
 
     def _membership_status(self, now: Instant) -> dict[str, Any]:
         """Return the status fields that concern membership."""
         through = self.learner.decided_through
-        reached = self.elector.reached(now).items()
+        reachable = self.elector.reachable(now).items()
         return {
             "configuration": self._configurations.latest,
             "governing": self._configurations.governing(through),
-            "change": self.administration.change(now),
+            "change": self.administration.describe_change(now),
             "settled": self.administration.settled,
             "removed": self.administration.is_removed(),
-            "lags": {v.node: max(0, through - a.decided_through) for v, a in reached},
+            "lags": {v.node: max(0, through - a.decided_through) for v, a in reachable},
             "compacted_through": self.acceptor.compacted_through,
             "snapshot_through": self.snapshots.digest.slot,
             "differs": {voter.node: slot for voter, slot in self.snapshots.differing.items()},
             "differences": {
-                voter.node: found
-                for voter, found in self.snapshots.differences.items()
-                if not self.executor.rights.grants
+                voter.node: difference
+                for voter, difference in self.snapshots.differences.items()
+                if not self.executor.acl.grants
             },
         }
 
-    def digest(self, bytes_max: int = ANY_SIZE) -> bytes:
+    def digest(self, bytes_max: int = NO_SIZE_LIMIT) -> bytes:
         """Return a digest of the replicated state at ``applied_through``. Reads the whole state.
 
         Args:
@@ -529,37 +539,37 @@ class Replica:
         self._check_preempted(self.acceptor.promised, BALLOT_ZERO, now, out)
 
     def _on_promise(self, sender: Voter, m: Promise, now: Instant, out: list[Effect]) -> None:
-        self._take(self.agreement.on_promise(sender, m, now), now, out)
-        self._catching_up.heard(sender, m.decided_through, now, out)
+        self._handle_decisions(self.agreement.on_promise(sender, m, now), now, out)
+        self._catch_up.on_peer_progress(sender, m.decided_through, now, out)
 
     def _on_accept(self, sender: Voter, m: Accept, now: Instant, out: list[Effect]) -> None:
         if not self.agreement.on_accept(sender, m, self._leader(now), out):
             return
         self._check_preempted(self.acceptor.promised, BALLOT_ZERO, now, out)
-        learned = self.agreement.on_watermark(m.ballot, m.decided_through)
-        if learned is not None:
-            self._take_later(learned, now, out)
+        decisions = self.agreement.on_watermark(m.ballot, m.decided_through)
+        if decisions is not None:
+            self._queue_decisions(decisions, now, out)
         if m.decided_through > self.learner.decided_through:
-            self._catching_up.heard_in_passing(sender, m.decided_through, out)
+            self._catch_up.on_accept(sender, m.decided_through, out)
 
     def _on_nack(self, sender: Voter, m: Nack, now: Instant, out: list[Effect]) -> None:
-        self.elector.saw_promise(m.promised)
+        self.elector.observe_promise(m.promised)
         if m.ballot == self.proposer.ballot:
             self._check_preempted(m.promised, m.leader, now, out)
-        self._catching_up.heard(sender, m.decided_through, now, out)
+        self._catch_up.on_peer_progress(sender, m.decided_through, now, out)
 
     def _on_compacted(self, sender: Voter, m: Compacted, now: Instant, out: list[Effect]) -> None:
-        self.elector.saw_promise(m.promised)
+        self.elector.observe_promise(m.promised)
         self.agreement.on_compacted(m)
         if m.ballot == self.proposer.ballot:
             self._check_preempted(m.promised, BALLOT_ZERO, now, out)
-        self._catching_up.heard(sender, max(m.through, m.decided_through), now, out)
+        self._catch_up.on_peer_progress(sender, max(m.through, m.decided_through), now, out)
 
     def _on_heartbeat(self, sender: Voter, m: Heartbeat, now: Instant, out: list[Effect]) -> None:
         self.elector.handle_heartbeat(sender, m, now)
         if m.connected:
             self._check_preempted(m.ballot, m.ballot, now, out)
-        self._take(self.agreement.on_watermark(m.ballot, m.decided_through), now, out)
+        self._handle_decisions(self.agreement.on_watermark(m.ballot, m.decided_through), now, out)
         through = self.learner.decided_through
         answer = HeartbeatAnswer(
             m.number,
@@ -573,13 +583,13 @@ class Replica:
         )
         out.append(Send(sender.node, answer))
         if m.log_end.batch and self._tracks_peer_logs:
-            self.peer_logs.heard(sender, m.log_end)
-        self._compare(sender, m, now, out)
-        self._catching_up.heard(sender, m.decided_through, now, out)
+            self.peer_logs.update(sender, m.log_end)
+        self._compare_digests(sender, m, now, out)
+        self._catch_up.on_peer_progress(sender, m.decided_through, now, out)
 
     @property
     def _tracks_peer_logs(self) -> bool:
-        return self._configurations.latest.feature >= FEATURE_COPIES
+        return self._configurations.latest.feature >= FEATURE_ROLLBACK_DETECTION
 
     def _on_heartbeat_answer(
         self, sender: Voter, m: HeartbeatAnswer, now: Instant, out: list[Effect]
@@ -590,20 +600,20 @@ class Replica:
             self._plan_activation(now)
         self._check_preempted(m.promised, m.leader, now, out)
         # A restarted node may receive responses to heartbeats from before the restart.
-        if self.proposer.confirms and self.elector.has_sent(m.number):
+        if self.proposer.can_confirm_reads and self.elector.has_sent(m.number):
             self.reads.confirm(sender, m.number, now, out)
-        self._compare(sender, m, now, out)
-        self._catching_up.heard(sender, m.decided_through, now, out)
+        self._compare_digests(sender, m, now, out)
+        self._catch_up.on_peer_progress(sender, m.decided_through, now, out)
 
-    def _compare(
+    def _compare_digests(
         self, sender: Voter, m: Heartbeat | HeartbeatAnswer, now: Instant, out: list[Effect]
     ) -> None:
-        if self.snapshots.heard(sender, m, now, out):
+        if self.snapshots.on_heartbeat(sender, m, now, out):
             self._drop("another state at an equal slot")
 
     def _on_catch_up(self, sender: Voter, m: CatchUp, now: Instant, out: list[Effect]) -> None:
         values, through = self.agreement.decided_above(m.after), self.learner.decided_through
-        if values and not self.snapshots.replaces_log(
+        if values and not self.snapshots.should_send_snapshot(
             m.after, self.activation.may_lack_code(sender)
         ):
             out.append(Send(sender.node, Decided(m.after + 1, values, through)))
@@ -611,75 +621,77 @@ class Replica:
             self.snapshots.offer(sender, m.after, out)
 
     def _on_decided(self, sender: Voter, m: Decided, now: Instant, out: list[Effect]) -> None:
-        learned = self.agreement.on_decided(m)
-        if learned is None:
+        decisions = self.agreement.on_decided(m)
+        if decisions is None:
             return  # the disk is full; the values will be requested again
-        self._take(learned, now, out)
-        self._catching_up.answered()
-        self._catching_up.heard(sender, m.decided_through, now, out)
+        self._handle_decisions(decisions, now, out)
+        self._catch_up.on_response()
+        self._catch_up.on_peer_progress(sender, m.decided_through, now, out)
 
     # --- snapshots ---
 
     def _on_snapshot_chunk(
         self, sender: Voter, m: SnapshotChunk, now: Instant, out: list[Effect]
     ) -> None:
-        if self.snapshots.on_chunk(sender, m, sorted(self.elector.reached(now)), now, out):
-            winning = self.proposer.is_catching_up(self.learner.decided_through)
-            self.elector.fetched(winning, now)
+        if self.snapshots.on_chunk(sender, m, sorted(self.elector.reachable(now)), now, out):
+            has_won = self.proposer.is_catching_up(self.learner.decided_through)
+            self.elector.on_catch_up(has_won, now)
 
     def _on_snapshot_fetched(self, event: SnapshotFetched, now: Instant, out: list[Effect]) -> None:
         """Install a fetched snapshot, unless this node has already caught up with it."""
-        helper = self.snapshots.fetcher.helper
-        learned = self.snapshots.on_fetched(event, now, out)
-        self._take(learned, now, out)
-        if learned is not None and helper is not None:
-            self._catching_up.ask(helper, out)  # the others may have compacted the next slots
+        source = self.snapshots.fetcher.source
+        decisions = self.snapshots.on_fetched(event, now, out)
+        self._handle_decisions(decisions, now, out)
+        if decisions is not None and source is not None:
+            self._catch_up.enqueue(source, out)  # the others may have compacted the next slots
 
     # --- deciding ---
 
-    def _take(self, learned: Learned | None, now: Instant, out: list[Effect]) -> None:
+    def _handle_decisions(
+        self, decisions: Decisions | None, now: Instant, out: list[Effect]
+    ) -> None:
         """Handle newly learned decisions, if any, and apply the ready slots."""
-        if learned is not None:
-            self._take_later(learned, now, out)
+        if decisions is not None:
+            self._queue_decisions(decisions, now, out)
             ready, self._unapplied = self._unapplied, []
             self._apply(ready)
 
-    def _take_later(self, learned: Learned, now: Instant, out: list[Effect]) -> None:
+    def _queue_decisions(self, decisions: Decisions, now: Instant, out: list[Effect]) -> None:
         """Handle newly learned decisions, but leave the ready slots to ``execute``."""
-        if learned.was_preempted:
+        if decisions.was_preempted:
             self._stop_proposing(now, out)
-            self.elector.preempted(self.proposer.ballot, BALLOT_ZERO, now)
-        out.extend(learned.writes)
-        self._unapplied += learned.ready
+            self.elector.on_preempted(self.proposer.ballot, BALLOT_ZERO, now)
+        out.extend(decisions.writes)
+        self._unapplied += decisions.ready
 
     def _apply(self, ready: Iterable[tuple[Slot, Value]]) -> None:
-        if not self._executes:
+        if not self._is_executor:
             return
         for slot, value in ready:
             applied = self.executor.apply(slot, value, self._configurations.at(slot).feature)
-            self.snapshots.applied(slot)
+            self.snapshots.on_applied(slot)
             for session, results in applied.results.items():
                 client = self._clients.sessions.owner(session)
                 if client is not None:
                     self._results.setdefault((client, session), []).extend(results)
-            if applied.of_names is not None:
-                for key, results in applied.of_names.items():
+            if applied.results_by_sender is not None:
+                for key, results in applied.results_by_sender.items():
                     client = self._clients.sessions.owner(key)
                     if client is not None:
                         self._results.setdefault((client, key[0]), []).extend(results)
             for nonce, session in applied.opened:
-                client = self._clients.openings.owner(nonce)
+                client = self._clients.pending_opens.owner(nonce)
                 if client is not None:
                     self._opened.append((client, SessionOpened(nonce, session)))
 
     def _after_deciding(self, now: Instant, out: list[Effect]) -> None:
         """Update timers and respond to waiting clients after the decided prefix has grown."""
-        self.proposer.note_time(self.executor.moment, now)
+        self.proposer.record_applied_time(self.executor.moment, now)
         phase, through = self.proposer.phase, self.learner.decided_through
         if phase is Phase.PREPARING and self.proposer.is_catching_up(through):
-            self.elector.fetched(True, now)
+            self.elector.on_catch_up(True, now)
         elif phase is Phase.LEADING:
-            self.elector.progressed(now)
+            self.elector.on_progress(now)
             self.proposer.owe_notice(through, now)
             if self.activation.is_needed and self.proposer.is_activating:
                 self._plan_activation(now)
@@ -690,21 +702,21 @@ class Replica:
             for (client, session), results in self._results.items():
                 out.append(Reply(client, Results(session, tuple(results))))
             self._results = {}
-        self.snapshots.caught_up()
+        self.snapshots.on_progress()
         if self._clients.waiting:
             self.reads.serve_ready(out)
-        if self._clients.watching:
+        if self._clients.watches_by_client:
             self.reads.poll_watches(out)
 
     # --- proposing and leading ---
 
-    def _propose_changing(self, now: Instant, out: list[Effect]) -> None:
+    def _propose_during_change(self, now: Instant, out: list[Effect]) -> None:
         """Propose while a membership change is requested or not yet settled."""
-        if self.executor.rights.grants:
-            out.extend(self.administration.authorize_change(self.executor.rights))
+        if self.executor.acl.grants:
+            out.extend(self.administration.authorize_change(self.executor.acl))
         out.extend(self.administration.advance(now))
         self.agreement.propose(self.executor.time, now, out)
-        self._ask_settling(False, now, out)
+        self._request_settle(False, now, out)
 
     def _check_preempted(
         self, ballot: Ballot, leader: Ballot, now: Instant, out: list[Effect]
@@ -712,29 +724,33 @@ class Replica:
         """Abandon the current ballot if ``ballot`` is higher."""
         if not self.proposer.is_outbid_by(ballot):
             return
-        led, lost = self.proposer.leading, self.proposer.ballot
-        handed_over, answers = self.administration.outbid(ballot)
+        was_leader, old_ballot = self.proposer.leading, self.proposer.ballot
+        is_transfer, answers = self.administration.on_preempted(ballot)
         out.extend(answers)
         self._stop_proposing(now, out)
-        if led and handed_over:
-            self.elector.gave_way(now)
-        elif led:
-            self.elector.preempted(lost, leader, now)
+        if was_leader and is_transfer:
+            self.elector.on_step_down(now)
+        elif was_leader:
+            self.elector.on_preempted(old_ballot, leader, now)
 
     def _stop_proposing(self, now: Instant, out: list[Effect]) -> None:
         """Abandon the current ballot, and redirect the waiting clients."""
         self.agreement.stop()
-        waiting = [*self._clients.routed(), *self.administration.stop(), *self.reads.abandon()]
+        waiting = [
+            *self._clients.routed_clients(),
+            *self.administration.stop(),
+            *self.reads.abandon(),
+        ]
         self._redirect(waiting, now, out)
 
-    def _consider_campaign(self, now: Instant, out: list[Effect]) -> None:
-        if self.proposer.confirms:
+    def _maybe_campaign(self, now: Instant, out: list[Effect]) -> None:
+        if self.proposer.can_confirm_reads:
             return
         through = self.learner.decided_through
-        verdict = self.elector.judge_following(through, now)
+        verdict = self.elector.check_follower(through, now)
         if verdict is not Verdict.CAMPAIGN or not self.agreement.may_campaign:
-            over = self.elector.waiting or not self.elector.is_eligible(through)
-            if over and self.proposer.phase is Phase.PREPARING:
+            has_timed_out = self.elector.is_campaign_due or not self.elector.is_eligible(through)
+            if has_timed_out and self.proposer.phase is Phase.PREPARING:
                 # The campaign timed out. Continuing it could depose a newly elected leader when a
                 # partition heals.
                 self._stop_proposing(now, out)
@@ -742,12 +758,12 @@ class Replica:
         self._campaign(now, out)
 
     def _campaign(self, now: Instant, out: list[Effect]) -> None:
-        self.elector.campaigned(now)
+        self.elector.on_campaign(now)
         out.extend(self.agreement.campaign(self.elector.highest_promised, now))
 
     def _try_to_lead(self, now: Instant, out: list[Effect]) -> None:
         if self.agreement.start_leading(self.executor.moment, now):
-            self.elector.led(now)
+            self.elector.on_elected(now)
             self._plan_activation(now)
             self._send_heartbeats(now, out)
 
@@ -756,7 +772,7 @@ class Replica:
     ) -> None:
         through = self.learner.decided_through
         leading = self.proposer.leading
-        ballot = self.proposer.ballot if self.proposer.confirms else BALLOT_ZERO
+        ballot = self.proposer.ballot if self.proposer.can_confirm_reads else BALLOT_ZERO
         heartbeats = self.elector.heartbeat(
             ballot,
             leading,
@@ -764,7 +780,7 @@ class Replica:
             now,
             snapshot=self.snapshots.digest,
             results=self.snapshots.results(None),
-            invited=self.administration.invited,
+            extra_nodes=self.administration.requested_nodes,
             log_end=log_end if self._tracks_peer_logs else NO_LOG_END,
         )
         out.extend(heartbeats)
@@ -789,9 +805,9 @@ class Replica:
     def _on_barrier_request(
         self, sender: Voter, m: BarrierRequest, now: Instant, out: list[Effect]
     ) -> None:
-        self.elector.saw_promise(m.promised)
+        self.elector.observe_promise(m.promised)
         self._check_preempted(m.promised, BALLOT_ZERO, now, out)
-        if self.proposer.confirms:
+        if self.proposer.can_confirm_reads:
             self.reads.on_barrier_request(sender, m, out)
         else:
             self._drop("asked for a barrier, and does not lead")
@@ -799,18 +815,18 @@ class Replica:
     def _on_barrier_answer(
         self, sender: Voter, m: BarrierAnswer, now: Instant, out: list[Effect]
     ) -> None:
-        self._take(self.agreement.on_watermark(m.ballot, m.decided_through), now, out)
-        self._catching_up.heard(sender, m.decided_through, now, out)
+        self._handle_decisions(self.agreement.on_watermark(m.ballot, m.decided_through), now, out)
+        self._catch_up.on_peer_progress(sender, m.decided_through, now, out)
         self.reads.on_barrier_answer(m, out)
 
     # --- membership ---
 
-    def _ask_settling(self, again: bool, now: Instant, out: list[Effect]) -> None:
+    def _request_settle(self, is_retry: bool, now: Instant, out: list[Effect]) -> None:
         """Send Settle once all slots before the latest configuration takes effect are decided."""
-        if self.administration.must_settle(again):
-            if not again:
+        if self.administration.must_settle(is_retry):
+            if not is_retry:
                 self._send_heartbeats(now, out)  # tell the voters the watermark first
-            settle, voters = self.administration.ask_settling()
+            settle, voters = self.administration.request_settle()
             for voter in voters:
                 if voter == self._me:
                     self._on_settle(voter, settle, now, out)
@@ -818,7 +834,7 @@ class Replica:
                     out.append(Send(voter.node, settle))
 
     def _on_settle(self, sender: Voter, m: Settle, now: Instant, out: list[Effect]) -> None:
-        if self.snapshots.keeps_what_left_the_log:  # otherwise the leader retries
+        if self.snapshots.covers_compacted_slots:  # otherwise the leader retries
             self.agreement.settle(sender, m, out)
 
     def _on_settled(self, sender: Voter, m: Settled, now: Instant, out: list[Effect]) -> None:
@@ -836,59 +852,61 @@ class Replica:
 
     def _on_admin(self, event: AdminRequested, now: Instant, out: list[Effect]) -> None:
         client, request = event.client, event.request
-        asks_here = self.proposer.leading or isinstance(request, TakeSnapshot)
-        if asks_here and not self.may_administer(client):
+        is_handled_locally = self.proposer.leading or isinstance(request, TakeSnapshot)
+        if is_handled_locally and not self.may_administer(client):
             name, slot = self._clients.name(client), self.executor.applied_through
-            why = refusal(name, Grant(name, ADMINISTER))
-            self.executor.note(ACCESS, slot, why)
-            out.append(Reply(client, AdminAnswer(request.number, Status.REFUSED, slot, str(why))))
+            error = refusal(name, Grant(name, ADMINISTER))
+            self.executor.on_error(ACCESS, slot, error)
+            out.append(Reply(client, AdminAnswer(request.number, Status.REFUSED, slot, str(error))))
         elif isinstance(request, TakeSnapshot):
-            self.snapshots.on_take(client, request, out)
+            self.snapshots.on_take_snapshot(client, request, out)
         elif not self.proposer.leading:
             self._redirect([client], now, out)
         elif isinstance(request, Reconfigure):
-            by = self._clients.name(client) if self.executor.rights.grants else ""
-            out.extend(self.administration.on_reconfigure(client, request, now, by))
+            requester = self._clients.name(client) if self.executor.acl.grants else ""
+            out.extend(self.administration.on_reconfigure(client, request, now, requester))
         else:
             out.extend(self.administration.on_transfer(client, request, now))
 
     def may_administer(self, client: ClientId) -> bool:
         """Whether a client may perform administrative operations."""
-        rights = self.executor.rights
-        return not rights.grants or rights.administers(self._clients.name(client))
+        acl = self.executor.acl
+        return not acl.grants or acl.administers(self._clients.name(client))
 
     # --- clients ---
 
-    def _on_client_proved(self, event: ClientProved, now: Instant, out: list[Effect]) -> None:
-        self._clients.proved[event.client] = event
+    def _on_client_authenticated(
+        self, event: ClientProved, now: Instant, out: list[Effect]
+    ) -> None:
+        self._clients.identities[event.client] = event
 
     def _on_submitted(self, event: Submitted, now: Instant, out: list[Effect]) -> None:
         if not self.proposer.leading:
             self._redirect([submission.client for submission in event.submissions], now, out)
             return
-        has_rights = bool(self.executor.rights.grants)
+        has_acl = bool(self.executor.acl.grants)
         for submission in event.submissions:
             client, session, first = submission.client, submission.session, submission.first
             payload = submission.payload
             key: Hashable = session
             if len(payload) > self._limits.submission_bytes_max:
-                bound = self._limits.submission_bytes_max
-                text = f"a submission may have {bound} bytes, not {len(payload)}"
+                limit = self._limits.submission_bytes_max
+                text = f"a submission may have {limit} bytes, not {len(payload)}"
                 out.append(Reply(client, Overloaded(session, first, 0, text)))
                 continue
-            if has_rights or submission.needs_name:
+            if has_acl or submission.needs_name:
                 if not self._supports_acl:
-                    text = f"rights come with feature version {FEATURE_RIGHTS}: run `paxos upgrade`"
+                    text = f"rights come with feature version {FEATURE_ACL}: run `paxos upgrade`"
                     out.append(Reply(client, Overloaded(session, first, 0, text)))
                     continue
-                proved = self._clients.proved.get(client)
-                if proved is not None:
-                    payload, key = proved.mark + payload, (session, proved.name)
+                identity = self._clients.identities.get(client)
+                if identity is not None:
+                    payload, key = identity.mark + payload, (session, identity.name)
             if self.proposer.submit(client, payload, submission.is_urgent):
                 if first:
                     self._clients.sessions.add(client, key)
                 else:
-                    self._clients.openings.add(client, session)
+                    self._clients.pending_opens.add(client, session)
             else:
                 text = "the leader holds too much that waits for a slot"
                 out.append(Reply(client, Overloaded(session, first, 100, text)))
@@ -896,15 +914,15 @@ class Replica:
     @property
     def _supports_acl(self) -> bool:
         """Whether the next slot's feature level supports sender names in the log."""
-        governing = self._configurations.at(self.learner.decided_through + 1)
-        return governing.feature >= FEATURE_RIGHTS
+        configuration = self._configurations.at(self.learner.decided_through + 1)
+        return configuration.feature >= FEATURE_ACL
 
     def _on_client_gone(self, event: ClientGone, now: Instant, out: list[Effect]) -> None:
-        self._clients.gone(event.client)
-        self.reads.client_gone(event.client)
+        self._clients.remove_client(event.client)
+        self.reads.on_client_closed(event.client)
         self.proposer.forget(event.client)
-        self.administration.client_gone(event.client)
-        self.snapshots.client_gone(event.client)
+        self.administration.on_client_closed(event.client)
+        self.snapshots.on_client_closed(event.client)
 
     def _redirect(self, clients: list[ClientId], now: Instant, out: list[Effect]) -> None:
         """Redirect each client once to the presumed leader."""
@@ -915,28 +933,28 @@ class Replica:
 
     def _on_peer_connected(self, event: PeerConnected, now: Instant, out: list[Effect]) -> None:
         self.elector.handle_connected(now)
-        self.peer_logs.connected(event.peer)
-        self.elector.runs(event.peer, event.python)
-        self.administration.connected(event.peer, event.feature)
-        self.activation.connected(event.peer, event.feature, out)
+        self.peer_logs.on_connected(event.peer)
+        self.elector.set_python_version(event.peer, event.python)
+        self.administration.on_connected(event.peer, event.feature)
+        self.activation.on_connected(event.peer, event.feature, out)
         out.extend(self.agreement.resend_to(event.peer))
 
     def _on_peer_disconnected(
         self, event: PeerDisconnected, now: Instant, out: list[Effect]
     ) -> None:
         self.elector.handle_disconnected(event.peer, now)
-        self.administration.disconnected(event.peer)
-        self.activation.disconnected(event.peer)
+        self.administration.on_disconnected(event.peer)
+        self.activation.on_disconnected(event.peer)
         self._plan_activation(now)
         if self.reads.barrier.in_round:
             self._send_heartbeats(now, out)  # the barrier may be waiting for this peer, so ask all
-        reached = sorted(voter for voter in self.elector.reached(now) if voter != event.peer)
-        self.snapshots.on_disconnected(event.peer, reached, now, out)
-        self._catching_up.disconnected(event.peer)
+        reachable = sorted(voter for voter in self.elector.reachable(now) if voter != event.peer)
+        self.snapshots.on_disconnected(event.peer, reachable, now, out)
+        self._catch_up.on_disconnected(event.peer)
 
     def _on_deadline(self, event: DeadlinePassed, now: Instant, out: list[Effect]) -> None:
-        if self.proposer.confirms:
-            self._consider_giving_way(now, out)
+        if self.proposer.can_confirm_reads:
+            self._maybe_step_down(now, out)
         is_heartbeat = self.elector.heartbeat_due(now)
         if self.activation.is_needed and self.activation.on_deadline(is_heartbeat, now, out):
             self._plan_activation(now)
@@ -944,44 +962,44 @@ class Replica:
             self.activation.refresh()
             self._send_heartbeats(now, out, event.log_end)
             if self.proposer.leading:
-                self._ask_settling(True, now, out)
-                out.extend(self.administration.hand_over(now))
+                self._request_settle(True, now, out)
+                out.extend(self.administration.transfer_leadership(now))
                 if (due := self.executor.next_batch_at) is not None:
-                    self.proposer.pass_time(due, self.executor.time, now)
+                    self.proposer.request_timer_batch(due, self.executor.time, now)
                 if self.activation.is_needed:
-                    self.activation.ask(now, out)
+                    self.activation.enqueue(now, out)
         elif self.proposer.notice_due(now):
             self._send_heartbeats(now, out, event.log_end)
         out.extend(self.agreement.resend(now))
-        self.snapshots.on_deadline(sorted(self.elector.reached(now)), now, out)
-        self._consider_campaign(now, out)
+        self.snapshots.on_deadline(sorted(self.elector.reachable(now)), now, out)
+        self._maybe_campaign(now, out)
 
-    def _consider_giving_way(self, now: Instant, out: list[Effect]) -> None:
-        verdict = self.elector.judge_leading(
+    def _maybe_step_down(self, now: Instant, out: list[Effect]) -> None:
+        verdict = self.elector.check_leader(
             self.proposer.ballot,
             self.acceptor.promised,
             self.learner.decided_through,
             self.proposer.has_work,
             len(self.reads.barrier) > 0,
             now,
-            full=self.agreement.disk_full,
+            disk_full=self.agreement.disk_full,
         )
-        has_room_again = verdict is Verdict.WAIT and not self.proposer.leading
-        if verdict is Verdict.GIVE_WAY or has_room_again:
+        has_space_again = verdict is Verdict.WAIT and not self.proposer.leading
+        if verdict is Verdict.STEP_DOWN or has_space_again:
             self._stop_proposing(now, out)
-            self.elector.gave_way(now)
-        elif verdict is Verdict.ONLY_READ and self.proposer.leading:
-            self.proposer.only_read()
-            self._redirect([*self._clients.routed(), *self.administration.stop()], now, out)
+            self.elector.on_step_down(now)
+        elif verdict is Verdict.READ_ONLY and self.proposer.leading:
+            self.proposer.enter_read_only()
+            self._redirect([*self._clients.routed_clients(), *self.administration.stop()], now, out)
             self._send_heartbeats(now, out)  # prompt a node that can lead to campaign
 
     def _on_disk_full(self, event: DiskFull, now: Instant, out: list[Effect]) -> None:
         self.agreement.disk_full = event.full
-        if self.proposer.confirms:
-            self._consider_giving_way(now, out)
+        if self.proposer.can_confirm_reads:
+            self._maybe_step_down(now, out)
         elif event.full and self.proposer.phase is not Phase.IDLE:
             self._stop_proposing(now, out)
-            self.elector.gave_way(now)
+            self.elector.on_step_down(now)
 
     # --- helpers ---
 

@@ -86,16 +86,16 @@ class ReplicatedClock:
         self._last_at = 0  # the local elapsed time when this node saw or created that batch
         self._step_min = 0
 
-    def read(self, voter: Voter, wall: int, now: Instant) -> None:
+    def record_reading(self, voter: Voter, wall: int, now: Instant) -> None:
         """Record a current reading of a voter's wall clock, in microseconds."""
         self._offsets[voter] = min(wall, WALL_MAX) - now.elapsed
 
-    def applied(self, moment: Moment, now: Instant) -> None:
+    def on_applied(self, moment: Moment, now: Instant) -> None:
         """Record the latest timestamp that this node has applied."""
         if moment != self._applied:
             self._applied, self._applied_at = moment, now.elapsed
 
-    def lead(self, voters: Set[Voter], ballot: Ballot) -> None:
+    def start_leading(self, voters: Set[Voter], ballot: Ballot) -> None:
         """Start leading: continue replicated time from the latest applied timestamp."""
         self._offsets = {v: offset for v, offset in self._offsets.items() if v in voters}
         self.last, self._last_at = self._applied, self._applied_at
@@ -103,7 +103,7 @@ class ReplicatedClock:
         # they have recovered the same batch must therefore not choose the same timestamp.
         self._step_min = 1 + (31 * ballot.round + ballot.node) % FIRST_STEP_MAX
 
-    def recovered(self, value: Value, latest: int, now: Instant) -> None:
+    def on_recovered(self, value: Value, latest: int, now: Instant) -> None:
         """Continue from an earlier leader's value, which takes the next slot."""
         if value.stamp:
             self._catch_up(latest, now)
@@ -120,15 +120,19 @@ class ReplicatedClock:
         """
         time = max(self.time(latest, now), self.last.time + self._step_min)
         if not self.last.time:
-            time = max(0, (self._wall(voters, 1) or 0) + now.elapsed)
+            time = max(0, (self._median_offset(voters, 1) or 0) + now.elapsed)
         calendar = time + self.last.offset
-        wall = self._wall(voters, len(voters) // 2 + 1)
+        wall = self._median_offset(voters, len(voters) // 2 + 1)
         if wall is not None and abs(wall + now.elapsed - calendar) > CORRECTION_MIN:
             calendar = max(0, wall + now.elapsed)
-        elif wall is None and self._step_min and (few := self._wall(voters, 1)) is not None:
+        elif (
+            wall is None
+            and self._step_min
+            and (minority_wall := self._median_offset(voters, 1)) is not None
+        ):
             # A small phase-1 quorum can elect a leader before it has read a majority of the clocks.
             # The calendar must include an outage even then.
-            calendar = max(calendar, few + now.elapsed)
+            calendar = max(calendar, minority_wall + now.elapsed)
         self.last, self._last_at, self._step_min = Moment(time, calendar), now.elapsed, 0
         return self.last
 
@@ -151,17 +155,17 @@ class ReplicatedClock:
             latest: See ``moment``.
             now: This node's clocks.
         """
-        wall = self._wall(voters, len(voters) // 2 + 1)
+        wall = self._median_offset(voters, len(voters) // 2 + 1)
         stamp = latest if wall is None else max(0, wall + now.elapsed)
         # An upgrade may enable calendar time while this node leads.
         self._catch_up(max(latest, stamp), now)
         self._last_at = now.elapsed
         return stamp
 
-    def _wall(self, voters: Set[Voter], least: int) -> int | None:
+    def _median_offset(self, voters: Set[Voter], min_count: int) -> int | None:
         """Return the lower median of the voters' wall-clock offsets.
 
-        Return None if fewer than ``least`` offsets are known.
+        Return None if fewer than ``min_count`` offsets are known.
         """
         offsets = sorted([offset for voter, offset in self._offsets.items() if voter in voters])
-        return None if len(offsets) < least else offsets[(len(offsets) - 1) // 2]
+        return None if len(offsets) < min_count else offsets[(len(offsets) - 1) // 2]

@@ -23,21 +23,21 @@ _data_of = itemgetter(3)  # Result.data
 class Applied:
     """The output of applying one value: results by session, and opened sessions by nonce.
 
-    If the log names a submission's sender, the submission's results are in ``of_names`` instead of
-    ``results``, so that only that client receives them.
+    If the log names a submission's sender, the submission's results are in ``results_by_sender``
+    instead of ``results``, so that only that client receives them.
     """
 
     results: dict[SessionId, list[Result]] = field(default_factory=dict)
     opened: list[tuple[int, SessionId]] = field(default_factory=list)
-    of_names: dict[tuple[SessionId, str], list[Result]] | None = None
+    results_by_sender: dict[tuple[SessionId, str], list[Result]] | None = None
 
-    def of(self, session: SessionId, name: str) -> list[Result]:
+    def results_for(self, session: SessionId, name: str) -> list[Result]:
         """Return the result list for a session and sender. ``name`` is empty if anonymous."""
         if not name:
             return self.results.setdefault(session, [])
-        if self.of_names is None:
-            self.of_names = {}
-        return self.of_names.setdefault((session, name), [])
+        if self.results_by_sender is None:
+            self.results_by_sender = {}
+        return self.results_by_sender.setdefault((session, name), [])
 
 
 def result_pieces(slot: Slot, applied: Applied, with_texts: bool) -> list[bytes]:
@@ -58,8 +58,8 @@ def result_pieces(slot: Slot, applied: Applied, with_texts: bool) -> list[bytes]
             pieces += map(_data_of, results)
         else:
             pieces += _without_texts(results)
-    if applied.of_names is not None:
-        for (session, name), results in applied.of_names.items():
+    if applied.results_by_sender is not None:
+        for (session, name), results in applied.results_by_sender.items():
             pieces.append(b"%d %d %s" % (session, len(results), name.encode()))
             has_texts = not with_texts and any(map(_status_of, results))
             pieces += _without_texts(results) if has_texts else map(_data_of, results)
@@ -67,10 +67,10 @@ def result_pieces(slot: Slot, applied: Applied, with_texts: bool) -> list[bytes]
 
 
 def _without_texts(results: list[Result]) -> list[bytes]:
-    return [comparable(status, data) for _, status, _, data in results]
+    return [comparable_result(status, data) for _, status, _, data in results]
 
 
-def comparable(status: int, data: bytes) -> bytes:
+def comparable_result(status: int, data: bytes) -> bytes:
     """Return a result as replicas compare it: with ``REJECTED`` in place of an error text."""
     return REJECTED if status and not data.startswith(_CRASHED) else data
 

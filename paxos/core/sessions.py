@@ -19,7 +19,7 @@ from operator import attrgetter
 from paxos.core.errors import ensure
 from paxos.core.ids import RequestNumber, SessionId
 from paxos.core.messages import Result
-from paxos.core.results import comparable
+from paxos.core.results import comparable_result
 
 _TABLE = struct.Struct(">QQ")  # last ID, session count
 _SESSION = struct.Struct(">QQQ")  # ID, acked_through, result count
@@ -60,9 +60,9 @@ class Session:
 
     def copy(self) -> Session:
         """Return an independent copy, without the owner."""
-        made = Session(self.acked_through)
-        made.results = dict(self.results)
-        return made
+        duplicate = Session(self.acked_through)
+        duplicate.results = dict(self.results)
+        return duplicate
 
 
 class SessionTable:
@@ -84,7 +84,7 @@ class SessionTable:
     def __contains__(self, session_id: SessionId) -> bool:
         return session_id in self._sessions
 
-    def open(self, owner: str = "", *, ties_by_use: bool = False) -> SessionId:
+    def open(self, owner: str = "", *, lru_tiebreak: bool = False) -> SessionId:
         """Create a session, and evict the least recently used one if the table is full.
 
         With ACLs, ownerless sessions are evicted first, because they are unusable. After that, the
@@ -92,23 +92,23 @@ class SessionTable:
 
         Args:
             owner: The client's name, or empty without ACLs.
-            ties_by_use: Among owners with equally many sessions, pick the one with the least
+            lru_tiebreak: Among owners with equally many sessions, pick the one with the least
                 recently used session. Earlier feature levels pick the greatest name, with which
                 active clients can evict each other forever while idle sessions stay.
         """
         if len(self._sessions) >= self._sessions_max:
-            of = self._owner_to_evict(ties_by_use) if owner else None
+            victim = self._owner_to_evict(lru_tiebreak) if owner else None
             sessions = self._sessions.items()
-            del self._sessions[next(i for i, s in sessions if of is None or s.owner == of)]
+            del self._sessions[next(i for i, s in sessions if victim is None or s.owner == victim)]
         self._last_id += 1
         self._sessions[self._last_id] = Session(0, owner)
         return self._last_id
 
-    def _owner_to_evict(self, ties_by_use: bool) -> str:
+    def _owner_to_evict(self, lru_tiebreak: bool) -> str:
         counts: Counter[str] = Counter(map(_owner_of, self._sessions.values()))
         if "" in counts:
             return ""
-        if ties_by_use:  # owners are in the order of use, and ``max`` returns the first of equals
+        if lru_tiebreak:  # owners are in the order of use, and ``max`` returns the first of equals
             return max(counts, key=counts.__getitem__)
         return max(counts, key=lambda owner: (counts[owner], owner))
 
@@ -126,12 +126,12 @@ class SessionTable:
         """Return the ID and owner of every session that has an owner."""
         return [(i, session.owner) for i, session in self._sessions.items() if session.owner]
 
-    def give(self, owners: Mapping[SessionId, str]) -> None:
+    def set_owners(self, owners: Mapping[SessionId, str]) -> None:
         """Reassign the session owners after ``restore``."""
         for session_id, owner in owners.items():
             self._sessions[session_id].owner = owner
 
-    def look(self, session_id: SessionId) -> tuple[Session | None, bool]:
+    def peek(self, session_id: SessionId) -> tuple[Session | None, bool]:
         """Return a session without marking it as used, and whether its ID was ever assigned."""
         return self._sessions.get(session_id), 0 < session_id <= self._last_id
 
@@ -141,7 +141,7 @@ class SessionTable:
         if session is not None:
             self._sessions[session_id] = session
             if self._capture is not None:
-                self._capture.keep(session_id, session)
+                self._capture.copy_on_write(session_id, session)
         return session
 
     def chunks(self, hash_: Hash | None = None) -> Iterator[bytes]:
@@ -186,7 +186,7 @@ class SessionTable:
         ensure(reader.at_end(), "the session table in the snapshot has trailing bytes")
         ensure(len(self._sessions) == count, "the session table in the snapshot repeats a session")
 
-    def forget_all(self, skip: int) -> None:
+    def clear(self, skip: int) -> None:
         """Drop every session, and skip the next ``skip`` IDs.
 
         Used when a new cluster is bootstrapped from a snapshot. A client of the old cluster must
@@ -210,16 +210,16 @@ class Capture:
         self._hash = hash_
         self._last_id = last_id
         self._sessions = sessions
-        self._kept: dict[SessionId, Session] = {}
+        self._copies: dict[SessionId, Session] = {}
         self.is_latest = True
 
-    def keep(self, session_id: SessionId, session: Session) -> None:
+    def copy_on_write(self, session_id: SessionId, session: Session) -> None:
         """Copy a session before it changes, unless it is already copied or not in the capture."""
-        if self._sessions.get(session_id) is session and session_id not in self._kept:
-            self._kept[session_id] = session.copy()
+        if self._sessions.get(session_id) is session and session_id not in self._copies:
+            self._copies[session_id] = session.copy()
 
     def __iter__(self) -> Iterator[bytes]:
-        for chunk in encode_table(self._last_id, self._sessions, self._kept, self._hash):
+        for chunk in encode_table(self._last_id, self._sessions, self._copies, self._hash):
             ensure(self.is_latest, "an earlier capture of the session table is still being read")
             yield chunk
         self._table.release(self)
@@ -228,15 +228,15 @@ class Capture:
 def encode_table(
     last_id: SessionId,
     sessions: Mapping[SessionId, Session],
-    kept: Mapping[SessionId, Session],
+    copies: Mapping[SessionId, Session],
     hash_: Hash | None = None,
 ) -> Iterator[bytes]:
-    """Yield a table's chunks. A session in ``kept`` overrides the one in ``sessions``."""
+    """Yield a table's chunks. A session in ``copies`` overrides the one in ``sessions``."""
     chunk = bytearray(_TABLE.pack(last_id, len(sessions)))
     if hash_ is not None:
         hash_(bytes(chunk))
-    for session_id, present in sessions.items():
-        session = kept.get(session_id, present)
+    for session_id, current in sessions.items():
+        session = copies.get(session_id, current)
         # Sort by request number, so that a restored session encodes to the same bytes.
         results = sorted(session.results.values())
         chunk += _SESSION.pack(session_id, session.acked_through, len(results))
@@ -244,7 +244,7 @@ def encode_table(
             hash_(_SESSION.pack(session_id, session.acked_through, len(results)))
         for request, status, slot, data in results:
             if hash_ is not None:
-                compared = comparable(status, data)
+                compared = comparable_result(status, data)
                 hash_(_RESULT.pack(request, status, slot, len(compared)) + compared)
             chunk += _RESULT.pack(request, status, slot, len(data))
             chunk += data
@@ -260,23 +260,23 @@ class _Reader:
 
     def __init__(self, chunks: Iterable[bytes]) -> None:
         self._chunks = iter(chunks)
-        self._held = b""
-        self._at = 0
+        self._buffer = b""
+        self._position = 0
 
     def take(self, length: int) -> bytes:
-        end = self._at + length
-        if end > len(self._held):
-            pieces, missing = [self._held[self._at :]], end - len(self._held)
+        end = self._position + length
+        if end > len(self._buffer):
+            pieces, missing = [self._buffer[self._position :]], end - len(self._buffer)
             while missing > 0:
                 piece = next(self._chunks, None)
                 ensure(piece is not None, "the session table in the snapshot is truncated")
                 assert piece is not None
                 pieces.append(piece)
                 missing -= len(piece)
-            self._held, self._at, end = b"".join(pieces), 0, length
-        taken = self._held[self._at : end]
-        self._at = end
-        return taken
+            self._buffer, self._position, end = b"".join(pieces), 0, length
+        data = self._buffer[self._position : end]
+        self._position = end
+        return data
 
     def at_end(self) -> bool:
-        return self._at == len(self._held) and next(self._chunks, None) is None
+        return self._position == len(self._buffer) and next(self._chunks, None) is None

@@ -16,13 +16,13 @@ from paxos.core.errors import ConfigurationInvalid, PaxosError
 from paxos.core.ids import Slot
 
 
-class _Place(NamedTuple):
+class _StampFields(NamedTuple):
     slot: Slot
     position: int
     time: int
 
 
-class Stamp(_Place):
+class Stamp(_StampFields):
     """The log position and time of a command, identical on every replica.
 
     A stamp is a tuple of ``slot``, ``position`` and ``time``. Use ``time`` for durations and
@@ -55,10 +55,10 @@ class Stamp(_Place):
 
     def __new__(cls, slot: Slot, position: int, time: int, calendar: int | None = None) -> Stamp:
         """Create a stamp, for example in a test."""
-        made = super().__new__(cls, slot, position, time)
+        stamp = super().__new__(cls, slot, position, time)
         if calendar is not None:
-            made.calendar = calendar
-        return made
+            stamp.calendar = calendar
+        return stamp
 
     def __getattr__(self, name: str) -> int:
         """Return ``time`` as the calendar if the stamp has no separate calendar."""
@@ -68,15 +68,15 @@ class Stamp(_Place):
 
     def moved_to(self, position: int) -> Stamp:
         """Return the stamp for another position in the same batch."""
-        made = Stamp(self.slot, position, self.time)
-        made.__dict__.update(self.__dict__)
-        return made
+        stamp = Stamp(self.slot, position, self.time)
+        stamp.__dict__.update(self.__dict__)
+        return stamp
 
     def at_version(self, version: int) -> Stamp:
         """Return the same stamp with another state machine version."""
-        made = self.moved_to(self.position)
-        made.version = version
-        return made
+        stamp = self.moved_to(self.position)
+        stamp.version = version
+        return stamp
 
     @property
     def has_calendar(self) -> bool:
@@ -159,7 +159,7 @@ class Watchable(Protocol):
 
 
 @runtime_checkable
-class Stirring(Protocol):
+class ReportsChanges(Protocol):
     """Optional interface that lets the replica skip polling watches when nothing has changed."""
 
     def stirs(self) -> bool:
@@ -171,13 +171,13 @@ class Stirring(Protocol):
 
 
 @runtime_checkable
-class StirringByQuery(Protocol):
+class ReportsChangedQueries(Protocol):
     """Optional interface that lets the replica poll only the watches that may have an event."""
 
     def stirred_queries(self) -> Collection[bytes] | None:
         """Return the queries of the watches to poll since the previous call, or None for all.
 
-        The replica calls this in place of ``Stirring.stirs`` while many watches are pending.
+        The replica calls this in place of ``ReportsChanges.stirs`` while many watches are pending.
         """
 
 
@@ -205,7 +205,7 @@ class Timed(Protocol):
         """
 
 
-class Need(NamedTuple):
+class RequiredPermission(NamedTuple):
     """One permission that a command or query requires.
 
     Attributes:
@@ -219,8 +219,8 @@ class Need(NamedTuple):
     path: str | None = ""
 
 
-class StoredNeed(Need):
-    """A ``Need`` whose path comes from the state, not from the request.
+class StoredNeed(RequiredPermission):
+    """A ``RequiredPermission`` whose path comes from the state, not from the request.
 
     A refusal names the path only if the caller may read it.
     """
@@ -228,8 +228,8 @@ class StoredNeed(Need):
     __slots__ = ()
 
 
-class WorkerNeed(Need):
-    """A ``Need`` to read about a task log's workers, which ``submit`` does not imply."""
+class WorkerNeed(RequiredPermission):
+    """The permission to read about a task log's workers, which ``submit`` does not imply."""
 
     __slots__ = ()
 
@@ -245,7 +245,7 @@ class Ownership(NamedTuple):
 
     owner: str
     resource: str
-    fallback: tuple[Need, ...] = ()
+    fallback: tuple[RequiredPermission, ...] = ()
 
 
 class SharedUse(Ownership):
@@ -285,14 +285,14 @@ class Guarded(Protocol):
     watch requires ``read``. These methods are not called while the cluster has no grants.
     """
 
-    def command_needs(self, command: bytes) -> Iterable[Need | Ownership]:
+    def command_needs(self, command: bytes) -> Iterable[RequiredPermission | Ownership]:
         """Return the permissions for everything that ``command`` could access if applied now.
 
         Count conditions as reads, and include every branch. This must not change the state. Raise
         CommandFailed for a malformed command, which then fails without being applied.
         """
 
-    def query_needs(self, query: bytes) -> Iterable[Need]:
+    def query_needs(self, query: bytes) -> Iterable[RequiredPermission]:
         """Return the permissions for everything that a query or watch could reveal now."""
 
 
@@ -310,8 +310,8 @@ class Batched(StateMachine, Protocol):
 
 def batched(machine: StateMachine) -> Batched | None:
     """Return ``machine`` if the class that defines its ``apply`` also defines ``apply_all``."""
-    own = next((each for each in type(machine).__mro__ if "apply" in vars(each)), object)
-    return machine if "apply_all" in vars(own) and isinstance(machine, Batched) else None
+    owner = next((each for each in type(machine).__mro__ if "apply" in vars(each)), object)
+    return machine if "apply_all" in vars(owner) and isinstance(machine, Batched) else None
 
 
 def pass_time(machine: StateMachine, at: Stamp) -> None:
@@ -393,13 +393,13 @@ def migrate(machine: object, before: int, version: int, at: Stamp) -> None:
 def start_at_newest(machine: object) -> int:
     """Bring a new state machine that runs without a node to its newest version, and return that."""
     oldest, newest = supported_versions(machine)
-    if not isinstance(machine, Described):
+    if not isinstance(machine, HasSchema):
         migrate(machine, oldest, newest, Stamp(0, 0, 0))
     return newest
 
 
 @runtime_checkable
-class Described(Versioned, Protocol):
+class HasSchema(Versioned, Protocol):
     """The internal interface of typed state machines, whose commands and state have a schema.
 
     A new instance is at its newest version. Schemas are opaque to the core.
@@ -432,3 +432,9 @@ class Described(Versioned, Protocol):
 
     def disabled(self) -> Sequence[str]:
         """Return the commands and fields that this code knows, but the adopted schema lacks."""
+
+
+# Names from earlier releases.
+Need = RequiredPermission
+Stirring = ReportsChanges
+StirringByQuery = ReportsChangedQueries

@@ -49,16 +49,16 @@ class StepOrder:
     # Supplied by the subclass.
     _read_clocks: Callable[[], Instant]
     """Reads the clocks."""
-    _take_arrived: Callable[[], None]
+    _process_input: Callable[[], None]
     """Collects all available input, then reads the clocks and passes each event to ``_handle``."""
-    _take_deadline: Callable[[], None]
+    _process_deadline: Callable[[], None]
     """Passes ``DeadlinePassed`` to ``_handle`` if the replica's deadline has passed."""
-    _react: Callable[[Event, Instant], list[Effect]]
+    _step_replica: Callable[[Event, Instant], list[Effect]]
     """Calls ``Replica.take``."""
     _execute: Callable[[Instant, bool], list[Effect]]
     """Calls ``Replica.execute``. The second argument is ``early``."""
     _post: Callable[[Send], None]
-    """Buffers a message until ``_flush``. A message to this node goes to ``_to_self``."""
+    """Buffers a message until ``_flush``. A message to this node goes to ``_loopback``."""
     _answer: Callable[[ClientId, ClientAnswer], None]
     """Buffers a client response until ``_flush``."""
     _flush: Callable[[], None]
@@ -70,13 +70,13 @@ class StepOrder:
 
     Returns the messages whose records are now durable.
     """
-    _keep: Callable[[SaveSnapshot | Compact | ServeSnapshot | StoreChunk], None]
+    _run_snapshot_effect: Callable[[SaveSnapshot | Compact | ServeSnapshot | StoreChunk], None]
     """Executes a snapshot or compaction effect."""
 
     def __init__(self, me: Voter, now: Instant) -> None:
         self._me = me
         self._now = now
-        self._to_self: deque[PeerMessage] = deque()
+        self._loopback: deque[PeerMessage] = deque()
         self._thrifty: Thrifty | None = None  # set by a subclass that wakes at its deadline
 
     def _run_iteration(self) -> bool:
@@ -84,8 +84,8 @@ class StepOrder:
 
         Return True if messages that waited for a write were sent, because more work may follow.
         """
-        self._take_arrived()
-        self._take_deadline()
+        self._process_input()
+        self._process_deadline()
         if self._thrifty is not None and self._thrifty.has_work:
             for send in self._thrifty.expire(self._now.monotonic):
                 self._post(send)
@@ -103,7 +103,7 @@ class StepOrder:
         if released:
             for send in released:
                 self._post(send)
-            if self._to_self:
+            if self._loopback:
                 self._now = self._read_clocks()  # the write may have been slow
                 self._deliver_to_self()
             self._flush()
@@ -113,22 +113,22 @@ class StepOrder:
 
     def _respond(self, effects: list[Effect]) -> None:
         """Carry out the effects of applying slots."""
-        self._carry_out(effects)
+        self._run_effects(effects)
         self._deliver_to_self()
         self._flush()
 
     def _handle(self, event: Event) -> None:
         """Pass one event to the replica, followed by the messages that it sends to itself."""
-        self._carry_out(self._react(event, self._now))
-        if self._to_self:
+        self._run_effects(self._step_replica(event, self._now))
+        if self._loopback:
             self._deliver_to_self()
 
     def _deliver_to_self(self) -> None:
-        while self._to_self:
-            message = self._to_self.popleft()
-            self._carry_out(self._react(Received(self._me, message), self._now))
+        while self._loopback:
+            message = self._loopback.popleft()
+            self._run_effects(self._step_replica(Received(self._me, message), self._now))
 
-    def _carry_out(self, effects: Iterable[Effect]) -> None:
+    def _run_effects(self, effects: Iterable[Effect]) -> None:
         for effect in effects:
             if isinstance(effect, Send):
                 if self._thrifty is None:
@@ -141,6 +141,6 @@ class StepOrder:
             elif isinstance(effect, Reply):
                 self._answer(effect.client, effect.message)
             elif isinstance(effect, SaveSnapshot | Compact | ServeSnapshot | StoreChunk):
-                self._keep(effect)
+                self._run_snapshot_effect(effect)
             else:
                 assert_never(effect)

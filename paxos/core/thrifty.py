@@ -54,11 +54,13 @@ class Thrifty:
         self._deferred: dict[NodeId, list[Send]] = {}
         self._send_by = math.inf  # when the oldest deferred Accept must be sent
         self._accept: Accept | None = None  # the Accept that was routed last
-        self._prompt: Set[NodeId] | None = None  # the nodes that get it at once; None for all
+        self._immediate_nodes: Set[NodeId] | None = (
+            None  # the nodes that get it at once; None for all
+        )
         self._quorum: Set[Voter] = frozenset()  # empty unless the last timed slot was fast
         # One slot in flight is timed: its number, when it is overdue, and the learner's set of its
         # votes. Once the slot is decided, that set is its quorum.
-        self._timed: tuple[Slot, float, Set[Voter]] | None = None
+        self._timed_slot: tuple[Slot, float, Set[Voter]] | None = None
 
     def route(self, send: Send, now: float) -> Sequence[Send]:
         """Return the messages to send now in place of ``send``, in order."""
@@ -66,8 +68,8 @@ class Thrifty:
         if type(message) is Accept:
             self.has_work = True
             if message is not self._accept:
-                self._accept, self._prompt = message, self._recipients(message, now)
-            if self._prompt is not None and send.to not in self._prompt:
+                self._accept, self._immediate_nodes = message, self._recipients(message, now)
+            if self._immediate_nodes is not None and send.to not in self._immediate_nodes:
                 self._defer(send, now)
                 return ()
         if send.to not in self._deferred:
@@ -76,12 +78,12 @@ class Thrifty:
 
     def expire(self, now: float) -> Sequence[Send]:
         """Return the deferred Accepts that are due. Call it in each iteration with work."""
-        if self._timed is not None:
-            self._time_slot(self._timed, now)
+        if self._timed_slot is not None:
+            self._time_slot(self._timed_slot, now)
         if self._deferred:
             self._set_deadline()
         else:
-            self.has_work = self._timed is not None
+            self.has_work = self._timed_slot is not None
         if now < self.deadline:
             return ()
         return [send for node in list(self._deferred) for send in self._take(node)]
@@ -89,13 +91,13 @@ class Thrifty:
     def _recipients(self, accept: Accept, now: float) -> Set[NodeId] | None:
         """Return the nodes that suffice for ``accept``, or None to send it to all voters."""
         if accept.ballot != self._ballot:
-            self._ballot, self._quorum, self._timed = accept.ballot, frozenset(), None
+            self._ballot, self._quorum, self._timed_slot = accept.ballot, frozenset(), None
             self._deferred.clear()
             self.deadline = self._send_by = math.inf
-        if self._timed is not None:
-            self._time_slot(self._timed, now)
-        if self._timed is None and accept.slot in self._votes:
-            self._timed = accept.slot, now + HEDGE_S, self._votes[accept.slot]
+        if self._timed_slot is not None:
+            self._time_slot(self._timed_slot, now)
+        if self._timed_slot is None and accept.slot in self._votes:
+            self._timed_slot = accept.slot, now + HEDGE_S, self._votes[accept.slot]
         longest = max(map(len, self._deferred.values()), default=0)
         if longest >= BATCH_MAX or now + HEDGE_S >= self._send_by:
             return None  # send the batch, and let all voters race for this slot
@@ -103,11 +105,11 @@ class Thrifty:
             return None
         return {voter.node for voter in self._quorum}
 
-    def _time_slot(self, timed: tuple[Slot, float, Set[Voter]], now: float) -> None:
+    def _time_slot(self, timed_slot: tuple[Slot, float, Set[Voter]], now: float) -> None:
         """Update the quorum if the timed slot is decided or overdue."""
-        slot, overdue_at, votes = timed
+        slot, overdue_at, votes = timed_slot
         if slot not in self._votes:
-            self._timed, self._quorum = None, votes
+            self._timed_slot, self._quorum = None, votes
         if now >= overdue_at:
             self._quorum = frozenset()
 

@@ -31,7 +31,7 @@ class _Failure(NamedTuple):
 
     first: int
     last: int
-    why: str
+    reason: str
 
 
 class Timers:
@@ -39,19 +39,19 @@ class Timers:
 
     Args:
         machines: State machines by name.
-        note: Called with the name of a state machine and its exception.
+        on_error: Called with the name of a state machine and its exception.
 
     Attributes:
         machines: The state machines that have timers.
     """
 
     def __init__(
-        self, machines: Mapping[str, StateMachine], note: Callable[[str, BaseException], None]
+        self, machines: Mapping[str, StateMachine], on_error: Callable[[str, BaseException], None]
     ) -> None:
         self.machines = {n: m for n, m in machines.items() if isinstance(m, Timed)}
-        self._note = note
+        self._on_error = on_error
         self._failures: dict[str, _Failure] = {}
-        self._unreadable: dict[str, str] = {}  # why the last call of ``due`` failed
+        self._due_errors: dict[str, str] = {}  # why the last call of ``due`` failed
 
     def fire(
         self, time: int, stamp: Callable[[int, str], Stamp], calendar_jumped: bool = False
@@ -71,29 +71,29 @@ class Timers:
                 machine.pass_time(stamp(0, name))
             except BaseException as error:  # noqa: BLE001 - it fails identically on every replica
                 raise_if_fatal(error)
-                self._note(name, error)
+                self._on_error(name, error)
                 self._fail(name, time, f"{hook}() raised {type(error).__name__}")
                 continue
-            after = self._due(name)
-            if after is not None and after <= time and after < due + CATCH_UP_MIN_US:
+            next_due = self._due(name)
+            if next_due is not None and next_due <= time and next_due < due + CATCH_UP_MIN_US:
                 self._fail(name, time, "pass_time() left due() in the past")
             else:
                 self._failures.pop(name, None)
 
-    def _fail(self, name: str, time: int, why: str) -> None:
-        before = self._failures.get(name)
-        self._failures[name] = _Failure(time if before is None else before.first, time, why)
+    def _fail(self, name: str, time: int, reason: str) -> None:
+        previous = self._failures.get(name)
+        self._failures[name] = _Failure(time if previous is None else previous.first, time, reason)
 
     def _due(self, name: str) -> int | None:
         try:
             due = checked_due(self.machines[name].due())
         except BaseException as error:  # noqa: BLE001 - logged, and shown in the status
             raise_if_fatal(error)
-            if name not in self._unreadable:
-                self._note(name, error)
-            self._unreadable[name] = f"due() failed with {type(error).__name__}"
+            if name not in self._due_errors:
+                self._on_error(name, error)
+            self._due_errors[name] = f"due() failed with {type(error).__name__}"
             return None
-        self._unreadable.pop(name, None)
+        self._due_errors.pop(name, None)
         return due
 
     def next_batch_at(self) -> int | None:
@@ -115,4 +115,4 @@ class Timers:
     def errors(self) -> dict[str, str]:
         """Return why each failing timer fails. The texts contain no stored data."""
         self.next_batch_at()  # a command may have broken or repaired a timer since it last fired
-        return {name: failure.why for name, failure in self._failures.items()} | self._unreadable
+        return {name: failure.reason for name, failure in self._failures.items()} | self._due_errors

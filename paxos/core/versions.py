@@ -21,13 +21,13 @@ from hashlib import blake2b
 from typing import NamedTuple
 
 from paxos.core.errors import ConfigurationInvalid, MachineIncompatible
-from paxos.core.hooks import ordinary, raise_if_fatal, read_snapshot
+from paxos.core.hooks import as_exception, raise_if_fatal, read_snapshot
 from paxos.core.ids import Slot
 from paxos.core.messages import Activate, Rehearse, Support, VersionEntry
 from paxos.core.roster import ROSTER, names_in
 from paxos.core.state_machine import (
     CHECKED_BYTES,
-    Described,
+    HasSchema,
     Stamp,
     StateMachine,
     migrate,
@@ -43,7 +43,7 @@ SCHEMA_BYTES_MAX = 2 * 1024 * 1024
 SWITCH_PREFIX = b"\x92"
 """The first byte of a batch that holds an activation with a digest."""
 
-_SAME_CODE = "That version is already in force: deploy the code that the cluster migrated with"
+_SAME_CODE_HINT = "That version is already in force: deploy the code that the cluster migrated with"
 
 _ENTRY = struct.Struct(">QQH")  # epoch, version, length of the name; the name and schema follow
 _SLOT = struct.Struct(">Q")
@@ -52,7 +52,7 @@ _VERSION = struct.Struct(">Q")
 _MSGPACK_BYTES = struct.Struct(">BI")
 
 
-class Active(NamedTuple):
+class ActiveVersion(NamedTuple):
     """The activation that is in force for a state machine, and the slot that applied it."""
 
     entry: Activate
@@ -64,15 +64,15 @@ class ResultHash:
 
     def __init__(self, bytes_max: int | None) -> None:
         self._hash = blake2b(digest_size=16)
-        self._room = bytes_max
+        self._bytes_left = bytes_max
 
     def read(self, chunks: Iterator[bytes], size: int) -> bool:
         """Hash about ``size`` more bytes, and return whether the digest is complete."""
         for chunk in chunks:
-            self._hash.update(chunk[: self._room])
-            if self._room is not None:
-                self._room -= len(chunk)
-                if self._room <= 0:
+            self._hash.update(chunk[: self._bytes_left])
+            if self._bytes_left is not None:
+                self._bytes_left -= len(chunk)
+                if self._bytes_left <= 0:
                     break
             size -= len(chunk)
             if size <= 0:
@@ -98,7 +98,8 @@ class Versions:
         active: The activation in force, for each state machine that has had one.
         on_rehearse: Receives each ``Rehearse`` entry. A replay leaves it unset, and skips them.
         rehearsed: The slot and digest of each migration that this process has finally rehearsed.
-        verifies: Whether to check any other migration against the digest in its activation.
+        verify_migrations: Whether to check any other migration against the digest in its
+            activation.
         changed_at: The last slot that changed a version or schema of a running cluster, or 0.
 
     Raises:
@@ -108,10 +109,10 @@ class Versions:
     def __init__(self, machines: Mapping[str, StateMachine]) -> None:
         self.machines = self.running = machines
         self.on_roster: Callable[[], None] = lambda: None
-        self._described = {n: m for n, m in machines.items() if isinstance(m, Described)}
+        self._typed_machines = {n: m for n, m in machines.items() if isinstance(m, HasSchema)}
         self.supported: dict[str, Support] = {}
         for name, machine in machines.items():
-            schema = self._described[name].describe() if name in self._described else b""
+            schema = self._typed_machines[name].describe() if name in self._typed_machines else b""
             support = Support(name, *supported_versions(machine), schema)
             if schema or support.newest > 1:
                 self.supported[name] = support
@@ -121,13 +122,13 @@ class Versions:
                 f"the schemas of the state machines take {size} bytes, and the limit is"
                 f" {SCHEMA_BYTES_MAX}: delete the code of versions that are no longer in force"
             )
-        self.active: dict[str, Active] = {}
+        self.active: dict[str, ActiveVersion] = {}
         self.on_rehearse: Callable[[Rehearse], None] | None = None
         self.rehearsed: dict[str, tuple[Slot, bytes]] = {}
-        self.verifies = True
+        self.verify_migrations = True
         self.changed_at: Slot = 0
 
-    def of(self, machine: str) -> int:
+    def version_of(self, machine: str) -> int:
         """Return the version in force."""
         active = self.active.get(machine)
         return 1 if active is None else active.entry.version
@@ -137,9 +138,9 @@ class Versions:
         active = self.active.get(machine)
         return 1 if active is None else active.entry.epoch + 1
 
-    def described(self, machine: str) -> Described | None:
+    def typed_machine(self, machine: str) -> HasSchema | None:
         """Return a state machine if it has a schema."""
-        return self._described.get(machine)
+        return self._typed_machines.get(machine)
 
     # --- applying the log ---
 
@@ -147,20 +148,20 @@ class Versions:
         """Put each state machine at its initial version, before the first batch is applied."""
         entries = _initial_entries(submissions)
         if ROSTER in entries:
-            self.active.setdefault(ROSTER, Active(entries[ROSTER], at.slot))
-            self.follow_roster(at.slot, has_started=False)
+            self.active.setdefault(ROSTER, ActiveVersion(entries[ROSTER], at.slot))
+            self.sync_roster(at.slot, has_started=False)
         self._start(self.running, entries, at)
 
     def _start(self, names: Iterable[str], entries: Mapping[str, Activate], at: Stamp) -> None:
         for name in names:
             if name in entries:
-                self.active.setdefault(name, Active(entries[name], at.slot))
+                self.active.setdefault(name, ActiveVersion(entries[name], at.slot))
             self.adopt(name, at.slot)
-            if name in self.supported and name not in self._described:
+            if name in self.supported and name not in self._typed_machines:
                 # A new hand-written instance is at its oldest version.
                 self._migrate(name, self.supported[name].oldest, at)
 
-    def follow_roster(self, slot: Slot, *, has_started: bool) -> None:
+    def sync_roster(self, slot: Slot, *, has_started: bool) -> None:
         """Run the state machines that the roster in force names, if there is one.
 
         Args:
@@ -175,18 +176,18 @@ class Versions:
         names = names_in(self.active[ROSTER].entry)
         for name in names:
             if name not in self.machines:
-                why = (
+                reason = (
                     f"the cluster runs it, and this node has only: {', '.join(self.machines)}. A"
                     " state machine cannot be renamed or removed: deploy code that has it"
                 )
-                raise incompatible(name, slot, why)
+                raise incompatible_error(name, slot, reason)
         for name in self.running if has_started else ():
             if name not in names:
-                why = (
+                reason = (
                     "it is new, and this node's log begins before the upgrade to feature level 8."
                     " Start the node once without it, and run `paxos snapshot`"
                 )
-                raise incompatible(name, slot, why)
+                raise incompatible_error(name, slot, reason)
         self.running = {name: self.machines[name] for name in names}
         self.on_roster()
 
@@ -196,23 +197,27 @@ class Versions:
             if self.on_rehearse is not None:
                 self.on_rehearse(entry)
             return
-        name, before = entry.machine, self.of(entry.machine)
+        name, before = entry.machine, self.version_of(entry.machine)
         if name not in (ROSTER, *self.running) or entry.epoch != self.next_epoch(name):
             return
         if entry.version < before:
             return
-        self.active[name] = Active(entry._replace(digest=b""), at.slot)
+        self.active[name] = ActiveVersion(entry._replace(digest=b""), at.slot)
         self.changed_at = at.slot
         if name == ROSTER:
             added = [each for each in names_in(entry) if each not in self.running]
-            self.follow_roster(at.slot, has_started=True)
+            self.sync_roster(at.slot, has_started=True)
             self._start(added, _initial_entries(batch), at)
             return
         self._check_range(name, at.slot)
         if entry.version > before:
             self._migrate(name, before, at)
         self.adopt(name, at.slot)
-        if self.verifies and entry.digest and self.rehearsed.get(name) != (at.slot, entry.digest):
+        if (
+            self.verify_migrations
+            and entry.digest
+            and self.rehearsed.get(name) != (at.slot, entry.digest)
+        ):
             self._verify(entry, at.slot)
 
     def switch(self, submissions: Iterable[object], at: Stamp) -> None:
@@ -231,11 +236,15 @@ class Versions:
             result.read(read_snapshot(self.machines[entry.machine]), CHECKED_BYTES)
         except Exception as error:
             raise_if_fatal(error)
-            why = f"the result of the migration to version {entry.version} cannot be stored"
-            raise incompatible(entry.machine, slot, f"{why}: {error!r}. {_SAME_CODE}") from error
+            reason = f"the result of the migration to version {entry.version} cannot be stored"
+            raise incompatible_error(
+                entry.machine, slot, f"{reason}: {error!r}. {_SAME_CODE_HINT}"
+            ) from error
         if result.digest() != entry.digest:
-            why = f"the migration to version {entry.version} gives a different result in this code"
-            raise incompatible(entry.machine, slot, f"{why}. {_SAME_CODE}")
+            reason = (
+                f"the migration to version {entry.version} gives a different result in this code"
+            )
+            raise incompatible_error(entry.machine, slot, f"{reason}. {_SAME_CODE_HINT}")
 
     def adopt(self, name: str, slot: Slot) -> None:
         """Check that the code can run what is in force, and switch the state machine to it.
@@ -246,26 +255,28 @@ class Versions:
         self._check_range(name, slot)
         active = self.active.get(name)
         schema = b"" if active is None else active.entry.schema
-        if name in self._described:
+        if name in self._typed_machines:
             try:
-                self._described[name].adopt(self.of(name), schema)
+                self._typed_machines[name].adopt(self.version_of(name), schema)
             except MachineIncompatible as error:
-                raise incompatible(name, slot, str(error)) from None
+                raise incompatible_error(name, slot, str(error)) from None
         elif schema:
-            raise incompatible(name, slot, "it is a typed state machine, and this code is not")
+            raise incompatible_error(
+                name, slot, "it is a typed state machine, and this code is not"
+            )
 
     def _check_range(self, name: str, slot: Slot) -> None:
-        version = self.of(name)
+        version = self.version_of(name)
         oldest, newest = supported_versions(self.machines[name])
         if version > newest:
-            raise incompatible(
+            raise incompatible_error(
                 name,
                 slot,
                 f"version {version} is in force, and this code supports only up to version"
                 f" {newest}. A version cannot be rolled back: deploy the newer code",
             )
         if version < oldest:
-            raise incompatible(
+            raise incompatible_error(
                 name,
                 slot,
                 f"that slot needs version {version}, and this code supports only version {oldest}"
@@ -275,16 +286,17 @@ class Versions:
 
     def _migrate(self, name: str, before: int, at: Stamp) -> None:
         try:
-            migrate(self.machines[name], before, self.of(name), at)
+            migrate(self.machines[name], before, self.version_of(name), at)
         except BaseException as failure:  # noqa: BLE001 - raised as the cause
-            error = ordinary(failure)
+            error = as_exception(failure)
             # Continuing at the old version is not safe: corrected code would replay this slot
             # differently.
-            why = (
-                f"the migration to version {self.of(name)} raised {error!r}. Correct the migration"
+            reason = (
+                f"the migration to version {self.version_of(name)} raised {error!r}. Correct"
+                " the migration"
                 " and start the node again"
             )
-            raise incompatible(name, at.slot, why) from error
+            raise incompatible_error(name, at.slot, reason) from error
 
     # --- snapshots ---
 
@@ -293,16 +305,16 @@ class Versions:
         return [_SLOT.pack(slot) + encode(entry) for entry, slot in sorted(self.active.values())]
 
     def restore(self, chunks: Iterable[bytes]) -> None:
-        """Replace the activations. Call ``follow_roster`` and ``adopt`` afterwards."""
-        self.active = {each.entry.machine: each for each in _actives(chunks)}
+        """Replace the activations. Call ``sync_roster`` and ``adopt`` afterwards."""
+        self.active = {each.entry.machine: each for each in _decode_active(chunks)}
         changes = (each.slot for each in self.active.values() if each.entry.epoch)
         self.changed_at = max(changes, default=0)
 
 
-def incompatible(machine: str, slot: Slot, why: str) -> MachineIncompatible:
+def incompatible_error(machine: str, slot: Slot, reason: str) -> MachineIncompatible:
     """Return the error that stops a node whose code cannot run a state machine."""
     return MachineIncompatible(
-        f"this code cannot run state machine {machine!r} at slot {slot}: {why}. No data was lost"
+        f"this code cannot run state machine {machine!r} at slot {slot}: {reason}. No data was lost"
     )
 
 
@@ -310,9 +322,9 @@ def _initial_entries(batch: Iterable[object]) -> dict[str, Activate]:
     return {each.machine: each for each in batch if isinstance(each, Activate) and not each.epoch}
 
 
-def _actives(chunks: Iterable[bytes]) -> Iterator[Active]:
+def _decode_active(chunks: Iterable[bytes]) -> Iterator[ActiveVersion]:
     for chunk in chunks:
-        yield Active(decode(chunk[_SLOT.size :]), _SLOT.unpack_from(chunk)[0])
+        yield ActiveVersion(decode(chunk[_SLOT.size :]), _SLOT.unpack_from(chunk)[0])
 
 
 def encode(entry: Activate) -> bytes:
@@ -336,7 +348,7 @@ def decode(data: bytes) -> Activate:
     return Activate(data[_ENTRY.size : end].decode(), epoch, version, data[end:])
 
 
-def for_batch(entry: VersionEntry) -> bytes:
+def encode_batch_item(entry: VersionEntry) -> bytes:
     """Encode an entry as an item of a batch, which is a msgpack array of byte strings.
 
     A client cannot forge it, because the leader wraps each client frame in a byte string.
@@ -349,8 +361,8 @@ def for_batch(entry: VersionEntry) -> bytes:
     return bytes([0x90 + len(fields)]) + b"".join(packed)
 
 
-def from_batch(*fields: bytes) -> VersionEntry:
-    """Decode the byte strings of an item that ``for_batch`` wrote.
+def decode_batch_item(*fields: bytes) -> VersionEntry:
+    """Decode the byte strings of an item that ``encode_batch_item`` wrote.
 
     Raises:
         ValueError: They are malformed.

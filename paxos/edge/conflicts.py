@@ -91,8 +91,8 @@ class Rules:
             rule = named[prefix]
             if isinstance(rule, str):
                 if rule not in RULES:
-                    known = ", ".join(RULES)
-                    raise ConfigurationInvalid(f"unknown conflict rule {rule!r}: use {known}")
+                    names = ", ".join(RULES)
+                    raise ConfigurationInvalid(f"unknown conflict rule {rule!r}: use {names}")
                 rule = RULES[rule]
             self._rules[prefix] = rule
 

@@ -19,7 +19,7 @@ from paxos.fleet.key_layout import site_of
 from paxos.storage.base import Storage, StorageError
 from paxos.storage.deferred_start import open_deferrable
 
-COPY = "statemachines.config_copy:ConfigCopy"
+COPY_MACHINE = "statemachines.config_copy:ConfigCopy"
 """The state machine of an edge. The text is stored in every edge's cluster file."""
 
 SITE_NAME: Final = "site.json"
@@ -27,7 +27,7 @@ SCOPE_NAME: Final = "scope.json"
 """Written by releases up to 0.4.0, which named the site after the first prefix in this file."""
 
 _NODE_NAME: Final = "node-1"
-_UNUSED_LOG: Final = frozenset({"lock", "identity", "segment-0000000001"})
+_UNUSED_LOG_FILES: Final = frozenset({"lock", "identity", "segment-0000000001"})
 """The file stems of a log that was never opened. Opening a log creates its second segment."""
 
 
@@ -41,14 +41,16 @@ def bootstrap_or_load(data: Path) -> ClusterFile:
     if not (data / FILE_NAME).exists():
         try:
             data.mkdir(parents=True, exist_ok=True)
-            with _exclusively(data):
+            with _lock_directory(data):
                 if not (data / FILE_NAME).exists():
                     _remove_interrupted_bootstrap(data)
-                    return cluster_file.found(data, replicas=1, machines={MACHINE: COPY})
+                    return cluster_file.bootstrap_cluster(
+                        data, replicas=1, machines={MACHINE: COPY_MACHINE}
+                    )
         except OSError as error:
             raise StorageError(f"{data}: cannot be created: {error.strerror or error}") from error
     cluster = cluster_file.load(data / FILE_NAME)
-    if cluster.machines.get(MACHINE) != COPY:
+    if cluster.machines.get(MACHINE) != COPY_MACHINE:
         raise ConfigurationInvalid(
             f"{data} holds a replica of a cluster, not an edge: name another directory"
         )
@@ -56,7 +58,7 @@ def bootstrap_or_load(data: Path) -> ClusterFile:
 
 
 @contextmanager
-def _exclusively(directory: Path) -> Iterator[None]:
+def _lock_directory(directory: Path) -> Iterator[None]:
     """Keep two first starts from mistaking each other's files for leftovers."""
     import fcntl
 
@@ -70,11 +72,11 @@ def _exclusively(directory: Path) -> Iterator[None]:
 
 def _remove_interrupted_bootstrap(data: Path) -> None:
     """Empty the directory if it holds nothing but an unused log and an unfinished cluster file."""
-    log, unfinished = data / _NODE_NAME, (data / FILE_NAME).with_suffix(".tmp")
-    if not log.is_dir() or not set(data.iterdir()) <= {log, unfinished}:
+    log, temporary = data / _NODE_NAME, (data / FILE_NAME).with_suffix(".tmp")
+    if not log.is_dir() or not set(data.iterdir()) <= {log, temporary}:
         return
-    if all(path.stem in _UNUSED_LOG for path in log.iterdir()):
-        unfinished.unlink(missing_ok=True)
+    if all(path.stem in _UNUSED_LOG_FILES for path in log.iterdir()):
+        temporary.unlink(missing_ok=True)
         shutil.rmtree(log)
 
 

@@ -14,35 +14,35 @@ import trio
 
 from paxos.client.client import Client
 from statemachines.config_copy.requests import (
-    About,
-    about_query,
-    decode_about,
+    CopyPosition,
     decode_digest,
+    decode_status,
     digest_query,
+    status_query,
 )
 from statemachines.edge_config.format import FORMAT_WITH_LEASES
 
-REACH_S = 10.0
+CATCH_UP_TIMEOUT_S = 10.0
 """How long the copy may take to reach the revision of the cluster's digests."""
 
 
-class _Part(NamedTuple):
+class _RangeDigest(NamedTuple):
     """The digest of the keys with ``prefix`` in [start, stop). A ``stop`` of None is unbounded."""
 
-    number: int  # the format of the query
+    query_format: int  # the format of the query
     prefix: str
     start: str
     stop: str | None
     digest: bytes
 
 
-async def fault_of(
+async def find_mismatch(
     machine: str,
     scope: Sequence[str],
     cluster: Client,
     local: Client,
-    moved: Callable[[int], Awaitable[bool]],
-    number: int,
+    wait_for_revision: Callable[[int], Awaitable[bool]],
+    query_format: int,
 ) -> str:
     """Compare the copy with the cluster's current state. Return the mismatch, or "" if none.
 
@@ -51,62 +51,77 @@ async def fault_of(
         scope: The key prefixes that the edge follows.
         cluster: A client of the replicas.
         local: A client of the edge's local replica.
-        moved: Waits for the copy to advance, and returns whether it has reached a given revision.
-        number: The format in which the edge replicates.
+        wait_for_revision: Waits for the copy to advance, and returns whether it has reached a given
+            revision.
+        query_format: The format in which the edge replicates.
     """
     for prefix in scope:
         start: str | None = ""
         while start is not None:
             # Compare each page at its own revision: a large scope could outlast the history.
-            had = await _revision(machine, local)
-            query = digest_query(prefix, start, None, None, number)
-            at, digest, stop = decode_digest((await cluster.read(machine, query, max_age=0.0)).data)
-            if at < had:
+            local_revision = await _revision(machine, local)
+            query = digest_query(prefix, start, None, None, query_format)
+            revision, digest, stop = decode_digest(
+                (await cluster.read(machine, query, max_age=0.0)).data
+            )
+            if revision < local_revision:
                 return "the copy has changes that the cluster never made"
-            part = _Part(number, prefix, start, stop, digest)
-            if fault := await _fault_in(machine, local, part, at, moved):
-                return fault
+            expected = _RangeDigest(query_format, prefix, start, stop, digest)
+            if mismatch := await _check_range(
+                machine, local, expected, revision, wait_for_revision
+            ):
+                return mismatch
             start = stop
     return ""
 
 
-async def is_complete(machine: str, present: About, cluster: Client, local: Client) -> bool:
-    """Return whether a copy that rests at ``present`` has every key and lease of its scope."""
-    number, at = FORMAT_WITH_LEASES, present.revision
-    for prefix in present.scope:
+async def is_complete(machine: str, position: CopyPosition, cluster: Client, local: Client) -> bool:
+    """Return whether a copy that rests at ``position`` has every key and lease of its scope."""
+    query_format, revision = FORMAT_WITH_LEASES, position.revision
+    for prefix in position.scope:
         start: str | None = ""
         while start is not None:
-            query = digest_query(prefix, start, None, at, number)
+            query = digest_query(prefix, start, None, revision, query_format)
             _, digest, stop = decode_digest((await cluster.read(machine, query, max_age=0.0)).data)
-            if not await _is_same(machine, local, at, _Part(number, prefix, start, stop, digest)):
+            if not await _digest_matches(
+                machine, local, revision, _RangeDigest(query_format, prefix, start, stop, digest)
+            ):
                 return False
             start = stop
     return True
 
 
-async def _fault_in(
-    machine: str, local: Client, part: _Part, at: int, moved: Callable[[int], Awaitable[bool]]
+async def _check_range(
+    machine: str,
+    local: Client,
+    expected: _RangeDigest,
+    revision: int,
+    wait_for_revision: Callable[[int], Awaitable[bool]],
 ) -> str:
-    arrived = False
-    with trio.move_on_after(REACH_S):
-        while not await _is_same(machine, local, at, part):
-            if arrived:
+    caught_up = False
+    with trio.move_on_after(CATCH_UP_TIMEOUT_S):
+        while not await _digest_matches(machine, local, revision, expected):
+            if caught_up:
                 return "the copy's digest differs from the cluster's"
-            arrived = await moved(at)
+            caught_up = await wait_for_revision(revision)
         return ""
     return "the copy does not catch up with the cluster"
 
 
 async def _revision(machine: str, local: Client) -> int:
-    return decode_about((await local.read(machine, about_query())).data).about.revision
+    return decode_status((await local.read(machine, status_query())).data).position.revision
 
 
-async def _is_same(machine: str, local: Client, at: int, part: _Part) -> bool:
-    """Return whether the copy matches the digest of ``part`` at revision ``at``.
+async def _digest_matches(
+    machine: str, local: Client, revision: int, expected: _RangeDigest
+) -> bool:
+    """Return whether the copy matches the digest of ``expected`` at revision ``revision``.
 
     If the copy has not reached that revision, its current revision is compared instead.
     """
-    at = min(at, await _revision(machine, local))
-    query = digest_query(part.prefix, part.start, part.stop, at, part.number)
+    revision = min(revision, await _revision(machine, local))
+    query = digest_query(
+        expected.prefix, expected.start, expected.stop, revision, expected.query_format
+    )
     answer = await local.read(machine, query)
-    return decode_digest(answer.data)[1:] == (part.digest, None)
+    return decode_digest(answer.data)[1:] == (expected.digest, None)

@@ -22,29 +22,29 @@ import trio
 from paxos.client.client import Client
 from paxos.core.state_machine import CommandFailed
 from paxos.edge.conflicts import Rules, UploadResult
-from paxos.edge.digest_check import fault_of, is_complete
+from paxos.edge.digest_check import find_mismatch, is_complete
 from paxos.edge.failures import FAILURES, Cause, cause_of, store
-from paxos.edge.formats import format_of, whole_revisions
+from paxos.edge.formats import format_of, read_full_revisions
 from paxos.edge.reporting import Reporter
 from paxos.edge.resync import RateLimiter, Resynchronizer
 from paxos.edge.staleness import CopyStaleness, elapsed
 from paxos.edge.uplink import Uplink
 from paxos.edge.uploader import Uploader
-from paxos.edge.upstream import Opening
+from paxos.edge.upstream import ClientFactory
 from paxos.errors import RequestForbidden, RequestRefused, ResultTooLarge
-from paxos.fleet.key_layout import SCHEMAS, own_prefix, report_key
+from paxos.fleet.key_layout import SCHEMAS, internal_prefix, report_key
 from paxos.logging.setup import NodeLog
 from statemachines.config_copy.machine import REPAIR, REPLACE, UPDATE
 from statemachines.config_copy.requests import (
-    About,
-    about_query,
+    CopyPosition,
+    apply_changes_command,
+    apply_changes_commands,
     confirm_command,
-    decode_about,
     decode_names,
+    decode_status,
     names_query,
     since_query,
-    take_command,
-    take_commands,
+    status_query,
 )
 from statemachines.edge_config.client import (
     RevisionCompacted,
@@ -60,10 +60,10 @@ MACHINE = "config"
 REFRESH_S = 5.0
 """The polling interval when nothing changes. It roughly limits the staleness of the copy."""
 
-FRESH_S = 1.0
+POLL_MAX_AGE_S = 1.0
 """The ``max_age`` of polls, which lets a replica serve many edges with one read barrier."""
 
-CHECK_S = 36.0
+VERIFY_INTERVAL_S = 36.0
 """The interval, with 25% jitter, at which a relay's data is verified against the cluster.
 
 Wrong data is therefore detected and replaced within a minute.
@@ -72,30 +72,30 @@ Wrong data is therefore detected and replaced within a minute.
 RELAY_BYPASS_S = 3600.0
 """How long a relay is bypassed after it fails verification."""
 
-REACH_S = 5.0
+CONNECT_TIMEOUT_S = 5.0
 """The timeout of the first request on a new connection."""
 
-QUIET_REVISIONS, QUIET_S = 1000, 60.0
+CHECKPOINT_REVISIONS, CHECKPOINT_S = 1000, 60.0
 """Thresholds for storing a newer revision when no key in scope has changed.
 
 Storing a revision costs a disk write, so the edge does so only when the stored revision is more
-than ``QUIET_REVISIONS`` behind and more than ``QUIET_S`` seconds old.
+than ``CHECKPOINT_REVISIONS`` behind and more than ``CHECKPOINT_S`` seconds old.
 """
 
-REST_S = 10.0
+IDLE_CLOSE_S = 10.0
 """The interval at which the upload connection is closed, if it is idle.
 
 All edges upload to the same leader. There, an idle connection uses as much memory as a connection
 that watches for changes.
 """
 
-STOP_S = 1.0
+STOP_TIMEOUT_S = 1.0
 """How long a stopping edge waits for the cluster to store its last report."""
 
-SCAN = DEFAULT_LIMITS.scan_max
+SCAN_MAX = DEFAULT_LIMITS.scan_max
 """The maximum number of revisions scanned for one response."""
 
-QUOTA_S, FORBIDDEN_S = 5.0, 60.0
+QUOTA_RETRY_S, FORBIDDEN_RETRY_S = 5.0, 60.0
 """The delay before an upload is retried, if the quota is full or after any other refusal.
 
 The delays are long because even a refused attempt is written to the cluster's log, and many edges
@@ -106,18 +106,18 @@ RETRY_MIN_S, RETRY_MAX_S = 0.5, 30.0
 """The range of the exponential backoff. Jitter keeps edges from reconnecting at the same time."""
 
 
-class _Goal(NamedTuple):
+class _CatchUpTarget(NamedTuple):
     """A catch-up target for the copy.
 
     Once the copy reaches ``revision``, it has every write acknowledged before the time
-    ``asked_at``.
+    ``requested_at``.
     """
 
     revision: int
-    asked_at: int
+    requested_at: int
 
 
-class _RelayWrong(Exception):
+class _RelayMismatch(Exception):
     """A relay's data failed verification. The message describes the mismatch."""
 
 
@@ -132,60 +132,60 @@ class Follower:
         name: The edge's unique name, which is part of its internal keys.
         local: A client of the edge's local replica.
         rate: The download rate limit, in bytes per second.
-        ages: Tracks the staleness of the copy.
+        staleness: Tracks the staleness of the copy.
         uplink: Tracks and logs disconnections and their causes.
         log: Logs resynchronizations and conflicts.
         rng: The source of jitter.
         rules: Resolve write conflicts.
-        tell: Called with the result of each upload; see ``Uploader``.
+        on_result: Called with the result of each upload; see ``Uploader``.
 
     Attributes:
-        copied: Set once the copy has this scope and has caught up with the cluster.
+        synced: Set once the copy has this scope and has caught up with the cluster.
         replicas: The last known replica URLs.
     """
 
     def __init__(
         self,
-        cluster: Opening,
-        relay: Opening | None,
+        cluster: ClientFactory,
+        relay: ClientFactory | None,
         scope: Sequence[str],
         *,
         site: str,
         name: str,
         local: Client,
         rate: int,
-        ages: CopyStaleness,
+        staleness: CopyStaleness,
         uplink: Uplink,
         log: NodeLog,
         rng: random.Random,
         rules: Rules,
-        tell: Callable[[UploadResult], object],
+        on_result: Callable[[UploadResult], object],
     ) -> None:
         self._cluster = cluster
         self._relay = relay
         self._scope = tuple(scope)
-        self._area = f"{own_prefix(site)}{name}/"
+        self._internal_prefix = f"{internal_prefix(site)}{name}/"
         self._local = local
         self._rate_limiter = RateLimiter(rate)
         self._resynchronizer = Resynchronizer(MACHINE, local, self._rate_limiter, log)
-        self._ages = ages
+        self._staleness = staleness
         self._reporter = Reporter(
-            local, MACHINE, report_key(site, name, is_edge=True), ages, log, rng
+            local, MACHINE, report_key(site, name, is_edge=True), staleness, log, rng
         )
         self._log = log
         self._rng = rng
         self._rules = rules
-        self._tell = tell
-        self.copied = trio.Event()
+        self._on_result = on_result
+        self.synced = trio.Event()
         self.replicas: tuple[str, ...] = ()
         self._format = FORMAT  # in which the current connection replicates
-        self._through = 0  # the last revision seen, which may be ahead of the stored one
-        self._told_at = trio.current_time()  # when the copy was last updated
-        self._moved = trio.Event()  # set when ``_through`` changes
+        self._seen_revision = 0  # the last revision seen, which may be ahead of the stored one
+        self._stored_at = trio.current_time()  # when the copy was last updated
+        self._advanced = trio.Event()  # set when ``_through`` changes
         self._changed = trio.Event()  # set when the copy changes
-        self._is_doubtful = False  # a relay failed verification, so the copy must be replaced
-        self._relay_after = 0.0  # when the relay may be used again
-        self._pause_s = RETRY_MIN_S
+        self._needs_repair = False  # a relay failed verification, so the copy must be replaced
+        self._bypass_until = 0.0  # when the relay may be used again
+        self._backoff_s = RETRY_MIN_S
         self._uplink = uplink
 
     async def run(self) -> None:
@@ -193,29 +193,29 @@ class Follower:
         while True:
             try:
                 await self._connect()
-            except* _RelayWrong as errors:
-                why = str(_first(errors))
-                self._log.error("the relay was wrong: this edge follows the cluster", why=why)
-                self._is_doubtful, self._pause_s = True, RETRY_MIN_S
-                self._relay_after = trio.current_time() + RELAY_BYPASS_S
+            except* _RelayMismatch as errors:
+                reason = str(_first_error(errors))
+                self._log.error("the relay was wrong: this edge follows the cluster", why=reason)
+                self._needs_repair, self._backoff_s = True, RETRY_MIN_S
+                self._bypass_until = trio.current_time() + RELAY_BYPASS_S
             except* FAILURES as errors:
-                error, advice = _first(errors), ""  # concurrent errors have the same cause
+                error, advice = _first_error(errors), ""  # concurrent errors have the same cause
                 if isinstance(error, RequestForbidden) and not self._has_whole_segments:
                     advice = "; or end the scope with a slash, or else it also matches sibling keys"
-                self._uplink.failed(error, advice)
-            await trio.sleep(self._pause_s * (0.5 + self._rng.random()))
-            self._pause_s = min(2 * self._pause_s, RETRY_MAX_S)
+                self._uplink.record_failure(error, advice)
+            await trio.sleep(self._backoff_s * (0.5 + self._rng.random()))
+            self._backoff_s = min(2 * self._backoff_s, RETRY_MAX_S)
 
     async def report_stop(self) -> None:
         """Try briefly to tell the cluster that this edge stops. This works while cancelled."""
         if not self._uplink.is_up:
             return
-        with trio.move_on_after(STOP_S, shield=True):
+        with trio.move_on_after(STOP_TIMEOUT_S, shield=True):
             try:
                 async with self._cluster() as cluster:
                     await self._reporter.report_stop(cluster)
             except* FAILURES as errors:
-                self._log.info("stop not reported", why=str(_first(errors)))
+                self._log.info("stop not reported", why=str(_first_error(errors)))
 
     @property
     def _has_whole_segments(self) -> bool:
@@ -227,76 +227,86 @@ class Follower:
             cluster = await clients.enter_async_context(self._cluster())
             # Use a second connection, because writes go to the leader and reads to any replica.
             writer = await clients.enter_async_context(self._cluster())
-            if await life_at(cluster) is not None:
+            if await upstream_cluster_id(cluster) is not None:
                 raise RequestRefused(
                     "the upstream is an edge, not a replica: use via (--via) to follow it"
                 )
             self.replicas = cluster.urls
             source = cluster
-            is_relayed = self._relay is not None and trio.current_time() >= self._relay_after
+            is_relayed = self._relay is not None and trio.current_time() >= self._bypass_until
             if self._relay is not None and is_relayed:
                 source = await clients.enter_async_context(self._relay())
-                if await life_at(source) != cluster.cluster:
+                if await upstream_cluster_id(source) != cluster.cluster:
                     raise RequestRefused("the relay has no copy of this cluster yet")
-            present = decode_about((await self._local.read(MACHINE, about_query())).data).about
+            position = decode_status(
+                (await self._local.read(MACHINE, status_query())).data
+            ).position
             scope = await self._readable_scope(source)
             # Keep the copy if only the order of the prefixes differs.
-            scope = present.scope if set(present.scope) == set(scope) else scope
-            there = About(cluster.cluster, scope, 0)
+            scope = position.scope if set(position.scope) == set(scope) else scope
+            target = CopyPosition(cluster.cluster, scope, 0)
             upstream = (cluster, source) if is_relayed else (cluster,)
             self._format = await _common_format(upstream, scope)
-            how: int | None = REPAIR if self._is_doubtful else REPLACE
-            if not self._is_doubtful and present._replace(revision=0) == there:
-                how = await self._convert(cluster, present)
-            if how is not None:
+            mode: int | None = REPAIR if self._needs_repair else REPLACE
+            if not self._needs_repair and position._replace(revision=0) == target:
+                mode = await self._convert(cluster, position)
+            if mode is not None:
                 max_age = None if is_relayed else 0.0
-                present = await self._resynchronizer.load(
-                    source, there, how, self._format, max_age=max_age
+                position = await self._resynchronizer.load(
+                    source, target, mode, self._format, max_age=max_age
                 )
-                self._is_doubtful = False
-                self._note_change()
-            sender = Uploader(
-                writer, self._local, MACHINE, self._area, self._log, self._rules, self._tell
+                self._needs_repair = False
+                self._notify_change()
+            uploader = Uploader(
+                writer,
+                self._local,
+                MACHINE,
+                self._internal_prefix,
+                self._log,
+                self._rules,
+                self._on_result,
             )
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._send, sender)
-                nursery.start_soon(_rest, writer)
+                nursery.start_soon(self._upload, uploader)
+                nursery.start_soon(_close_when_idle, writer)
                 nursery.start_soon(self._reporter.run, writer, lambda: self._changed)
-                nursery.start_soon(self._follow, source, present, is_relayed)
+                nursery.start_soon(self._follow, source, position, is_relayed)
                 if is_relayed:
-                    nursery.start_soon(self._check, cluster, present.scope)
+                    nursery.start_soon(self._verify_relay, cluster, position.scope)
                 if self._format == FORMAT:
                     self._log.info("upstream is release 0.5.0 or earlier: replicating paths only")
-                    await self._upgraded(upstream, scope)
+                    await self._wait_for_upgrade(upstream, scope)
                     nursery.cancel_scope.cancel()  # reconnect in the new format
 
-    async def _upgraded(self, upstream: Sequence[Client], scope: Sequence[str]) -> None:
+    async def _wait_for_upgrade(self, upstream: Sequence[Client], scope: Sequence[str]) -> None:
         """Wait until the upstream supports more than format 1."""
         while True:
-            await trio.sleep_until(self._soon())
+            await trio.sleep_until(self._next_poll_time())
             if await _common_format(upstream, scope) != FORMAT:
                 return
 
-    async def _convert(self, cluster: Client, present: About) -> int | None:
+    async def _convert(self, cluster: Client, position: CopyPosition) -> int | None:
         """Adapt the copy to the upstream's format. Return how to reload it, if that is necessary.
 
         A copy from which nothing was hidden keeps its history, so its watches are not interrupted.
         """
-        if await format_of(self._local, MACHINE, present.scope) == self._format:
+        if await format_of(self._local, MACHINE, position.scope) == self._format:
             return None
         if self._format == FORMAT:
             # Mark the copy as incomplete now, because hidden changes would never do so.
-            await store(self._local, MACHINE, take_command(present, present.revision, ()))
+            await store(
+                self._local, MACHINE, apply_changes_command(position, position.revision, ())
+            )
             return None
         try:
-            if not await is_complete(MACHINE, present, cluster, self._local):
+            if not await is_complete(MACHINE, position, cluster, self._local):
                 return REPLACE
         except CommandFailed as failure:
-            why = decode_failure(failure)
-            if not isinstance(why, RevisionCompacted | RevisionInFuture):
+            reason = decode_failure(failure)
+            if not isinstance(reason, RevisionCompacted | RevisionInFuture):
                 raise
-            return REPAIR if isinstance(why, RevisionInFuture) else REPLACE
-        await store(self._local, MACHINE, confirm_command(present))
+            return REPAIR if isinstance(reason, RevisionInFuture) else REPLACE
+        await store(self._local, MACHINE, confirm_command(position))
         return None
 
     async def _readable_scope(self, source: Client) -> tuple[str, ...]:
@@ -306,152 +316,168 @@ class Follower:
         """
         if SCHEMAS not in self._scope:
             return self._scope
-        below = f"{SCHEMAS}/"
+        prefix = f"{SCHEMAS}/"
         try:
             await source.read(MACHINE, names_query(SCHEMAS, "", 1, None), level="session")
         except CommandFailed as failure:
-            await source.read(MACHINE, names_query(below, "", 1, None), level="session")
+            await source.read(MACHINE, names_query(prefix, "", 1, None), level="session")
             self._log.warning(
                 "schemas do not apply until the upstream is upgraded", why=str(failure)
             )
-            return tuple(below if each == SCHEMAS else each for each in self._scope)
+            return tuple(prefix if each == SCHEMAS else each for each in self._scope)
         return self._scope
 
-    async def _send(self, sender: Uploader) -> None:
+    async def _upload(self, uploader: Uploader) -> None:
         """Upload pending writes. The edge keeps following while the cluster refuses them."""
         while True:
             try:
-                await sender.send_next()
+                await uploader.send_next()
             except FAILURES as error:
                 cause = cause_of(error)
                 if cause in (Cause.UNREACHABLE, Cause.DISK):
                     raise
-                self._uplink.upload_failed(error)
-                await trio.sleep(QUOTA_S if cause is Cause.QUOTA else FORBIDDEN_S)
+                self._uplink.record_upload_failure(error)
+                await trio.sleep(QUOTA_RETRY_S if cause is Cause.QUOTA else FORBIDDEN_RETRY_S)
             else:
-                self._uplink.uploaded()
+                self._uplink.record_upload()
 
-    async def _follow(self, source: Client, present: About, is_relayed: bool) -> None:
-        self._through = present.revision
+    async def _follow(self, source: Client, position: CopyPosition, is_relayed: bool) -> None:
+        self._seen_revision = position.revision
         # With a max_age of 0, any replica can serve a linearizable read.
-        max_age = first_age = None if is_relayed else 0.0
-        due = -math.inf  # when to poll next, even if nothing has changed
-        goal: _Goal | None = None
+        max_age = initial_max_age = None if is_relayed else 0.0
+        poll_at = -math.inf  # when to poll next, even if nothing has changed
+        target: _CatchUpTarget | None = None
 
         async def read(query: bytes) -> bytes:
             return (await source.read(MACHINE, query, max_age=max_age)).data
 
         while True:
-            asked_at, is_due = elapsed(), trio.current_time() >= due
-            is_live = due > -math.inf  # the rate limit applies only until the copy has caught up
-            query = since_query(present.scope, self._through, self._format)
+            requested_at, is_due = elapsed(), trio.current_time() >= poll_at
+            is_live = (
+                poll_at > -math.inf
+            )  # the rate limit applies only until the copy has caught up
+            query = since_query(position.scope, self._seen_revision, self._format)
             try:
                 if is_due:
                     answer = await source.read(MACHINE, query, max_age=max_age)
                     data = answer.data
                     if answer.age is not None:  # the replica responded without a new read barrier
-                        asked_at = elapsed() - int(answer.age * 1e6)
-                elif not (data := await _news(source, query, due)):
+                        requested_at = elapsed() - int(answer.age * 1e6)
+                elif not (data := await _watch_changes(source, query, poll_at)):
                     continue  # the watch timed out, so poll now
-                later, items, size = await whole_revisions(data, present.scope, read)
+                revision, items, size = await read_full_revisions(data, position.scope, read)
                 if not is_live and size > self._rate_limiter.rate:
                     # This fails if the source retains these changes only for its readers. At the
                     # rate limit, so long a backlog takes more time than a resynchronization.
-                    await read(names_query(present.scope[0], "", 1, later, self._format))
+                    await read(names_query(position.scope[0], "", 1, revision, self._format))
             except CommandFailed as failure:
-                why = decode_failure(failure)
+                reason = decode_failure(failure)
                 # An old release cannot split a large revision. Resynchronization reads single keys.
                 is_too_large = isinstance(failure, ResultTooLarge)
-                if not (is_too_large or isinstance(why, RevisionCompacted | RevisionInFuture)):
+                if not (is_too_large or isinstance(reason, RevisionCompacted | RevisionInFuture)):
                     raise
-                if is_relayed and isinstance(why, RevisionInFuture):
+                if is_relayed and isinstance(reason, RevisionInFuture):
                     # The relay is lagging, or sent forged revisions. ``_check`` detects which.
-                    due = self._soon()
+                    poll_at = self._next_poll_time()
                     continue
                 # A replica has every real revision, so a future revision must have been forged.
-                how, max_age = REPAIR if isinstance(why, RevisionInFuture) else UPDATE, first_age
-                present, goal = await self._resynchronize(source, present, how, max_age), None
+                mode, max_age = (
+                    REPAIR if isinstance(reason, RevisionInFuture) else UPDATE,
+                    initial_max_age,
+                )
+                position, target = await self._resynchronize(source, position, mode, max_age), None
                 continue
             now = trio.current_time()
-            is_far = later - present.revision > QUIET_REVISIONS and now > self._told_at + QUIET_S
-            if items or is_far:
-                for command in take_commands(present, later, items, self._format):
+            needs_checkpoint = (
+                revision - position.revision > CHECKPOINT_REVISIONS
+                and now > self._stored_at + CHECKPOINT_S
+            )
+            if items or needs_checkpoint:
+                for command in apply_changes_commands(position, revision, items, self._format):
                     await store(self._local, MACHINE, command)
-                present, self._told_at = present._replace(revision=later), now
-                self._note_change()
-            is_all = not items and later - self._through != SCAN
-            if not is_due and later <= self._through:
+                position, self._stored_at = position._replace(revision=revision), now
+                self._notify_change()
+            is_caught_up = not items and revision - self._seen_revision != SCAN_MAX
+            if not is_due and revision <= self._seen_revision:
                 await trio.sleep(RETRY_MIN_S)  # an empty watch response means a faulty relay
-            if later > self._through:
-                self._move(later)
-            await self._rate_limiter.spend(0 if is_live else size)
+            if revision > self._seen_revision:
+                self._advance(revision)
+            await self._rate_limiter.consume(0 if is_live else size)
             if not is_due:
                 continue
             if is_relayed:
-                due = self._soon() if is_all else due
+                poll_at = self._next_poll_time() if is_caught_up else poll_at
                 continue
             # In a busy scope no response is ever empty, so catch up to a fixed revision instead.
-            goal = _Goal(later, asked_at) if is_all else goal or await _goal(source, present.scope)
-            if self._through >= goal.revision:
-                self._met(goal.asked_at)
-                max_age = FRESH_S  # reads never return older data than this client has seen
-                due, goal = self._soon(), None
+            target = (
+                _CatchUpTarget(revision, requested_at)
+                if is_caught_up
+                else target or await _fetch_target(source, position.scope)
+            )
+            if self._seen_revision >= target.revision:
+                self._mark_caught_up(target.requested_at)
+                max_age = POLL_MAX_AGE_S  # reads never return older data than this client has seen
+                poll_at, target = self._next_poll_time(), None
 
     async def _resynchronize(
-        self, source: Client, present: About, how: int, max_age: float | None
-    ) -> About:
-        present = await self._resynchronizer.load(
-            source, present._replace(revision=self._through), how, self._format, max_age=max_age
+        self, source: Client, position: CopyPosition, mode: int, max_age: float | None
+    ) -> CopyPosition:
+        position = await self._resynchronizer.load(
+            source,
+            position._replace(revision=self._seen_revision),
+            mode,
+            self._format,
+            max_age=max_age,
         )
-        self._move(present.revision)
-        self._note_change()
-        return present
+        self._advance(position.revision)
+        self._notify_change()
+        return position
 
-    async def _check(self, cluster: Client, scope: Sequence[str]) -> None:
+    async def _verify_relay(self, cluster: Client, scope: Sequence[str]) -> None:
         """Periodically verify the relay's data against the cluster."""
         while True:
-            asked_at = elapsed()
+            requested_at = elapsed()
             try:
-                fault = await fault_of(
-                    MACHINE, scope, cluster, self._local, self._moved_to, self._format
+                mismatch = await find_mismatch(
+                    MACHINE, scope, cluster, self._local, self._wait_for_revision, self._format
                 )
             except CommandFailed as failure:
                 if not isinstance(decode_failure(failure), RevisionCompacted):
                     raise
                 await trio.sleep(RETRY_MIN_S)
                 continue  # the cluster or the copy has since compacted that revision
-            if fault:
-                raise _RelayWrong(fault)
+            if mismatch:
+                raise _RelayMismatch(mismatch)
             self.replicas = cluster.urls
-            self._met(asked_at)
-            await trio.sleep(CHECK_S * (0.75 + self._rng.random() / 2))
+            self._mark_caught_up(requested_at)
+            await trio.sleep(VERIFY_INTERVAL_S * (0.75 + self._rng.random() / 2))
 
-    def _met(self, asked_at: int) -> None:
-        """Record that the copy has every write that was acknowledged before ``asked_at``."""
-        self._ages.reflects(asked_at)
-        self.copied.set()
-        self._uplink.caught_up(self._through)
-        self._pause_s = RETRY_MIN_S
+    def _mark_caught_up(self, requested_at: int) -> None:
+        """Record that the copy has every write that was acknowledged before ``requested_at``."""
+        self._staleness.mark_synced(requested_at)
+        self.synced.set()
+        self._uplink.record_caught_up(self._seen_revision)
+        self._backoff_s = RETRY_MIN_S
 
-    def _move(self, through: int) -> None:
-        self._through = through
-        self._moved.set()
-        self._moved = trio.Event()
+    def _advance(self, through: int) -> None:
+        self._seen_revision = through
+        self._advanced.set()
+        self._advanced = trio.Event()
 
-    def _note_change(self) -> None:
+    def _notify_change(self) -> None:
         self._changed.set()
         self._changed = trio.Event()
 
-    async def _moved_to(self, revision: int) -> bool:
+    async def _wait_for_revision(self, revision: int) -> bool:
         """Wait for the copy to advance, unless it has already reached ``revision``.
 
         Return whether the copy has now reached that revision.
         """
-        if self._through < revision:
-            await self._moved.wait()
-        return self._through >= revision
+        if self._seen_revision < revision:
+            await self._advanced.wait()
+        return self._seen_revision >= revision
 
-    def _soon(self) -> float:
+    def _next_poll_time(self) -> float:
         return trio.current_time() + REFRESH_S * (0.75 + self._rng.random() / 2)
 
 
@@ -461,47 +487,49 @@ async def _common_format(upstream: Sequence[Client], scope: Sequence[str]) -> in
     Raises:
         CommandFailed: That format cannot name the keys of ``scope``.
     """
-    number = min([await format_of(each, MACHINE, scope) for each in upstream])
-    for prefix in scope if number == FORMAT else ():
+    query_format = min([await format_of(each, MACHINE, scope) for each in upstream])
+    for prefix in scope if query_format == FORMAT else ():
         if prefix_format(prefix, DEFAULT_LIMITS) != FORMAT:
             raise CommandFailed(
                 f"the scope {prefix} needs release 0.6.0 or later: upgrade all replicas and relays"
             )
-    return number
+    return query_format
 
 
-async def _goal(cluster: Client, scope: Sequence[str]) -> _Goal:
+async def _fetch_target(cluster: Client, scope: Sequence[str]) -> _CatchUpTarget:
     """Fetch the cluster's current revision."""
-    asked_at = elapsed()
+    requested_at = elapsed()
     answer = await cluster.read(MACHINE, names_query(scope[0], "", 1, None), max_age=0.0)
-    return _Goal(decode_names(answer.data)[0], asked_at)
+    return _CatchUpTarget(decode_names(answer.data)[0], requested_at)
 
 
-async def _rest(writer: Client) -> None:
+async def _close_when_idle(writer: Client) -> None:
     """Periodically close the connection to the leader if no upload is in flight."""
     while True:
-        await trio.sleep(REST_S)
+        await trio.sleep(IDLE_CLOSE_S)
         writer.rest()
 
 
-async def _news(source: Client, query: bytes, due: float) -> bytes:
-    """Watch for changes until the deadline ``due``. Return empty bytes on timeout."""
-    with trio.move_on_at(due):
+async def _watch_changes(source: Client, query: bytes, poll_at: float) -> bytes:
+    """Watch for changes until the deadline ``poll_at``. Return empty bytes on timeout."""
+    with trio.move_on_at(poll_at):
         _, data = await source.watch_once(MACHINE, query)
         return data
     return b""
 
 
-async def life_at(client: Client) -> str | None:
+async def upstream_cluster_id(client: Client) -> str | None:
     """Return the ID of the cluster that the server follows, or None if it is not an edge."""
     try:
-        answer = await client.read(MACHINE, about_query(), level="local", timeout=REACH_S)
+        answer = await client.read(
+            MACHINE, status_query(), level="local", timeout=CONNECT_TIMEOUT_S
+        )
     except CommandFailed:
         return None  # only an edge supports this query
-    return decode_about(answer.data).about.life
+    return decode_status(answer.data).position.cluster_id
 
 
-def _first(errors: BaseException) -> BaseException:
+def _first_error(errors: BaseException) -> BaseException:
     while isinstance(errors, BaseExceptionGroup):
         errors = errors.exceptions[0]
     return errors

@@ -28,7 +28,7 @@ async def format_of(client: Client, machine: str, scope: Sequence[str]) -> int:
     return FORMAT_WITH_LEASES
 
 
-async def whole_revisions(
+async def read_full_revisions(
     data: bytes, scope: Sequence[str], read: Callable[[bytes], Awaitable[bytes]]
 ) -> tuple[int, list[Item], int]:
     """Decode a SINCE response. If it ends inside a large revision, ``read`` the rest of that.
@@ -42,9 +42,9 @@ async def whole_revisions(
         if skip != len(items):
             raise AnswerInvalid("invalid response: the parts of a revision do not fit together")
         data = await read(since_query(scope, through, FORMAT_WITH_LEASES, skip))
-        through, more, skip = decode_since_part(data)
-        if not more:
+        through, next_items, skip = decode_since_part(data)
+        if not next_items:
             raise AnswerInvalid("invalid response: a part of a revision is empty")
-        items += more
+        items += next_items
         size += len(data)
     return through, items, size

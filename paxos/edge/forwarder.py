@@ -47,19 +47,19 @@ from paxos.core.messages import (
     Watch,
 )
 from paxos.core.urgency import Urgent
-from paxos.edge.upstream import Opening
+from paxos.edge.upstream import ClientFactory
 from paxos.errors import RequestFailed, RequestRefused, encode_failed
 from paxos.runtime.node import Node
 from paxos.security.settings import CredentialsInvalid
 
-REACH_S = 1.0
+PROBE_TIMEOUT_S = 1.0
 """The timeout of the upstream liveness check.
 
 It is half the time that a client waits before dropping its connection to the edge. A dropped
 connection would make the outcome of the client's in-flight commands unknown.
 """
 
-HEARD_S = 1.0
+PROBE_INTERVAL_S = 1.0
 """The liveness check is skipped for this long after an upstream response."""
 
 RETRY_MS = 500
@@ -72,10 +72,10 @@ SESSIONS_MAX = 1000
 REQUESTS_MAX = 10_000
 """The limit on unacknowledged requests per session, which matches that of a replica."""
 
-NO_ANSWER = "this edge cannot reach the cluster"
+UNREACHABLE = "this edge cannot reach the cluster"
 STARTING = "this edge is starting"
 
-Talk = Callable[[], AbstractAsyncContextManager[NodeConnection]]
+NodeConnector = Callable[[], AbstractAsyncContextManager[NodeConnection]]
 
 _LEVELS: Mapping[Level, LevelName] = {
     Level.LOCAL: "local",
@@ -101,80 +101,87 @@ class UpstreamForwarder:
 
     Args:
         node: The edge's node.
-        own: The name of the state machine that the node serves locally.
+        local_machine: The name of the state machine that the node serves locally.
     """
 
-    def __init__(self, node: Node, own: str) -> None:
+    def __init__(self, node: Node, local_machine: str) -> None:
         self._node = node
-        self._own = (own, ACCESS, "")  # ACL requests and liveness checks are also local
+        self._local_machines = (
+            local_machine,
+            ACCESS,
+            "",
+        )  # ACL requests and liveness checks are also local
         self._sessions: dict[SessionId, _Session] = {}  # least recently used first
-        self._forgotten_through: SessionId | None = None  # None until ``run`` sets it
-        self._questions: dict[tuple[ClientId, int], trio.CancelScope] = {}
-        self._heard_at = -HEARD_S
-        self._is_cut_off = False  # the last liveness check failed
-        self._unusable = ""  # why the upstream client cannot be opened
+        self._evicted_through: SessionId | None = None  # None until ``run`` sets it
+        self._pending_reads: dict[tuple[ClientId, int], trio.CancelScope] = {}
+        self._last_response_at = -PROBE_INTERVAL_S
+        self._is_offline = False  # the last liveness check failed
+        self._open_error = ""  # why the upstream client cannot be opened
         self._is_probing = False  # a background liveness check is running
         self._cluster: Client | None = None
         self._nursery: trio.Nursery | None = None
-        self._is_wanted = trio.Event()  # set by the first request to forward
+        self._requested = trio.Event()  # set by the first request to forward
         self._is_ready = trio.Event()
 
-    async def run(self, cluster: Opening, talk: Talk) -> NoReturn:
+    async def run(self, cluster: ClientFactory, connect: NodeConnector) -> NoReturn:
         """Forward requests until cancelled. The upstream client opens on the first request.
 
         Args:
             cluster: Opens a client of the replicas.
-            talk: Opens a connection to the edge's node.
+            connect: Opens a connection to the edge's node.
         """
         async with trio.open_nursery() as self._nursery:
-            await self._is_wanted.wait()
-            self._forgotten_through = await _new_session(talk)
+            await self._requested.wait()
+            self._evicted_through = await _new_session(connect)
             while True:
                 try:
                     async with cluster() as self._cluster:
-                        self._unusable = ""
+                        self._open_error = ""
                         self._is_ready.set()
                         await trio.sleep_forever()
                 except CredentialsInvalid as error:
-                    self._unusable = f"{NO_ANSWER}: {error}"
+                    self._open_error = f"{UNREACHABLE}: {error}"
                 await trio.sleep(CERTIFICATE_RETRY_S)
 
     # --- called by the node -----------------------------------------------------------------------
 
     def take(self, client: ClientId, frames: Sequence[bytes]) -> Sequence[bytes]:
         """Consume the frames to be forwarded, and return those that the node must handle."""
-        return [left for frame in frames if (left := self._take(client, frame))]
+        return [unhandled for frame in frames if (unhandled := self._intercept(client, frame))]
 
     def forget(self, client: ClientId) -> None:
         """Cancel the reads and watches of a disconnected client. Its commands continue."""
-        for each in [each for each in self._questions if each[0] == client]:
-            self._questions.pop(each).cancel()
+        for each in [each for each in self._pending_reads if each[0] == client]:
+            self._pending_reads.pop(each).cancel()
 
-    def _take(self, client: ClientId, frame: bytes) -> bytes:
+    def _intercept(self, client: ClientId, frame: bytes) -> bytes:
         """Return the frame for the node to handle, or empty bytes if it was consumed."""
         try:
             message = codec.decode_client(frame)
         except codec.ProtocolError:
             return frame  # the node handles malformed frames
         if isinstance(message, CancelWatch):
-            scope = self._questions.pop((client, message.number), None)
+            scope = self._pending_reads.pop((client, message.number), None)
             if scope is not None:
                 scope.cancel()
                 return b""
         if not isinstance(message, Submit | Read | Watch):
             return frame
-        if message.machine in self._own or len(message.machine) > MACHINE_NAME_LENGTH_MAX:
+        if (
+            message.machine in self._local_machines
+            or len(message.machine) > MACHINE_NAME_LENGTH_MAX
+        ):
             # ``at_least`` may be a slot of the cluster, which the edge's log might never reach.
             if isinstance(message, Submit) or message.at_least <= self._node.applied_through:
                 return frame
-            return codec.encode(_here(message))
+            return codec.encode(_localize(message))
         if isinstance(message, Submit):
             self._submit(client, message)
-        elif self._nursery is None or self._unusable:
-            self._refuse(client, message.number, self._unusable or STARTING)
-        elif self._is_cut_off and isinstance(message, Read):
+        elif self._nursery is None or self._open_error:
+            self._refuse(client, message.number, self._open_error or STARTING)
+        elif self._is_offline and isinstance(message, Read):
             self._nursery.start_soon(self._probe)
-            self._refuse(client, message.number, NO_ANSWER)
+            self._refuse(client, message.number, UNREACHABLE)
         else:
             self._nursery.start_soon(self._forward_read, client, message)
         return b""
@@ -183,19 +190,19 @@ class UpstreamForwarder:
 
     def _submit(self, client: ClientId, submit: Submit) -> None:
         if self._nursery is None or not self._is_ready.is_set():
-            self._is_wanted.set()
-            retry_ms = RETRY_MS if self._unusable else 0
-            self._reject_for_retry(client, submit, self._unusable or STARTING, retry_ms)
+            self._requested.set()
+            retry_ms = RETRY_MS if self._open_error else 0
+            self._reject_for_retry(client, submit, self._open_error or STARTING, retry_ms)
             return
-        if self._is_cut_off:  # reject now: after a timeout, the outcome would be unknown
+        if self._is_offline:  # reject now: after a timeout, the outcome would be unknown
             self._nursery.start_soon(self._probe)
-            self._reject_for_retry(client, submit, NO_ANSWER)
+            self._reject_for_retry(client, submit, UNREACHABLE)
             return
         session = self._session(submit.session)
         if session is None:
             numbers = range(submit.first, submit.first + len(submit.commands))
-            why = b"this edge has restarted, or has evicted the session"
-            expired = tuple(Result(each, Status.EXPIRED, 0, why) for each in numbers)
+            reason = b"this edge has restarted, or has evicted the session"
+            expired = tuple(Result(each, Status.EXPIRED, 0, reason) for each in numbers)
             self._node.answer(client, Results(submit.session, expired))
             return
         session.client = client
@@ -207,28 +214,28 @@ class UpstreamForwarder:
                 client, submit, "too many requests of this session are in flight"
             )
             return
-        numbered = dict(enumerate(submit.commands, submit.first))
-        there = tuple(each for number in numbered if (each := results.get(number)) is not None)
-        if there:
-            self._node.answer(client, Results(submit.session, there))
-        unseen = {number: each for number, each in numbered.items() if number not in results}
-        if unseen:
-            results.update(dict.fromkeys(unseen))
-            self._nursery.start_soon(self._forward_commands, session, submit, unseen)
+        commands = dict(enumerate(submit.commands, submit.first))
+        cached = tuple(each for number in commands if (each := results.get(number)) is not None)
+        if cached:
+            self._node.answer(client, Results(submit.session, cached))
+        new_commands = {number: each for number, each in commands.items() if number not in results}
+        if new_commands:
+            results.update(dict.fromkeys(new_commands))
+            self._nursery.start_soon(self._forward_commands, session, submit, new_commands)
 
     def _session(self, number: SessionId) -> _Session | None:
         """Look up or create a session. Return None if it may have been lost."""
         session = self._sessions.pop(number, None)
-        assert self._forgotten_through is not None  # set by ``run``
+        assert self._evicted_through is not None  # set by ``run``
         if session is None:
-            if number <= self._forgotten_through:
+            if number <= self._evicted_through:
                 return None
             session = _Session()
         self._sessions[number] = session
         if len(self._sessions) > SESSIONS_MAX:
             oldest = next(iter(self._sessions))
             del self._sessions[oldest]
-            self._forgotten_through = max(self._forgotten_through, oldest)
+            self._evicted_through = max(self._evicted_through, oldest)
         return session
 
     async def _forward_commands(
@@ -238,7 +245,7 @@ class UpstreamForwarder:
         assert self._cluster is not None
         results = session.results
         try:
-            await self._reach(self._cluster)
+            await self._check_reachable(self._cluster)
         except RequestRefused as error:
             for number in commands:
                 results.pop(number, None)
@@ -246,75 +253,75 @@ class UpstreamForwarder:
             return
         kind = Urgent if isinstance(submit, UrgentSubmit) else bytes
         outcomes = await self._cluster.submit_many(submit.machine, [*map(kind, commands.values())])
-        told: list[Result] = []
+        replies: list[Result] = []
         for number, outcome in zip(commands, outcomes, strict=True):
             if number not in results:
                 continue  # the client has cancelled it
             results[number] = result = _result(number, outcome)
             if isinstance(outcome, Done | Failed):
-                self._heard_at = trio.current_time()
+                self._last_response_at = trio.current_time()
             # The protocol has no "unknown" status. Send nothing now, and refuse the client's retry.
             if not isinstance(outcome, Unknown):
-                told.append(result)
-        self._node.answer(session.client, Results(submit.session, tuple(told)))
+                replies.append(result)
+        self._node.answer(session.client, Results(submit.session, tuple(replies)))
 
     def _reject_for_retry(
-        self, client: ClientId, submit: Submit, why: str, retry_ms: int = RETRY_MS
+        self, client: ClientId, submit: Submit, reason: str, retry_ms: int = RETRY_MS
     ) -> None:
-        self._node.answer(client, Overloaded(submit.session, submit.first, retry_ms, why))
+        self._node.answer(client, Overloaded(submit.session, submit.first, retry_ms, reason))
 
     # --- reads and watches ------------------------------------------------------------------------
 
-    async def _forward_read(self, client: ClientId, question: Read | Watch) -> None:
+    async def _forward_read(self, client: ClientId, request: Read | Watch) -> None:
         """Forward a read or watch, and send the response to the client."""
-        asked = (client, question.number)
+        key = (client, request.number)
         with trio.CancelScope() as scope:
-            self._questions[asked] = scope
-            self._is_wanted.set()
+            self._pending_reads[key] = scope
+            self._requested.set()
             await self._is_ready.wait()
             assert self._cluster is not None
             try:
-                self._node.answer(client, await self._answer(self._cluster, question))
+                self._node.answer(client, await self._answer(self._cluster, request))
             except RequestFailed as error:
                 text = encode_failed(error).encode()
-                answer = ReadAnswer(question.number, Status.FAILED, error.slot, text)
+                answer = ReadAnswer(request.number, Status.FAILED, error.slot, text)
                 self._node.answer(client, answer)
             except RequestRefused as error:
-                self._refuse(client, question.number, str(error))
-        if self._questions.get(asked) is scope:
-            del self._questions[asked]
+                self._refuse(client, request.number, str(error))
+        if self._pending_reads.get(key) is scope:
+            del self._pending_reads[key]
 
-    async def _answer(self, cluster: Client, question: Read | Watch) -> ClientAnswer:
-        number, machine, query = question.number, question.machine, question.query
-        if isinstance(question, Watch):
-            told = await cluster.watch_once(machine, query)
-            return ReadAnswer(number, Status.DONE, told.slot, told.data)
-        await self._reach(cluster)
-        if isinstance(question, FreshRead):
-            max_age = min(question.max_age / 1e6, MAX_AGE_S)
+    async def _answer(self, cluster: Client, request: Read | Watch) -> ClientAnswer:
+        number, machine, query = request.number, request.machine, request.query
+        if isinstance(request, Watch):
+            event = await cluster.watch_once(machine, query)
+            return ReadAnswer(number, Status.DONE, event.slot, event.data)
+        await self._check_reachable(cluster)
+        if isinstance(request, FreshRead):
+            max_age = min(request.max_age / 1e6, MAX_AGE_S)
             answer = await cluster.read(machine, query, max_age=max_age)
             age = int((answer.age or 0) * 1e6)
             return FreshAnswer(number, Status.DONE, answer.slot, answer.data, age)
-        answer = await cluster.read(machine, query, level=_LEVELS[question.level])
+        answer = await cluster.read(machine, query, level=_LEVELS[request.level])
         return ReadAnswer(number, Status.DONE, answer.slot, answer.data)
 
-    def _refuse(self, client: ClientId, number: int, why: str) -> None:
-        self._node.answer(client, ReadAnswer(number, Status.REFUSED, 0, why.encode()))
+    def _refuse(self, client: ClientId, number: int, reason: str) -> None:
+        self._node.answer(client, ReadAnswer(number, Status.REFUSED, 0, reason.encode()))
 
-    async def _reach(self, cluster: Client) -> None:
+    async def _check_reachable(self, cluster: Client) -> None:
         """Check that the cluster is reachable, unless it responded recently.
 
         Raises:
             RequestRefused: The cluster is unreachable.
         """
-        if trio.current_time() - self._heard_at < HEARD_S:
+        if trio.current_time() - self._last_response_at < PROBE_INTERVAL_S:
             return
         try:
-            await cluster.read_barrier(timeout=REACH_S)
+            await cluster.read_barrier(timeout=PROBE_TIMEOUT_S)
         except RequestRefused:
-            self._is_cut_off = True
-            raise RequestRefused(NO_ANSWER) from None
-        self._is_cut_off, self._heard_at = False, trio.current_time()
+            self._is_offline = True
+            raise RequestRefused(UNREACHABLE) from None
+        self._is_offline, self._last_response_at = False, trio.current_time()
 
     async def _probe(self) -> None:
         """Check whether the cluster is reachable again, unless a check is already running."""
@@ -323,18 +330,18 @@ class UpstreamForwarder:
         assert self._cluster is not None
         self._is_probing = True
         try:
-            await self._reach(self._cluster)
+            await self._check_reachable(self._cluster)
         except RequestRefused:
             pass  # the next request triggers another check
         finally:
             self._is_probing = False
 
 
-def _here(question: Read | Watch) -> Read | Watch:
+def _localize(request: Read | Watch) -> Read | Watch:
     """Return the request without its minimum slot, which refers to the cluster's log."""
-    if isinstance(question, Read) and question.level is Level.SESSION:
-        return replace(question, level=Level.LINEARIZABLE, at_least=0)  # at least as fresh
-    return replace(question, at_least=0)
+    if isinstance(request, Read) and request.level is Level.SESSION:
+        return replace(request, level=Level.LINEARIZABLE, at_least=0)  # at least as fresh
+    return replace(request, at_least=0)
 
 
 def _result(number: RequestNumber, outcome: Outcome) -> Result:
@@ -347,12 +354,12 @@ def _result(number: RequestNumber, outcome: Outcome) -> Result:
             return Result(number, Status.REFUSED, 0, outcome.reason.encode())
 
 
-async def _new_session(talk: Talk) -> SessionId:
+async def _new_session(connect: NodeConnector) -> SessionId:
     """Open a session on a node and return its ID, which exceeds all earlier session IDs."""
-    async with talk() as node:
+    async with connect() as node:
         while True:
-            node.say(OpenSession(1))
-            answer = await node.hear()
+            node.send(OpenSession(1))
+            answer = await node.receive()
             if isinstance(answer, SessionOpened):
                 return answer.session
             await trio.sleep(RETRY_MS / 1000)

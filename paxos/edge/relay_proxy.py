@@ -23,10 +23,10 @@ from paxos.core.messages import CancelWatch, Read, Watch
 from paxos.transport import TransportError
 from transports import address
 from transports.address import Address
-from transports.framing import FrameCutter, wrap
+from transports.framing import FrameDecoder, encode_frames
 from transports.isolation import serve_isolated
 
-COPY = Address("copy.invalid", 1)
+COPY_TARGET = Address("copy.invalid", 1)
 """The CONNECT target that selects the edge's own copy. It cannot be a real host name."""
 
 CONNECTIONS_MAX = 4096
@@ -44,7 +44,7 @@ READ_BYTES = 64 * 1024
 QUERY_BYTES_MAX = 2 * 1024 * 1024
 """The size limit of one request to the copy. The largest request lists all prefixes of a scope."""
 
-_READABLE = ("config", "")
+_READABLE_MACHINES = ("config", "")
 """The state machine names that may be read: the copy's, and "" for a client's liveness check."""
 
 
@@ -80,56 +80,58 @@ class RelayProxy:
         task_status.started(address.bound_url("tcp", sock))
         await serve_isolated(sock, self._serve)
 
-    async def _serve(self, near: trio.SocketStream) -> None:
+    async def _serve(self, client: trio.SocketStream) -> None:
         self._connections += 1
         try:
             if self._connections <= CONNECTIONS_MAX:
-                await self._carry(near)
+                await self._tunnel(client)
         finally:
             self._connections -= 1
 
-    async def _carry(self, near: trio.SocketStream) -> None:
-        address.tune(near.socket)
+    async def _tunnel(self, client: trio.SocketStream) -> None:
+        address.configure_socket(client.socket)
         http = h11.Connection(h11.SERVER, max_incomplete_event_size=REQUEST_BYTES_MAX)
-        with trio.move_on_after(TIMEOUT_S) as waiting:
+        with trio.move_on_after(TIMEOUT_S) as timeout_scope:
             try:
-                target = await _target(near, http)
+                target = await _target(client, http)
             except h11.RemoteProtocolError:
                 return
-        if waiting.cancelled_caught or target is None:
+        if timeout_scope.cancelled_caught or target is None:
             return
         try:
-            far = await self._beyond(target)
+            server = await self._dial_target(target)
         except TransportError:
-            far = "Target unreachable"
-        if isinstance(far, str):
-            refusal = h11.Response(status_code=502, headers=[("Content-Length", "0")], reason=far)
-            await near.send_all(http.send(refusal) or b"")
+            server = "Target unreachable"
+        if isinstance(server, str):
+            refusal = h11.Response(
+                status_code=502, headers=[("Content-Length", "0")], reason=server
+            )
+            await client.send_all(http.send(refusal) or b"")
             return
-        async with far:
-            address.tune(far.socket)
-            await near.send_all(http.send(h11.Response(status_code=200, headers=[])) or b"")
-            async with trio.open_nursery() as both:
-                upstream = _copy_reads if target == str(COPY) else _copy
-                both.start_soon(upstream, near, far, both.cancel_scope)
-                both.start_soon(_copy, far, near, both.cancel_scope)
+        async with server:
+            address.configure_socket(server.socket)
+            await client.send_all(http.send(h11.Response(status_code=200, headers=[])) or b"")
+            async with trio.open_nursery() as nursery:
+                upstream = _copy_reads if target == str(COPY_TARGET) else _copy
+                nursery.start_soon(upstream, client, server, nursery.cancel_scope)
+                nursery.start_soon(_copy, server, client, nursery.cancel_scope)
 
-    async def _beyond(self, target: str) -> trio.SocketStream | str:
+    async def _dial_target(self, target: str) -> trio.SocketStream | str:
         """Connect to ``target``. If it is not allowed, return the reason instead.
 
         Raises:
             TransportError: The target is allowed but unreachable.
         """
-        if target == str(COPY):
+        if target == str(COPY_TARGET):
             return await address.dial(target, self._copy, TIMEOUT_S)
         for url in self._replicas():
             scheme = urlsplit(url).scheme
             try:
-                where = address.parse(url, scheme)
+                replica = address.parse(url, scheme)
             except TransportError:
                 continue  # a Unix socket, for example: CONNECT can name only a host and a port
-            if target == str(where):
-                return await self._dial_for(scheme)(url, where, TIMEOUT_S)
+            if target == str(replica):
+                return await self._dial_for(scheme)(url, replica, TIMEOUT_S)
         return "Not a known replica"
 
 
@@ -149,29 +151,29 @@ async def _target(stream: trio.SocketStream, http: h11.Connection) -> str | None
 
 
 async def _copy(
-    source: trio.SocketStream, sink: trio.SocketStream, ended: trio.CancelScope
+    source: trio.SocketStream, sink: trio.SocketStream, cancel_scope: trio.CancelScope
 ) -> None:
     try:
         async for data in source:
             await sink.send_all(data)
     except (trio.BrokenResourceError, trio.ClosedResourceError):
         pass  # one side has disconnected
-    ended.cancel()
+    cancel_scope.cancel()
 
 
 async def _copy_reads(
-    source: trio.SocketStream, sink: trio.SocketStream, ended: trio.CancelScope
+    source: trio.SocketStream, sink: trio.SocketStream, cancel_scope: trio.CancelScope
 ) -> None:
     """Forward a handshake and then reads and watches. Anything else ends the tunnel."""
-    cutter, handshakes = FrameCutter(QUERY_BYTES_MAX, READ_BYTES), 1
+    splitter, handshakes = FrameDecoder(QUERY_BYTES_MAX, READ_BYTES), 1
     while data := await source.receive_some(READ_BYTES):
-        frames = cutter.cut(data)
-        if cutter.fault or not all(map(_is_read, frames[handshakes:])):
+        frames = splitter.feed(data)
+        if splitter.error or not all(map(_is_read, frames[handshakes:])):
             break
         if frames:
             handshakes = 0
-            await sink.send_all(wrap(frames))
-    ended.cancel()
+            await sink.send_all(encode_frames(frames))
+    cancel_scope.cancel()
 
 
 def _is_read(frame: bytes) -> bool:
@@ -180,5 +182,5 @@ def _is_read(frame: bytes) -> bool:
     except codec.ProtocolError:
         return False
     if isinstance(message, Read | Watch):
-        return message.machine in _READABLE
+        return message.machine in _READABLE_MACHINES
     return isinstance(message, CancelWatch)

@@ -25,11 +25,11 @@ from paxos.fleet.sync_status import SyncStatus, sync_status_of
 from paxos.logging.setup import NodeLog
 from statemachines.common.client import MachineClient
 from statemachines.config_copy.requests import (
-    About,
-    about_query,
-    decode_about,
+    CopyPosition,
     decode_names,
+    decode_status,
     names_query,
+    status_query,
 )
 from statemachines.edge_config.client import (
     EdgeConfigClient,
@@ -39,13 +39,13 @@ from statemachines.edge_config.client import (
 )
 from statemachines.edge_config.format import DEFAULT_LIMITS, FORMAT, JSON
 
-SETTLE_S: Final = 2.0
+DEBOUNCE_S: Final = 2.0
 """The debounce delay, which combines consecutive changes into one report."""
 
-SPREAD_S: Final = 8.0
+JITTER_S: Final = 8.0
 """The maximum jitter added to the delay."""
 
-PAUSE_S: Final = 60.0
+INTERVAL_MIN_S: Final = 60.0
 """The minimum interval between reports."""
 
 HEARTBEAT_S: Final = 600.0
@@ -59,7 +59,7 @@ class Reporter:
         local: A client of the edge's local replica.
         machine: The state machine name of the configuration store, on both sides.
         key: The key of the edge's report.
-        ages: Tracks the staleness of the copy.
+        staleness: Tracks the staleness of the copy.
         log: Logs reports that the cluster rejects.
         rng: The source of jitter.
     """
@@ -69,82 +69,86 @@ class Reporter:
         local: Client,
         machine: str,
         key: str,
-        ages: CopyStaleness,
+        staleness: CopyStaleness,
         log: NodeLog,
         rng: random.Random,
     ) -> None:
         self._local = local
         self._machine = machine
         self._key = key
-        self._ages = ages
+        self._staleness = staleness
         self._log = log
         self._rng = rng
         self._next_at = 0.0  # the earliest time of the next report
         self._is_refused = False  # the cluster refused the last report
-        self._told: EdgeReport | None = None  # the last report that the cluster has stored
-        self._told_at = _now()
+        self._last_report: EdgeReport | None = None  # the last report that the cluster has stored
+        self._reported_at = _now()
         self._heartbeat_at = -math.inf  # when the next report is due even without a change
-        self._held = SyncStatus()  # the last observed status; ``_held_since`` is when it began
-        self._held_since = _now()
-        self._any_key = True  # whether ``_held`` covers the keys that are not paths
-        self._before: tuple[SyncStatus, float] | None = None  # as of the last run, and since when
+        self._status = SyncStatus()  # the last observed status; ``_held_since`` is when it began
+        self._status_since = _now()
+        self._covers_all_keys = True  # whether ``_held`` covers the keys that are not paths
+        self._previous: tuple[SyncStatus, float] | None = None  # as of the last run, and since when
 
-    async def run(self, upstream: MachineClient, moving: Callable[[], trio.Event]) -> None:
+    async def run(self, upstream: MachineClient, next_change: Callable[[], trio.Event]) -> None:
         """Send reports until the connection fails.
 
         Args:
             upstream: A client of the cluster.
-            moving: Returns an event that is set on the next change to the copy.
+            next_change: Returns an event that is set on the next change to the copy.
         """
         config = EdgeConfigClient(upstream, self._machine)
-        if self._told is None:
-            await self._recall()
-        seen = -1
+        if self._last_report is None:
+            await self._load_last_report()
+        last_revision = -1
         while True:
-            moved = moving()  # get the event before reading, so that no change is missed
-            if seen == (await self._about()).revision and not self._is_due:
+            changed = next_change()  # get the event before reading, so that no change is missed
+            if last_revision == (await self._position()).revision and not self._is_due:
                 with trio.move_on_after(max(0.0, self._heartbeat_at - _now())):
-                    await moved.wait()
+                    await changed.wait()
                 continue
-            moved_at = _now()
-            await trio.sleep(SETTLE_S + self._rng.random() * SPREAD_S)
-            seen = await self._look(moved_at)
+            changed_at = _now()
+            await trio.sleep(DEBOUNCE_S + self._rng.random() * JITTER_S)
+            last_revision = await self._refresh(changed_at)
             if self._is_due:
                 await trio.sleep(max(0.0, self._next_at - _now()))
                 await self._report(config)
 
     async def report_stop(self, upstream: MachineClient) -> None:
         """Repeat the last report, if there is one, with the mark that the edge has stopped."""
-        if self._told is not None:
+        if self._last_report is not None:
             report = replace(
-                self._told, held=self._told.held + _now() - self._told_at, stopped=True
+                self._last_report,
+                received_ago_s=self._last_report.received_ago_s + _now() - self._reported_at,
+                stopped=True,
             )
-            await EdgeConfigClient(upstream, self._machine).put(self._key, report.packed(), JSON)
+            await EdgeConfigClient(upstream, self._machine).put(self._key, report.encode(), JSON)
 
     @property
     def _is_due(self) -> bool:
         return (
-            self._told is None or self._told.holding != self._held or _now() >= self._heartbeat_at
+            self._last_report is None
+            or self._last_report.sync_status != self._status
+            or _now() >= self._heartbeat_at
         )
 
     async def _report(self, config: EdgeConfigClient) -> None:
         now = _now()
-        through = await self._look(now)
-        scope, held = (await self._about()).scope, now - self._held_since
-        since = self._before[1] if self._before and self._before[0] == self._held else None
+        through = await self._refresh(now)
+        scope, status_age_s = (await self._position()).scope, now - self._status_since
+        since = self._previous[1] if self._previous and self._previous[0] == self._status else None
         report = EdgeReport(
-            self._held,
+            self._status,
             through,
             scope,
-            held,
-            self._ages.age_s(),
+            status_age_s,
+            self._staleness.age_s(),
             HEARTBEAT_S,
             since,
-            any_key=self._any_key,
+            any_key=self._covers_all_keys,
         )
-        self._next_at = now + PAUSE_S
+        self._next_at = now + INTERVAL_MIN_S
         try:
-            await config.put(self._key, report.packed(), JSON)
+            await config.put(self._key, report.encode(), JSON)
         except FAILURES as error:
             if cause_of(error) is Cause.UNREACHABLE:
                 raise
@@ -154,53 +158,53 @@ class Reporter:
                 self._log.warning(event, why=str(error))
             self._is_refused = True
         else:
-            self._told, self._told_at, self._is_refused = report, now, False
+            self._last_report, self._reported_at, self._is_refused = report, now, False
             self._heartbeat_at = now + HEARTBEAT_S
 
-    async def _recall(self) -> None:
+    async def _load_last_report(self) -> None:
         """Read the report that this edge wrote before it was restarted."""
-        there = (await EdgeConfigClient(self._local, self._machine).get(self._key)).item
-        report = there and EdgeReport.unpacked(there.value)
-        if there and report:
-            self._before = report.holding, report.received_at(there.time / 1e6)
-            self._told = replace(report, since=self._before[1])
+        item = (await EdgeConfigClient(self._local, self._machine).get(self._key)).item
+        report = item and EdgeReport.decode(item.value)
+        if item and report:
+            self._previous = report.sync_status, report.received_at(item.time / 1e6)
+            self._last_report = replace(report, since=self._previous[1])
 
-    async def _about(self) -> About:
-        return decode_about((await self._local.read(self._machine, about_query())).data).about
+    async def _position(self) -> CopyPosition:
+        return decode_status((await self._local.read(self._machine, status_query())).data).position
 
-    async def _look(self, since: float) -> int:
+    async def _refresh(self, since: float) -> int:
         """Refresh the sync status, and return the copy's revision.
 
         If the status has changed, ``since`` is recorded as the time of the change.
         """
         while True:
             try:
-                revision, found = await self._read()
+                revision, status = await self._read()
             except CommandFailed as failure:
                 if not isinstance(decode_failure(failure), RevisionCompacted | RevisionInFuture):
                     raise
                 continue  # the copy was resynchronized between two pages
-            if found != self._held:
-                self._held, self._held_since = found, since
+            if status != self._status:
+                self._status, self._status_since = status, since
             return revision
 
     async def _read(self) -> tuple[int, SyncStatus]:
-        found = SyncStatus()
+        status = SyncStatus()
         revision: int | None = None
-        scope = (await self._about()).scope
-        number = await format_of(self._local, self._machine, scope)
-        self._any_key = number != FORMAT
+        scope = (await self._position()).scope
+        query_format = await format_of(self._local, self._machine, scope)
+        self._covers_all_keys = query_format != FORMAT
         for prefix in scope:
             start: str | None = ""
             while start is not None:
                 query = names_query(
-                    prefix, start, DEFAULT_LIMITS.answer_items_max, revision, number
+                    prefix, start, DEFAULT_LIMITS.answer_items_max, revision, query_format
                 )
                 answer = await self._local.read(self._machine, query)
                 revision, names, start = decode_names(answer.data)
-                found += sync_status_of((name.key, name.revision) for name in names)
+                status += sync_status_of((name.key, name.revision) for name in names)
         assert revision is not None  # a scope is never empty
-        return revision, found
+        return revision, status
 
 
 def _now() -> float:

@@ -19,13 +19,13 @@ from paxos.client.client import Client
 from paxos.core.client_events import Done
 from paxos.core.state_machine import CommandFailed
 from paxos.edge.failures import store
-from paxos.edge.formats import whole_revisions
+from paxos.edge.formats import read_full_revisions
 from paxos.logging.setup import NodeLog
 from statemachines.config_copy.machine import ALL_DELETIONS, UPDATE
 from statemachines.config_copy.requests import (
-    About,
+    CopyPosition,
     Item,
-    Name,
+    KeyInfo,
     decode_deleted,
     decode_item,
     decode_names,
@@ -38,10 +38,10 @@ from statemachines.config_copy.requests import (
 from statemachines.edge_config.format import DEFAULT_LIMITS, UNKNOWN_QUERY, parse_compacted
 from statemachines.edge_config.mvcc import KEY, REVISION
 
-GETS = 256
+FETCH_BATCH_SIZE = 256
 """The maximum number of values requested in one batch."""
 
-PAUSE_S = 0.5
+RETRY_DELAY_S = 0.5
 """The delay after a watch response without progress, which only a faulty relay sends."""
 
 
@@ -54,13 +54,13 @@ class RateLimiter:
 
     def __init__(self, rate: int) -> None:
         self.rate = rate
-        self._spent_until = 0.0
+        self._available_at = 0.0
 
-    async def spend(self, count: int) -> None:
+    async def consume(self, count: int) -> None:
         """Account for ``count`` received bytes, and sleep until the rate limit allows more."""
         now = trio.current_time()
-        self._spent_until = max(self._spent_until, now) + count / self.rate
-        await trio.sleep(max(0.0, self._spent_until - now - 1))
+        self._available_at = max(self._available_at, now) + count / self.rate
+        await trio.sleep(max(0.0, self._available_at - now - 1))
 
 
 class _Source:
@@ -69,45 +69,50 @@ class _Source:
     Attributes:
         changes: The latest change of each key, from the first revision seen up to ``through``.
         through: The revision up to which ``changes`` is complete.
-        seen: The highest revision that a response has reflected.
+        max_revision: The highest revision that a response has reflected.
     """
 
     def __init__(
-        self, client: Client, machine: str, scope: Sequence[str], max_age: float | None, number: int
+        self,
+        client: Client,
+        machine: str,
+        scope: Sequence[str],
+        max_age: float | None,
+        query_format: int,
     ) -> None:
         self._client = client
         self._machine = machine
         self._scope = scope
         self._max_age = max_age
-        self._number = number
+        self._format = query_format
         self.changes: dict[str, Item] = {}
-        self.through = self.seen = 0
+        self.through = self.max_revision = 0
 
     async def names(
         self, prefix: str, start: str, limit: int
-    ) -> tuple[list[Name], str | None, int]:
+    ) -> tuple[list[KeyInfo], str | None, int]:
         """Return one page of current keys, the start of the next page, and the bytes received."""
-        data = await self._read(names_query(prefix, start, limit, None, self._number))
-        revision, names, following = decode_names(data)
-        self.seen = max(self.seen, revision)
-        return names, following, len(data)
+        data = await self._read(names_query(prefix, start, limit, None, self._format))
+        revision, names, next_start = decode_names(data)
+        self.max_revision = max(self.max_revision, revision)
+        return names, next_start, len(data)
 
     async def revision(self) -> int:
         """Return the current revision."""
         await self.names(self._scope[0], "", 1)
-        return self.seen
+        return self.max_revision
 
     async def values(self, keys: Sequence[str]) -> tuple[list[Item], int]:
         """Return the current versions of those ``keys`` that exist, and the bytes received."""
         # Without a revision, a relay would return its own pending writes.
         revision = await self.revision() if self._max_age is None else None
-        queries = [item_query(key, revision, self._number) for key in keys]
+        queries = [item_query(key, revision, self._format) for key in keys]
         items, size = [], 0
         for outcome in await self._client.read_many(self._machine, queries, max_age=self._max_age):
             if not isinstance(outcome, Done):
                 raise self._client.error(outcome)
             read_at, item = decode_item(outcome.data)
-            self.seen, size = max(self.seen, read_at), size + len(outcome.data)
+            self.max_revision, size = max(self.max_revision, read_at), size + len(outcome.data)
             if item is not None:
                 items.append(item)
         return items, size
@@ -118,7 +123,7 @@ class _Source:
         A comparison of keys misses those that were created and deleted in between.
         """
         try:
-            keys = decode_deleted(await self._read(deleted_query(self._scope, after, self._number)))
+            keys = decode_deleted(await self._read(deleted_query(self._scope, after, self._format)))
         except CommandFailed as failure:
             if str(failure) == UNKNOWN_QUERY or parse_compacted(str(failure)):
                 return []  # the source runs an earlier release, or is a relay that followed one
@@ -128,19 +133,19 @@ class _Source:
     async def watch(self) -> None:
         """Collect changes until cancelled. A pending watch survives compaction."""
         while True:
-            query = since_query(self._scope, self.through, self._number)
+            query = since_query(self._scope, self.through, self._format)
             await self._collect((await self._client.watch_once(self._machine, query))[1])
 
     async def catch_up(self) -> None:
         """Collect the changes up to the highest revision seen."""
-        while self.through < self.seen:
-            query = since_query(self._scope, self.through, self._number)
+        while self.through < self.max_revision:
+            query = since_query(self._scope, self.through, self._format)
             await self._collect(await self._read(query))
 
     async def _collect(self, data: bytes) -> None:
-        through, items, _ = await whole_revisions(data, self._scope, self._read)
+        through, items, _ = await read_full_revisions(data, self._scope, self._read)
         if through <= self.through:
-            await trio.sleep(PAUSE_S)
+            await trio.sleep(RETRY_DELAY_S)
             return
         self.changes.update((item[KEY], item) for item in items)
         self.through = through
@@ -155,80 +160,89 @@ class Resynchronizer:
     Args:
         machine: The state machine name of the configuration store, on both sides.
         local: A client of the edge's local replica.
-        budget: The download rate limit.
+        rate_limiter: The download rate limit.
         log: Logs each resynchronization.
     """
 
-    def __init__(self, machine: str, local: Client, budget: RateLimiter, log: NodeLog) -> None:
+    def __init__(
+        self, machine: str, local: Client, rate_limiter: RateLimiter, log: NodeLog
+    ) -> None:
         self._machine = machine
         self._local = local
-        self._rate_limiter = budget
+        self._rate_limiter = rate_limiter
         self._log = log
         # The values of an interrupted attempt, which the next one reuses if they are still current.
         self._fetched: dict[str, Item] = {}
         self._fetched_from = ("", False, 0)  # the cluster ID, whether it was a relay, the format
 
     async def load(
-        self, client: Client, to: About, how: int, number: int, *, max_age: float | None
-    ) -> About:
+        self,
+        client: Client,
+        target: CopyPosition,
+        mode: int,
+        query_format: int,
+        *,
+        max_age: float | None,
+    ) -> CopyPosition:
         """Bring the copy to the source's current state, and return its new position.
 
         Args:
             client: A client of the source: the cluster or a relay.
-            to: The cluster ID and scope, and for ``UPDATE`` the revision that the copy reflects.
-            how: The resynchronization mode; see ``switch_commands``.
-            number: The format in which to replicate.
+            target: The cluster ID and scope, and for ``UPDATE`` the revision that the copy
+                reflects.
+            mode: The resynchronization mode; see ``switch_commands``.
+            query_format: The format in which to replicate.
             max_age: The maximum staleness of the source, in seconds. None if the source is a relay.
         """
-        if self._fetched_from != (origin := (to.life, max_age is None, number)):
+        if self._fetched_from != (origin := (target.cluster_id, max_age is None, query_format)):
             self._fetched, self._fetched_from = {}, origin
-        known = await self._local_names(to.scope, number) if how == UPDATE else {}
-        source = _Source(client, self._machine, to.scope, max_age, number)
+        local_names = await self._local_names(target.scope, query_format) if mode == UPDATE else {}
+        source = _Source(client, self._machine, target.scope, max_age, query_format)
         source.through = await source.revision()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(source.watch)
-            items = await self._differences(source, to.scope, known)
+            items = await self._differences(source, target.scope, local_names)
             nursery.cancel_scope.cancel()
         await source.catch_up()
         items |= source.changes
-        deletions = await source.deletions(to.revision) if how == UPDATE else []
+        deletions = await source.deletions(target.revision) if mode == UPDATE else []
         # A key that exists in the new state was deleted later, or its revision shows the change.
         transient = [
-            each for each in deletions if each[KEY] not in known and each[KEY] not in items
+            each for each in deletions if each[KEY] not in local_names and each[KEY] not in items
         ]
-        to = to._replace(revision=source.through)
-        for command in switch_commands(to, [*items.values(), *transient], how, number):
+        target = target._replace(revision=source.through)
+        for command in switch_commands(target, [*items.values(), *transient], mode, query_format):
             await store(self._local, self._machine, command)
         self._fetched = {}
-        self._log.info("copy brought up to date", revision=to.revision, changed=len(items))
-        return to
+        self._log.info("copy brought up to date", revision=target.revision, changed=len(items))
+        return target
 
-    async def _local_names(self, scope: Sequence[str], number: int) -> dict[str, Name]:
+    async def _local_names(self, scope: Sequence[str], query_format: int) -> dict[str, KeyInfo]:
         """Return the keys of the copy, which does not change during a resynchronization."""
-        local = _Source(self._local, self._machine, scope, None, number)
+        local = _Source(self._local, self._machine, scope, None, query_format)
         return await _all_names(local, scope, DEFAULT_LIMITS.answer_items_max, None)
 
     async def _differences(
-        self, source: _Source, scope: Sequence[str], known: Mapping[str, Name]
+        self, source: _Source, scope: Sequence[str], local_names: Mapping[str, KeyInfo]
     ) -> dict[str, Item]:
         """Return the versions that the copy lacks, and a deletion for each key that is gone."""
         rate = self._rate_limiter.rate
         limit = max(1, min(rate // 100, DEFAULT_LIMITS.answer_items_max))
-        there = await _all_names(source, scope, limit, self._rate_limiter)
-        lacking = [name for key, name in there.items() if known.get(key) != name]
+        remote_names = await _all_names(source, scope, limit, self._rate_limiter)
+        missing = [name for key, name in remote_names.items() if local_names.get(key) != name]
         fetched = self._fetched
-        wanted = {
+        sizes = {
             key: len(key) + size
-            for key, revision, size in lacking
+            for key, revision, size in missing
             if key not in fetched or fetched[key][REVISION] != revision
         }
-        for keys in portions(wanted, rate):
+        for keys in split_batches(sizes, rate):
             values, size = await source.values(keys)
             fetched.update((item[KEY], item) for item in values)
-            await self._rate_limiter.spend(size)
+            await self._rate_limiter.consume(size)
         # A key that was deleted after it was listed is among the source's changes.
-        items = {name.key: fetched[name.key] for name in lacking if name.key in fetched}
-        return items | {key: _deletion(key) for key in known if key not in there}
+        items = {name.key: fetched[name.key] for name in missing if name.key in fetched}
+        return items | {key: _deletion(key) for key in local_names if key not in remote_names}
 
 
 def _deletion(key: str) -> Item:
@@ -237,30 +251,30 @@ def _deletion(key: str) -> Item:
 
 async def _all_names(
     source: _Source, scope: Sequence[str], limit: int, limiter: RateLimiter | None
-) -> dict[str, Name]:
-    found: dict[str, Name] = {}
+) -> dict[str, KeyInfo]:
+    by_key: dict[str, KeyInfo] = {}
     for prefix in scope:
         start: str | None = ""
         while start is not None:
             names, start, size = await source.names(prefix, start, limit)
-            found |= {name.key: name for name in names}
+            by_key |= {name.key: name for name in names}
             if limiter is not None:
-                await limiter.spend(size)
-    return found
+                await limiter.consume(size)
+    return by_key
 
 
-def portions(sizes: Mapping[str, int], bytes_max: int) -> Iterator[list[str]]:
+def split_batches(sizes: Mapping[str, int], bytes_max: int) -> Iterator[list[str]]:
     """Split keys into batches whose values total at most ``bytes_max`` bytes.
 
     A key whose value exceeds that limit gets a batch to itself.
     """
-    portion: list[str] = []
+    batch: list[str] = []
     size = 0
     for key, length in sizes.items():
-        if len(portion) == GETS or (portion and size + length > bytes_max):
-            yield portion
-            portion, size = [], 0
-        portion.append(key)
+        if len(batch) == FETCH_BATCH_SIZE or (batch and size + length > bytes_max):
+            yield batch
+            batch, size = [], 0
+        batch.append(key)
         size += length
-    if portion:
-        yield portion
+    if batch:
+        yield batch

@@ -16,18 +16,18 @@ from statemachines.edge_config.client import EdgeConfigClient, Put, json_value
 from statemachines.edge_config.format import JSON
 
 
-def conflict_puts(kept_as: str, changes: Sequence[Change]) -> tuple[Put, list[Put]]:
-    """Return the operations that save the index of a write under ``kept_as``, and its values."""
+def conflict_puts(record_key: str, changes: Sequence[Change]) -> tuple[Put, list[Put]]:
+    """Return the operations that save the index of a write under ``record_key``, and its values."""
     names = {
-        key: None if value is None else f"{kept_as}/{place}"
-        for place, (key, value, _) in enumerate(changes)
+        key: None if value is None else f"{record_key}/{position}"
+        for position, (key, value, _) in enumerate(changes)
     }
     values = [
-        Put(f"{kept_as}/{place}", value, content_type)
-        for place, (_, value, content_type) in enumerate(changes)
+        Put(f"{record_key}/{position}", value, content_type)
+        for position, (_, value, content_type) in enumerate(changes)
         if value is not None
     ]
-    return Put(kept_as, json_value(names), JSON), values
+    return Put(record_key, json_value(names), JSON), values
 
 
 def split_index(index: Put) -> tuple[Put, Put]:
@@ -35,25 +35,28 @@ def split_index(index: Put) -> tuple[Put, Put]:
     return Put(index.key, b"{}", JSON), Put(f"{index.key}/index", index.value)
 
 
-def halves(put: Put) -> tuple[Put, Put]:
+def split_value(put: Put) -> tuple[Put, Put]:
     """Split a saved value, or a part of one, into two parts."""
     middle = len(put.value) // 2
     return Put(f"{put.key}/0", put.value[:middle]), Put(f"{put.key}/1", put.value[middle:])
 
 
-async def read_saved(store: EdgeConfigClient, kept_as: str) -> dict[str, bytes | None]:
+async def read_conflict(store: EdgeConfigClient, record_key: str) -> dict[str, bytes | None]:
     """Return the values of a saved write by key, with None for a deletion. Empty if it is gone."""
-    index = (await store.get(kept_as)).item
+    index = (await store.get(record_key)).item
     if index is None:
         return {}
     names: dict[str, str | None] = json.loads(index.value)
-    names = names or json.loads(await _value(store, f"{kept_as}/index") or b"{}")
-    return {key: None if at is None else await _value(store, at) for key, at in names.items()}
+    names = names or json.loads(await _value(store, f"{record_key}/index") or b"{}")
+    return {
+        key: None if value_key is None else await _value(store, value_key)
+        for key, value_key in names.items()
+    }
 
 
-async def _value(store: EdgeConfigClient, at: str) -> bytes | None:
-    whole = (await store.get(at)).item
-    if whole is not None:
-        return whole.value
-    parts = [item.value async for item in store.items(f"{at}/")]
+async def _value(store: EdgeConfigClient, value_key: str) -> bytes | None:
+    unsplit = (await store.get(value_key)).item
+    if unsplit is not None:
+        return unsplit.value
+    parts = [item.value async for item in store.items(f"{value_key}/")]
     return b"".join(parts) if parts else None

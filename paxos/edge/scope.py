@@ -6,17 +6,17 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from paxos.core.errors import ConfigurationInvalid
-from paxos.fleet.key_layout import SCHEMAS, is_setting, own_prefix
-from statemachines.common.requests import RequestInvalid, check, names
+from paxos.fleet.key_layout import SCHEMAS, internal_prefix, is_setting
+from statemachines.common.requests import RequestInvalid, as_name_tuple, check
 from statemachines.edge_config.format import DEFAULT_LIMITS, check_prefixes
 from statemachines.edge_config.inheritance import DEFAULTS
-from statemachines.edge_config.keys import key_fault, prefix_fault
+from statemachines.edge_config.keys import key_problem, prefix_problem
 
 SITE_BYTES_MAX: Final = DEFAULT_LIMITS.key_bytes_max - 100
 """The length limit of a site's name, which leaves space for the edge's internal keys below it."""
 
 
-def normalized(scope: Iterable[str]) -> tuple[str, ...]:
+def normalize_scope(scope: Iterable[str]) -> tuple[str, ...]:
     """Return a scope without duplicates, and with ``.schemas/`` widened to ``.schemas``.
 
     Validation also needs the key ``.schemas`` itself, which lists the schemas.
@@ -24,54 +24,57 @@ def normalized(scope: Iterable[str]) -> tuple[str, ...]:
     return tuple(dict.fromkeys(SCHEMAS if each == f"{SCHEMAS}/" else each for each in scope))
 
 
-def checked_scope(given: Sequence[str], ruled: Iterable[str]) -> tuple[str, ...]:
+def validate_scope(prefixes: Sequence[str], rule_prefixes: Iterable[str]) -> tuple[str, ...]:
     """Return the normalized scope.
 
     Raises:
-        ConfigurationInvalid: No key could match a prefix of the scope, or one of ``ruled``.
+        ConfigurationInvalid: No key could match a prefix of the scope, or one of ``rule_prefixes``.
     """
-    scope = names(given)
+    scope = as_name_tuple(prefixes)
     try:
         check(check_prefixes, scope)
     except RequestInvalid as error:
         raise ConfigurationInvalid(f"invalid scope: {error}") from None
     for prefix in scope:
-        if fault := prefix_fault(prefix, DEFAULT_LIMITS):
+        if fault := prefix_problem(prefix, DEFAULT_LIMITS):
             raise ConfigurationInvalid(f"invalid scope: {fault}")
-    for prefix in ruled:
+    for prefix in rule_prefixes:
         if not any(prefix.startswith(each) or each.startswith(prefix) for each in scope):
             raise ConfigurationInvalid(
                 f"the rule for {prefix!r} can never match: use a prefix within the scope"
                 f" ({', '.join(scope)})"
             )
-    return normalized(scope)
+    return normalize_scope(scope)
 
 
-def choose_site(scope: tuple[str, ...], given: str | None, stored: str | None) -> tuple[str, str]:
+def choose_site(
+    scope: tuple[str, ...], configured: str | None, stored: str | None
+) -> tuple[str, str]:
     """Return the name of an edge's site, and a warning if that name may not be the intended one.
 
     Args:
         scope: The edge's key prefixes.
-        given: The name that the operator gave, if any.
+        configured: The name that the operator gave, if any.
         stored: The name that the edge has used so far, if any.
 
     Raises:
         ConfigurationInvalid: The name is invalid, outside the scope, or ambiguous.
     """
-    if given is not None:
-        return _checked(given.removesuffix("/"), scope), ""
+    if configured is not None:
+        return _validate_site(configured.removesuffix("/"), scope), ""
     paths = [prefix.removesuffix("/") for prefix in scope]
-    own = [path for path in paths if not _is_shared(path)]
-    if stored is not None and own_prefix(stored).startswith(scope):
+    candidates = [path for path in paths if not _is_shared(path)]
+    if stored is not None and internal_prefix(stored).startswith(scope):
         site, is_guess = stored, False
-    elif len(own) > 1 and own[0] != paths[0]:
+    elif len(candidates) > 1 and candidates[0] != paths[0]:
         raise ConfigurationInvalid(
-            f"the name of this edge's site is ambiguous: it could be {' or '.join(own)}; choose one"
+            "the name of this edge's site is ambiguous: it could be"
+            f" {' or '.join(candidates)}; choose one"
             " with --site (in Python: site=)"
         )
     else:
         # With several candidates, the first prefix wins, because released programs rely on that.
-        site, is_guess = _checked((own or paths)[0], scope), len(own) > 1
+        site, is_guess = _validate_site((candidates or paths)[0], scope), len(candidates) > 1
     if _is_shared(site):
         return site, "this prefix is shared by all sites: name the site with --site"
     return site, "it is the first prefix of the scope: confirm it with --site" if is_guess else ""
@@ -82,22 +85,22 @@ def _is_shared(path: str) -> bool:
     return DEFAULTS in path.split("/") or not is_setting(path)
 
 
-def _checked(site: str, scope: tuple[str, ...]) -> str:
+def _validate_site(site: str, scope: tuple[str, ...]) -> str:
     if len(site.encode(errors="replace")) > SITE_BYTES_MAX:
         raise ConfigurationInvalid(
             f"invalid site: its name (by default a prefix of the scope) is limited to"
             f" {SITE_BYTES_MAX} bytes, because the edge stores internal keys below it"
         )
-    if site and (fault := key_fault(site, DEFAULT_LIMITS)):
+    if site and (fault := key_problem(site, DEFAULT_LIMITS)):
         raise ConfigurationInvalid(f"invalid site: {fault}")
-    if not site and "/" in scope and not own_prefix(site).startswith(scope):
+    if not site and "/" in scope and not internal_prefix(site).startswith(scope):
         raise ConfigurationInvalid(
             "the scope / cannot name this edge's site: choose a path below it with --site (in"
             " Python: site=), such as /site-7"
         )
-    if not own_prefix(site).startswith(scope):
+    if not internal_prefix(site).startswith(scope):
         raise ConfigurationInvalid(
             f"the site {site!r} is outside the scope ({', '.join(scope)}): the edge stores internal"
-            f" keys under {own_prefix(site)}, so add the scope {site}/"
+            f" keys under {internal_prefix(site)}, so add the scope {site}/"
         )
     return site

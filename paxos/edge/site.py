@@ -31,16 +31,16 @@ from paxos.edge.conflicts import Rule, Rules, UploadResult
 from paxos.edge.follower import MACHINE, Follower
 from paxos.edge.forwarder import UpstreamForwarder
 from paxos.edge.relay_proxy import RelayProxy
-from paxos.edge.scope import checked_scope, choose_site, normalized
+from paxos.edge.scope import choose_site, normalize_scope, validate_scope
 from paxos.edge.staleness import CopyStaleness
 from paxos.edge.uplink import Uplink
 from paxos.edge.upstream import UpstreamRoutes, find_routes
-from paxos.exception_groups import plain_errors
+from paxos.exception_groups import unwrap_groups
 from paxos.logging import setup as log_setup
 from paxos.runtime.node import Node
 from paxos.storage.deferred_start import DeferrableStorage
 from paxos.transport import Transport
-from statemachines.config_copy.requests import Copy, about_query, decode_about
+from statemachines.config_copy.requests import CopyStatus, decode_status, status_query
 from transports import address
 from transports.memory import MemoryNetwork
 
@@ -50,13 +50,13 @@ LISTEN = "tcp://127.0.0.1:7101"
 RATE = 256 * 1024
 """The default download rate limit, in bytes per second."""
 
-_INSIDE = "memory://edge"
+_INTERNAL_URL = "memory://edge"
 """The internal URL of the local replica, which works before the edge accepts other clients."""
 
 _TIMING = Timing(heartbeat_interval_s=10.0, election_timeout_s=25.0)
 """Long intervals, because a single replica has no peers and should stay idle between requests."""
 
-_SILENCE_S = 3600.0
+_IDLE_TIMEOUT_S = 3600.0
 """The idle timeout of watches on the local replica."""
 
 
@@ -68,7 +68,7 @@ class _Settings:
     scope: tuple[str, ...]
     site: str | None
     listen: str
-    pass_on: str
+    relay_listen: str
     http: str
     rate: int
     rules: Rules
@@ -135,7 +135,7 @@ async def open_edge(  # noqa: D417 - ``tell`` is only for backward compatibility
         on_result = (lambda _: None) if tell is None else tell  # ``tell`` is the former name
     elif tell is not None:
         raise TypeError("open_edge() got both on_result and its former name, tell: remove tell")
-    scope = checked_scope(scope, rules)
+    scope = validate_scope(scope, rules)
     routes = find_routes(upstream, via, transport_for)
     transports.transport_for(listen)
     if pass_on and not listen.startswith("tcp://"):
@@ -145,15 +145,15 @@ async def open_edge(  # noqa: D417 - ``tell`` is only for backward compatibility
     settings = _Settings(
         Path(data), scope, site, listen, pass_on, http, rate, Rules(rules), on_result, routes
     )
-    opening = partial(_open, settings)
+    edge_factory = partial(_open, settings)
     if trio.lowlevel.in_trio_task():
-        async with opening() as edge:
+        async with edge_factory() as edge:
             yield edge
     else:
         from paxos.embedding import node_thread  # lazy: trio programs do not need asyncio
 
-        async with node_thread.beside_asyncio(opening) as beside:
-            yield cast(Node, beside)
+        async with node_thread.open_asyncio_node(edge_factory) as facade:
+            yield cast(Node, facade)
 
 
 @asynccontextmanager
@@ -164,16 +164,18 @@ async def _open(settings: _Settings) -> AsyncIterator[Node]:
         log_setup.logger(node="edge").warning("check the site's name", site=site, why=warning)
     cluster = await trio.to_thread.run_sync(data_directory.bootstrap_or_load, settings.data)
     edge = _Edge(settings, cluster, site)
-    with plain_errors():
+    with unwrap_groups():
         async with edge.replica() as node, trio.open_nursery() as nursery:
             if site != stored:
                 await trio.to_thread.run_sync(data_directory.store_site, settings.data, site)
             follower = await edge.follow(node, nursery)
             await node.listen(settings.listen, nursery)
-            if settings.pass_on:
-                here = address.parse(node.url, urlsplit(node.url).scheme)
-                passage = RelayProxy(here, lambda: follower.replicas, settings.routes.dial_for)
-                await nursery.start(passage.run, settings.pass_on)
+            if settings.relay_listen:
+                local_address = address.parse(node.url, urlsplit(node.url).scheme)
+                proxy = RelayProxy(
+                    local_address, lambda: follower.replicas, settings.routes.dial_for
+                )
+                await nursery.start(proxy.run, settings.relay_listen)
             try:
                 yield node
             finally:
@@ -194,7 +196,7 @@ class _Edge:
         self._log = log_setup.logger(node="edge")
         self._machines = service.load_machines(cluster.machines)
         self._network = MemoryNetwork()
-        self._ages = CopyStaleness(settings.routes.source)
+        self._staleness = CopyStaleness(settings.routes.source)
         self._uplink = Uplink(self._log)
         self._forwarder: UpstreamForwarder
         self._is_serving = False
@@ -214,7 +216,7 @@ class _Edge:
                 transport_for=self._transport_for,
             ) as node,
             service.open_client(
-                [_INSIDE], watch_silence=_SILENCE_S, transport_for=self._transport_for
+                [_INTERNAL_URL], watch_silence=_IDLE_TIMEOUT_S, transport_for=self._transport_for
             ) as local,
         ):
             node.client = local
@@ -222,14 +224,14 @@ class _Edge:
             if isinstance(storage, DeferrableStorage):
                 storage.stop_deferring()
                 await node.wait_status(
-                    lambda now: now.disk_full or not storage.is_waiting_for_space
+                    lambda status: status.disk_full or not storage.is_waiting_for_space
                 )
             yield node
 
     async def follow(self, node: Node, nursery: trio.Nursery) -> Follower:
         """Start following the cluster, and wait until the edge has a complete copy."""
         settings, routes = self._settings, self._settings.routes
-        has_copy = set(normalized(self._copy().about.scope)) == set(settings.scope)
+        has_copy = set(normalize_scope(self._copy().position.scope)) == set(settings.scope)
         if not has_copy:
             async with routes.cluster():
                 pass  # there is nothing to serve yet, so an unusable certificate is an error
@@ -241,39 +243,39 @@ class _Edge:
             name=self._cluster.cluster[:12],
             local=node.client,
             rate=settings.rate,
-            ages=self._ages,
+            staleness=self._staleness,
             uplink=self._uplink,
             log=self._log,
             rng=SystemRandom(),
             rules=settings.rules,
-            tell=settings.on_result,
+            on_result=settings.on_result,
         )
         nursery.start_soon(follower.run)
-        talk = partial(connect_to_node, _INSIDE, self._transport_for)
-        nursery.start_soon(self._forwarder.run, routes.cluster, talk)
+        connect = partial(connect_to_node, _INTERNAL_URL, self._transport_for)
+        nursery.start_soon(self._forwarder.run, routes.cluster, connect)
         if not has_copy:
             # Until then, keys that exist in the cluster would appear to be missing.
-            await follower.copied.wait()
+            await follower.synced.wait()
         self._is_serving = True
         return follower
 
     def _prepare(self, node: Node) -> None:
         self._forwarder = UpstreamForwarder(node, MACHINE)
         node.forward_to(self._forwarder)
-        node.tell_ages(self._ages)
+        node.set_staleness(self._staleness)
         node.edge_status = self._status
-        node.url = _INSIDE
+        node.url = _INTERNAL_URL
 
     def _transport_for(self, url: str) -> Transport:
-        if url == _INSIDE:
+        if url == _INTERNAL_URL:
             return self._network.transport("edge")
         serving = self._cluster.serving
         return transports.transport_for(
             url, serving.origins, forwarders=serving.forwarded_by, proxy=serving.connect_proxy
         )
 
-    def _copy(self) -> Copy:
-        return decode_about(self._machines[MACHINE].query(about_query()))
+    def _copy(self) -> CopyStatus:
+        return decode_status(self._machines[MACHINE].query(status_query()))
 
     def _status(self) -> dict[str, Any]:
         """Return the ``edge`` field of the node's status. Scripts rely on its names."""
@@ -283,8 +285,8 @@ class _Edge:
             "scope": list(self._settings.scope),
             "upstream": self._settings.routes.source,
             "has_copy": self._is_serving,
-            "revision": copy.about.revision,
-            "age_s": self._ages.age_s(),
-            "pending_writes": copy.waiting,
+            "revision": copy.position.revision,
+            "age_s": self._staleness.age_s(),
+            "pending_writes": copy.pending_count,
             **self._uplink.fields(),
         }

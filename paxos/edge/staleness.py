@@ -10,9 +10,9 @@ from __future__ import annotations
 
 import trio
 
-from paxos.clocks import read_slept_us
+from paxos.clocks import read_suspended_us
 from paxos.core.ids import Instant, NodeId, Slot
-from paxos.core.reads.staleness import NEVER, Staleness, TakenRead
+from paxos.core.reads.staleness import NEVER, Staleness, TimedRead
 
 
 class CopyStaleness(Staleness):
@@ -25,41 +25,41 @@ class CopyStaleness(Staleness):
     def __init__(self, source: str) -> None:
         super().__init__(0)
         self._source = source
-        self._reflected = NEVER
+        self._synced_at = NEVER
 
-    def reflects(self, note: int) -> None:
+    def mark_synced(self, timestamp: int) -> None:
         """Record that the copy has every write acknowledged before a given time.
 
-        ``note`` is that time, as returned by ``elapsed()``.
+        ``timestamp`` is that time, as returned by ``elapsed()``.
         """
-        self._reflected = max(self._reflected, note)
+        self._synced_at = max(self._synced_at, timestamp)
 
     def age(self, at: int, applied_through: Slot) -> int:
         """Return an upper bound on the copy's staleness at time ``at``, both in microseconds."""
-        return max(0, at - self._reflected)
+        return max(0, at - self._synced_at)
 
     def age_s(self) -> float | None:
         """Return an upper bound on the copy's staleness now, in seconds, or None if unknown."""
-        return None if self._reflected == NEVER else round(self.age(elapsed(), 0) / 1e6, 3)
+        return None if self._synced_at == NEVER else round(self.age(elapsed(), 0) / 1e6, 3)
 
-    def suffices(self, read: TakenRead, applied_through: Slot) -> bool:
+    def is_fresh_enough(self, read: TimedRead, applied_through: Slot) -> bool:
         """Return whether the copy is fresh enough for ``read``.
 
         Always False for a linearizable read.
         """
-        return 0 < read.max_age >= self.age(read.at, applied_through)
+        return 0 < read.max_age >= self.age(read.arrived_at, applied_through)
 
     def is_overdue(self, now: Instant) -> bool:
         """Return True if a read needs a fresher copy, so that it is refused without waiting."""
         return self.wants_barrier
 
-    def trouble(self, leader: NodeId, now: Instant, applied_through: Slot) -> str:
+    def describe_failure(self, leader: NodeId, now: Instant, applied_through: Slot) -> str:
         """Return the reason that a read was refused."""
         age = self.age(now.elapsed, applied_through)
-        known = "of unknown age" if age >= -NEVER else f"up to {age / 1e6:.1f} s old"
-        return f"is an edge of {self._source}, and its copy is {known}"
+        age_text = "of unknown age" if age >= -NEVER else f"up to {age / 1e6:.1f} s old"
+        return f"is an edge of {self._source}, and its copy is {age_text}"
 
 
 def elapsed() -> int:
     """Return the time in microseconds used to measure staleness; see ``Instant.elapsed``."""
-    return int(trio.current_time() * 1e6) + read_slept_us()
+    return int(trio.current_time() * 1e6) + read_suspended_us()

@@ -7,19 +7,19 @@ from typing import Any, Final, NamedTuple
 from paxos.edge.failures import Cause, cause_of
 from paxos.logging.setup import NodeLog
 
-_FOLLOWING_EVENTS: Final = {
+_FOLLOW_EVENTS: Final = {
     Cause.UNREACHABLE: "cluster not reached: this edge goes on by itself",
     Cause.CERTIFICATE: "certificate unusable: this edge cannot connect to the cluster",
     Cause.DENIED: "permission denied: this edge cannot read its scope",
     Cause.DISK: "data directory not writable: this edge cannot update its copy",
 }
-_UPLOADING_EVENTS: Final = {
+_UPLOAD_EVENTS: Final = {
     Cause.DENIED: "this site may not write: its writes wait",
     Cause.QUOTA: "upload postponed",
 }
 
 
-class Trouble(NamedTuple):
+class UplinkFailure(NamedTuple):
     """A failure that has not been resolved yet: its cause, and the error message."""
 
     cause: Cause
@@ -34,48 +34,49 @@ class Uplink:
 
     Attributes:
         is_up: Whether the copy has caught up with the cluster since the last failure.
-        following: Why the edge does not follow the cluster. None also before the first attempt.
-        uploading: Why the cluster refuses uploads although it is reachable, or None.
+        follow_failure: Why the edge does not follow the cluster. None also before the first
+            attempt.
+        upload_failure: Why the cluster refuses uploads although it is reachable, or None.
     """
 
     def __init__(self, log: NodeLog) -> None:
         self._log = log
         self.is_up = False
-        self.following: Trouble | None = None
-        self.uploading: Trouble | None = None
+        self.follow_failure: UplinkFailure | None = None
+        self.upload_failure: UplinkFailure | None = None
 
     def fields(self) -> dict[str, Any]:
         """Return the uplink's part of an edge's status."""
         return {
             "connected": self.is_up,
-            "trouble": self.following and self.following._asdict(),
-            "upload_trouble": self.uploading and self.uploading._asdict(),
+            "trouble": self.follow_failure and self.follow_failure._asdict(),
+            "upload_trouble": self.upload_failure and self.upload_failure._asdict(),
         }
 
-    def caught_up(self, revision: int) -> None:
+    def record_caught_up(self, revision: int) -> None:
         """Record that the copy has caught up with the cluster."""
-        if self.following is not None:
+        if self.follow_failure is not None:
             self._log.info("cluster found again", revision=revision)
-        self.is_up, self.following = True, None
+        self.is_up, self.follow_failure = True, None
 
-    def failed(self, error: BaseException, advice: str = "") -> None:
+    def record_failure(self, error: BaseException, advice: str = "") -> None:
         """Record that the edge has stopped following the cluster."""
-        trouble = Trouble(cause_of(error), f"{error}{advice}")
-        if self.following is None or self.following.cause != trouble.cause:
-            other = "request rejected: this edge cannot update its copy"
-            self._log.warning(_FOLLOWING_EVENTS.get(trouble.cause, other), why=trouble.why)
-        self.is_up, self.following = False, trouble
+        failure = UplinkFailure(cause_of(error), f"{error}{advice}")
+        if self.follow_failure is None or self.follow_failure.cause != failure.cause:
+            fallback = "request rejected: this edge cannot update its copy"
+            self._log.warning(_FOLLOW_EVENTS.get(failure.cause, fallback), why=failure.why)
+        self.is_up, self.follow_failure = False, failure
 
-    def uploaded(self) -> None:
+    def record_upload(self) -> None:
         """Record that the cluster has processed an upload."""
-        if self.uploading is not None:
+        if self.upload_failure is not None:
             self._log.info("uploads resumed")
-        self.uploading = None
+        self.upload_failure = None
 
-    def upload_failed(self, error: BaseException) -> None:
+    def record_upload_failure(self, error: BaseException) -> None:
         """Record that the cluster has refused an upload, which stays pending."""
-        trouble = Trouble(cause_of(error), str(error))
-        if self.uploading is None or self.uploading.cause != trouble.cause:
-            other = "uploads rejected: this site's writes wait"
-            self._log.warning(_UPLOADING_EVENTS.get(trouble.cause, other), why=trouble.why)
-        self.uploading = trouble
+        failure = UplinkFailure(cause_of(error), str(error))
+        if self.upload_failure is None or self.upload_failure.cause != failure.cause:
+            fallback = "uploads rejected: this site's writes wait"
+            self._log.warning(_UPLOAD_EVENTS.get(failure.cause, fallback), why=failure.why)
+        self.upload_failure = failure

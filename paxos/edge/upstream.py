@@ -13,18 +13,18 @@ import transports
 from paxos import service
 from paxos.client.client import Client
 from paxos.cluster import ClusterFile
-from paxos.edge.relay_proxy import COPY
+from paxos.edge.relay_proxy import COPY_TARGET
 from transports import address
-from transports.http_proxy import Proxy, dial_by
+from transports.http_proxy import Proxy, dial_via_proxy
 from transports.tls_only import is_encrypted
 
-SILENCE_S = 20.0
+IDLE_TIMEOUT_S = 20.0
 """The idle timeout of watches.
 
 An edge's polling interval is less than half of this timeout, so no keep-alives are needed.
 """
 
-Opening = Callable[[], AbstractAsyncContextManager[Client]]
+ClientFactory = Callable[[], AbstractAsyncContextManager[Client]]
 """Opens a client."""
 
 
@@ -40,8 +40,8 @@ class UpstreamRoutes:
         is_secure: Whether the cluster uses TLS.
     """
 
-    cluster: Opening
-    relay: Opening | None
+    cluster: ClientFactory
+    relay: ClientFactory | None
     dial_for: Callable[[str], address.Dial]
     source: str
     is_secure: bool = False
@@ -73,14 +73,14 @@ def find_routes(
             ", ".join(urls),
             is_secure,
         )
-    dial: address.Dial = partial(dial_by, Proxy(address.parse(via, "tcp")))
-    through = partial(cast(Any, transport_for), dial=dial)
+    dial: address.Dial = partial(dial_via_proxy, Proxy(address.parse(via, "tcp")))
+    relayed_transport = partial(cast(Any, transport_for), dial=dial)
     return UpstreamRoutes(
-        partial(_open_cluster, target, through),
+        partial(_open_cluster, target, relayed_transport),
         partial(
             service.open_client,
-            [f"tcp://{COPY}"],
-            watch_silence=SILENCE_S,
+            [f"tcp://{COPY_TARGET}"],
+            watch_silence=IDLE_TIMEOUT_S,
             transport_for=partial(transports.transport_for, dial=dial),
         ),
         lambda _: dial,
@@ -93,9 +93,9 @@ def _open_cluster(
     target: ClusterFile | Sequence[str], transport_for: service.TransportFor
 ) -> AbstractAsyncContextManager[Client]:
     """Open a client that tries the replicas in random order, to balance the load from edges."""
-    shuffled = SystemRandom().sample
+    sample = SystemRandom().sample
     if isinstance(target, ClusterFile):
-        target = replace(target, nodes=tuple(shuffled(target.nodes, len(target.nodes))))
+        target = replace(target, nodes=tuple(sample(target.nodes, len(target.nodes))))
     else:
-        target = shuffled(target, len(target))
-    return service.open_client(target, transport_for=transport_for, watch_silence=SILENCE_S)
+        target = sample(target, len(target))
+    return service.open_client(target, transport_for=transport_for, watch_silence=IDLE_TIMEOUT_S)

@@ -30,7 +30,7 @@ from paxos.core.errors import ConfigurationInvalid
 from paxos.core.ids import NodeId
 from paxos.core.state_machine import StateMachine
 from paxos.embedding import interface
-from paxos.embedding.direct import direct_to
+from paxos.embedding.direct import with_direct_transport
 from paxos.formation.settings import NodeSettings, read_settings
 from paxos.logging.setup import logger
 from paxos.runtime.node import Node
@@ -104,21 +104,23 @@ async def open_node(
         TimeoutError: The node did not stop within ``STOP_TIMEOUT_S`` (asyncio only).
     """
     source = _source(cluster, node, url, data=data, peers=peers, listen=listen, http=http, **tls)
-    more: dict[str, Any] = {"machines": machines, "wall_clock_us": wall_clock_us}
+    options: dict[str, Any] = {"machines": machines, "wall_clock_us": wall_clock_us}
     if storage is not None:
         if isinstance(source, NodeSettings):
             raise ConfigurationInvalid("storage needs a cluster file and a node ID; omit it")
-        more["storage"] = storage
-    opening = partial(_open_with_client, source, transport_for, rng, exit_on_failure, **more)
+        options["storage"] = storage
+    node_factory = partial(
+        _open_with_client, source, transport_for, rng, exit_on_failure, **options
+    )
     if in_trio():
-        async with opening() as running:
-            yield running
+        async with node_factory() as replica:
+            yield replica
     else:
         from paxos.embedding import node_thread  # lazy: trio programs do not need asyncio
 
-        _check_for_threads(source)
-        async with node_thread.beside_asyncio(opening) as beside:
-            yield beside
+        _check_thread_target(source)
+        async with node_thread.open_asyncio_node(node_factory) as facade:
+            yield facade
 
 
 def open_blocking(
@@ -134,12 +136,12 @@ def open_blocking(
     from paxos.embedding.node_thread import BlockingNode
 
     source = _source(cluster, node, url, **peer_options)
-    _check_for_threads(source)
-    opening = partial(_open_with_client, source, transports.transport_for, None)
-    return BlockingNode(partial(opening, exit_on_failure, machines=machines))
+    _check_thread_target(source)
+    node_factory = partial(_open_with_client, source, transports.transport_for, None)
+    return BlockingNode(partial(node_factory, exit_on_failure, machines=machines))
 
 
-class _FromFile(NamedTuple):
+class _FileSource(NamedTuple):
     """A node of a cluster file, and the URL that overrides its listen address."""
 
     file: ClusterFile
@@ -152,7 +154,7 @@ def _source(
     node: NodeId | None,
     url: str | None,
     **peer_options: Any,
-) -> _FromFile | NodeSettings:
+) -> _FileSource | NodeSettings:
     """Validate the arguments of either way to start a node."""
     if node is None:
         if not isinstance(cluster, str | None) or (cluster or "").endswith(".toml"):
@@ -164,59 +166,59 @@ def _source(
             " the cluster assigns the node ID"
         )
     file = cluster if isinstance(cluster, ClusterFile) else cluster_file.load(Path(cluster))
-    return _FromFile(file, node, url)
+    return _FileSource(file, node, url)
 
 
-def _check_for_threads(source: _FromFile | NodeSettings) -> None:
-    service.for_threads(source.file if isinstance(source, _FromFile) else source.placement.peers)
+def _check_thread_target(source: _FileSource | NodeSettings) -> None:
+    service.for_threads(source.file if isinstance(source, _FileSource) else source.placement.peers)
 
 
 @asynccontextmanager
 async def _open(
-    source: _FromFile | NodeSettings, transport_for: service.TransportFor, **more: Any
+    source: _FileSource | NodeSettings, transport_for: service.TransportFor, **options: Any
 ) -> AsyncIterator[tuple[Node, ClusterFile]]:
     if isinstance(source, NodeSettings):
-        async with peer_node.open_node(source, transport_for=transport_for, **more) as opened:
-            yield opened.node, opened.file
+        async with peer_node.open_node(source, transport_for=transport_for, **options) as handle:
+            yield handle.node, handle.file
     else:
         file, node, url = source
         async with service.open_node(
-            file, node, transport_for=transport_for, url=url, **more
-        ) as running:
-            yield running, file
+            file, node, transport_for=transport_for, url=url, **options
+        ) as replica:
+            yield replica, file
 
 
 @asynccontextmanager
 async def _open_with_client(
-    source: _FromFile | NodeSettings,
+    source: _FileSource | NodeSettings,
     transport_for: service.TransportFor,
     rng: Random | None,
     exit_on_failure: bool,
-    **more: Any,
+    **options: Any,
 ) -> AsyncIterator[Node]:
     # A custom transport may authenticate, record or partition, so it is never bypassed.
     is_custom = transport_for is not transports.transport_for
-    async with _open(source, transport_for, rng=rng, **more) as (running, cluster):
-        transport_for = service.transports_for(cluster, transport_for, running.id)
-        here = replace(cluster.node(running.id), url=running.url)
-        others = (entry for entry in cluster.entries if entry.id != running.id)
-        known = replace(cluster, nodes=(here, *others), joined=())
-        near = None if running.part is Part.WITNESS else running.url
+    async with _open(source, transport_for, rng=rng, **options) as (replica, cluster):
+        transport_for = service.transports_for(cluster, transport_for, replica.id)
+        own_entry = replace(cluster.node(replica.id), url=replica.url)
+        others = (entry for entry in cluster.entries if entry.id != replica.id)
+        target = replace(cluster, nodes=(own_entry, *others), joined=())
+        near_url = None if replica.part is Part.WITNESS else replica.url
         if not is_custom:
-            transport_for = direct_to(running, transport_for)
+            transport_for = with_direct_transport(replica, transport_for)
         async with service.open_client(
-            known, near=near, transport_for=transport_for, rng=rng
+            target, near=near_url, transport_for=transport_for, rng=rng
         ) as client:
-            if near is not None:
-                client._read_from(running.read_at_once)
-            running.client = client
-            running.lifecycle.on_failure = partial(_report_failure, running, exit_on_failure)
-            yield running
+            if near_url is not None:
+                client._set_local_reader(replica.read_nowait)
+            replica.client = client
+            replica.lifecycle.on_failure = partial(_report_failure, replica, exit_on_failure)
+            yield replica
 
 
 def _report_failure(node: Node, exit_on_failure: bool, error: BaseException) -> None:
     """Pass a node's error to its client, and log it in case the program makes no further call."""
-    node.client._note_node_failure(node.id, error)
+    node.client._record_node_failure(node.id, error)
     try:
         logger(node=node.id).error(
             "node failed",

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from paxos.net.urls import plain
+from paxos.net.urls import normalize_url
 
 if TYPE_CHECKING:
     from paxos.connect import TransportFor
@@ -20,20 +20,20 @@ SOCKET_SCHEMES = ("tcp", "tls", "ws", "wss", "unix")
 """The schemes that are bypassed. A registered transport may authenticate in a way of its own."""
 
 
-def direct_to(node: Node, transport_for: TransportFor) -> TransportFor:
+def with_direct_transport(node: Node, transport_for: TransportFor) -> TransportFor:
     """Wrap ``transport_for``, so that connections to ``node`` stay in the process."""
-    own = plain(node.url)
-    if own.partition("://")[0] not in SOCKET_SCHEMES:
+    node_url = normalize_url(node.url)
+    if node_url.partition("://")[0] not in SOCKET_SCHEMES:
         return transport_for
 
     def find(url: str) -> Transport:
         transport = transport_for(url)
-        return _Direct(node, transport) if plain(url) == own else transport
+        return _DirectTransport(node, transport) if normalize_url(url) == node_url else transport
 
     return find
 
 
-class _Direct:
+class _DirectTransport:
     """Connects in the process if the node allows it, and otherwise through ``transport``."""
 
     def __init__(self, node: Node, transport: Transport) -> None:

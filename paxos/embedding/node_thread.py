@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar, cast
 import trio
 
 from paxos.client.aio.client import AsyncioClient
-from paxos.client.bridge.requests import Call, Immediate
+from paxos.client.bridge.requests import CallRequest, ImmediateRequest
 from paxos.client.bridge.thread import ClientThread
 from paxos.client.client import Client
 from paxos.client.entry_points import refuse_async_with
@@ -27,28 +27,28 @@ from paxos.core.config import Part
 from paxos.core.ids import NodeId, Slot
 from paxos.core.replica import ReplicaStatus
 from paxos.errors import OutcomeUnknown, RequestRefused
-from paxos.exception_groups import plain_errors
+from paxos.exception_groups import unwrap_groups
 from paxos.runtime.lifecycle import Leadership
 from paxos.runtime.node import Node
 from paxos.runtime.removal import Removal
 
 R = TypeVar("R")
 
-OpenNode = Callable[[], AbstractAsyncContextManager[Node]]
+NodeFactory = Callable[[], AbstractAsyncContextManager[Node]]
 """Opens a node and its client, inside the background thread's trio run."""
 
 STOP_TIMEOUT_S = 4.0
 """How long a program waits for the node to stop. Acknowledged commands are already durable."""
 
-_ENDED = (OutcomeUnknown, RequestRefused)
+_STOP_ERRORS = (OutcomeUnknown, RequestRefused)
 """The errors that a request gets if the node stops before or during it."""
 
 
-class _Opening:
+class _NodeOpener:
     """Opens a node inside a ``ClientThread``, and yields the node's client to that thread."""
 
-    def __init__(self, open_here: OpenNode) -> None:
-        self._open_here = open_here
+    def __init__(self, node_factory: NodeFactory) -> None:
+        self._node_factory = node_factory
         self._scope = trio.CancelScope()
         self._is_abandoned = False
         self.token: trio.lowlevel.TrioToken | None = None
@@ -63,8 +63,8 @@ class _Opening:
         if not self._is_abandoned:
             node = None
             try:
-                with self._scope, plain_errors():
-                    async with self._open_here() as node:
+                with self._scope, unwrap_groups():
+                    async with self._node_factory() as node:
                         self.node = node
                         threading.current_thread().name = f"paxos node {node.id}"
                         yield node.client
@@ -86,10 +86,10 @@ class _Opening:
 class _NodeFacade:
     """The base class of the asyncio and blocking facades of a node in another thread."""
 
-    def __init__(self, opening: _Opening, thread: ClientThread) -> None:
+    def __init__(self, opener: _NodeOpener, thread: ClientThread) -> None:
         self._thread = thread
-        self._token = opening.token
-        self._node = node = opening.node
+        self._token = opener.token
+        self._node = node = opener.node
         self.id = node.id
         """The node's ID."""
         self.part = node.part
@@ -97,7 +97,7 @@ class _NodeFacade:
         self.url = node.url
         """The node's listen URL, with the port that was actually bound."""
         if node.part is not Part.WITNESS:  # a client without a reader would block the event loop
-            thread.enqueue(Immediate(thread.collect_in_iterations))
+            thread.enqueue(ImmediateRequest(thread.attach))
             thread.wake()
 
     def __repr__(self) -> str:
@@ -106,7 +106,7 @@ class _NodeFacade:
     @property
     def is_running(self) -> bool:
         """Whether the node has neither stopped nor failed. This never blocks."""
-        return self._node.is_running and self._thread.process == os.getpid()
+        return self._node.is_running and self._thread.pid == os.getpid()
 
     @property
     def failure(self) -> BaseException | None:
@@ -130,38 +130,38 @@ class _NodeFacade:
     def _read(self, function: Callable[[], R]) -> R:
         """Call a function in the node's thread, between two event loop iterations."""
         self._thread.check_process()
-        self._thread.check_waiting()
+        self._thread.check_can_wait()
         try:
             return trio.from_thread.run_sync(function, trio_token=self._token)
         except trio.RunFinishedError:
-            self._wait_for_end()
+            self._wait_stopped()
             raise RequestRefused("the node is closed") from None
 
-    def _begin(self, ask: Callable[[], Awaitable[R]]) -> tuple[Call, Future[R]]:
+    def _start_call(self, function: Callable[[], Awaitable[R]]) -> tuple[CallRequest, Future[R]]:
         """Start an async function in the node's thread. Return the call and its future."""
         self._thread.check_process()
-        self._thread.check_waiting()
+        self._thread.check_can_wait()
         future: Future[R] = Future()
         future.set_running_or_notify_cancel()  # so that a waiter cannot cancel it
 
-        def tell(value: Any, error: BaseException | None) -> None:
+        def on_done(value: Any, error: BaseException | None) -> None:
             if error is None:
                 future.set_result(value)
             else:
                 future.set_exception(error)
 
-        call = Call(lambda _: ask(), tell)
+        call = CallRequest(lambda _: function(), on_done)
         self._thread.enqueue(call)
         self._thread.wake()
         return call, future
 
-    def _wait_for_end(self) -> None:
+    def _wait_stopped(self) -> None:
         """Wait for the node to stop. If it failed, raise the error."""
-        if not wait((self._thread.ended,), STOP_TIMEOUT_S).done:
-            raise self._too_late()
-        self._thread.ended.result()
+        if not wait((self._thread.stopped,), STOP_TIMEOUT_S).done:
+            raise self._stop_timeout_error()
+        self._thread.stopped.result()
 
-    def _too_late(self) -> TimeoutError:
+    def _stop_timeout_error(self) -> TimeoutError:
         return TimeoutError(
             f"node {self.id} did not stop within {STOP_TIMEOUT_S:g} s. Its data directory stays in"
             " use until the node stops or this process exits"
@@ -178,8 +178,8 @@ class AsyncioNode(_NodeFacade):
     milliseconds, unless the node's disk hangs.
     """
 
-    def __init__(self, opening: _Opening, thread: ClientThread) -> None:
-        super().__init__(opening, thread)
+    def __init__(self, opener: _NodeOpener, thread: ClientThread) -> None:
+        super().__init__(opener, thread)
         self.client = cast(Client, AsyncioClient(thread, has_node=True))
         """A client of the cluster that reads from this node."""
 
@@ -203,48 +203,48 @@ class AsyncioNode(_NodeFacade):
         """Iterate over the values of ``is_leader``; see ``paxos.Node.leadership``."""
         return Leadership(self._wait_leadership)
 
-    async def _wait_leadership(self, known: bool | None) -> bool | None:
+    async def _wait_leadership(self, last_value: bool | None) -> bool | None:
         lifecycle = self._node.lifecycle
         try:
-            return await self._in_thread(lambda: lifecycle.wait_leadership(known))
+            return await self._in_thread(lambda: lifecycle.wait_leadership(last_value))
         except Exception:
             if lifecycle.is_running:
                 raise
-        return lifecycle.next_leadership(known)
+        return lifecycle.next_leadership(last_value)
 
-    async def _in_thread(self, ask: Callable[[], Awaitable[R]]) -> R:
-        call, future = self._begin(ask)
+    async def _in_thread(self, function: Callable[[], Awaitable[R]]) -> R:
+        call, future = self._start_call(function)
         try:
             return await asyncio.wrap_future(future)
         except asyncio.CancelledError:
-            self._thread.give_up(call)
+            self._thread.cancel(call)
             raise
-        except _ENDED:
-            await self.ended()
+        except _STOP_ERRORS:
+            await self.wait_stopped()
             raise
 
-    async def ended(self) -> None:
+    async def wait_stopped(self) -> None:
         """Wait for the node to stop. If it failed, raise the error."""
-        ended = asyncio.wrap_future(self._thread.ended)
-        if not (await asyncio.wait((ended,), timeout=STOP_TIMEOUT_S))[0]:
-            raise self._too_late()
-        ended.result()
+        future = asyncio.wrap_future(self._thread.stopped)
+        if not (await asyncio.wait((future,), timeout=STOP_TIMEOUT_S))[0]:
+            raise self._stop_timeout_error()
+        future.result()
 
 
 @asynccontextmanager
-async def beside_asyncio(open_here: OpenNode) -> AsyncIterator[AsyncioNode]:
+async def open_asyncio_node(node_factory: NodeFactory) -> AsyncIterator[AsyncioNode]:
     """Run a node in a background thread for the duration of an asyncio context.
 
     If the node fails, the body is cancelled and the error is raised.
     """
-    opening = _Opening(open_here)
-    thread = ClientThread(opening)
+    opener = _NodeOpener(node_factory)
+    thread = ClientThread(opener)
     try:
         await asyncio.wrap_future(thread.started)
     except BaseException:
-        opening.abandon()
+        opener.abandon()
         raise
-    node = AsyncioNode(opening, thread)
+    node = AsyncioNode(opener, thread)
     loop, task = asyncio.get_running_loop(), asyncio.current_task()
     assert task is not None
     in_body, is_cancelled = True, False
@@ -253,12 +253,12 @@ async def beside_asyncio(open_here: OpenNode) -> AsyncIterator[AsyncioNode]:
         nonlocal is_cancelled
         is_cancelled = in_body and task.cancel()
 
-    def note_end(ended: Future[None]) -> None:  # runs in the node's thread
-        if ended.exception() is not None:
+    def on_stopped(future: Future[None]) -> None:  # runs in the node's thread
+        if future.exception() is not None:
             with suppress(RuntimeError):  # the loop is closed, so its tasks have ended
                 loop.call_soon_threadsafe(cancel)
 
-    thread.ended.add_done_callback(note_end)
+    thread.stopped.add_done_callback(on_stopped)
     try:
         yield node
     finally:
@@ -266,7 +266,7 @@ async def beside_asyncio(open_here: OpenNode) -> AsyncIterator[AsyncioNode]:
         if is_cancelled:
             task.uncancel()
         thread.stop()
-        await node.ended()
+        await node.wait_stopped()
 
 
 # --- plain threads --------------------------------------------------------------------------------
@@ -278,15 +278,15 @@ class BlockingNode(_NodeFacade):
     Use ``paxos.blocking.open_node`` to create one.
     """
 
-    def __init__(self, open_here: OpenNode) -> None:
-        opening = _Opening(open_here)
+    def __init__(self, node_factory: NodeFactory) -> None:
+        opener = _NodeOpener(node_factory)
         try:
-            self.client = _NodeClient(opening, reopens=False)
+            self.client = _NodeClient(opener, reopens=False)
             """A client of the cluster that reads from this node."""
         except BaseException:
-            opening.abandon()
+            opener.abandon()
             raise
-        super().__init__(opening, self.client.thread)
+        super().__init__(opener, self.client.thread)
 
     def wait_applied(self, slot: Slot) -> None:
         """Block until this node has applied ``slot``."""
@@ -306,29 +306,29 @@ class BlockingNode(_NodeFacade):
 
     def leadership(self) -> Iterator[bool]:
         """Iterate over the values of ``is_leader``; see ``paxos.Node.leadership``."""
-        known = None
-        while (known := self._wait_leadership(known)) is not None:
-            yield known
+        last_value = None
+        while (last_value := self._wait_leadership(last_value)) is not None:
+            yield last_value
 
-    def _wait_leadership(self, known: bool | None) -> bool | None:
+    def _wait_leadership(self, last_value: bool | None) -> bool | None:
         lifecycle = self._node.lifecycle
         try:
-            return self._in_thread(lambda: lifecycle.wait_leadership(known))
+            return self._in_thread(lambda: lifecycle.wait_leadership(last_value))
         except Exception:
             if lifecycle.is_running:
                 raise
-        return lifecycle.next_leadership(known)
+        return lifecycle.next_leadership(last_value)
 
-    def _in_thread(self, ask: Callable[[], Awaitable[R]]) -> R:
-        call, future = self._begin(ask)
+    def _in_thread(self, function: Callable[[], Awaitable[R]]) -> R:
+        call, future = self._start_call(function)
         try:
             return future.result()
-        except _ENDED:
-            self._wait_for_end()
+        except _STOP_ERRORS:
+            self._wait_stopped()
             raise
         finally:
             if not future.done():
-                self._thread.give_up(call)  # the wait was interrupted
+                self._thread.cancel(call)  # the wait was interrupted
 
     def close(self) -> None:
         """Stop the node. This is idempotent. In a callback, it does not wait for the node.
@@ -340,7 +340,7 @@ class BlockingNode(_NodeFacade):
         self._thread.check_process()
         self._thread.stop()
         if self._thread.can_wait:
-            self._wait_for_end()
+            self._wait_stopped()
 
     if not TYPE_CHECKING:
         __aenter__ = __aexit__ = refuse_async_with

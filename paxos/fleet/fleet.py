@@ -12,15 +12,15 @@ from paxos.fleet.reports import Health, ProgramReport
 from paxos.fleet.sites import FleetClient, Site, Sites
 from statemachines.edge_config.client import Delete, EdgeConfigClient, RequestInvalid
 from statemachines.edge_config.format import DEFAULT_LIMITS, JSON
-from statemachines.edge_config.keys import key_fault
+from statemachines.edge_config.keys import key_problem
 
-PAUSE_S: Final = 60.0
+REPORT_INTERVAL_S: Final = 60.0
 """Minimum seconds between two reports of a program. A change to bad health is exempt."""
 
 REPORT_BYTES_MAX: Final = 16 * 1024
 """Maximum size of a report. It is small because reading the fleet status fetches all reports."""
 
-DELETES: Final = 100
+DELETE_BATCH_MAX: Final = 100
 """Maximum number of keys deleted in one transaction."""
 
 
@@ -79,22 +79,22 @@ class Fleet:
         if "/" in program:
             raise RequestInvalid(f"a program name must not contain a slash: {program!r}")
         key = report_key(site, program, is_edge=False)
-        if fault := key_fault(key, DEFAULT_LIMITS):
-            raise RequestInvalid(f"invalid report key for {program!r} at {site!r}: {fault}")
-        value = ProgramReport(health, detail, runs).packed()
+        if error := key_problem(key, DEFAULT_LIMITS):
+            raise RequestInvalid(f"invalid report key for {program!r} at {site!r}: {error}")
+        value = ProgramReport(health, detail, runs).encode()
         if len(value) > REPORT_BYTES_MAX:
             raise RequestInvalid(
                 f"a report of {len(value)} bytes is too long: the limit is {REPORT_BYTES_MAX};"
                 " store large values in separate keys"
             )
-        there = (await self._store.get(key)).item
-        if there is not None:
-            if there.value == value:
+        existing = (await self._store.get(key)).item
+        if existing is not None:
+            if existing.value == value:
                 return True
-            before = ProgramReport.unpacked(there.value)
-            fell_ill = health == "bad" and (before is None or before.health != "bad")
+            previous = ProgramReport.decode(existing.value)
+            became_unhealthy = health == "bad" and (previous is None or previous.health != "bad")
             # A stored report dated in the future means clock skew, so skip the rate limit.
-            if not fell_ill and 0 <= time.time() - there.time / 1e6 < PAUSE_S:
+            if not became_unhealthy and 0 <= time.time() - existing.time / 1e6 < REPORT_INTERVAL_S:
                 return False
         await self._store.put(key, value, JSON)
         return True
@@ -106,8 +106,8 @@ class Fleet:
         """
         items = self._store.items(reports_prefix(site.removesuffix("/")))
         keys = [item.key async for item in items]
-        for start in range(0, len(keys), DELETES):
+        for start in range(0, len(keys), DELETE_BATCH_MAX):
             await self._store.transaction(
-                [], [Delete(key) for key in keys[start : start + DELETES]]
+                [], [Delete(key) for key in keys[start : start + DELETE_BATCH_MAX]]
             )
         return len(keys)

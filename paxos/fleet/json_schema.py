@@ -14,15 +14,15 @@ from itertools import islice
 from typing import Any, Final, NamedTuple
 
 from paxos.core.errors import ConfigurationInvalid
-from paxos.fleet.schema_patterns import MatchTimedOut, bounded_keywords
+from paxos.fleet.schema_patterns import MatchTimedOut, keywords_with_timeout
 from paxos.input.json_document import json_text, parse_json
 from statemachines.common.requests import RequestInvalid
 from statemachines.edge_config.format import JSON, TEXT
 
-FAULTS_MAX: Final = 5
+ERRORS_MAX: Final = 5
 """Maximum number of validation errors reported for one value."""
 
-_SHOWN_MAX: Final = 200
+_MESSAGE_LENGTH_MAX: Final = 200
 """Maximum length of an error text. The library quotes the whole value, however long it is."""
 
 _EXPONENT_MAX: Final = 1000
@@ -91,21 +91,23 @@ class Validator:
             ) from None
         if not isinstance(schema, dict | bool):
             raise SchemaInvalid('a schema must be a JSON object, such as {"type": "integer"}')
-        kind = _dialect(schema) or Draft202012Validator
+        validator_class = _dialect(schema) or Draft202012Validator
         # In drafts 3 and 4, 1.0 is not an integer.
-        self._number = partial(_exact, whole_as_int=kind.TYPE_CHECKER.is_type(1.0, "integer"))
+        self._parse_number = partial(
+            _parse_exact, whole_as_int=validator_class.TYPE_CHECKER.is_type(1.0, "integer")
+        )
         try:
-            _check_schema(kind, schema)
-            own = json.loads(json_text(schema), parse_float=self._number)
-            _prepare(own, kind, strict=strict)
+            _check_schema(validator_class, schema)
+            normalized = json.loads(json_text(schema), parse_float=self._parse_number)
+            _prepare(normalized, validator_class, strict=strict)
         except RecursionError:
             raise SchemaInvalid("the schema is nested too deeply; move parts to $defs") from None
         except (ValueError, TypeError) as error:
             raise SchemaInvalid(str(error)) from None
         # This registry contains only the standard meta-schemas and never fetches remote references.
-        self._validator = _bounded(kind)(own, registry=REGISTRY)
+        self._validator = _with_regex_timeout(validator_class)(normalized, registry=REGISTRY)
 
-    def faults(self, value: bytes, content_type: str) -> list[Fault]:
+    def validate(self, value: bytes, content_type: str) -> list[Fault]:
         """Return the validation errors of a stored value, or an empty list if it is valid.
 
         A JSON value is parsed and then validated. A text value is valid if it passes either as a
@@ -120,26 +122,26 @@ class Validator:
             text = value.decode()
         except UnicodeDecodeError:
             return [Fault("", "it is not in UTF-8")]
-        found = self._judge(text) if content_type == TEXT else None
-        if found == []:
+        errors = self._validate_document(text) if content_type == TEXT else None
+        if errors == []:
             return []
         try:
             parse_json(text)  # rejects NaN and duplicate names
-            document = json.loads(text, parse_float=self._number)
+            document = json.loads(text, parse_float=self._parse_number)
         except (ValueError, RecursionError) as error:
-            return found or [Fault("", f"it is not JSON: {error}")]
-        return found if found and isinstance(document, str) else self._judge(document)
+            return errors or [Fault("", f"it is not JSON: {error}")]
+        return errors if errors and isinstance(document, str) else self._validate_document(document)
 
-    def _judge(self, document: Any) -> list[Fault]:
+    def _validate_document(self, document: Any) -> list[Fault]:
         from referencing.exceptions import Unresolvable
 
-        from paxos.fleet.schema_references import dangling
+        from paxos.fleet.schema_references import unresolved_message
 
         try:
-            errors = islice(self._validator.iter_errors(document), FAULTS_MAX)
-            return [_fault(error) for error in errors]
+            errors = islice(self._validator.iter_errors(document), ERRORS_MAX)
+            return [_convert_error(error) for error in errors]
         except Unresolvable as error:
-            raise SchemaInvalid(dangling(error.ref)) from None
+            raise SchemaInvalid(unresolved_message(error.ref)) from None
         except MatchTimedOut as error:
             return [Fault("", str(error))]
         except RecursionError:
@@ -158,7 +160,7 @@ class _Decimal(Fraction):
     __str__ = __repr__
 
 
-def _exact(text: str, *, whole_as_int: bool) -> Fraction | int:
+def _parse_exact(text: str, *, whole_as_int: bool) -> Fraction | int:
     if abs(int(text.lower().partition("e")[2] or 0)) > _EXPONENT_MAX:
         raise ValueError(f"the exponent of {text[:40]} is beyond {_EXPONENT_MAX}")
     number = _Decimal(text)
@@ -171,50 +173,51 @@ def _dialect(schema: Any) -> Any:
     import jsonschema
 
     uri = schema.get("$schema") if isinstance(schema, dict) else None
-    found = re.fullmatch(r"https?://json-schema\.org/(.*)/schema#?", str(uri), re.I)
-    return getattr(jsonschema, _DIALECTS[found[1]]) if found and found[1] in _DIALECTS else None
+    match = re.fullmatch(r"https?://json-schema\.org/(.*)/schema#?", str(uri), re.I)
+    return getattr(jsonschema, _DIALECTS[match[1]]) if match and match[1] in _DIALECTS else None
 
 
-def _check_schema(kind: Any, schema: object) -> None:
+def _check_schema(validator_class: Any, schema: object) -> None:
     from jsonschema import SchemaError
 
     try:
-        kind.check_schema(schema)
+        validator_class.check_schema(schema)
     except SchemaError as error:
-        raise SchemaInvalid(f"invalid JSON Schema: {_fault(error)}") from None
+        raise SchemaInvalid(f"invalid JSON Schema: {_convert_error(error)}") from None
 
 
-def _prepare(schema: Any, kind: Any, *, strict: bool) -> None:
+def _prepare(schema: Any, validator_class: Any, *, strict: bool) -> None:
     """Remove each redundant ``$schema``, at which the library would drop our keywords."""
     from referencing.jsonschema import specification_with
 
     from paxos.fleet.schema_references import check_references, subschemas
 
-    specification = specification_with(kind.META_SCHEMA["$schema"])
-    for each in subschemas(schema, specification):
-        if _dialect(each) is kind:
-            del each["$schema"]
-        elif strict and "$schema" in each and _dialect(each) is None:
+    specification = specification_with(validator_class.META_SCHEMA["$schema"])
+    for subschema in subschemas(schema, specification):
+        if _dialect(subschema) is validator_class:
+            del subschema["$schema"]
+        elif strict and "$schema" in subschema and _dialect(subschema) is None:
             raise SchemaInvalid(
-                f"unknown $schema {each['$schema']!r}; remove it to use draft 2020-12, or write"
+                f"unknown $schema {subschema['$schema']!r}; remove it to use draft 2020-12,"
+                " or write"
                 f" https://json-schema.org/DRAFT/schema with one of {', '.join(_DIALECTS)}"
             )
     if strict:
-        check_references(schema, specification, partial(_check_schema, kind))
+        check_references(schema, specification, partial(_check_schema, validator_class))
 
 
-def _bounded(kind: Any) -> Any:
+def _with_regex_timeout(validator_class: Any) -> Any:
     from jsonschema.validators import extend
 
-    return extend(kind, bounded_keywords(kind.VALIDATORS))
+    return extend(validator_class, keywords_with_timeout(validator_class.VALIDATORS))
 
 
-def _fault(error: Any) -> Fault:
+def _convert_error(error: Any) -> Fault:
     """Convert a library error to a ``Fault``, shortening the message if it is too long."""
     text = str(error.message)
-    if len(text) > _SHOWN_MAX:
-        asked = json.dumps(error.validator_value, ensure_ascii=False, default=str)
-        text = f"this does not fit {error.validator!r}: {asked}"
-    if len(text) > _SHOWN_MAX:
-        text = f"{text[:_SHOWN_MAX]}..."
+    if len(text) > _MESSAGE_LENGTH_MAX:
+        constraint = json.dumps(error.validator_value, ensure_ascii=False, default=str)
+        text = f"this does not fit {error.validator!r}: {constraint}"
+    if len(text) > _MESSAGE_LENGTH_MAX:
+        text = f"{text[:_MESSAGE_LENGTH_MAX]}..."
     return Fault("/".join(map(str, error.absolute_path)), text)

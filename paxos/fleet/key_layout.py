@@ -12,22 +12,24 @@ from typing import Final, NamedTuple
 from statemachines.edge_config.format import DEFAULT_LIMITS
 from statemachines.edge_config.format import EDGE as EDGE
 from statemachines.edge_config.format import SCHEMAS as SCHEMAS
-from statemachines.edge_config.keys import is_binary, key_fault
+from statemachines.edge_config.keys import is_binary, key_problem
 
 ROLLOUTS: Final = ".rollouts"
 """The parent of all rollout keys, with one child segment per rollout."""
 
-_OWN: Final = frozenset({SCHEMAS, ROLLOUTS, EDGE})
+_RESERVED_SEGMENTS: Final = frozenset({SCHEMAS, ROLLOUTS, EDGE})
 
 
 def is_setting(key: str) -> bool:
     """Return True if the key is a user setting rather than a reserved key."""
-    return "." not in key or _OWN.isdisjoint(key.split("/"))
+    return "." not in key or _RESERVED_SEGMENTS.isdisjoint(key.split("/"))
 
 
 # --- report keys: SITE/.edge/reports/edges/NAME and SITE/.edge/reports/programs/NAME -------------
 
-_REPORT = re.compile(rf"(?:(.+)/)?{re.escape(EDGE)}/reports/(edges|programs)/([^/]+)").fullmatch
+_MATCH_REPORT_KEY = re.compile(
+    rf"(?:(.+)/)?{re.escape(EDGE)}/reports/(edges|programs)/([^/]+)"
+).fullmatch
 
 
 class ReportKey(NamedTuple):
@@ -43,14 +45,14 @@ def site_of(scope: Sequence[str]) -> str:
     return scope[0].removesuffix("/")
 
 
-def own_prefix(site: str) -> str:
+def internal_prefix(site: str) -> str:
     """Return the prefix of a site's internal keys."""
     return f"{site}/{EDGE}/" if site else f"{EDGE}/"
 
 
 def reports_prefix(site: str) -> str:
     """Return the prefix of a site's report keys."""
-    return f"{own_prefix(site)}reports/"
+    return f"{internal_prefix(site)}reports/"
 
 
 def report_key(site: str, name: str, *, is_edge: bool) -> str:
@@ -60,7 +62,7 @@ def report_key(site: str, name: str, *, is_edge: bool) -> str:
 
 def parse_report_key(key: str) -> ReportKey | None:
     """Parse a report key. Return None if the key is not a report key."""
-    found = _REPORT(key)
-    if found is None or key_fault(key, DEFAULT_LIMITS) or is_binary(key):
+    match = _MATCH_REPORT_KEY(key)
+    if match is None or key_problem(key, DEFAULT_LIMITS) or is_binary(key):
         return None  # only an etcd client could have written such a key
-    return ReportKey(found[1] or "", found[2] == "edges", found[3])
+    return ReportKey(match[1] or "", match[2] == "edges", match[3])

@@ -16,7 +16,7 @@ from statemachines.edge_config.client import json_value
 
 Health = Literal["ok", "bad"]
 
-OLD_S: Final = 10 * 365 * 86_400
+STALENESS_MAX_S: Final = 10 * 365 * 86_400
 """A staleness above this many seconds is reported as unknown."""
 
 
@@ -25,25 +25,25 @@ class EdgeReport:
     """An edge's report on its local copy of the configuration store.
 
     Attributes:
-        holding: The sync status of the settings in the edge's scope.
+        sync_status: The sync status of the settings in the edge's scope.
         through: The cluster revision up to which the copy is complete.
         scope: The key prefixes that the edge replicates.
-        held: The seconds from when the edge received these settings until it reported.
+        received_ago_s: The seconds from when the edge received these settings until it reported.
         age: An upper bound on the copy's staleness when the edge reported, in seconds, or None if
             unknown.
         heartbeat: The longest interval between the edge's reports, in seconds. None for an edge of
             release 0.4.0 or earlier, which reports only changes.
         since: When the edge received these settings, in Unix time on the cluster's clock, if that
-            was before its last restart. It takes precedence over ``held``.
+            was before its last restart. It takes precedence over ``received_ago_s``.
         stopped: Whether the edge wrote this report while it was shutting down.
-        any_key: Whether ``holding`` covers all keys. An edge of release 0.5.0 or earlier receives
-            only the keys that are paths.
+        any_key: Whether ``sync_status`` covers all keys. An edge of release 0.5.0 or earlier
+            receives only the keys that are paths.
     """
 
-    holding: SyncStatus
+    sync_status: SyncStatus
     through: int
     scope: tuple[str, ...]
-    held: float
+    received_ago_s: float
     age: float | None
     heartbeat: float | None = None
     since: float | None = None
@@ -52,22 +52,22 @@ class EdgeReport:
 
     def received_at(self, written_at: float) -> float:
         """Return when the edge received its settings, given the Unix time of this report."""
-        return written_at - self.held if self.since is None else self.since
+        return written_at - self.received_ago_s if self.since is None else self.since
 
-    def is_offline(self, silent_s: float) -> bool:
-        """Return whether the edge has stopped, or missed two heartbeats in ``silent_s`` seconds."""
-        return self.stopped or (self.heartbeat is not None and silent_s > 2.5 * self.heartbeat)
+    def is_offline(self, idle_s: float) -> bool:
+        """Return whether the edge has stopped, or missed two heartbeats in ``idle_s`` seconds."""
+        return self.stopped or (self.heartbeat is not None and idle_s > 2.5 * self.heartbeat)
 
-    def packed(self) -> bytes:
+    def encode(self) -> bytes:
         """Encode the report as a JSON value."""
-        age = None if self.age is None or self.age > OLD_S else round(self.age, 1)
+        age = None if self.age is None or self.age > STALENESS_MAX_S else round(self.age, 1)
         return json_value(
             {
-                "revision": self.holding.revision,
-                "keys": self.holding.keys,
+                "revision": self.sync_status.revision,
+                "keys": self.sync_status.keys,
                 "through": self.through,
                 "scope": list(self.scope),
-                "held": round(self.held, 1),
+                "held": round(self.received_ago_s, 1),
                 "age": age,
                 "heartbeat": self.heartbeat,
                 "since": self.since,
@@ -77,23 +77,23 @@ class EdgeReport:
         )
 
     @classmethod
-    def unpacked(cls, value: bytes) -> Self | None:
+    def decode(cls, value: bytes) -> Self | None:
         """Decode a report. Return None if the value is not a valid edge report."""
         fields = _fields(value)
         try:
-            holding = SyncStatus(int(fields["revision"]), int(fields["keys"]))
+            sync_status = SyncStatus(int(fields["revision"]), int(fields["keys"]))
             scope = tuple(map(str, fields["scope"]))
             age = fields["age"]
             if not scope:
                 return None
             return cls(
-                holding,
+                sync_status,
                 int(fields["through"]),
                 scope,
                 float(fields["held"]),
-                _optional(age),
-                _optional(fields.get("heartbeat")),
-                _optional(fields.get("since")),
+                _optional_float(age),
+                _optional_float(fields.get("heartbeat")),
+                _optional_float(fields.get("since")),
                 fields.get("stopped") is True,
                 fields.get("any_key") is True,
             )
@@ -108,33 +108,39 @@ class ProgramReport:
     Attributes:
         health: "ok" or "bad".
         detail: A human-readable description of the program's health.
-        runs: The values in use, by setting name, such as ``{"cam-3/fps": 25}``. Names are relative
-            to the site.
+        running_values: The values in use, by setting name, such as ``{"cam-3/fps": 25}``. Names are
+            relative to the site.
     """
 
     health: Health = "ok"
     detail: str = ""
-    runs: Mapping[str, Any] = field(default_factory=dict)
+    running_values: Mapping[str, Any] = field(default_factory=dict)
 
-    def packed(self) -> bytes:
+    def encode(self) -> bytes:
         """Encode the report as a JSON value.
 
         Raises:
-            RequestInvalid: A value in ``runs`` is not JSON serializable.
+            RequestInvalid: A value in ``running_values`` is not JSON serializable.
         """
-        return json_value({"health": self.health, "detail": self.detail, "runs": dict(self.runs)})
+        return json_value(
+            {"health": self.health, "detail": self.detail, "runs": dict(self.running_values)}
+        )
 
     @classmethod
-    def unpacked(cls, value: bytes) -> Self | None:
+    def decode(cls, value: bytes) -> Self | None:
         """Decode a report. Return None if the value is not a valid program report."""
         fields = _fields(value)
-        health, detail, runs = (fields.get(name) for name in ("health", "detail", "runs"))
-        if health not in ("ok", "bad") or not isinstance(detail, str) or not isinstance(runs, dict):
+        health, detail, running_values = (fields.get(name) for name in ("health", "detail", "runs"))
+        if (
+            health not in ("ok", "bad")
+            or not isinstance(detail, str)
+            or not isinstance(running_values, dict)
+        ):
             return None
-        return cls(health, detail, runs)
+        return cls(health, detail, running_values)
 
 
-def _optional(number: Any) -> float | None:
+def _optional_float(number: Any) -> float | None:
     return None if number is None else float(number)
 
 
@@ -146,12 +152,12 @@ def _fields(value: bytes) -> dict[str, Any]:
     return document if isinstance(document, dict) else {}
 
 
-def is_same(wanted: object, runs: object) -> bool:
+def values_match(desired: object, actual: object) -> bool:
     """Return True if the running value equals the desired one. The string "25" equals 25 here."""
-    return _meant(wanted) == _meant(runs)
+    return _normalize(desired) == _normalize(actual)
 
 
-def _meant(value: object) -> object:
+def _normalize(value: object) -> object:
     """Parse a string as JSON if possible. Return any other value unchanged."""
     if isinstance(value, str):
         try:

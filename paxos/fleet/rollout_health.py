@@ -14,12 +14,12 @@ from paxos.core.client_events import Done
 from paxos.errors import RequestRefused
 from paxos.fleet.key_layout import parse_report_key, reports_prefix
 from paxos.fleet.reports import EdgeReport, ProgramReport
-from paxos.fleet.rollout_plan import was_prefix
-from paxos.fleet.rollout_steps import Seen
-from paxos.fleet.sites import GETS, FleetClient
+from paxos.fleet.rollout_plan import previous_prefix
+from paxos.fleet.rollout_steps import ObservedRollout
+from paxos.fleet.sites import READ_BATCH_MAX, FleetClient
 from statemachines.edge_config.client import EdgeConfigClient, KeyValue, decode_page, range_query
 
-NAMED_MAX: Final = 3
+SUMMARY_SITES_MAX: Final = 3
 """Maximum number of sites named in a summary."""
 
 
@@ -38,17 +38,17 @@ class Health:
 
     def told(self) -> str:
         """Return a one-line summary of the unhealthy sites."""
-        named = [f"{site} ({why})" if why else site for site, why in self.ill.items()]
-        more = len(named) - NAMED_MAX
-        rest = f" and {more} more" if more > 0 else ""
-        return f"bad health at {', '.join(named[:NAMED_MAX])}{rest}"
+        labels = [f"{site} ({detail})" if detail else site for site, detail in self.ill.items()]
+        omitted = len(labels) - SUMMARY_SITES_MAX
+        suffix = f" and {omitted} more" if omitted > 0 else ""
+        return f"bad health at {', '.join(labels[:SUMMARY_SITES_MAX])}{suffix}"
 
     def __bool__(self) -> bool:
         """Return True if no site reports bad health."""
         return not self.ill
 
 
-class Watch:
+class HealthMonitor:
     """A monitor that polls the health of one rollout's sites.
 
     Args:
@@ -60,84 +60,88 @@ class Watch:
         self._client = client
         self._machine = machine
         self._store = EdgeConfigClient(client, machine)
-        self._reached = 0
-        self._written: dict[str, int] = {}  # site -> revision at which the change was written
-        self._well_since: float | None = None
+        self._sites_reached = 0
+        self._change_revisions: dict[
+            str, int
+        ] = {}  # site -> revision at which the change was written
+        self._healthy_since: float | None = None
 
-    def well_since(self, now: float, *, is_well: bool) -> float | None:
+    def healthy_since(self, now: float, *, is_healthy: bool) -> float | None:
         """Record whether the current rollout stage is healthy.
 
         Return the time at which the stage became healthy, or None if it is unhealthy.
         """
-        if not is_well:
-            self._well_since = None
-        elif self._well_since is None:
-            self._well_since = now
-        return self._well_since
+        if not is_healthy:
+            self._healthy_since = None
+        elif self._healthy_since is None:
+            self._healthy_since = now
+        return self._healthy_since
 
-    async def look(self, seen: Seen) -> Health:
+    async def poll(self, observed: ObservedRollout) -> Health:
         """Return the health of the sites to which the change has been written."""
-        if self._reached != seen.state.reached:
-            self._written = await self._revisions(seen)
-            self._reached, self._well_since = seen.state.reached, None
-        ill: dict[str, str] = {}
-        lacking: list[str] = []
-        sites = list(self._written)
-        for start in range(0, len(sites), GETS):
-            part = sites[start : start + GETS]
-            for site, items in zip(part, await self._reports(part), strict=True):
-                why = _illness(items, max(self._written[site], seen.state.known))
-                if why is not None:
-                    ill[site] = why
-                if _is_behind(items, self._written[site]):
-                    lacking.append(site)
-        return Health(ill, tuple(lacking))
+        if self._sites_reached != observed.state.reached:
+            self._change_revisions = await self._revisions(observed)
+            self._sites_reached, self._healthy_since = observed.state.reached, None
+        unhealthy: dict[str, str] = {}
+        lagging: list[str] = []
+        sites = list(self._change_revisions)
+        for start in range(0, len(sites), READ_BATCH_MAX):
+            batch = sites[start : start + READ_BATCH_MAX]
+            for site, items in zip(batch, await self._reports(batch), strict=True):
+                detail = _bad_health_detail(
+                    items, max(self._change_revisions[site], observed.state.known)
+                )
+                if detail is not None:
+                    unhealthy[site] = detail
+                if _is_lagging(items, self._change_revisions[site]):
+                    lagging.append(site)
+        return Health(unhealthy, tuple(lagging))
 
-    async def _revisions(self, seen: Seen) -> dict[str, int]:
+    async def _revisions(self, observed: ObservedRollout) -> dict[str, int]:
         """Return the revision of each site's change, omitting sites that needed no change."""
-        prefix = was_prefix(seen.name)
+        prefix = previous_prefix(observed.name)
         written: dict[str, int] = {}
         start: str | None = ""
         while start is not None:
             page = await self._store.summary_page(prefix, start=start)
             written |= {item.key.removeprefix(prefix): item.mod_revision for item in page.items}
             start = page.next_key
-        found: dict[str, int] = {}
-        for site in seen.plan.sites[: seen.state.reached]:
-            keys = (f"{site}/{setting}" for setting in (*seen.plan.put, *seen.plan.delete))
+        by_site: dict[str, int] = {}
+        for site in observed.plan.sites[: observed.state.reached]:
+            keys = (f"{site}/{setting}" for setting in (*observed.plan.put, *observed.plan.delete))
             revisions = [written[key] for key in keys if key in written]
             if revisions:
-                found[site] = max(revisions)
-        return found
+                by_site[site] = max(revisions)
+        return by_site
 
     async def _reports(self, sites: Sequence[str]) -> list[tuple[KeyValue, ...]]:
         queries = [range_query(reports_prefix(site)) for site in sites]
-        found = []
+        reports = []
         for outcome in await self._client.read_many(self._machine, queries):
             if not isinstance(outcome, Done):
                 raise RequestRefused(outcome.reason)
-            found.append(decode_page(outcome.data).items)
-        return found
+            reports.append(decode_page(outcome.data).items)
+        return reports
 
 
-def _illness(items: Sequence[KeyValue], after: int) -> str | None:
+def _bad_health_detail(items: Sequence[KeyValue], after: int) -> str | None:
     """Return the detail of a bad health report newer than revision ``after``, or None."""
-    told = None
+    detail = None
     for item in items:
-        by = parse_report_key(item.key)
-        if by is not None and not by.is_edge and item.mod_revision > after:
-            report = ProgramReport.unpacked(item.value)
+        reporter = parse_report_key(item.key)
+        if reporter is not None and not reporter.is_edge and item.mod_revision > after:
+            report = ProgramReport.decode(item.value)
             if report is not None and report.health == "bad":
-                told = told or report.detail
-    return told
+                detail = detail or report.detail
+    return detail
 
 
-def _is_behind(items: Sequence[KeyValue], revision: int) -> bool:
+def _is_lagging(items: Sequence[KeyValue], revision: int) -> bool:
     """Return True if any edge of the site has not reached ``revision`` yet."""
     for item in items:
-        by = parse_report_key(item.key)
-        if by is not None and by.is_edge:
-            report = EdgeReport.unpacked(item.value)
+        reporter = parse_report_key(item.key)
+        if reporter is not None and reporter.is_edge:
+            report = EdgeReport.decode(item.value)
             if report is not None and report.through < revision:
                 return True
     return False

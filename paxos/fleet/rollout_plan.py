@@ -23,12 +23,12 @@ from paxos.core.state_machine import CommandFailed
 from paxos.fleet.key_layout import ROLLOUTS
 from statemachines.edge_config.client import KeyValue, Put, RequestInvalid, json_value
 from statemachines.edge_config.format import DEFAULT_LIMITS, JSON
-from statemachines.edge_config.keys import key_fault, path_fault
+from statemachines.edge_config.keys import key_problem, path_problem
 
 Phase = Literal["running", "paused", "stopped", "done", "rolling back", "rolled back", "forgotten"]
 """The phase of a rollout. An operator causes "paused"; bad health causes "stopped"."""
 
-MOVING: Final = ("running", "rolling back")
+ACTIVE_PHASES: Final = ("running", "rolling back")
 """The phases in which a driver (a client that executes the rollout) has work to do."""
 
 CANARY: Final = "canary"
@@ -73,12 +73,12 @@ class Plan:
     soak: float
     tolerate: float
 
-    def packed(self) -> bytes:
+    def encode(self) -> bytes:
         """Encode the plan as a JSON value."""
         return json_value(asdict(self))
 
     @classmethod
-    def unpacked(cls, name: str, item: KeyValue) -> Self:
+    def decode(cls, name: str, item: KeyValue) -> Self:
         """Decode a stored plan. Raise ``CommandFailed`` if it is malformed."""
         try:
             fields: dict[str, Any] = json.loads(item.value)
@@ -87,12 +87,12 @@ class Plan:
                 fields[each] = tuple(fields[each])
             return cls(**fields)
         except (ValueError, TypeError, KeyError):
-            raise damaged(name) from None
+            raise corrupt_rollout_error(name) from None
 
     def deletes(self, key: str) -> bool:
         """Return True if the plan deletes ``key``. Each site and setting pair has a unique key."""
-        ends = (setting for setting in self.delete if key.endswith(f"/{setting}"))
-        return any(key[: -len(setting) - 1] in self.sites for setting in ends)
+        suffixes = (setting for setting in self.delete if key.endswith(f"/{setting}"))
+        return any(key[: -len(setting) - 1] in self.sites for setting in suffixes)
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,18 +119,18 @@ class State:
         return Put(state_key(name), json_value(asdict(self)), JSON)
 
     @classmethod
-    def unpacked(cls, name: str, item: KeyValue) -> Self:
+    def decode(cls, name: str, item: KeyValue) -> Self:
         """Decode a stored state. Raise ``CommandFailed`` if it is malformed."""
         try:
             state = cls(**json.loads(item.value))
         except (ValueError, TypeError):
-            raise damaged(name) from None
+            raise corrupt_rollout_error(name) from None
         if state.phase not in get_args(Phase):
-            raise damaged(name)
+            raise corrupt_rollout_error(name)
         return state
 
 
-def damaged(name: str) -> CommandFailed:
+def corrupt_rollout_error(name: str) -> CommandFailed:
     """Return the error for a rollout whose stored keys are corrupt."""
     return CommandFailed(
         f"rollout {name} was modified manually and cannot be read; check the previous values under"
@@ -153,7 +153,7 @@ def value_key(name: str, setting: str) -> str:
     return f"{ROLLOUTS}/{name}/put/{setting}"
 
 
-def was_prefix(name: str) -> str:
+def previous_prefix(name: str) -> str:
     """Return the prefix of the saved previous values.
 
     Each is stored at this prefix plus its key.
@@ -167,33 +167,33 @@ def check_name(name: str) -> None:
     Raises:
         RequestInvalid: The name is not a valid key, contains a slash or is too long.
     """
-    fault = path_fault(name, DEFAULT_LIMITS)
-    if fault or "/" in name or len(name) > NAME_MAX:
+    error = path_problem(name, DEFAULT_LIMITS)
+    if error or "/" in name or len(name) > NAME_MAX:
         raise RequestInvalid(
             f"invalid rollout name {name!r}: use up to {NAME_MAX} characters without a"
             " slash, such as faster-cameras"
         )
 
 
-def ordered(name: str, sites: Sequence[str], canary: Sequence[str]) -> tuple[str, ...]:
+def order_sites(name: str, sites: Sequence[str], canary: Sequence[str]) -> tuple[str, ...]:
     """Return the sites in rollout order, which is deterministic.
 
     Canary sites come first. The rest are sorted by a hash of the rollout name and the site name, so
     that different rollouts start with different sites.
     """
 
-    def place(site: str) -> bytes:
+    def sort_key(site: str) -> bytes:
         return sha256(f"{name}\0{site}".encode()).digest()
 
     first = tuple(dict.fromkeys(canary))
-    return first + tuple(sorted({*sites}.difference(first), key=place))
+    return first + tuple(sorted({*sites}.difference(first), key=sort_key))
 
 
-def staged(shares: Sequence[float], canaries: int, sites: int) -> tuple[Stage, ...]:
+def build_stages(percentages: Sequence[float], canaries: int, sites: int) -> tuple[Stage, ...]:
     """Build the stages of a rollout, omitting any stage that would add no site.
 
     Args:
-        shares: Increasing percentages of all sites.
+        percentages: Increasing percentages of all sites.
         canaries: The number of canary sites.
         sites: The total number of sites.
 
@@ -201,21 +201,23 @@ def staged(shares: Sequence[float], canaries: int, sites: int) -> tuple[Stage, .
         RequestInvalid: A percentage is out of range, the percentages do not increase, or there
             would be no stage.
     """
-    if not all(0 < share <= 100 for share in shares) or list(shares) != sorted({*shares}):
-        told = ", ".join(f"{share:g}%" for share in shares)
+    if not all(0 < percent <= 100 for percent in percentages) or list(percentages) != sorted(
+        {*percentages}
+    ):
+        text = ", ".join(f"{percent:g}%" for percent in percentages)
         raise RequestInvalid(
-            f"stages must be increasing percentages up to 100%, such as 1%, 10%, 100%; got {told}"
+            f"stages must be increasing percentages up to 100%, such as 1%, 10%, 100%; got {text}"
         )
-    found = [Stage(CANARY, canaries)] if canaries else []
-    for share in shares:
-        count = ceil(round(sites * share / 100, 6))  # so that 7.000000000000001 gives 7, not 8
-        if count > (found[-1].sites if found else 0):
-            found.append(Stage(f"{share:g}%", count))
-    if not found:
+    stages = [Stage(CANARY, canaries)] if canaries else []
+    for percent in percentages:
+        count = ceil(round(sites * percent / 100, 6))  # so that 7.000000000000001 gives 7, not 8
+        if count > (stages[-1].sites if stages else 0):
+            stages.append(Stage(f"{percent:g}%", count))
+    if not stages:
         raise RequestInvalid(
             "a rollout needs a stage: specify canary sites or a percentage such as 100%"
         )
-    return tuple(found)
+    return tuple(stages)
 
 
 def check_settings(settings: Sequence[str], size: int) -> None:
@@ -261,10 +263,10 @@ def check_sites(name: str, sites: Sequence[str], settings: Sequence[str]) -> Non
         )
     seen: set[str] = set()
     for key in (f"{site}/{setting}" for site in sites for setting in settings):
-        saved = was_prefix(name) + key.removeprefix("/")
-        fault = key_fault(key, DEFAULT_LIMITS) or key_fault(saved, DEFAULT_LIMITS)
-        if fault is not None:
-            raise RequestInvalid(f"a rollout cannot change {key!r}: {fault}")
+        backup_key = previous_prefix(name) + key.removeprefix("/")
+        error = key_problem(key, DEFAULT_LIMITS) or key_problem(backup_key, DEFAULT_LIMITS)
+        if error is not None:
+            raise RequestInvalid(f"a rollout cannot change {key!r}: {error}")
         if key in seen:
             raise RequestInvalid(
                 f"a rollout would change {key} twice: one site is nested in another, or a setting"

@@ -17,7 +17,7 @@ from typing import Final
 
 from paxos.core.client_events import Done
 from paxos.errors import RequestRefused
-from paxos.fleet.rollout_plan import ABSENT, Plan, State, state_key, value_key, was_prefix
+from paxos.fleet.rollout_plan import ABSENT, Plan, State, previous_prefix, state_key, value_key
 from paxos.fleet.sites import FleetClient
 from paxos.fleet.validating_store import ValidatingStore
 from statemachines.edge_config.client import (
@@ -40,7 +40,7 @@ BYTES_MAX: Final = 512 * 1024
 
 
 @dataclass(frozen=True, slots=True)
-class Seen:
+class ObservedRollout:
     """A rollout as last read by its driver. ``revision`` is the revision of its state key."""
 
     name: str
@@ -49,12 +49,12 @@ class Seen:
     revision: int
 
     @property
-    def same(self) -> Condition:
+    def unchanged_condition(self) -> Condition:
         """The transaction condition that the rollout state has not changed since it was read."""
         return Condition(state_key(self.name), "revision", "==", self.revision)
 
 
-class Steps:
+class StepExecutor:
     """An executor of rollout and rollback steps.
 
     Args:
@@ -67,108 +67,112 @@ class Steps:
         self._machine = machine
         self._store = EdgeConfigClient(client, machine)
         # New values are validated against their schemas. Restored values are not.
-        self._checked = ValidatingStore(client, machine)
+        self._validating_store = ValidatingStore(client, machine)
 
-    async def go_on(self, seen: Seen) -> None:
+    async def advance(self, observed: ObservedRollout) -> None:
         """Write the change to the next sites of the current stage, up to the limits of one step.
 
         Raises:
             ValueRefused: A schema has changed, and a new value is no longer valid.
         """
-        plan, state = seen.plan, seen.state
-        values = await self._values(seen)
+        plan, state = observed.plan, observed.state
+        values = await self._values(observed)
         count = max(1, KEYS_MAX // len(values))
         stop = min(plan.stages[state.stage].sites, state.reached + count)
         sites = plan.sites[state.reached : stop]
-        there = await self.read([f"{site}/{setting}" for site in sites for setting in values])
-        conditions, operations = [seen.same], list[Operation]()
-        room = BYTES_MAX
+        existing = await self.read([f"{site}/{setting}" for site in sites for setting in values])
+        conditions, operations = [observed.unchanged_condition], list[Operation]()
+        remaining_bytes = BYTES_MAX
         reached = state.reached
         for site in sites:
             for setting, value in values.items():
                 key = f"{site}/{setting}"
-                now = there.get(key)
-                if _is_same(now, value):
+                current = existing.get(key)
+                if _is_same(current, value):
                     continue
-                room -= _size(now) + _size(value)
-                if room < 0 and operations:
+                remaining_bytes -= _size(current) + _size(value)
+                if remaining_bytes < 0 and operations:
                     break  # the next step writes this site's remaining settings
-                conditions.append(Condition(key, "revision", "==", _revision(now)))
+                conditions.append(Condition(key, "revision", "==", _revision(current)))
                 # Verbatim, because the key may start with a slash and the value may be an etcd
                 # client's, which can exceed the native limit.
-                was = Put(VerbatimKey(f"{was_prefix(seen.name)}{key}"), b"", ABSENT)
-                if now is not None:
-                    was = replace(was, value=now.value, content_type=now.content_type)
-                operations += [_change(key, value), was]
+                previous = Put(VerbatimKey(f"{previous_prefix(observed.name)}{key}"), b"", ABSENT)
+                if current is not None:
+                    previous = replace(
+                        previous, value=current.value, content_type=current.content_type
+                    )
+                operations += [_write_operation(key, value), previous]
             else:
                 reached += 1
                 continue
             break
-        operations.append(replace(state, reached=reached).put(seen.name))
-        await self._checked.transaction(conditions, operations)
+        operations.append(replace(state, reached=reached).put(observed.name))
+        await self._validating_store.transaction(conditions, operations)
 
-    async def go_back(self, seen: Seen) -> bool:
+    async def roll_back(self, observed: ObservedRollout) -> bool:
         """Scan the saved previous values once, and restore every key that can be restored.
 
         Returns:
             True if nothing was left to restore. Otherwise, reread the rollout and call again.
         """
-        prefix = was_prefix(seen.name)
+        prefix = previous_prefix(observed.name)
         start: str | None = ""
-        is_over = True
+        is_done = True
         while start is not None:
             page = await self._store.page(prefix, start=start, limit=KEYS_MAX)
             start = page.next_key
-            conditions, operations = [seen.same], list[Operation]()
-            room = BYTES_MAX
-            for was, now in await self.untouched(seen, page.items):
-                key = was.key.removeprefix(prefix)
-                room -= _size(was)
-                if room < 0 and operations:
-                    start = was.key
+            conditions, operations = [observed.unchanged_condition], list[Operation]()
+            remaining_bytes = BYTES_MAX
+            for previous, current in await self.unmodified_keys(observed, page.items):
+                key = previous.key.removeprefix(prefix)
+                remaining_bytes -= _size(previous)
+                if remaining_bytes < 0 and operations:
+                    start = previous.key
                     break
-                conditions.append(Condition(key, "revision", "==", _revision(now)))
-                conditions.append(Condition(was.key, "revision", "==", was.mod_revision))
-                before = None if was.content_type == ABSENT else was
-                operations += [_change(VerbatimKey(key), before), Delete(was.key)]
+                conditions.append(Condition(key, "revision", "==", _revision(current)))
+                conditions.append(Condition(previous.key, "revision", "==", previous.mod_revision))
+                original = None if previous.content_type == ABSENT else previous
+                operations += [_write_operation(VerbatimKey(key), original), Delete(previous.key)]
             if operations:
-                is_over = False
+                is_done = False
                 if not (await self._store.transaction(conditions, operations)).succeeded:
                     return False
-        return is_over
+        return is_done
 
-    async def untouched(
-        self, seen: Seen, kept: Sequence[KeyValue]
+    async def unmodified_keys(
+        self, observed: ObservedRollout, saved_values: Sequence[KeyValue]
     ) -> list[tuple[KeyValue, KeyValue | None]]:
         """Return the keys that no other client has modified since the rollout changed them.
 
         Args:
-            seen: The rollout.
-            kept: The rollout's saved previous values.
+            observed: The rollout.
+            saved_values: The rollout's saved previous values.
 
         Returns:
             A (saved value, current value) pair for each such key. A deleted key's value is None.
         """
-        keys = [was.key.removeprefix(was_prefix(seen.name)) for was in kept]
-        there = await self.read(keys)
-        found: list[tuple[KeyValue, KeyValue | None]] = []
-        for was, key in zip(kept, keys, strict=True):
-            now = there.get(key)
-            if now is not None:
-                if now.mod_revision == was.mod_revision:
-                    found.append((was, now))
-            elif seen.plan.deletes(key) and not await self._was_there_since(was, key):
-                found.append((was, None))
-        return found
+        keys = [
+            previous.key.removeprefix(previous_prefix(observed.name)) for previous in saved_values
+        ]
+        existing = await self.read(keys)
+        pairs: list[tuple[KeyValue, KeyValue | None]] = []
+        for previous, key in zip(saved_values, keys, strict=True):
+            current = existing.get(key)
+            if current is not None:
+                if current.mod_revision == previous.mod_revision:
+                    pairs.append((previous, current))
+            elif observed.plan.deletes(key) and not await self._was_recreated(previous, key):
+                pairs.append((previous, None))
+        return pairs
 
-    async def _was_there_since(self, was: KeyValue, key: str) -> bool:
+    async def _was_recreated(self, previous: KeyValue, key: str) -> bool:
         """Return True if the retained history shows a write to ``key`` since its deletion."""
-        page = await self._store.history(key, was.mod_revision, limit=1)
+        page = await self._store.history(key, previous.mod_revision, limit=1)
         return bool(page.events)
 
     async def read(self, keys: Sequence[str]) -> dict[str, KeyValue]:
         """Read several keys, and return the items that exist."""
-        found: dict[str, KeyValue] = {}
+        items: dict[str, KeyValue] = {}
         for outcome in await self._client.read_many(
             self._machine, [get_query(key) for key in keys]
         ):
@@ -176,25 +180,25 @@ class Steps:
                 raise RequestRefused(outcome.reason)
             item = decode_get(outcome.data).item
             if item is not None:
-                found[item.key] = item
-        return found
+                items[item.key] = item
+        return items
 
-    async def _values(self, seen: Seen) -> dict[str, KeyValue | None]:
+    async def _values(self, observed: ObservedRollout) -> dict[str, KeyValue | None]:
         """Return the new value of each setting, or None for a setting to delete."""
-        keys = {setting: value_key(seen.name, setting) for setting in seen.plan.put}
-        there = await self.read(list(keys.values()))
-        return {setting: there[key] for setting, key in keys.items()} | dict.fromkeys(
-            seen.plan.delete
+        keys = {setting: value_key(observed.name, setting) for setting in observed.plan.put}
+        existing = await self.read(list(keys.values()))
+        return {setting: existing[key] for setting, key in keys.items()} | dict.fromkeys(
+            observed.plan.delete
         )
 
 
-def _is_same(now: KeyValue | None, value: KeyValue | None) -> bool:
-    if now is None or value is None:
-        return now is value
-    return (now.value, now.content_type) == (value.value, value.content_type)
+def _is_same(current: KeyValue | None, value: KeyValue | None) -> bool:
+    if current is None or value is None:
+        return current is value
+    return (current.value, current.content_type) == (value.value, value.content_type)
 
 
-def _change(key: str, value: KeyValue | None) -> Operation:
+def _write_operation(key: str, value: KeyValue | None) -> Operation:
     return Delete(key) if value is None else Put(key, value.value, value.content_type)
 
 

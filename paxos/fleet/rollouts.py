@@ -16,29 +16,29 @@ from typing import Any, Final
 from paxos.core.state_machine import CommandFailed
 from paxos.errors import OutcomeUnknown, RequestRefused
 from paxos.fleet.key_layout import ROLLOUTS, parse_report_key
-from paxos.fleet.rollout_health import Health, Watch
+from paxos.fleet.rollout_health import Health, HealthMonitor
 from paxos.fleet.rollout_plan import (
     ABSENT,
-    MOVING,
+    ACTIVE_PHASES,
     Phase,
     Plan,
     Stage,
     State,
+    build_stages,
     check_name,
     check_settings,
     check_sites,
-    damaged,
-    ordered,
+    corrupt_rollout_error,
+    order_sites,
     plan_key,
-    staged,
+    previous_prefix,
     state_key,
     value_key,
-    was_prefix,
 )
-from paxos.fleet.rollout_steps import Seen, Steps
+from paxos.fleet.rollout_steps import ObservedRollout, StepExecutor
 from paxos.fleet.sites import FleetClient
 from paxos.fleet.validating_store import ValidatingStore, ValueRefused
-from statemachines.common.requests import names
+from statemachines.common.requests import as_name_tuple
 from statemachines.edge_config.client import (
     Condition,
     Delete,
@@ -52,7 +52,7 @@ from statemachines.edge_config.format import JSON
 from statemachines.edge_config.json_client import plain, stored
 from statemachines.edge_config.listing import read_listing
 
-SHARES: Final = (1.0, 10.0, 100.0)
+DEFAULT_STAGES: Final = (1.0, 10.0, 100.0)
 """The default stages after the canary stage, as percentages of all sites."""
 
 SOAK_S: Final = 600.0
@@ -61,10 +61,10 @@ SOAK_S: Final = 600.0
 The period is long because an edge reports only once a minute.
 """
 
-LOOK_S: Final = 5.0
+HEALTH_CHECK_INTERVAL_S: Final = 5.0
 """The seconds between health checks of a stage. With thousands of sites, the wait is longer."""
 
-DELETES: Final = 100
+DELETE_BATCH_MAX: Final = 100
 """Maximum number of keys deleted in one transaction."""
 
 
@@ -116,7 +116,7 @@ class Rollouts:
         self._client = client
         self._machine = machine
         self._store = EdgeConfigClient(client, machine)
-        self._steps = Steps(client, machine)
+        self._steps = StepExecutor(client, machine)
         # Plans can be large and are immutable, so cache them: name -> (create revision, plan).
         self._plans: dict[str, tuple[int, Plan]] = {}
 
@@ -128,7 +128,7 @@ class Rollouts:
         delete: Sequence[str] = (),
         sites: Sequence[str] | None = None,
         canary: Sequence[str] = (),
-        stages: Sequence[float] = SHARES,
+        stages: Sequence[float] = DEFAULT_STAGES,
         by_hand: bool = False,
         soak: float = SOAK_S,
         tolerate: float = 0.0,
@@ -154,7 +154,7 @@ class Rollouts:
             CommandFailed: A rollout with this name already exists.
         """
         check_name(name)
-        delete, canary = names(delete), names(canary)
+        delete, canary = as_name_tuple(delete), as_name_tuple(canary)
         values = [Put(setting, *stored(value)) for setting, value in put.items()]
         if not 0 <= tolerate <= 1 or not 0 <= soak < float("inf"):
             raise RequestInvalid(
@@ -162,32 +162,32 @@ class Rollouts:
                 f" got tolerate={tolerate}, soak={soak}"
             )
         check_settings([*put, *delete], sum(len(each.value) for each in values))
-        known = await self._known() if sites is None else names(sites)
-        where = ordered(name, [each.removesuffix("/") for each in known], canary)
-        check_sites(name, where, [*put, *delete])
+        targets = await self._reporting_sites() if sites is None else as_name_tuple(sites)
+        ordered_sites = order_sites(name, [each.removesuffix("/") for each in targets], canary)
+        check_sites(name, ordered_sites, [*put, *delete])
         plan = Plan(
             tuple(put),
             tuple(delete),
-            where,
-            staged(stages, len(dict.fromkeys(canary)), len(where)),
+            ordered_sites,
+            build_stages(stages, len(dict.fromkeys(canary)), len(ordered_sites)),
             by_hand,
             soak,
             tolerate,
         )
-        checked = ValidatingStore(self._client, self._machine)
-        await checked.check(
-            replace(each, key=f"{site}/{each.key}") for each in values for site in where
+        validator = ValidatingStore(self._client, self._machine)
+        await validator.check(
+            replace(each, key=f"{site}/{each.key}") for each in values for site in ordered_sites
         )
         keys = plan_key(name), state_key(name)
-        done = await self._store.transaction(
+        result = await self._store.transaction(
             [Condition(key, "revision", "==", 0) for key in keys],
             [
-                Put(plan_key(name), plan.packed(), JSON),
+                Put(plan_key(name), plan.encode(), JSON),
                 State().put(name),
                 *(replace(each, key=value_key(name, each.key)) for each in values),
             ],
         )
-        if not done.succeeded:
+        if not result.succeeded:
             raise CommandFailed(
                 f"rollout {name} already exists: choose another name, or forget the existing one"
             )
@@ -195,41 +195,51 @@ class Rollouts:
 
     async def get(self, name: str) -> Rollout:
         """Return the named rollout. Raise ``CommandFailed`` if it does not exist."""
-        return _rollout(*await self._see(name))
+        return _rollout(*await self._load(name))
 
     async def health(self, name: str) -> Health:
         """Return the sites that became unhealthy after the change or have not received it yet."""
-        seen, _ = await self._see(name)
-        return await Watch(self._client, self._machine).look(seen)
+        observed, _ = await self._load(name)
+        return await HealthMonitor(self._client, self._machine).poll(observed)
 
     async def kept(self, name: str) -> tuple[Kept, ...]:
         """Return the keys that a rollback skips because another client has modified them."""
-        seen, _ = await self._see(name)
-        prefix = was_prefix(name)
-        found = []
+        observed, _ = await self._load(name)
+        prefix = previous_prefix(name)
+        skipped = []
         start: str | None = ""
         while start is not None:
             page = await self._store.page(prefix, start=start)
             start = page.next_key
-            own = {was.key for was, _ in await self._steps.untouched(seen, page.items)}
-            others = {was.key.removeprefix(prefix): was for was in page.items if was.key not in own}
-            there = await self._steps.read(list(others))
-            found += [Kept(key, _plain(was), _plain(there.get(key))) for key, was in others.items()]
-        return tuple(found)
+            unmodified = {
+                previous.key
+                for previous, _ in await self._steps.unmodified_keys(observed, page.items)
+            }
+            modified = {
+                previous.key.removeprefix(prefix): previous
+                for previous in page.items
+                if previous.key not in unmodified
+            }
+            existing = await self._steps.read(list(modified))
+            skipped += [
+                Kept(key, _decode_value(previous), _decode_value(existing.get(key)))
+                for key, previous in modified.items()
+            ]
+        return tuple(skipped)
 
     # --- operator actions -------------------------------------------------------------------------
 
     async def pause(self, name: str) -> Rollout:
         """Pause a running rollout until ``resume`` is called."""
 
-        def paused(seen: Seen) -> State:
-            if seen.state.phase != "running":
+        def to_paused(observed: ObservedRollout) -> State:
+            if observed.state.phase != "running":
                 raise CommandFailed(
-                    f"{name} is {seen.state.phase}: only a running rollout can be paused"
+                    f"{name} is {observed.state.phase}: only a running rollout can be paused"
                 )
-            return replace(seen.state, phase="paused", why="by hand")
+            return replace(observed.state, phase="paused", why="by hand")
 
-        return await self._change(name, paused)
+        return await self._update_state(name, to_paused)
 
     async def resume(self, name: str, *, skip: bool = False) -> Rollout:
         """Resume a rollout, ignoring bad health reported so far. Call ``drive`` afterward.
@@ -238,19 +248,19 @@ class Rollouts:
             name: The rollout's name.
             skip: Start the next stage now, without waiting for reports from the current one.
         """
-        known = (await self._store.get(state_key(name))).revision
+        revision = (await self._store.get(state_key(name))).revision
 
-        def resumed(seen: Seen) -> State:
-            state, plan = seen.state, seen.plan
+        def to_resumed(observed: ObservedRollout) -> State:
+            state, plan = observed.state, observed.plan
             if state.phase not in ("running", "paused", "stopped"):
                 raise CommandFailed(f"{name} is {state.phase}: start a new rollout")
             is_written = state.reached >= plan.stages[state.stage].sites
             if state.phase == "running" and not skip:
                 return state
-            state = replace(state, phase="running", why="", known=known)
-            return _next(plan, state) if is_written and (skip or plan.by_hand) else state
+            state = replace(state, phase="running", why="", known=revision)
+            return _next_stage(plan, state) if is_written and (skip or plan.by_hand) else state
 
-        return await self._change(name, resumed)
+        return await self._update_state(name, to_resumed)
 
     async def rollback(self, name: str) -> Rollout:
         """Start a rollback. Call ``drive`` to restore the previous values.
@@ -258,12 +268,12 @@ class Rollouts:
         Keys that another client has modified since the rollout are skipped. ``kept`` lists them.
         """
 
-        def back(seen: Seen) -> State:
-            if seen.state.phase in ("rolled back", "forgotten"):
-                raise CommandFailed(f"{name} is {seen.state.phase} already")
-            return replace(seen.state, phase="rolling back", why="")
+        def to_rolling_back(observed: ObservedRollout) -> State:
+            if observed.state.phase in ("rolled back", "forgotten"):
+                raise CommandFailed(f"{name} is {observed.state.phase} already")
+            return replace(observed.state, phase="rolling back", why="")
 
-        return await self._change(name, back)
+        return await self._update_state(name, to_rolling_back)
 
     async def forget(self, name: str) -> None:
         """Delete all records of a rollout. It can no longer be rolled back afterward.
@@ -272,33 +282,41 @@ class Rollouts:
             CommandFailed: The rollout is running or rolling back.
         """
 
-        def forgotten(seen: Seen) -> State:
-            if seen.state.phase in MOVING:
-                raise CommandFailed(f"{name} is {seen.state.phase}: pause it or roll it back first")
-            return replace(seen.state, phase="forgotten")
+        def to_forgotten(observed: ObservedRollout) -> State:
+            if observed.state.phase in ACTIVE_PHASES:
+                raise CommandFailed(
+                    f"{name} is {observed.state.phase}: pause it or roll it back first"
+                )
+            return replace(observed.state, phase="forgotten")
 
         # Set the phase first, so that no rollback can start from partly deleted records.
-        await self._change(name, forgotten)
-        seen, _ = await self._see(name)
+        await self._update_state(name, to_forgotten)
+        observed, _ = await self._load(name)
         items = self._store.items(f"{plan_key(name)}/")
         keys = [item.key async for item in items if item.key != state_key(name)]
-        for start in range(0, len(keys), DELETES):
-            part = [Delete(key) for key in keys[start : start + DELETES]]
-            await self._store.transaction([seen.same], part)
+        for start in range(0, len(keys), DELETE_BATCH_MAX):
+            batch = [Delete(key) for key in keys[start : start + DELETE_BATCH_MAX]]
+            await self._store.transaction([observed.unchanged_condition], batch)
         await self._store.transaction(
-            [seen.same], [Delete(plan_key(name)), Delete(state_key(name))]
+            [observed.unchanged_condition], [Delete(plan_key(name)), Delete(state_key(name))]
         )
 
-    async def _change(self, name: str, decide: Callable[[Seen], State]) -> Rollout:
-        """Replace the rollout's state with the result of ``decide``, retrying on conflict."""
+    async def _update_state(
+        self, name: str, transition: Callable[[ObservedRollout], State]
+    ) -> Rollout:
+        """Replace the rollout's state with the result of ``transition``, retrying on conflict."""
         while True:
-            seen, _ = await self._see(name)
-            state = decide(seen)
-            if state == seen.state or await self._set(seen, state):
+            observed, _ = await self._load(name)
+            state = transition(observed)
+            if state == observed.state or await self._write_state(observed, state):
                 return await self.get(name)
 
-    async def _set(self, seen: Seen, state: State) -> bool:
-        return (await self._store.transaction([seen.same], [state.put(seen.name)])).succeeded
+    async def _write_state(self, observed: ObservedRollout, state: State) -> bool:
+        return (
+            await self._store.transaction(
+                [observed.unchanged_condition], [state.put(observed.name)]
+            )
+        ).succeeded
 
     # --- execution --------------------------------------------------------------------------------
 
@@ -312,88 +330,92 @@ class Rollouts:
             name: The rollout's name.
             tell: A callback that receives the rollout at the start and after each change.
         """
-        watch = Watch(self._client, self._machine)
-        told: Rollout | None = None
+        monitor = HealthMonitor(self._client, self._machine)
+        last_reported: Rollout | None = None
         while True:
-            seen, item = await self._see(name)
-            rollout = _rollout(seen, item)
-            if rollout != told:
+            observed, item = await self._load(name)
+            rollout = _rollout(observed, item)
+            if rollout != last_reported:
                 tell(rollout)
-                told = rollout
-            if seen.state.phase not in MOVING:
+                last_reported = rollout
+            if observed.state.phase not in ACTIVE_PHASES:
                 return rollout
             try:
-                await self._move(seen, watch)
+                await self._step(observed, monitor)
             except OutcomeUnknown:
                 continue  # rereading the state shows whether the step committed
 
-    async def _move(self, seen: Seen, watch: Watch) -> None:
-        plan, state = seen.plan, seen.state
+    async def _step(self, observed: ObservedRollout, monitor: HealthMonitor) -> None:
+        plan, state = observed.plan, observed.state
         if state.phase == "rolling back":
-            if await self._steps.go_back(seen):
-                await self._set(seen, replace(state, phase="rolled back"))
+            if await self._steps.roll_back(observed):
+                await self._write_state(observed, replace(state, phase="rolled back"))
         elif state.reached < plan.stages[state.stage].sites:
             try:
-                await self._steps.go_on(seen)
+                await self._steps.advance(observed)
             except ValueRefused as error:
-                await self._set(seen, replace(state, phase="stopped", why=str(error)))
+                await self._write_state(observed, replace(state, phase="stopped", why=str(error)))
         elif plan.by_hand:
-            await self._set(seen, _handed_over(plan, state))
+            await self._write_state(observed, _finish_manual_stage(plan, state))
         else:
-            await self._judge(seen, watch)
+            await self._check_health(observed, monitor)
 
-    async def _judge(self, seen: Seen, watch: Watch) -> None:
+    async def _check_health(self, observed: ObservedRollout, monitor: HealthMonitor) -> None:
         """Check the stage's health, then stop the rollout, start the next stage or wait."""
-        plan, state = seen.plan, seen.state
-        health = await watch.look(seen)
+        plan, state = observed.plan, observed.state
+        health = await monitor.poll(observed)
         allowed = int(plan.tolerate * state.reached)
         if len(health.ill) > allowed:
-            await self._set(seen, replace(state, phase="stopped", why=health.told()))
+            await self._write_state(observed, replace(state, phase="stopped", why=health.told()))
             return
         now = self._client.leases.now()
-        well_since = watch.well_since(now, is_well=len(health.lacking) <= allowed)
-        pause = max(LOOK_S, state.reached / 500)
-        if well_since is not None:
-            left = well_since + plan.soak - now
-            if left <= 0:
-                await self._set(seen, _next(plan, state))
+        healthy_since = monitor.healthy_since(now, is_healthy=len(health.lacking) <= allowed)
+        delay = max(HEALTH_CHECK_INTERVAL_S, state.reached / 500)
+        if healthy_since is not None:
+            remaining = healthy_since + plan.soak - now
+            if remaining <= 0:
+                await self._write_state(observed, _next_stage(plan, state))
                 return
-            pause = min(left, pause)
-        await self._wait(seen, pause)
+            delay = min(remaining, delay)
+        await self._wait(observed, delay)
 
-    async def _wait(self, seen: Seen, seconds: float) -> None:
+    async def _wait(self, observed: ObservedRollout, seconds: float) -> None:
         """Wait for ``seconds``, or until the rollout state changes."""
-        until = self._client.leases.now() + seconds
-        query = watch_query(state_key(seen.name), seen.revision, exact=True)
+        deadline = self._client.leases.now() + seconds
+        query = watch_query(state_key(observed.name), observed.revision, exact=True)
         try:
             await self._client.watch_once(self._machine, query, timeout=seconds)
         except RequestRefused:
-            if self._client.leases.now() < until:
+            if self._client.leases.now() < deadline:
                 raise
 
     # --- stored state -----------------------------------------------------------------------------
 
-    async def _see(self, name: str) -> tuple[Seen, KeyValue]:
+    async def _load(self, name: str) -> tuple[ObservedRollout, KeyValue]:
         """Read a rollout, and return it together with the item that holds its state."""
         check_name(name)
         item = (await self._store.get(state_key(name))).item
         if item is None:
             raise CommandFailed(f"there is no rollout called {name}")
-        made, plan = self._plans.get(name) or (0, None)
-        if plan is None or made != item.create_revision:
-            there = (await self._store.get(plan_key(name))).item
+        create_revision, plan = self._plans.get(name) or (0, None)
+        if plan is None or create_revision != item.create_revision:
+            existing = (await self._store.get(plan_key(name))).item
             # Plan and state are created together. If the revisions differ, the plan was replaced.
-            if there is None or there.mod_revision != item.create_revision:
-                raise damaged(name)
-            plan = Plan.unpacked(name, there)
+            if existing is None or existing.mod_revision != item.create_revision:
+                raise corrupt_rollout_error(name)
+            plan = Plan.decode(name, existing)
             self._plans[name] = item.create_revision, plan
-        return Seen(name, plan, State.unpacked(name, item), item.mod_revision), item
+        return ObservedRollout(name, plan, State.decode(name, item), item.mod_revision), item
 
-    async def _known(self) -> list[str]:
+    async def _reporting_sites(self) -> list[str]:
         """Return all sites that have reported."""
-        listed = await read_listing(self._store, [""], keys_only=True)
-        found = {by.site: None for item in listed.items if (by := parse_report_key(item.key))}
-        return [site for site in found if site]
+        listing = await read_listing(self._store, [""], keys_only=True)
+        sites = {
+            reporter.site: None
+            for item in listing.items
+            if (reporter := parse_report_key(item.key))
+        }
+        return [site for site in sites if site]
 
     async def list(self) -> tuple[Rollout, ...]:
         """Return all rollouts, sorted by name."""
@@ -410,25 +432,25 @@ class Rollouts:
         return tuple([await self.get(name) for name in sorted(names)])
 
 
-def _next(plan: Plan, state: State) -> State:
+def _next_stage(plan: Plan, state: State) -> State:
     """Return the state that follows a completed stage."""
     if state.stage + 1 == len(plan.stages):
         return replace(state, phase="done", why="")
     return replace(state, stage=state.stage + 1)
 
 
-def _handed_over(plan: Plan, state: State) -> State:
+def _finish_manual_stage(plan: Plan, state: State) -> State:
     """Return the state of a manual rollout after a stage is written: paused, or done."""
-    after = _next(plan, state)
-    if after.phase == "done":
-        return after
+    next_state = _next_stage(plan, state)
+    if next_state.phase == "done":
+        return next_state
     return replace(state, phase="paused", why=f"{plan.stages[state.stage].name} is written")
 
 
-def _rollout(seen: Seen, item: KeyValue) -> Rollout:
-    plan, state = seen.plan, seen.state
+def _rollout(observed: ObservedRollout, item: KeyValue) -> Rollout:
+    plan, state = observed.plan, observed.state
     return Rollout(
-        seen.name,
+        observed.name,
         state.phase,
         state.why,
         plan.stages[state.stage],
@@ -439,7 +461,7 @@ def _rollout(seen: Seen, item: KeyValue) -> Rollout:
     )
 
 
-def _plain(item: KeyValue | None) -> Any:
+def _decode_value(item: KeyValue | None) -> Any:
     if item is None or item.content_type == ABSENT:
         return None
     return plain(item.value, item.content_type)

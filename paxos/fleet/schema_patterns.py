@@ -18,8 +18,8 @@ class MatchTimedOut(Exception):
     """A pattern took too long. This aborts validation, so that ``not`` cannot invert the result."""
 
 
-def bounded_keywords(stock: dict[str, Any]) -> dict[str, Callable[..., Iterator[Any]]]:
-    """Return replacements for the keywords in ``stock`` that match patterns."""
+def keywords_with_timeout(builtin: dict[str, Any]) -> dict[str, Callable[..., Iterator[Any]]]:
+    """Return replacements for the keywords in ``builtin`` that match patterns."""
     try:
         import regex  # noqa: F401 - the keywords import it again
     except ModuleNotFoundError:
@@ -27,7 +27,7 @@ def bounded_keywords(stock: dict[str, Any]) -> dict[str, Callable[..., Iterator[
     return {
         "pattern": _pattern,
         "patternProperties": _pattern_properties,
-        "additionalProperties": partial(_additional_properties, stock["additionalProperties"]),
+        "additionalProperties": partial(_additional_properties, builtin["additionalProperties"]),
     }
 
 
@@ -61,10 +61,10 @@ def _pattern_properties(
 
 
 def _additional_properties(
-    stock: Any, validator: Any, additional: Any, instance: Any, schema: Any
+    builtin: Any, validator: Any, additional: Any, instance: Any, schema: Any
 ) -> Iterator[Any]:
     patterns = schema.get("patternProperties")
     if patterns and isinstance(instance, dict):
         matched = [name for name in instance if any(_matches(each, name) for each in patterns)]
         schema = {"properties": dict.fromkeys([*schema.get("properties", ()), *matched], True)}
-    yield from stock(validator, additional, instance, schema)
+    yield from builtin(validator, additional, instance, schema)

@@ -37,20 +37,20 @@ def check_references(schema: Any, specification: Any, check_target: Callable[[An
         ValueError: A check failed. The message gives the fix.
     """
     covered = {id(each) for each in subschemas(schema, specification)}
-    same_value: dict[int, list[int]] = {}  # the schemas that each one applies to the same value
+    in_place_graph: dict[int, list[int]] = {}  # the schemas that each one applies to the same value
     pending = [(schema, REGISTRY.resolver_with_root(specification.create_resource(schema)))]
     while pending:
         each, resolver = pending.pop()
-        if not isinstance(each, dict) or id(each) in same_value:
+        if not isinstance(each, dict) or id(each) in in_place_graph:
             continue
         _check_patterns(each)
-        same_value[id(each)] = list(map(id, _applied_in_place(each)))
+        in_place_graph[id(each)] = list(map(id, _in_place_subschemas(each)))
         for keyword in each.keys() & {"$ref", "$dynamicRef"}:
             target = _resolve(resolver, each[keyword])
             if id(target.contents) not in covered and not _is_standard(each[keyword]):
                 check_target(target.contents)
             if keyword == "$ref":  # the target of $dynamicRef depends on the path to it
-                same_value[id(each)].append(id(target.contents))
+                in_place_graph[id(each)].append(id(target.contents))
             if not _is_standard(each[keyword]):
                 pending.append((target.contents, target.resolver))
         for inner in specification.subresources_of(each):
@@ -58,7 +58,7 @@ def check_references(schema: Any, specification: Any, check_target: Callable[[An
                 resource = specification.create_resource(inner)
                 pending.append((inner, resolver.in_subresource(resource)))
     try:
-        graphlib.TopologicalSorter(same_value).prepare()
+        graphlib.TopologicalSorter(in_place_graph).prepare()
     except graphlib.CycleError:
         raise ValueError(
             "the schema's references form a loop; a schema may refer to itself only for a part of"
@@ -74,15 +74,15 @@ def _resolve(resolver: Any, reference: Any) -> Any:
     try:
         return resolver.lookup(reference)
     except (Unresolvable, ValueError, TypeError, AttributeError):  # a pointer into a non-object
-        raise ValueError(dangling(reference)) from None
+        raise ValueError(unresolved_message(reference)) from None
 
 
-def dangling(reference: object) -> str:
+def unresolved_message(reference: object) -> str:
     """Return the error message for a reference that cannot be resolved."""
     return f"the schema refers to {reference!r}, which it does not contain; add it to $defs"
 
 
-def _applied_in_place(schema: dict[str, Any]) -> Iterator[Any]:
+def _in_place_subschemas(schema: dict[str, Any]) -> Iterator[Any]:
     for keyword in ("allOf", "anyOf", "oneOf", "not", "if", "then", "else"):
         inner = schema.get(keyword, [])
         yield from inner if isinstance(inner, list) else [inner]

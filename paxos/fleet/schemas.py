@@ -15,9 +15,9 @@ from paxos.fleet.key_layout import SCHEMAS
 from paxos.fleet.validating_store import (
     ANY,
     SchemaViolation,
-    judge_of,
-    misfits_in,
-    prefixes_in,
+    find_violations,
+    parse_prefixes,
+    parse_schema,
 )
 from statemachines.common.client import MachineClient
 from statemachines.edge_config.client import (
@@ -30,7 +30,7 @@ from statemachines.edge_config.client import (
     json_value,
 )
 from statemachines.edge_config.format import DEFAULT_LIMITS, JSON
-from statemachines.edge_config.keys import VerbatimKey, key_fault
+from statemachines.edge_config.keys import VerbatimKey, key_problem
 from statemachines.edge_config.listing import read_listing
 
 SCHEMAS_MAX: Final = 1000
@@ -43,11 +43,11 @@ class SchemaSet:
 
     Attributes:
         revision: The store revision at which the schema was set.
-        misfits: Existing values that violate the schema. They are left unchanged.
+        violations: Existing values that violate the schema. They are left unchanged.
     """
 
     revision: int
-    misfits: tuple[SchemaViolation, ...]
+    violations: tuple[SchemaViolation, ...]
 
 
 class Schemas:
@@ -71,79 +71,91 @@ class Schemas:
             SchemasUnavailable: The validation library is not installed.
             RequestInvalid: The prefix is invalid, or there are too many schemas.
         """
-        prefix = _checked(prefix)
-        judge = Validator(schema, strict=True)
+        prefix = _normalize_prefix(prefix)
+        validator = Validator(schema, strict=True)
         value = json_value(schema)
         while True:
-            there, known = await self._listed()
-            if prefix not in known and len(known) >= SCHEMAS_MAX:
+            condition, prefixes = await self._read_prefixes()
+            if prefix not in prefixes and len(prefixes) >= SCHEMAS_MAX:
                 raise RequestInvalid(
-                    f"there are already {len(known)} schemas, which is the limit; use one"
+                    f"there are already {len(prefixes)} schemas, which is the limit; use one"
                     f" schema for several prefixes, with {ANY} as a wildcard segment"
                 )
-            listed = Put(SCHEMAS, json_value(sorted({*known, prefix})), JSON)
-            done = await self._store.transaction(
-                [there], [listed, Put(VerbatimKey(f"{SCHEMAS}/{prefix}"), value, JSON)]
+            index_put = Put(SCHEMAS, json_value(sorted({*prefixes, prefix})), JSON)
+            result = await self._store.transaction(
+                [condition], [index_put, Put(VerbatimKey(f"{SCHEMAS}/{prefix}"), value, JSON)]
             )
-            if done.succeeded:
-                return SchemaSet(done.revision, await self._misfits(prefix, judge))
+            if result.succeeded:
+                return SchemaSet(result.revision, await self._find_violations(prefix, validator))
 
-    async def try_out(self, prefix: str, schema: object) -> tuple[SchemaViolation, ...]:
+    async def dry_run(self, prefix: str, schema: object) -> tuple[SchemaViolation, ...]:
         """Return the values that would violate a schema, without setting the schema.
 
         This raises the same errors as ``set`` for an invalid prefix or schema.
         """
-        return await self._misfits(_checked(prefix), Validator(schema, strict=True))
+        return await self._find_violations(
+            _normalize_prefix(prefix), Validator(schema, strict=True)
+        )
 
-    async def misfits(self, prefix: str) -> tuple[SchemaViolation, ...]:
+    try_out = dry_run  # the name in earlier releases
+
+    async def violations(self, prefix: str) -> tuple[SchemaViolation, ...]:
         """Return the values that violate the prefix's schema. Empty if it has no schema."""
-        prefix = _checked(prefix)
-        there = await self._get(prefix)
-        return () if there is None else await self._misfits(prefix, judge_of(prefix, there))
+        prefix = _normalize_prefix(prefix)
+        item = await self._get(prefix)
+        return (
+            () if item is None else await self._find_violations(prefix, parse_schema(prefix, item))
+        )
+
+    misfits = violations  # the name in earlier releases
 
     async def get(self, prefix: str) -> Any:
         """Return the parsed schema of exactly this prefix, or None if there is none."""
-        there = await self._get(_checked(prefix))
-        return None if there is None else there.json()
+        item = await self._get(_normalize_prefix(prefix))
+        return None if item is None else item.json()
 
     async def list(self) -> tuple[str, ...]:
         """Return the prefixes that have a schema, sorted."""
-        return (await self._listed())[1]
+        return (await self._read_prefixes())[1]
 
     async def remove(self, prefix: str) -> bool:
         """Remove the schema of a prefix. Return True if there was one."""
-        prefix = _checked(prefix)
+        prefix = _normalize_prefix(prefix)
         while True:
-            there, known = await self._listed()
-            if prefix not in known:
+            condition, prefixes = await self._read_prefixes()
+            if prefix not in prefixes:
                 return False
-            left = [each for each in known if each != prefix]
+            remaining = [each for each in prefixes if each != prefix]
             # Keep the list even if it is empty: validated writes are conditional on its revision.
-            listed = Put(SCHEMAS, json_value(left), JSON)
-            done = await self._store.transaction([there], [listed, Delete(f"{SCHEMAS}/{prefix}")])
-            if done.succeeded:
+            index_put = Put(SCHEMAS, json_value(remaining), JSON)
+            result = await self._store.transaction(
+                [condition], [index_put, Delete(f"{SCHEMAS}/{prefix}")]
+            )
+            if result.succeeded:
                 return True
 
     async def _get(self, prefix: str) -> KeyValue | None:
         return (await self._store.get(f"{SCHEMAS}/{prefix}")).item
 
-    async def _listed(self) -> tuple[Condition, tuple[str, ...]]:
+    async def _read_prefixes(self) -> tuple[Condition, tuple[str, ...]]:
         """Read the prefix list. Return a condition that it is unchanged, and the prefixes."""
-        there = (await self._store.get(SCHEMAS)).item
-        revision, known = (0, ()) if there is None else (there.mod_revision, prefixes_in(there))
-        return Condition(SCHEMAS, "revision", "==", revision), known
+        item = (await self._store.get(SCHEMAS)).item
+        revision, prefixes = (0, ()) if item is None else (item.mod_revision, parse_prefixes(item))
+        return Condition(SCHEMAS, "revision", "==", revision), prefixes
 
-    async def _misfits(self, prefix: str, judge: Validator) -> tuple[SchemaViolation, ...]:
-        same = prefix.partition(ANY)[0]  # the literal prefix shared by all matching keys
-        listed = await read_listing(self._store, [same])
-        return tuple(misfits_in(listed.items, prefix, judge))
+    async def _find_violations(
+        self, prefix: str, validator: Validator
+    ) -> tuple[SchemaViolation, ...]:
+        literal_prefix = prefix.partition(ANY)[0]  # the literal prefix shared by all matching keys
+        listing = await read_listing(self._store, [literal_prefix])
+        return tuple(find_violations(listing.items, prefix, validator))
 
 
-def _checked(prefix: str) -> str:
+def _normalize_prefix(prefix: str) -> str:
     """Validate a prefix, and return it in stored form, without a trailing slash."""
     prefix = prefix.removesuffix("/")
     key = f"{SCHEMAS}/{prefix.removeprefix('/')}"
-    fault = key_fault(prefix, DEFAULT_LIMITS) or key_fault(key, DEFAULT_LIMITS)
-    if fault is not None:
-        raise RequestInvalid(f"invalid schema prefix: {fault}")
+    error = key_problem(prefix, DEFAULT_LIMITS) or key_problem(key, DEFAULT_LIMITS)
+    if error is not None:
+        raise RequestInvalid(f"invalid schema prefix: {error}")
     return prefix

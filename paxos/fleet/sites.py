@@ -17,7 +17,7 @@ from paxos.core.client_events import Done, Outcome
 from paxos.core.state_machine import CommandFailed
 from paxos.errors import RequestRefused
 from paxos.fleet.key_layout import ReportKey, parse_report_key
-from paxos.fleet.reports import EdgeReport, ProgramReport, is_same
+from paxos.fleet.reports import EdgeReport, ProgramReport, values_match
 from paxos.fleet.sync_status import SyncStatus, SyncStatuses
 from statemachines.common.client import Level
 from statemachines.edge_config.client import (
@@ -56,7 +56,7 @@ GRACE_S: Final = 150.0
 The grace period is needed because sites report only once a minute.
 """
 
-GETS: Final = 500
+READ_BATCH_MAX: Final = 500
 """Maximum number of queries in one batch."""
 
 
@@ -117,15 +117,15 @@ class Site:
 
 
 @dataclass(frozen=True, slots=True)
-class _Told:
+class _StoredReport:
     """A report with its author and the time it was written."""
 
-    by: ReportKey
+    reporter: ReportKey
     report: EdgeReport | ProgramReport
-    at: float
+    written_at: float
 
 
-async def _here(function: Callable[..., T], *arguments: Any) -> T:
+async def _run_inline(function: Callable[..., T], *arguments: Any) -> T:
     return function(*arguments)
 
 
@@ -145,7 +145,7 @@ class Sites:
         client: FleetClient,
         machine: str = "config",
         level: Level = "linearizable",
-        run: Callable[..., Awaitable[Any]] = _here,
+        run: Callable[..., Awaitable[Any]] = _run_inline,
     ) -> None:
         self._client = client
         self._machine = machine
@@ -154,109 +154,113 @@ class Sites:
         self._run = run
         self._values: dict[str, KeyValue] = {}  # cache of the values used by the last read
 
-    async def read(self, below: str = "") -> tuple[Site, ...]:
-        """Return the sites whose path starts with ``below``, sorted by severity, then name."""
-        listed = await read_listing(self._store, [""], keys_only=True, level=self._level)
-        keys: dict[str, KeySummary] = {item.key: item for item in listed.items}
-        reports = await self._run(_reports_in, keys, below)
-        values = await self._read(listed.revision, reports)
-        told = [each for each in map(_told, values.values()) if each is not None]
-        settings = await self._run(_settings_of, told, keys)
-        wanted = await self._read(
-            listed.revision, map(keys.__getitem__, dict.fromkeys(settings.values()))
+    async def read(self, prefix: str = "") -> tuple[Site, ...]:
+        """Return the sites whose path starts with ``prefix``, sorted by severity, then name."""
+        listing = await read_listing(self._store, [""], keys_only=True, level=self._level)
+        keys: dict[str, KeySummary] = {item.key: item for item in listing.items}
+        report_keys = await self._run(_find_report_keys, keys, prefix)
+        values = await self._read(listing.revision, report_keys)
+        reports = [each for each in map(_decode_report, values.values()) if each is not None]
+        settings = await self._run(_setting_sources, reports, keys)
+        configured = await self._read(
+            listing.revision, map(keys.__getitem__, dict.fromkeys(settings.values()))
         )
-        self._values = values | wanted
+        self._values = values | configured
         desired = {
-            name: plain(wanted[key].value, wanted[key].content_type)
+            name: plain(configured[key].value, configured[key].content_type)
             for name, key in settings.items()
-            if key in wanted
+            if key in configured
         }
-        return await self._run(_judged, keys, told, desired) if told else ()
+        return await self._run(_evaluate_sites, keys, reports, desired) if reports else ()
 
-    async def _read(self, revision: int, wanted: Iterable[KeySummary]) -> dict[str, KeyValue]:
+    async def _read(self, revision: int, summaries: Iterable[KeySummary]) -> dict[str, KeyValue]:
         """Return values at a revision, fetching only those that are not cached."""
-        found: dict[str, KeyValue] = {}
-        lacking: list[str] = []
-        for each in wanted:
-            known = self._values.get(each.key)
-            if known is not None and known.mod_revision == each.mod_revision:
-                found[each.key] = known
+        values: dict[str, KeyValue] = {}
+        missing: list[str] = []
+        for each in summaries:
+            cached = self._values.get(each.key)
+            if cached is not None and cached.mod_revision == each.mod_revision:
+                values[each.key] = cached
             else:
-                lacking.append(each.key)
-        for start in range(0, len(lacking), GETS):
-            batch = lacking[start : start + GETS]
+                missing.append(each.key)
+        for start in range(0, len(missing), READ_BATCH_MAX):
+            batch = missing[start : start + READ_BATCH_MAX]
             try:
-                found |= await self._values_at(revision, batch)
+                values |= await self._values_at(revision, batch)
             except RevisionCompacted:
                 # Current values can only make a site look out of sync until the next read.
-                found |= await self._values_at(None, batch)
-        return found
+                values |= await self._values_at(None, batch)
+        return values
 
     async def _values_at(self, revision: int | None, keys: Sequence[str]) -> dict[str, KeyValue]:
         level: Level = "local" if self._level == "local" else "session"
         queries = [get_query(key, revision) for key in keys]
-        found: dict[str, KeyValue] = {}
+        values: dict[str, KeyValue] = {}
         for outcome in await self._client.read_many(self._machine, queries, level=level):
             if not isinstance(outcome, Done):
                 error = decode_failure(CommandFailed(outcome.reason))
                 raise error if isinstance(error, RevisionCompacted) else RequestRefused(str(error))
             if (item := decode_get(outcome.data).item) is not None:
-                found[item.key] = item
-        return found
+                values[item.key] = item
+        return values
 
 
-def _told(item: KeyValue) -> _Told | None:
-    by = parse_report_key(item.key)
-    assert by is not None  # only report keys are passed in
-    kind = EdgeReport if by.is_edge else ProgramReport
-    report = kind.unpacked(item.value)
-    return None if report is None else _Told(by, report, item.time / 1e6)
+def _decode_report(item: KeyValue) -> _StoredReport | None:
+    reporter = parse_report_key(item.key)
+    assert reporter is not None  # only report keys are passed in
+    kind = EdgeReport if reporter.is_edge else ProgramReport
+    report = kind.decode(item.value)
+    return None if report is None else _StoredReport(reporter, report, item.time / 1e6)
 
 
-def _reports_in(keys: Mapping[str, KeySummary], below: str) -> list[KeySummary]:
-    """Return the report keys of the sites whose path starts with ``below``."""
-    return [item for key, item in keys.items() if key.startswith(below) and parse_report_key(key)]
+def _find_report_keys(keys: Mapping[str, KeySummary], prefix: str) -> list[KeySummary]:
+    """Return the report keys of the sites whose path starts with ``prefix``."""
+    return [item for key, item in keys.items() if key.startswith(prefix) and parse_report_key(key)]
 
 
-def _settings_of(told: Iterable[_Told], keys: Mapping[str, object]) -> dict[str, str]:
+def _setting_sources(
+    reports: Iterable[_StoredReport], keys: Mapping[str, object]
+) -> dict[str, str]:
     """Map each setting that programs report to the key that supplies its configured value."""
-    found: dict[str, str] = {}
-    for each in told:
+    sources: dict[str, str] = {}
+    for each in reports:
         if isinstance(each.report, ProgramReport):
-            for name in (_joined(each.by.site, name) for name in each.report.runs):
-                key = _inherited(name, keys)
+            for name in (
+                _setting_key(each.reporter.site, name) for name in each.report.running_values
+            ):
+                key = _effective_key(name, keys)
                 if key is not None:
-                    found[name] = key
-    return found
+                    sources[name] = key
+    return sources
 
 
-def _joined(site: str, name: str) -> str:
+def _setting_key(site: str, name: str) -> str:
     return f"{site}/{name}" if site else name
 
 
-def _judged(
-    keys: Mapping[str, KeySummary], told: Iterable[_Told], desired: Mapping[str, Any]
+def _evaluate_sites(
+    keys: Mapping[str, KeySummary], all_reports: Iterable[_StoredReport], desired: Mapping[str, Any]
 ) -> tuple[Site, ...]:
     """Return the status of every site that has reported, sorted by severity, then name."""
-    by_site: dict[str, list[_Told]] = defaultdict(list)
-    for each in told:
-        by_site[each.by.site].append(each)
-    look = _Look(keys, desired, time.time())
-    sites = [look.site(name, reports) for name, reports in by_site.items()]
+    by_site: dict[str, list[_StoredReport]] = defaultdict(list)
+    for each in all_reports:
+        by_site[each.reporter.site].append(each)
+    evaluator = _SiteEvaluator(keys, desired, time.time())
+    sites = [evaluator.site(name, reports) for name, reports in by_site.items()]
     return tuple(sorted(sites, key=lambda site: (STATES.index(site.state), site.name)))
 
 
-def _inherited(name: str, keys: Mapping[str, object]) -> str | None:
+def _effective_key(name: str, keys: Mapping[str, object]) -> str | None:
     """Return the key that supplies a setting: the device's own key, or the nearest default."""
     device, _, setting = name.rpartition("/")
-    levels = device.split("/") if device else []
-    above = (
-        "/".join([*levels[:depth], DEFAULTS, setting]) for depth in reversed(range(len(levels)))
+    segments = device.split("/") if device else []
+    default_keys = (
+        "/".join([*segments[:depth], DEFAULTS, setting]) for depth in reversed(range(len(segments)))
     )
-    return next((key for key in (name, *above) if key in keys), None)
+    return next((key for key in (name, *default_keys) if key in keys), None)
 
 
-class _Look:
+class _SiteEvaluator:
     """An evaluator of site status against one snapshot of the configuration.
 
     Args:
@@ -268,63 +272,71 @@ class _Look:
     def __init__(
         self, keys: Mapping[str, KeySummary], desired: Mapping[str, Any], now: float
     ) -> None:
-        self._holdings = SyncStatuses((key, item.mod_revision) for key, item in keys.items())
-        self._path_holdings = SyncStatuses(
+        self._statuses = SyncStatuses((key, item.mod_revision) for key, item in keys.items())
+        self._path_statuses = SyncStatuses(
             (key, item.mod_revision) for key, item in keys.items() if is_path(key)
         )
         self._times = {item.mod_revision: item.time / 1e6 for item in keys.values()}
         self._desired = desired
         self._now = now
 
-    def site(self, name: str, told: Sequence[_Told]) -> Site:
+    def site(self, name: str, reports: Sequence[_StoredReport]) -> Site:
         """Compute the status of one site from its reports."""
-        edges = [(each.report, each.at) for each in told if isinstance(each.report, EdgeReport)]
-        programs = [each.report for each in told if isinstance(each.report, ProgramReport)]
-        runs = {name: value for each in programs for name, value in each.runs.items()}
-        drifts = tuple(self._drifts(name, runs))
-        bad = [each for each in programs if each.health == "bad"]
+        edges = [
+            (each.report, each.written_at)
+            for each in reports
+            if isinstance(each.report, EdgeReport)
+        ]
+        programs = [each.report for each in reports if isinstance(each.report, ProgramReport)]
+        running = {name: value for each in programs for name, value in each.running_values.items()}
+        drifts = tuple(self._drifts(name, running))
+        unhealthy = [each for each in programs if each.health == "bad"]
         lag: State = "fine"
-        revision = wanted = since = age = None
+        revision = desired = since = age = None
         if edges:
             # With several edges, the one furthest behind determines the site's status.
-            report, at = min(edges, key=lambda edge: (edge[0].through, edge[1]))
-            holding = (self._holdings if report.any_key else self._path_holdings).of(report.scope)
-            lag = self._lag(report.holding, holding)
-            revision, wanted = report.holding.revision, holding.revision
-            since, age = report.received_at(at), report.age
-        applies = {
+            report, written_at = min(edges, key=lambda edge: (edge[0].through, edge[1]))
+            status = (self._statuses if report.any_key else self._path_statuses).for_scope(
+                report.scope
+            )
+            lag = self._lag(report.sync_status, status)
+            revision, desired = report.sync_status.revision, status.revision
+            since, age = report.received_at(written_at), report.age
+        state_flags = {
             lag: True,
-            "bad": bool(bad),
-            "offline": any(report.is_offline(self._now - at) for report, at in edges),
+            "bad": bool(unhealthy),
+            "offline": any(
+                report.is_offline(self._now - written_at) for report, written_at in edges
+            ),
             "drifts": bool(drifts),
         }
-        state = next(each for each in STATES if applies.get(each))
+        state = next(each for each in STATES if state_flags.get(each))
         return Site(
             name=name,
             state=state,
             revision=revision,
-            wanted=wanted,
+            wanted=desired,
             since=since,
             age=age,
-            health=("bad" if bad else "ok") if programs else None,
-            detail="; ".join(each.detail for each in bad or programs if each.detail),
+            health=("bad" if unhealthy else "ok") if programs else None,
+            detail="; ".join(each.detail for each in unhealthy or programs if each.detail),
             drifts=drifts,
-            runs=runs,
-            told=max(each.at for each in told),
-            seen=min((at for _, at in edges), default=None),
+            runs=running,
+            told=max(each.written_at for each in reports),
+            seen=min((written_at for _, written_at in edges), default=None),
         )
 
-    def _lag(self, has: SyncStatus, wanted: SyncStatus) -> State:
-        if has == wanted:
+    def _lag(self, actual: SyncStatus, desired: SyncStatus) -> State:
+        if actual == desired:
             return "fine"
-        changed = self._times.get(wanted.revision, 0.0)
-        is_new = wanted.revision > has.revision and self._now - changed < GRACE_S
-        return "changing" if is_new else "lags"
+        changed_at = self._times.get(desired.revision, 0.0)
+        is_recent = desired.revision > actual.revision and self._now - changed_at < GRACE_S
+        return "changing" if is_recent else "lags"
 
-    def _drifts(self, site: str, runs: Mapping[str, Any]) -> Iterable[Drift]:
-        for name, value in runs.items():
-            setting = _joined(site, name)
-            if setting in self._desired and not is_same(self._desired[setting], value):
+    def _drifts(self, site: str, running: Mapping[str, Any]) -> Iterable[Drift]:
+        for name, value in running.items():
+            setting = _setting_key(site, name)
+            if setting in self._desired and not values_match(self._desired[setting], value):
                 yield Drift(name, self._desired[setting], value)
 
 

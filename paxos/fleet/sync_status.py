@@ -32,9 +32,9 @@ class SyncStatus(NamedTuple):
         return SyncStatus(max(self.revision, other.revision), self.keys + other.keys)
 
 
-def sync_status_of(names: Iterable[tuple[str, int]]) -> SyncStatus:
+def sync_status_of(key_revisions: Iterable[tuple[str, int]]) -> SyncStatus:
     """Return the sync status of (key, revision) pairs, ignoring reserved keys."""
-    revisions = [revision for key, revision in names if is_setting(key)]
+    revisions = [revision for key, revision in key_revisions if is_setting(key)]
     return SyncStatus(max(revisions, default=0), len(revisions))
 
 
@@ -42,25 +42,25 @@ class SyncStatuses:
     """An index of the cluster's keys that computes the sync status of any scope.
 
     Args:
-        names: All (key, revision) pairs, sorted by key.
+        key_revisions: All (key, revision) pairs, sorted by key.
     """
 
-    def __init__(self, names: Iterable[tuple[str, int]]) -> None:
-        found = [(key, revision) for key, revision in names if is_setting(key)]
-        self._keys = [key for key, _ in found]
-        self._revisions = [revision for _, revision in found]
-        self._known: dict[str, SyncStatus] = {}  # cached because many sites share a prefix
+    def __init__(self, key_revisions: Iterable[tuple[str, int]]) -> None:
+        settings = [(key, revision) for key, revision in key_revisions if is_setting(key)]
+        self._keys = [key for key, _ in settings]
+        self._revisions = [revision for _, revision in settings]
+        self._cache: dict[str, SyncStatus] = {}  # cached because many sites share a prefix
 
-    def of(self, scope: Sequence[str]) -> SyncStatus:
+    def for_scope(self, scope: Sequence[str]) -> SyncStatus:
         """Return the sync status of a scope."""
         total = SyncStatus()
         for prefix in scope:
-            if prefix not in self._known:
-                self._known[prefix] = self._below(prefix)
-            total += self._known[prefix]
+            if prefix not in self._cache:
+                self._cache[prefix] = self._for_prefix(prefix)
+            total += self._cache[prefix]
         return total
 
-    def _below(self, prefix: str) -> SyncStatus:
+    def _for_prefix(self, prefix: str) -> SyncStatus:
         start = bisect_left(self._keys, prefix)
         stop = bisect_left(self._keys, True, start, key=lambda key: not key.startswith(prefix))
         return SyncStatus(max(self._revisions[start:stop], default=0), stop - start)

@@ -42,7 +42,7 @@ from statemachines.edge_config.keys import printable_key
 ANY: Final = "*"
 """The wildcard that matches one segment in a schema prefix."""
 
-MISFITS_MAX: Final = 100
+VIOLATIONS_MAX: Final = 100
 """Maximum number of violations listed in one error. An import may cause many more."""
 
 
@@ -61,8 +61,8 @@ class SchemaViolation:
     faults: tuple[Fault, ...]
 
     def __str__(self) -> str:
-        told = "; ".join(map(str, self.faults))
-        return f"{printable_key(self.key)} does not fit the schema of {self.prefix}: {told}"
+        details = "; ".join(map(str, self.faults))
+        return f"{printable_key(self.key)} does not fit the schema of {self.prefix}: {details}"
 
 
 class ValueRefused(RequestInvalid):
@@ -73,9 +73,9 @@ class ValueRefused(RequestInvalid):
     """
 
     def __init__(self, misfits: Sequence[SchemaViolation]) -> None:
-        more = len(misfits) - 1
-        rest = f" (and {more} more)" if more else ""
-        super().__init__(f"{misfits[0]}{rest}")
+        omitted = len(misfits) - 1
+        suffix = f" (and {omitted} more)" if omitted else ""
+        super().__init__(f"{misfits[0]}{suffix}")
         self.misfits = tuple(misfits)
 
 
@@ -83,28 +83,28 @@ def covers(prefix: str, key: str) -> bool:
     """Return True if ``key`` is a setting at or under ``prefix``, so that its schema applies."""
     if not is_setting(key):
         return False
-    wanted, found = prefix.split("/"), key.split("/")
-    return len(wanted) <= len(found) and all(
-        each in (ANY, there) for each, there in zip(wanted, found, strict=False)
+    prefix_segments, key_segments = prefix.split("/"), key.split("/")
+    return len(prefix_segments) <= len(key_segments) and all(
+        each in (ANY, segment) for each, segment in zip(prefix_segments, key_segments, strict=False)
     )
 
 
-class _Known:
+class _SchemaCache:
     """The cached schemas at one revision of the ``SCHEMAS`` key.
 
     Args:
         prefixes: The prefixes that have a schema.
-        same: The conditions to add to a write that was validated against these schemas.
+        guards: The conditions to add to a write that was validated against these schemas.
         revision: The modification revision of ``SCHEMAS``.
     """
 
-    def __init__(self, prefixes: Sequence[str], same: Sequence[Condition], revision: int) -> None:
+    def __init__(self, prefixes: Sequence[str], guards: Sequence[Condition], revision: int) -> None:
         self.prefixes = prefixes
-        self.same = same
+        self.guards = guards
         self.revision = revision
-        self.judges: dict[str, Validator] = {}
+        self.validators: dict[str, Validator] = {}
 
-    def of(self, puts: Iterable[Put]) -> list[str]:
+    def matching_prefixes(self, puts: Iterable[Put]) -> list[str]:
         """Return the prefixes whose schemas apply to any of these writes."""
         if not self.prefixes:
             return []
@@ -131,7 +131,7 @@ class ValidatingStore(EdgeConfigClient):
         limits: EdgeConfigLimits = DEFAULT_LIMITS,
     ) -> None:
         super().__init__(client, machine, limits)
-        self._known: _Known | None = None
+        self._cache: _SchemaCache | None = None
         # Start with local reads, which never block. The write's condition detects a stale schema.
         self._level: Level = "local"
 
@@ -141,11 +141,11 @@ class ValidatingStore(EdgeConfigClient):
         """Write a value; see ``EdgeConfigClient.put``."""
         put_command(key, value, content_type, self._limits)  # validate before any network request
         put = Put(key, value, content_type, lease)
-        known = await self._check([put])
-        if not known.same:
+        cache = await self._check([put])
+        if not cache.guards:
             return await super().put(key, value, content_type, lease)
-        done = await self.transaction([], [put])
-        return PutResult(done.revision, done.slot)
+        result = await self.transaction([], [put])
+        return PutResult(result.revision, result.slot)
 
     async def compare_and_set(
         self, key: str, expected: int | bytes | None, value: bytes, content_type: str = BYTES
@@ -153,15 +153,15 @@ class ValidatingStore(EdgeConfigClient):
         """Write a value if the key is as expected; see ``EdgeConfigClient.compare_and_set``."""
         compare_and_set_command(key, expected, value, content_type, self._limits)
         put = Put(key, value, content_type)
-        known = await self._check([put])
-        if not known.same:
+        cache = await self._check([put])
+        if not cache.guards:
             return await super().compare_and_set(key, expected, value, content_type)
         field = "revision" if type(expected) is int else "value"
-        there = Condition(key, field, "==", expected)
-        done = await self.transaction([there], [put], [Get(key)])
-        now = None if done.succeeded else done.results[0]
-        current = now if isinstance(now, KeyValue) else None
-        return CompareAndSetResult(done.succeeded, done.revision, current, done.slot)
+        condition = Condition(key, field, "==", expected)
+        result = await self.transaction([condition], [put], [Get(key)])
+        latest = None if result.succeeded else result.results[0]
+        current = latest if isinstance(latest, KeyValue) else None
+        return CompareAndSetResult(result.succeeded, result.revision, current, result.slot)
 
     async def transaction(
         self,
@@ -179,46 +179,46 @@ class ValidatingStore(EdgeConfigClient):
         transaction_command(conditions, then, otherwise, self._limits)
         puts = [each for each in (*then, *otherwise) if isinstance(each, Put)]
         while True:
-            known = await self._check(puts)
-            if not puts or not known.same:
+            cache = await self._check(puts)
+            if not puts or not cache.guards:
                 return await super().transaction(conditions, then, otherwise)
             if any(not isinstance(each, Get) for each in otherwise):
-                covered = known.of(puts)
+                covered = cache.matching_prefixes(puts)
                 if covered:
                     raise RequestInvalid(
                         f"{covered[0]} has a schema, and a transaction whose else branch writes"
                         " cannot be validated; move those writes to a separate transaction"
                     )
                 return await super().transaction(conditions, then, otherwise)
-            done = await super().transaction(
-                [*conditions, *known.same], then, [*otherwise, Get(SCHEMAS)]
+            result = await super().transaction(
+                [*conditions, *cache.guards], then, [*otherwise, Get(SCHEMAS)]
             )
-            if done.succeeded:
-                return done
-            *results, now = done.results
-            if _revision(now) == known.revision:
-                return TransactionResult(False, done.revision, tuple(results), done.slot)
-            self._known, self._level = None, "linearizable"  # a schema changed: validate again
+            if result.succeeded:
+                return result
+            *results, latest = result.results
+            if _revision(latest) == cache.revision:
+                return TransactionResult(False, result.revision, tuple(results), result.slot)
+            self._cache, self._level = None, "linearizable"  # a schema changed: validate again
 
     async def import_entries(
         self, entries: Iterable[Put], progress: Callable[[int], object] = lambda _written: None
     ) -> ImportResult:
         """Validate all entries, then write them; see ``EdgeConfigClient.import_entries``."""
-        parts = list(import_parts(entries, self._limits))
-        if not parts:
+        batches = list(import_parts(entries, self._limits))
+        if not batches:
             raise RequestInvalid("there is nothing to import")
-        for part in parts:
-            transaction_command((), part, (), self._limits)
-        entries = [entry for part in parts for entry in part]
-        known = await self._check(entries)
-        if not known.same:
+        for batch in batches:
+            transaction_command((), batch, (), self._limits)
+        entries = [entry for batch in batches for entry in batch]
+        cache = await self._check(entries)
+        if not cache.guards:
             return await super().import_entries(entries, progress)
         written = 0
-        for part in parts:
-            done = await self.transaction([], part)
-            written += len(part)
+        for batch in batches:
+            result = await self.transaction([], batch)
+            written += len(batch)
             progress(written)
-        return ImportResult(written, len(parts), done.revision, done.slot)
+        return ImportResult(written, len(batches), result.revision, result.slot)
 
     async def check(self, puts: Iterable[Put]) -> None:
         """Validate values against their schemas without writing them.
@@ -230,11 +230,11 @@ class ValidatingStore(EdgeConfigClient):
 
     # --- schema loading and validation ------------------------------------------------------------
 
-    async def _check(self, puts: Sequence[Put]) -> _Known:
+    async def _check(self, puts: Sequence[Put]) -> _SchemaCache:
         """Load the schemas unless they are cached, validate the values, and return the cache."""
-        if self._known is None:
+        if self._cache is None:
             try:
-                self._known = await self._read()
+                self._cache = await self._load_schemas()
             except NoReplicaReachable:
                 raise
             except RequestRefused:
@@ -242,60 +242,60 @@ class ValidatingStore(EdgeConfigClient):
                     raise
                 # A removed node rejects local reads, but redirects other reads to the leader.
                 self._level = "linearizable"
-                self._known = await self._read()
-        known = self._known
-        misfits: list[SchemaViolation] = []
-        for prefix in known.of(puts):
-            judge = known.judges.get(prefix)
-            if judge is None:
-                judge = known.judges[prefix] = await self._judge(prefix)
-            misfits += misfits_in(puts, prefix, judge)
-        if misfits:
-            raise ValueRefused(misfits[:MISFITS_MAX])
-        return known
+                self._cache = await self._load_schemas()
+        cache = self._cache
+        violations: list[SchemaViolation] = []
+        for prefix in cache.matching_prefixes(puts):
+            validator = cache.validators.get(prefix)
+            if validator is None:
+                validator = cache.validators[prefix] = await self._load_validator(prefix)
+            violations += find_violations(puts, prefix, validator)
+        if violations:
+            raise ValueRefused(violations[:VIOLATIONS_MAX])
+        return cache
 
-    async def _read(self) -> _Known:
+    async def _load_schemas(self) -> _SchemaCache:
         try:
-            there = (await self.get(SCHEMAS, level=self._level)).item
+            item = (await self.get(SCHEMAS, level=self._level)).item
         except CommandFailed:
             # The schemas are outside this edge's scope, or the ACL denies reading them.
-            return _Known((), (), 0)
-        if there is None:
+            return _SchemaCache((), (), 0)
+        if item is None:
             # There are no schemas. At an edge, add no condition: it would exempt every write from
             # the conflict resolution rules.
-            same = (
+            guards = (
                 ()
                 if await self.is_edge(self._level)
                 else (Condition(SCHEMAS, "revision", "==", 0),)
             )
-            return _Known((), same, 0)
-        same = (Condition(SCHEMAS, "revision", "==", there.mod_revision),)
-        return _Known(prefixes_in(there), same, there.mod_revision)
+            return _SchemaCache((), guards, 0)
+        guards = (Condition(SCHEMAS, "revision", "==", item.mod_revision),)
+        return _SchemaCache(parse_prefixes(item), guards, item.mod_revision)
 
-    async def _judge(self, prefix: str) -> Validator:
+    async def _load_validator(self, prefix: str) -> Validator:
         # A session read is at least as recent as the prefix list, so it cannot return a schema that
         # had already been replaced.
-        there = (await self.get(f"{SCHEMAS}/{prefix}", level="session")).item
-        if there is None:
+        item = (await self.get(f"{SCHEMAS}/{prefix}", level="session")).item
+        if item is None:
             # the schema was just removed, so the write's condition will fail
             return Validator(True)
-        return judge_of(prefix, there)
+        return parse_schema(prefix, item)
 
 
-def misfits_in(
-    puts: Iterable[Put | KeyValue], prefix: str, judge: Validator
+def find_violations(
+    puts: Iterable[Put | KeyValue], prefix: str, validator: Validator
 ) -> list[SchemaViolation]:
     """Return a violation for each value that the schema applies to and rejects."""
-    found = []
+    violations = []
     for put in puts:
         if covers(prefix, put.key):
-            faults = judge.faults(put.value, put.content_type)
-            if faults:
-                found.append(SchemaViolation(put.key, prefix, tuple(faults)))
-    return found
+            errors = validator.validate(put.value, put.content_type)
+            if errors:
+                violations.append(SchemaViolation(put.key, prefix, tuple(errors)))
+    return violations
 
 
-def judge_of(prefix: str, item: KeyValue) -> Validator:
+def parse_schema(prefix: str, item: KeyValue) -> Validator:
     """Return a validator for a stored schema.
 
     Raises:
@@ -309,21 +309,21 @@ def judge_of(prefix: str, item: KeyValue) -> Validator:
         ) from None
 
 
-def prefixes_in(item: KeyValue) -> tuple[str, ...]:
+def parse_prefixes(item: KeyValue) -> tuple[str, ...]:
     """Return the prefixes listed in the ``SCHEMAS`` key.
 
     Raises:
         SchemaInvalid: The value is not a JSON list of strings.
     """
     try:
-        listed: Mapping[str, Any] | Any = item.json()
+        prefixes: Mapping[str, Any] | Any = item.json()
     except ValueError:
-        listed = None
-    if not isinstance(listed, list) or not all(isinstance(each, str) for each in listed):
+        prefixes = None
+    if not isinstance(prefixes, list) or not all(isinstance(each, str) for each in prefixes):
         raise SchemaInvalid(
             f"the key {SCHEMAS} is not a list of prefixes: delete it and set the schemas again"
         )
-    return tuple(listed)
+    return tuple(prefixes)
 
 
 def _revision(item: object) -> int:

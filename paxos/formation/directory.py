@@ -110,9 +110,9 @@ class NodeDirectory:
         assert self.me.record is not None
         files, node = self._files, step.member.node
         file = file_of(self.me.record, self.file, step.members)
-        own = file.node(node).data
+        own_log = file.node(node).data
         for name in files.names():
-            if name == own:
+            if name == own_log:
                 files.remove(name)  # from an interrupted attempt, so it was never opened
             elif _LOG.fullmatch(name):
                 files.rename(name, f"{name}{OLD_SUFFIX}")
@@ -140,8 +140,8 @@ class NodeDirectory:
                 f"{self._path}: this node has already replaced itself {len(old)} times, so check"
                 f" its disk. To let it do so again, delete {' and '.join(old)}. The cause: {cause}"
             ) from cause
-        own = address(self._placement.url)
-        was_member = any(address(entry.url) == own for entry in self.file.entries)
+        own_address = address(self._placement.url)
+        was_member = any(address(entry.url) == own_address for entry in self.file.entries)
         self._store(Candidate(self._new_incarnation(), record_of(self.file), was_member))
         self.node = None
 
@@ -184,10 +184,10 @@ class NodeDirectory:
             self._refuse_orphans()
 
     def _check_cluster(self, cluster: str) -> None:
-        wanted = self._placement.cluster
-        if wanted and cluster and cluster != wanted:
+        expected = self._placement.cluster
+        if expected and cluster and cluster != expected:
             raise ConfigurationInvalid(
-                f"{self._path} belongs to cluster {cluster}, not to {wanted}: correct the cluster"
+                f"{self._path} belongs to cluster {cluster}, not to {expected}: correct the cluster"
                 " ID, or empty the directory to join that cluster"
             )
 
@@ -205,10 +205,11 @@ class NodeDirectory:
             )
 
     def _find_log(self) -> NodeId | None:
-        found = [e for e in self.file.entries if self._files.exists(f"{e.data}/{IDENTITY_NAME}")]
-        if len(found) > 1:
+        entries = [e for e in self.file.entries if self._files.exists(f"{e.data}/{IDENTITY_NAME}")]
+        if len(entries) > 1:
             raise ConfigurationInvalid(
-                f"{self._path} has the logs of several nodes ({', '.join(e.data for e in found)})."
+                f"{self._path} has the logs of several nodes"
+                f" ({', '.join(e.data for e in entries)})."
                 f" Give each node a directory of its own, with its log and a copy of {FILE_NAME}"
             )
-        return found[0].id if found else None
+        return entries[0].id if entries else None

@@ -10,7 +10,7 @@ from paxos.client.admin.requests import AdminRefused, ask_leader
 from paxos.connect import TransportFor
 from paxos.core.messages import Reconfigure
 from paxos.errors import NoReplicaReachable, OutcomeUnknown
-from paxos.exception_groups import plain_errors
+from paxos.exception_groups import unwrap_groups
 from paxos.formation import probes
 from paxos.formation.messages import View
 from paxos.formation.rules import Formation, Propose, Step, Wait
@@ -23,10 +23,10 @@ PAUSE_MAX_S = 0.5
 CHANGE_TIMEOUT_S = 10.0
 """The timeout of a membership change, after which the node probes again and plans anew."""
 
-QUIET_S = 2.0
+LOG_DELAY_S = 2.0
 """A wait is logged once it has lasted this long. Shorter ones are part of every start."""
 
-REPEAT_S = 30.0
+LOG_INTERVAL_S = 30.0
 """An unchanged reason to wait is logged again at this interval."""
 
 
@@ -40,52 +40,52 @@ class Driver:
     def __init__(self, transport_for: TransportFor) -> None:
         self._transport_for = transport_for
         self._log = logger()
-        self._logged = ("", 0.0)  # the last reason in the log, and when it was written
+        self._last_logged = ("", 0.0)  # the last reason in the log, and when it was written
         self.reason = ""
 
     async def next_step(
-        self, formation: Formation, cluster: str, own: Callable[[], View | None] = lambda: None
+        self, formation: Formation, cluster: str, own_view: Callable[[], View | None] = lambda: None
     ) -> Step:
         """Probe, wait and make membership changes, until another kind of step is due.
 
         Args:
             formation: The rules.
             cluster: The ID of the node's cluster, if it has one.
-            own: Returns the node's view, once it runs.
+            own_view: Returns the node's view, once it runs.
         """
         self.reason = self.reason or "looking for its peers"
-        self._logged = ("", trio.current_time())
+        self._last_logged = ("", trio.current_time())
         in_flight: set[str] = set()
         all_answered = trio.Event()
 
-        async def ask(url: str) -> None:
+        async def probe_peer(url: str) -> None:
             epoch = formation.epoch
             answer = await probes.probe(url, self._transport_for, may_form=formation.may_form)
-            formation.hear(url, epoch, answer)
+            formation.record_answer(url, epoch, answer)
             in_flight.remove(url)
             if not in_flight:
                 all_answered.set()
 
         pause_s = PAUSE_FIRST_S
-        with plain_errors():
+        with unwrap_groups():
             async with trio.open_nursery() as nursery:
                 while True:
-                    all_answered, until = trio.Event(), trio.current_time() + pause_s
-                    for url in formation.targets(own()):
+                    all_answered, deadline = trio.Event(), trio.current_time() + pause_s
+                    for url in formation.targets(own_view()):
                         if url not in in_flight:
                             in_flight.add(url)
-                            nursery.start_soon(ask, url)
-                    with trio.move_on_at(until):
+                            nursery.start_soon(probe_peer, url)
+                    with trio.move_on_at(deadline):
                         await all_answered.wait()
-                    step = formation.decide(own())
+                    step = formation.decide(own_view())
                     if isinstance(step, Propose):
                         step = await self._propose(step, cluster) or step
                         formation.forget_leader()
                     if isinstance(step, Propose):
                         pause_s = PAUSE_FIRST_S
                     elif isinstance(step, Wait):
-                        self._note(step.reason)
-                        await trio.sleep_until(until)
+                        self._log_wait(step.reason)
+                        await trio.sleep_until(deadline)
                         pause_s = min(2 * pause_s, PAUSE_MAX_S)
                     else:
                         nursery.cancel_scope.cancel()
@@ -102,10 +102,10 @@ class Driver:
         self._log.info("membership changed", what=step.text, version=step.configuration.version)
         return None
 
-    def _note(self, reason: str) -> None:
+    def _log_wait(self, reason: str) -> None:
         self.reason = reason
-        before, since = self._logged
+        last_reason, since = self._last_logged
         now = trio.current_time()
-        if now - since >= (REPEAT_S if reason == before else QUIET_S):
-            self._logged = (reason, now)
+        if now - since >= (LOG_INTERVAL_S if reason == last_reason else LOG_DELAY_S):
+            self._last_logged = (reason, now)
             self._log.warning("waiting", why=reason)

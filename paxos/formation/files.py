@@ -13,7 +13,13 @@ from paxos.cluster import FILE_NAME, ClusterFile, create_data_directory, load
 from paxos.core.ids import NodeId
 from paxos.storage.base import StorageError
 from paxos.storage.directory import TEMPORARY_SUFFIX
-from paxos.storage.disk import RealDisk, create_private, rename_durably, sync_names, sync_written
+from paxos.storage.disk import (
+    RealDisk,
+    create_private,
+    flush_and_fsync,
+    fsync_directory,
+    rename_durably,
+)
 
 
 class Files(Protocol):
@@ -58,7 +64,7 @@ def locked_files(directory: Path) -> Iterator[Files]:
     try:
         with _storage_errors(directory):
             # A killed process may have renamed a file without making the new name durable.
-            sync_names(directory)
+            fsync_directory(directory)
         yield _RealFiles(directory)
     finally:
         lock.release()
@@ -89,13 +95,13 @@ class _RealFiles:
         return load(self._directory / FILE_NAME)
 
     def write(self, name: str, text: str) -> None:
-        beside = self._directory / f"{name}{TEMPORARY_SUFFIX}"
-        with _storage_errors(beside):
-            beside.unlink(missing_ok=True)
-            with create_private(beside) as file:
+        temporary = self._directory / f"{name}{TEMPORARY_SUFFIX}"
+        with _storage_errors(temporary):
+            temporary.unlink(missing_ok=True)
+            with create_private(temporary) as file:
                 file.write(text.encode())
-                sync_written(file)
-            rename_durably(beside, self._directory / name)
+                flush_and_fsync(file)
+            rename_durably(temporary, self._directory / name)
 
     def rename(self, old: str, new: str) -> None:
         with _storage_errors(self._directory / old):
@@ -108,7 +114,7 @@ class _RealFiles:
                 shutil.rmtree(path)
             else:
                 path.unlink()
-            sync_names(self._directory)
+            fsync_directory(self._directory)
 
     def create_log(self, file: ClusterFile, node: NodeId) -> None:
         create_data_directory(file, node)

@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from dataclasses import asdict, dataclass
 from typing import Any, NamedTuple, TypeVar
 
-from paxos.codec.configuration_json import configuration_fields, governing_from
+from paxos.codec.configuration_json import configuration_fields, configuration_from_fields
 from paxos.core.config import Configuration, Governing, Member, Part
 from paxos.core.errors import ConfigurationInvalid, PaxosError
 from paxos.core.ids import NodeId, Slot
@@ -123,7 +123,7 @@ def decode_answer(body: bytes) -> Answer:
     Raises:
         FormatInvalid: The body is malformed.
     """
-    with _validated():
+    with _format_errors():
         fields = json.loads(body)
         record, view = fields["record"], fields["view"]
         if view is not None and record is None:
@@ -150,7 +150,7 @@ def decode_candidate(data: str) -> Candidate:
     Raises:
         FormatInvalid: The file is corrupt.
     """
-    with _validated():
+    with _format_errors():
         text, _, checksum = data.partition("\n")
         if checksum.strip() != _checksum(text):
             raise ValueError("the checksum does not match")
@@ -167,26 +167,26 @@ def _checksum(text: str) -> str:
 
 
 def _record_fields(record: Record) -> dict[str, Any]:
-    founders = [[m.node, m.incarnation, m.part.name.lower(), m.url] for m in record.founders]
-    return asdict(record) | {"founders": founders}
+    initial_members = [[m.node, m.incarnation, m.part.name.lower(), m.url] for m in record.founders]
+    return asdict(record) | {"founders": initial_members}
 
 
 def _record(fields: Any) -> Record:
-    founders = tuple(
+    initial_members = tuple(
         Member(
-            _checked(node, int), _checked(incarnation, int), Part[part.upper()], _checked(url, str)
+            _checked(node, int), _checked(incarnation, int), Part[role.upper()], _checked(url, str)
         )
-        for node, incarnation, part, url in fields["founders"]
+        for node, incarnation, role, url in fields["founders"]
     )
     settings = {
         key: value if type(value) in (int, float) else _checked(value, str)
         for key, value in fields["settings"].items()
     }
-    return Record(_checked(fields["cluster"], str), founders, settings)
+    return Record(_checked(fields["cluster"], str), initial_members, settings)
 
 
 def _view(fields: Any) -> View:
-    configuration = governing_from(fields["configuration"]).configuration
+    configuration = configuration_from_fields(fields["configuration"]).configuration
     for member in configuration.members:
         _checked(member.url, str)
     return View(
@@ -210,7 +210,7 @@ def _checked(value: object, kind: type[T]) -> T:
 
 
 @contextmanager
-def _validated() -> Iterator[None]:
+def _format_errors() -> Iterator[None]:
     try:
         yield
     except (

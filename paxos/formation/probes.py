@@ -8,7 +8,7 @@ from contextlib import suppress
 import trio
 
 from paxos.connect import TransportFor
-from paxos.exception_groups import plain_errors
+from paxos.exception_groups import unwrap_groups
 from paxos.formation.messages import (
     Answer,
     FormatInvalid,
@@ -43,7 +43,7 @@ async def probe(url: str, transport_for: TransportFor, *, may_form: bool) -> Ans
 
 
 async def _exchange(url: str, transport_for: TransportFor, request: bytes) -> bytes:
-    with plain_errors(), Poller() as poller:
+    with unwrap_groups(), Poller() as poller:
         async with trio.open_nursery() as nursery:
             channel = await transport_for(url).connect(url, poller, nursery)
             try:
@@ -58,10 +58,10 @@ async def _exchange(url: str, transport_for: TransportFor, request: bytes) -> by
 
 def view_of(node: Node) -> View:
     """Return what a running node knows about its cluster."""
-    replica, runtime = node.figures()
+    replica, runtime = node.metrics()
     return View(
         node.id,
-        runtime.governing.configuration,
+        runtime.latest_configuration.configuration,
         replica.leader,
         replica.settled,
         runtime.peers,
@@ -69,7 +69,7 @@ def view_of(node: Node) -> View:
     )
 
 
-def answer_of(record: Record, url: str, incarnation: int, node: Node) -> bytes:
+def probe_response(record: Record, url: str, incarnation: int, node: Node) -> bytes:
     """Return a running node's answer. ``url`` applies unless the configuration has another."""
     view = view_of(node)
     member = view.configuration.member(node.id)
@@ -102,13 +102,13 @@ async def listen(
 
     def close(channel: Channel) -> None:
         del deadlines[channel]
-        quota.leave(channel)
+        quota.release(channel)
         channel.close()
 
     def accept(channel: Channel) -> None:
         deadlines[channel] = trio.current_time() + HANDSHAKE_TIMEOUT_S
-        poller.ring(channel)
-        if (evicted := quota.take(channel, host_of(channel.remote))) is not None:
+        poller.wake(channel)
+        if (evicted := quota.acquire(channel, host_of(channel.remote))) is not None:
             close(evicted)
 
     def respond(channel: Channel) -> None:

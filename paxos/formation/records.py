@@ -12,7 +12,7 @@ from paxos.core.limits import Limits, Timing
 from paxos.formation.messages import Record, Setting
 
 _TOP_KEYS = ("alpha", "feature", "storage")
-_PARTS: Mapping[Part, PartName] = {
+_ROLE_NAMES: Mapping[Part, PartName] = {
     Part.LEARNER: "learner",
     Part.VOTER: "voter",
     Part.WITNESS: "witness",
@@ -43,21 +43,21 @@ def file_of(record: Record, local: ClusterFile, members: Iterable[Member] = ()) 
     """
 
     def inherited(defaults: Mapping[str, Any]) -> dict[str, Any]:
-        given = record.settings
-        return {k: given[k] for k, v in defaults.items() if type(given.get(k)) is type(v)}
+        settings = record.settings
+        return {k: settings[k] for k, v in defaults.items() if type(settings.get(k)) is type(v)}
 
-    founders = len(record.founders)
-    wanted = replace(
+    initial_count = len(record.founders)
+    merged = replace(
         local,
         cluster=record.cluster,
-        nodes=tuple(_entry(each, _PARTS[each.part]) for each in record.founders),
-        joined=tuple(_entry(m, "voter") for m in members if m.node > founders and m.url),
+        nodes=tuple(_entry(each, _ROLE_NAMES[each.part]) for each in record.founders),
+        joined=tuple(_entry(m, "voter") for m in members if m.node > initial_count and m.url),
         limits=Limits(**inherited(asdict(local.limits))),
         timing=Timing(**inherited(asdict(local.timing))),
         **inherited({key: getattr(local, key) for key in _TOP_KEYS}),
     )
-    return parse(dump(wanted), wanted.path)
+    return parse(dump(merged), merged.path)
 
 
-def _entry(member: Member, part: PartName) -> NodeEntry:
-    return NodeEntry(member.node, member.url, f"node-{member.node}", member.incarnation, part)
+def _entry(member: Member, role: PartName) -> NodeEntry:
+    return NodeEntry(member.node, member.url, f"node-{member.node}", member.incarnation, role)

@@ -18,7 +18,7 @@ from typing import NamedTuple
 
 from paxos.core.config import Configuration, Member, Part
 from paxos.formation.messages import Answer, Candidate, Record, Setting, View
-from paxos.net.urls import plain, troubles_text
+from paxos.net.urls import format_url_errors, normalize_url
 from paxos.operations import membership_plans as plans
 
 LAG_SLOTS_MAX = 64
@@ -27,7 +27,7 @@ LAG_SLOTS_MAX = 64
 
 def address(url: str) -> str:
     """Return what identifies a node in a URL. A cluster that enables TLS changes only schemes."""
-    return plain(url).partition("://")[2]
+    return normalize_url(url).partition("://")[2]
 
 
 class Placement(NamedTuple):
@@ -107,7 +107,7 @@ class Formation:
             itself, so a restart cannot undo an operator's demotion.
 
     Attributes:
-        epoch: Read it before sending a probe, and pass it to ``hear`` with the answer.
+        epoch: Read it before sending a probe, and pass it to ``record_answer`` with the answer.
     """
 
     def __init__(
@@ -147,18 +147,22 @@ class Formation:
         url, peers, _ = self._placement
         return Answer(url, self._me.incarnation, peers, self._me.record)
 
-    def targets(self, own: View | None = None) -> tuple[str, ...]:
-        """Return the URLs to probe. ``own`` is this node's view, once it runs."""
-        record, latest = self._me.record, self._latest(own)
+    def targets(self, own_view: View | None = None) -> tuple[str, ...]:
+        """Return the URLs to probe. ``own_view`` is this node's view, once it runs."""
+        record, latest = self._me.record, self._latest(own_view)
         members = latest.members if latest else record.founders if record else ()
         urls = (*(each.url for each in members if each.url), *self._placement.peers)
         return tuple({address(url): url for url in urls}.values())
 
-    def hear(self, url: str, epoch: int, answer: Answer | str) -> None:
+    def record_answer(self, url: str, epoch: int, answer: Answer | str) -> None:
         """Record the answer from ``url``, or the reason that there was none."""
         key = address(url)
-        mine = self._me.incarnation
-        if isinstance(answer, Answer) and answer.incarnation != mine and address(answer.url) != key:
+        incarnation = self._me.incarnation
+        if (
+            isinstance(answer, Answer)
+            and answer.incarnation != incarnation
+            and address(answer.url) != key
+        ):
             answer = f"the node there calls itself {answer.url}; use one spelling everywhere"
         if isinstance(answer, str):
             self._answers.pop(key, None)
@@ -173,34 +177,35 @@ class Formation:
 
     # --- decisions --------------------------------------------------------------------------------
 
-    def decide(self, own: View | None = None) -> Step:
-        """Return the next step. ``own`` is this node's view, once it runs."""
+    def decide(self, own_view: View | None = None) -> Step:
+        """Return the next step. ``own_view`` is this node's view, once it runs."""
         record = self._me.record
         if record is None:
-            return self._decide_undecided()
-        if own is not None:
-            return self._decide_running(record, own)
-        founder = self._find_me(record.founders)
-        if founder is not None:
-            return self._decide_founder(record, founder)
-        return self._decide_newcomer(record)
+            return self._decide_unbound()
+        if own_view is not None:
+            return self._decide_running(record, own_view)
+        initial_member = self._find_me(record.founders)
+        if initial_member is not None:
+            return self._decide_bootstrap(record, initial_member)
+        return self._decide_join(record)
 
-    def _decide_undecided(self) -> Step:
+    def _decide_unbound(self) -> Step:
         peers, cluster = self._placement.peers, self._placement.cluster
         for key, answer in self._answers.items():
             if answer.record and self._epochs[key] == self.epoch and self._may_bind(answer):
                 return Bind(answer.record)
-        obstacles = self._obstacles_to_forming()
+        blockers = self._bootstrap_blockers()
         if cluster:
             return Wait(
-                f"no peer is a node of cluster {cluster} ({troubles_text(obstacles) or 'all are'}"
-                f"{'' if obstacles else ' empty'}). Start a node that has its data, or restore a"
+                f"no peer is a node of cluster {cluster}"
+                f" ({format_url_errors(blockers) or 'all are'}"
+                f"{'' if blockers else ' empty'}). Start a node that has its data, or restore a"
                 " backup. To form a new, empty cluster instead, start without a cluster ID"
             )
-        if obstacles:
+        if blockers:
             return Wait(
                 "a new cluster forms only when every peer is running, empty and has the same peer"
-                f" list, and no peer has a cluster to join ({troubles_text(obstacles)})"
+                f" list, and no peer has a cluster to join ({format_url_errors(blockers)})"
             )
         if not self.may_form:
             return Wait(f"every peer is empty, and {peers[0]} is about to form the cluster")
@@ -212,49 +217,49 @@ class Formation:
         if self._placement.cluster:
             return answer.record.cluster == self._placement.cluster
         members = answer.view.configuration.members if answer.view else answer.record.founders
-        listed = [address(url) for url in self._placement.peers]
-        voters = [address(each.url) in listed for each in members if each.part and each.url]
-        return self._holder(members) is not None or 2 * sum(voters) > len(voters)
+        peer_addresses = [address(url) for url in self._placement.peers]
+        voters = [address(each.url) in peer_addresses for each in members if each.part and each.url]
+        return self._url_owner(members) is not None or 2 * sum(voters) > len(voters)
 
-    def _obstacles_to_forming(self) -> dict[str, str]:
+    def _bootstrap_blockers(self) -> dict[str, str]:
         peers = self._placement.peers
-        obstacles = {}
+        blockers = {}
         for url in peers if len(peers) > 1 else ():
             answer = self._answers.get(address(url))
             if url == self._placement.url:
-                if why := self._why_unreachable():
-                    obstacles[url] = why
+                if reason := self._unreachable_reason():
+                    blockers[url] = reason
             elif answer is None:
-                obstacles[url] = self._error(url)
+                blockers[url] = self._error(url)
             elif answer.record is not None:
-                obstacles[url] = f"is in cluster {answer.record.cluster}" + (
+                blockers[url] = f"is in cluster {answer.record.cluster}" + (
                     "" if self._may_bind(answer) else ", which is not this node's; check the peers"
                 )
             elif list(map(address, answer.peers)) != list(map(address, peers)):
-                obstacles[url] = f"has another peer list: {','.join(answer.peers)}"
-        return obstacles
+                blockers[url] = f"has another peer list: {','.join(answer.peers)}"
+        return blockers
 
     def _new_record(self) -> Record:
-        known = {key: answer.incarnation for key, answer in self._answers.items()}
-        known[self._address] = self._me.incarnation
-        founders = tuple(
-            Member(node, known[address(url)], Part.VOTER, url)
+        incarnations = {key: answer.incarnation for key, answer in self._answers.items()}
+        incarnations[self._address] = self._me.incarnation
+        initial_members = tuple(
+            Member(node, incarnations[address(url)], Part.VOTER, url)
             for node, url in enumerate(self._placement.peers, 1)
         )
-        return Record(f"{self._rng.getrandbits(128):032x}", founders, self._settings)
+        return Record(f"{self._rng.getrandbits(128):032x}", initial_members, self._settings)
 
-    def _decide_founder(self, record: Record, founder: Member) -> Step:
+    def _decide_bootstrap(self, record: Record, initial_member: Member) -> Step:
         # If two founders served and were then wiped, a third that had never stored the record
         # would form a second cluster with them.
-        unbound = self._absent(each for each in record.founders if each != founder)
+        unbound = self._unbound_reasons(each for each in record.founders if each != initial_member)
         if unbound and self._latest() is None:
             return Wait(
                 f"cluster {record.cluster} starts when every founder has stored its ID"
-                f" ({troubles_text(unbound)})"
+                f" ({format_url_errors(unbound)})"
             )
-        return Install(founder, record.founders)
+        return Install(initial_member, record.founders)
 
-    def _decide_newcomer(self, record: Record) -> Step:
+    def _decide_join(self, record: Record) -> Step:
         latest = self._latest()
         if latest is not None and (member := self._find_me(latest.members)) is not None:
             return Install(member, latest.members)
@@ -262,110 +267,118 @@ class Formation:
         if leader is None:
             return self._wait_for_leader(record, latest)
         url, view = leader
-        holder = self._holder(view.configuration.members)
+        holder = self._url_owner(view.configuration.members)
         if holder is None and self._me.was_member:
             return Wait(
                 f"no member of cluster {record.cluster} has the URL {self._placement.url}, so this"
                 " node was removed. To join as a new node, empty its data directory"
             )
-        if why := self._why_not_take_url(view):
-            return Wait(why)
+        if reason := self._url_conflict(view):
+            return Wait(reason)
         node = view.configuration.next_node
         learner = Member(node, self._me.incarnation, Part.LEARNER, self._placement.url)
-        wanted = plans.with_joined(self._vacated(view.configuration), learner)
-        return Propose(url, wanted, f"add this node as learner {node}")
+        proposed = plans.with_member(self._with_url_released(view.configuration), learner)
+        return Propose(url, proposed, f"add this node as learner {node}")
 
-    def _decide_running(self, record: Record, own: View) -> Step:
+    def _decide_running(self, record: Record, own_view: View) -> Step:
         leader = self._leader()
         if leader is None:
-            return self._wait_for_leader(record, self._latest(own))
+            return self._wait_for_leader(record, self._latest(own_view))
         url, view = leader
         latest = view.configuration
         me = self._find_me(latest.members)
         if me is None:
-            if own.node >= latest.next_node or not view.is_settled:
+            if own_view.node >= latest.next_node or not view.is_settled:
                 return Wait(f"configuration {latest.version} does not list this node")
-            return Removed() if self._holder(latest.members) is None else Replaced()
+            return Removed() if self._url_owner(latest.members) is None else Replaced()
         if leftovers := [each.node for each in latest.members if not (each.part or each.url)]:
             text = f"remove the replaced node {', '.join(map(str, leftovers))}"
-            return Propose(url, plans.without(latest, leftovers), text)
+            return Propose(url, plans.without_members(latest, leftovers), text)
         if not me.url:
             # This disk was away, and a successor began to replace it.
-            if why := self._why_not_take_url(view):
-                return Wait(why)
-            back = [me._replace(url=self._placement.url)]
-            return Propose(url, plans.with_changed(self._vacated(latest), back), "restore its URL")
+            if reason := self._url_conflict(view):
+                return Wait(reason)
+            restored = [me._replace(url=self._placement.url)]
+            return Propose(
+                url,
+                plans.with_changed(self._with_url_released(latest), restored),
+                "restore its URL",
+            )
         if self._is_joining and not me.part:
-            return self._ask_for_vote(url, view, own, me)
+            return self._request_promotion(url, view, own_view, me)
         if self._is_joining and not view.is_settled:
             return Wait(f"configuration {latest.version} is not settled yet")
         return Done()
 
-    def _ask_for_vote(self, url: str, view: View, own: View, me: Member) -> Step:
+    def _request_promotion(self, url: str, view: View, own_view: View, me: Member) -> Step:
         latest = view.configuration
         if me.node not in view.connected:
             return Wait(f"node {me.node} has no connection to the leader; the log gives the cause")
-        if own.applied_through + LAG_SLOTS_MAX < view.applied_through:
+        if own_view.applied_through + LAG_SLOTS_MAX < view.applied_through:
             return Wait(f"node {me.node} is catching up with the leader")
         for each in latest.members:
             if each.part is Part.VOTER and not each.url:
-                wanted = plans.with_replaced(latest, {each.node: me})
-                return Propose(url, wanted, f"take over the vote of node {each.node}")
+                proposed = plans.with_replaced(latest, {each.node: me})
+                return Propose(url, proposed, f"take over the vote of node {each.node}")
         try:
-            wanted = plans.with_changed(latest, [me._replace(part=Part.VOTER)])
+            proposed = plans.with_changed(latest, [me._replace(part=Part.VOTER)])
         except plans.PlanRefused as error:
             return Wait(f"{error.reason}: run `paxos member promote {me.node}` with new quorums")
-        return Propose(url, wanted, "promote this node to a voter")
+        return Propose(url, proposed, "promote this node to a voter")
 
     def _wait_for_leader(self, record: Record, latest: Configuration | None) -> Wait:
         voters = [each for each in (latest.members if latest else record.founders) if each.part]
         absent = {
-            each.url or f"node {each.node}": why
+            each.url or f"node {each.node}": reason
             for each in voters
-            if (why := self._why_not_running(each))
+            if (reason := self._down_reason(each))
         }
         if 2 * len(absent) < len(voters):
             return Wait(f"cluster {record.cluster} has no leader yet")
         return Wait(
             f"cluster {record.cluster} has no quorum: {len(voters) - len(absent)} of {len(voters)}"
-            f" voters are running ({troubles_text(absent)}). Start the others. If their data is"
+            f" voters are running ({format_url_errors(absent)}). Start the others. If their data is"
             " lost for good, see `paxos recover --help`"
         )
 
     # --- URLs -------------------------------------------------------------------------------------
 
-    def _holder(self, members: Iterable[Member]) -> Member | None:
+    def _url_owner(self, members: Iterable[Member]) -> Member | None:
         return next((each for each in members if address(each.url) == self._address), None)
 
-    def _vacated(self, latest: Configuration) -> Configuration:
+    def _with_url_released(self, latest: Configuration) -> Configuration:
         """Take this node's URL from its holder. A voter keeps its vote until it is succeeded.
 
         A learner is dropped. Otherwise, repeated wipes would leave dead learners behind.
         """
-        holder = self._holder(latest.members)
+        holder = self._url_owner(latest.members)
         members = (each._replace(url="") if each == holder else each for each in latest.members)
         return replace(latest, members=tuple(each for each in members if each.part or each.url))
 
-    def _why_not_take_url(self, leader: View) -> str:
+    def _url_conflict(self, leader: View) -> str:
         """Keep two live processes from replacing each other. Safety does not depend on this."""
         url = self._placement.url
-        if why := self._why_unreachable():
-            return f"this node joins once its URL reaches it ({troubles_text({url: why})})"
-        holder = self._holder(leader.configuration.members)
+        if reason := self._unreachable_reason():
+            return f"this node joins once its URL reaches it ({format_url_errors({url: reason})})"
+        holder = self._url_owner(leader.configuration.members)
         if holder is not None and holder.part is Part.WITNESS:
             return f"{url} is a witness: run `paxos member replace {holder.node} --url {url} DIR`"
         if holder is not None and holder.node in (leader.node, *leader.connected):
             return f"node {holder.node} has the URL {url} and is still running; stop one of the two"
         return ""
 
-    def _why_unreachable(self) -> str:
+    def _unreachable_reason(self) -> str:
         for key, answer in self._answers.items():
             if answer.incarnation == self._me.incarnation and key != self._address:
                 return f"this node is also listed as {key}; use one spelling everywhere"
-        own = self._answers.get(self._address)
-        if own is None:
+        own_answer = self._answers.get(self._address)
+        if own_answer is None:
             return self._error(self._placement.url)
-        return "" if own.incarnation == self._me.incarnation else "another process answers there"
+        return (
+            ""
+            if own_answer.incarnation == self._me.incarnation
+            else "another process answers there"
+        )
 
     # --- answers ----------------------------------------------------------------------------------
 
@@ -375,11 +388,11 @@ class Formation:
     def _error(self, url: str) -> str:
         return self._errors.get(address(url), "no answer yet")
 
-    def _is_ours(self, answer: Answer) -> bool:
-        mine, theirs = self._me.record, answer.record
-        return mine is not None and theirs is not None and mine.cluster == theirs.cluster
+    def _is_same_cluster(self, answer: Answer) -> bool:
+        local, remote = self._me.record, answer.record
+        return local is not None and remote is not None and local.cluster == remote.cluster
 
-    def _absent(self, members: Iterable[Member]) -> dict[str, str]:
+    def _unbound_reasons(self, members: Iterable[Member]) -> dict[str, str]:
         """Return why each member's URL is not bound to this node's cluster, if it is not."""
         absent = {}
         for member in members:
@@ -388,17 +401,17 @@ class Formation:
                 absent[member.url] = self._error(member.url)
             elif answer.record is None:
                 absent[member.url] = "is empty"
-            elif not self._is_ours(answer):
+            elif not self._is_same_cluster(answer):
                 absent[member.url] = (
                     f"is in cluster {answer.record.cluster}; to join that one, empty this node's"
                     " data directory"
                 )
         return absent
 
-    def _why_not_running(self, member: Member) -> str:
+    def _down_reason(self, member: Member) -> str:
         if not member.url:
             return "is being replaced"
-        if absent := self._absent([member]):
+        if absent := self._unbound_reasons([member]):
             return absent[member.url]
         answer = self._answers[address(member.url)]
         if answer.incarnation != member.incarnation:
@@ -406,12 +419,14 @@ class Formation:
         return "" if answer.view else "is starting"
 
     def _views(self) -> list[tuple[str, View]]:
-        return [(a.url, a.view) for a in self._answers.values() if a.view and self._is_ours(a)]
+        return [
+            (a.url, a.view) for a in self._answers.values() if a.view and self._is_same_cluster(a)
+        ]
 
-    def _latest(self, own: View | None = None) -> Configuration | None:
-        known = [view.configuration for _, view in self._views()]
-        known += [own.configuration] if own else []
-        return max(known, key=lambda each: each.version, default=None)
+    def _latest(self, own_view: View | None = None) -> Configuration | None:
+        configurations = [view.configuration for _, view in self._views()]
+        configurations += [own_view.configuration] if own_view else []
+        return max(configurations, key=lambda each: each.version, default=None)
 
     def _leader(self) -> tuple[str, View] | None:
         """Return the URL and view of a leader that knows the latest configuration."""

@@ -13,7 +13,7 @@ from paxos.cluster import FOUNDERS_MAX
 from paxos.cluster.reader import check_cluster_id, check_http, check_url
 from paxos.core.errors import ConfigurationInvalid
 from paxos.formation.rules import Placement, address
-from paxos.net.urls import plain
+from paxos.net.urls import normalize_url
 from paxos.security.options import TlsOptions, read_options
 from paxos.security.settings import TlsSettings
 
@@ -56,19 +56,19 @@ def read_settings(
     Raises:
         ConfigurationInvalid: An argument is missing or invalid.
     """
-    directory = _given("data", None if data is None else os.fspath(data))
-    own = _given("url", url)
-    if not directory or not own:
+    directory = _value_or_env("data", None if data is None else os.fspath(data))
+    own_url = _value_or_env("url", url)
+    if not directory or not own_url:
         missing = "url" if directory else "data"
         raise ConfigurationInvalid(
             f"{missing} is missing: a node needs a directory and a URL, like data /var/lib/shop and"
             f" url tcp://127.0.0.1:7001. Pass it, or set PAXOS_{missing.upper()}"
         )
     if peers is None or isinstance(peers, str):
-        peers = _given("peers", peers).replace(",", " ").split()
-    own = _node_url("url", own)
-    urls = {address(each): each for each in (*(_node_url("peers", p) for p in peers), own)}
-    cluster, listen = _given("cluster", cluster), _given("listen", listen)
+        peers = _value_or_env("peers", peers).replace(",", " ").split()
+    own_url = _node_url("url", own_url)
+    urls = {address(each): each for each in (*(_node_url("peers", p) for p in peers), own_url)}
+    cluster, listen = _value_or_env("cluster", cluster), _value_or_env("listen", listen)
     if len(urls) > FOUNDERS_MAX:
         raise ConfigurationInvalid(
             f"peers has {len(urls)} nodes, but at most {FOUNDERS_MAX} are supported; use 3 or 5"
@@ -76,17 +76,17 @@ def read_settings(
     return NodeSettings(
         Path(directory).absolute(),
         Placement(
-            own,
+            own_url,
             tuple(urls[key] for key in sorted(urls)),
             cluster and _checked("cluster", cluster, check_cluster_id),
         ),
-        _checked("listen", listen, check_url) if listen else own,
-        _checked("http", _given("http", http), check_http),
+        _checked("listen", listen, check_url) if listen else own_url,
+        _checked("http", _value_or_env("http", http), check_http),
         tls=read_options(tls),
     )
 
 
-def _given(name: str, value: str | None) -> str:
+def _value_or_env(name: str, value: str | None) -> str:
     return os.environ.get(f"PAXOS_{name.upper()}", "").strip() if value is None else value
 
 
@@ -96,7 +96,7 @@ def _node_url(name: str, url: str) -> str:
             f"{name} has {url!r}, which no other node can dial: use this host's name or address,"
             " and pass the wildcard as listen (PAXOS_LISTEN)"
         )
-    return plain(url)
+    return normalize_url(url)
 
 
 def _checked(name: str, value: str, check: Callable[[object], str]) -> str:

@@ -25,7 +25,7 @@ from paxos.cluster import ClusterFile
 from paxos.connect import TransportFor, open_client
 from paxos.core.acl import ACCESS, BEARER, IMPERSONATE
 from paxos.errors import RequestFailed, RequestForbidden, RequestRefused
-from paxos.exception_groups import plain_errors
+from paxos.exception_groups import unwrap_groups
 from paxos.gateway.tls import GatewayTls, tls_of
 from paxos.gateway.wire import messages
 from paxos.gateway.wire.rpc import Call, Code, Handlers, Message, RpcError
@@ -81,7 +81,7 @@ class Caller:
     kv: KvClient
 
 
-class _Proof(NamedTuple):
+class _Credential(NamedTuple):
     """A token's hash (``BEARER``) or a certificate's name (``IMPERSONATE``), as an ACL query."""
 
     kind: str
@@ -96,8 +96,8 @@ class _Entry:
     ready: trio.Event = field(default_factory=trio.Event)
     caller: Caller | None = None
     calls: set[trio.CancelScope] = field(default_factory=set)
-    running: trio.CancelScope = field(default_factory=trio.CancelScope)
-    revoked: RpcError | None = None
+    run_scope: trio.CancelScope = field(default_factory=trio.CancelScope)
+    revocation: RpcError | None = None
 
 
 @asynccontextmanager
@@ -115,11 +115,11 @@ async def open_callers(
     """
     tls = tls_of(target)
     if tls is None:
-        _warn_of_unix_sockets(target)
-    own = transports.transport_for if tls is None else _transports(target, tls)
-    with plain_errors():
+        _warn_about_unix_sockets(target)
+    own_transports = transports.transport_for if tls is None else _transports(target, tls)
+    with unwrap_groups():
         async with (
-            open_client(target, timeout=timeout_s, transport_for=own) as client,
+            open_client(target, timeout=timeout_s, transport_for=own_transports) as client,
             trio.open_nursery() as nursery,
         ):
             if tls is not None:
@@ -129,7 +129,7 @@ async def open_callers(
             nursery.cancel_scope.cancel()
 
 
-def _warn_of_unix_sockets(target: ClusterFile | Sequence[str]) -> None:
+def _warn_about_unix_sockets(target: ClusterFile | Sequence[str]) -> None:
     for url in target.urls.values() if isinstance(target, ClusterFile) else target:
         if urlsplit(url).scheme == "unix":
             logger().warning(
@@ -167,9 +167,9 @@ class Callers:
         self._timeout_s = timeout_s
         self._nursery = nursery
         self._tokens = None if tls is None else TokenCredentials(tls.files, "")
-        self._entries: dict[_Proof, _Entry] = {}
+        self._entries: dict[_Credential, _Entry] = {}
         self._logins = trio.Semaphore(LOGINS_MAX)
-        self._repeats = LogRateLimiter(logger())
+        self._log_limiter = LogRateLimiter(logger())
 
     def handlers(self) -> Handlers:
         """Return the handler of ``Authenticate``."""
@@ -180,7 +180,7 @@ class Callers:
         return self.tls is not None and not _token_of(call) and call.connection.peer is None
 
     @asynccontextmanager
-    async def of(self, call: Call) -> AsyncIterator[Caller]:
+    async def authenticate(self, call: Call) -> AsyncIterator[Caller]:
         """Authenticate ``call``, and yield its caller.
 
         Raises:
@@ -192,8 +192,8 @@ class Callers:
             yield self.own
             return
         token = _token_of(call)
-        proof = self._proof(call, token)
-        entry = self._entries.get(proof) or await self._admit(call, proof, token)
+        credential = self._credential(call, token)
+        entry = self._entries.get(credential) or await self._admit(call, credential, token)
         scope = trio.CancelScope()
         entry.calls.add(scope)
         try:
@@ -205,17 +205,17 @@ class Callers:
                 return
         except RequestForbidden:
             # Replicas report revoked credentials like a missing grant, but clients must know which.
-            await self._recheck(proof, entry, "linearizable")
-            if entry.revoked is None:
+            await self._recheck(credential, entry, "linearizable")
+            if entry.revocation is None:
                 raise
         except RequestRefused:
-            if entry.revoked is None:
+            if entry.revocation is None:
                 raise
         finally:
             entry.calls.remove(scope)
             entry.idle_since = trio.current_time()
-        assert entry.revoked is not None
-        raise RpcError(entry.revoked.code, entry.revoked.message)
+        assert entry.revocation is not None
+        raise RpcError(entry.revocation.code, entry.revocation.message)
 
     # --- logins ---
 
@@ -224,8 +224,8 @@ class Callers:
             raise RpcError(Code.FAILED_PRECONDITION, NOT_ENABLED)
         _certificate_of(call)
         async with self._login(call):
-            proof = _Proof(BEARER, hash_of(request.password))
-            name = await self._token_name(proof, "linearizable")
+            credential = _Credential(BEARER, hash_of(request.password))
+            name = await self._token_name(credential, "linearizable")
             if not name or name != request.name:
                 raise RpcError(Code.INVALID_ARGUMENT, LOGIN_FAILED)
         # Any gateway can pass the token itself on, so no gateway has to remember this login.
@@ -233,14 +233,14 @@ class Callers:
             header=messages.ResponseHeader(), token=request.password
         )
 
-    def _proof(self, call: Call, token: str) -> _Proof:
+    def _credential(self, call: Call, token: str) -> _Credential:
         """Return what a call presents. A token takes precedence over a certificate, as in etcd."""
-        who = _certificate_of(call)
+        identity = _certificate_of(call)
         if token:
-            return _Proof(BEARER, hash_of(token))
-        if who is None:
+            return _Credential(BEARER, hash_of(token))
+        if identity is None:
             raise RpcError(Code.INVALID_ARGUMENT, NO_CREDENTIALS)
-        return _Proof(IMPERSONATE, who.proved_name)
+        return _Credential(IMPERSONATE, identity.proved_name)
 
     @asynccontextmanager
     async def _login(self, call: Call) -> AsyncIterator[None]:
@@ -255,13 +255,13 @@ class Callers:
                 await trio.sleep(FAILED_LOGIN_S)
                 raise
 
-    async def _token_name(self, proof: _Proof, level: LevelName) -> str:
+    async def _token_name(self, credential: _Credential, level: LevelName) -> str:
         """Return the name of a token, or "" if it is invalid."""
-        query = "\t".join(proof).encode()
+        query = "\t".join(credential).encode()
         return (await self.own.client.read(ACCESS, query, level=level))[1].decode()
 
-    async def _check(self, proof: _Proof, level: LevelName) -> str:
-        """Return the caller's name if the replicas accept ``proof``.
+    async def _check(self, credential: _Credential, level: LevelName) -> str:
+        """Return the caller's name if the replicas accept ``credential``.
 
         A local read keeps working without a quorum. It may be stale, so a denial is confirmed.
 
@@ -269,86 +269,94 @@ class Callers:
             RpcError: They do not.
         """
         assert self.tls is not None
-        if proof.kind == BEARER:
-            if name := await self._token_name(proof, level):
+        if credential.kind == BEARER:
+            if name := await self._token_name(credential, level):
                 return name
             denial = RpcError(Code.UNAUTHENTICATED, INVALID_TOKEN)
-        elif fault := impersonation_fault(self.tls.own, proof.value):
+        elif fault := impersonation_fault(self.tls.own, credential.value):
             raise RpcError(Code.PERMISSION_DENIED, fault)
         else:
             try:
-                await self.own.client.read(ACCESS, "\t".join(proof).encode(), level=level)
+                await self.own.client.read(ACCESS, "\t".join(credential).encode(), level=level)
             except RequestForbidden as error:
                 denial = RpcError(Code.PERMISSION_DENIED, error.reason)
             else:
-                return proof.value
+                return credential.value
         if level == "linearizable":
             raise denial
-        return await self._check(proof, "linearizable")
+        return await self._check(credential, "linearizable")
 
     # --- the table of identities ---
 
-    async def _admit(self, call: Call, proof: _Proof, token: str) -> _Entry:
+    async def _admit(self, call: Call, credential: _Credential, token: str) -> _Entry:
         """Check new credentials, and start a client for them."""
         assert self.tls is not None and self._tokens is not None
         async with self._login(call):
-            if proof in self._entries:  # an earlier call was waiting for the same check
-                return self._entries[proof]
-            name = await self._check(proof, "local")
-        if proof not in self._entries:
-            self._make_room()
+            if credential in self._entries:  # an earlier call was waiting for the same check
+                return self._entries[credential]
+            name = await self._check(credential, "local")
+        if credential not in self._entries:
+            self._evict_if_full()
             credentials = self._tokens.with_token(token) if token else self.tls.acting_for(name)
-            entry = self._entries[proof] = _Entry(trio.current_time())
-            self._nursery.start_soon(self._run, proof, entry, name, credentials)
-        return self._entries[proof]
+            entry = self._entries[credential] = _Entry(trio.current_time())
+            self._nursery.start_soon(self._run, credential, entry, name, credentials)
+        return self._entries[credential]
 
-    def _make_room(self) -> None:
+    def _evict_if_full(self) -> None:
         if len(self._entries) < IDENTITIES_MAX:
             return
-        idle = [(each.idle_since, proof) for proof, each in self._entries.items() if not each.calls]
+        idle = [
+            (each.idle_since, credential)
+            for credential, each in self._entries.items()
+            if not each.calls
+        ]
         if not idle:
-            why = f"the gateway serves {IDENTITIES_MAX} identities, its limit: use another gateway"
-            self._warn("caller refused", why)
-            raise RpcError(Code.RESOURCE_EXHAUSTED, why)
-        self._entries.pop(min(idle)[1]).running.cancel()
+            reason = (
+                f"the gateway serves {IDENTITIES_MAX} identities, its limit: use another gateway"
+            )
+            self._warn("caller refused", reason)
+            raise RpcError(Code.RESOURCE_EXHAUSTED, reason)
+        self._entries.pop(min(idle)[1]).run_scope.cancel()
 
-    async def _run(self, proof: _Proof, entry: _Entry, name: str, credentials: Credentials) -> None:
+    async def _run(
+        self, credential: _Credential, entry: _Entry, name: str, credentials: Credentials
+    ) -> None:
         """Keep an identity's client open until it is idle, evicted or revoked."""
-        found = _transports(self._target, credentials)
+        transport_for = _transports(self._target, credentials)
         async with open_client(
-            self._target, timeout=self._timeout_s, transport_for=found
+            self._target, timeout=self._timeout_s, transport_for=transport_for
         ) as client:
             entry.caller = Caller(name, client, KvClient(client))
             entry.ready.set()
-            with entry.running:
+            with entry.run_scope:
                 while entry.calls or trio.current_time() < entry.idle_since + IDLE_S:
                     await trio.sleep(RECHECK_S)
-                    await self._recheck(proof, entry, "local")
-            if self._entries.get(proof) is entry:
-                del self._entries[proof]
+                    await self._recheck(credential, entry, "local")
+            if self._entries.get(credential) is entry:
+                del self._entries[credential]
 
-    async def _recheck(self, proof: _Proof, entry: _Entry, level: LevelName) -> None:
+    async def _recheck(self, credential: _Credential, entry: _Entry, level: LevelName) -> None:
         """End an identity's client and calls if its credentials have been revoked."""
         try:
             # Without an answer, the identity stays. The replicas still check its every request.
             with suppress(RequestRefused, RequestFailed):
-                await self._check(proof, level)
+                await self._check(credential, level)
         except RpcError as error:
-            if self._entries.get(proof) is not entry:
+            if self._entries.get(credential) is not entry:
                 return
-            del self._entries[proof]
+            del self._entries[credential]
             assert entry.caller is not None
             self._warn("caller revoked", error.message, caller=entry.caller.name)
-            entry.revoked = error
+            entry.revocation = error
             # Closing the client ends a write in flight with an unknown outcome, which is accurate.
-            entry.running.cancel()
+            entry.run_scope.cancel()
             for scope in entry.calls:
                 scope.deadline = trio.current_time() + GRACE_S
 
-    def _warn(self, event: str, why: str, **fields: str) -> None:
+    def _warn(self, event: str, reason: str, **fields: str) -> None:
         now = trio.current_time()
-        self._repeats.tell(now)
-        self._repeats.warn(event, why, now, **fields)
+        self._log_limiter.flush(now)
+        self._log_limiter.warn(event, reason, now, **fields)
 
 
 def _token_of(call: Call) -> str:
@@ -363,7 +371,7 @@ def _certificate_of(call: Call) -> Identity | None:
     Raises:
         RpcError: The certificate is not accepted.
     """
-    who: Identity | None = call.connection.peer
-    if who is not None and who.fault:
-        raise RpcError(Code.UNAUTHENTICATED, f"{who}: {who.fault}")
-    return who
+    identity: Identity | None = call.connection.peer
+    if identity is not None and identity.fault:
+        raise RpcError(Code.UNAUTHENTICATED, f"{identity}: {identity.fault}")
+    return identity

@@ -83,7 +83,7 @@ class Cluster:
         )
 
     async def _status(self, call: Call, _request: Message) -> Message:
-        async with self._callers.of(call) as caller:
+        async with self._callers.authenticate(call) as caller:
             if not await self._leader.has_leader():
                 return messages.StatusResponse(
                     header=self.header(0), version=ETCD_VERSION, raftTerm=_TERM, errors=[NO_LEADER]
@@ -104,7 +104,7 @@ class Cluster:
         # A full quota needs no alarm: writes succeed again as soon as there is room.
         if request.action == messages.AlarmRequest.ACTIVATE:
             raise RpcError(Code.UNIMPLEMENTED, "paxos: alarms cannot be activated")
-        async with self._callers.of(call):
+        async with self._callers.authenticate(call):
             return messages.AlarmResponse(header=self.header(0))
 
     async def _version(self, _call: Call) -> tuple[int, Mapping[str, Any]]:

@@ -15,7 +15,7 @@ from typing import Final, TypeVar
 import trio
 
 from paxos.core.client import WINDOW_BYTES
-from paxos.gateway.wire.exchange import overloaded
+from paxos.gateway.wire.exchange import overload_error
 from paxos.gateway.wire.limits import BULK_BYTES
 from paxos.gateway.wire.rpc import Call, Message
 
@@ -35,10 +35,12 @@ class FairQueue:
     def __init__(self, timeout_s: float) -> None:
         self._timeout_s = timeout_s
         self._in_flight = 0
-        self._served = 0  # the bytes that a flow with a constant backlog would have sent by now
+        self._virtual_time = (
+            0  # the bytes that a flow with a constant backlog would have sent by now
+        )
         self._succeeded_at = -timeout_s
         self._arrivals = count()
-        self._turns: list[tuple[int, int, trio.Event]] = []  # a heap
+        self._heap: list[tuple[int, int, trio.Event]] = []  # a heap
         self._sizes: dict[trio.Event, int] = {}  # of the writes that still wait
 
     async def run(self, call: Call, request: Message, write: Callable[[], Awaitable[T]]) -> T:
@@ -48,43 +50,43 @@ class FairQueue:
             RpcError: The queue has stalled. The write had no effect.
         """
         size = WRITE_BYTES + request.ByteSize()
-        turn = None
+        ticket = None
         try:
             if self._in_flight < WINDOW_BYTES:
                 self._in_flight += size
             else:
-                turn = self._enqueue(call, size)
-                await self._wait(turn)
+                ticket = self._enqueue(call, size)
+                await self._wait(ticket)
             result = await write()
             self._succeeded_at = trio.current_time()
             return result
         finally:
-            if turn is None or turn.is_set():
+            if ticket is None or ticket.is_set():
                 self._release(size)
             else:
-                del self._sizes[turn]
+                del self._sizes[ticket]
 
     def _enqueue(self, call: Call, size: int) -> trio.Event:
         # A connection has two flows, because a program's locks share it with its bulk writes.
-        state, flow, turn = call.connection.state, (self, size >= BULK_BYTES), trio.Event()
-        state[flow] = max(state.get(flow, 0), self._served) + size
-        heappush(self._turns, (state[flow], next(self._arrivals), turn))
-        self._sizes[turn] = size
-        return turn
+        state, flow, ticket = call.connection.state, (self, size >= BULK_BYTES), trio.Event()
+        state[flow] = max(state.get(flow, 0), self._virtual_time) + size
+        heappush(self._heap, (state[flow], next(self._arrivals), ticket))
+        self._sizes[ticket] = size
+        return ticket
 
-    async def _wait(self, turn: trio.Event) -> None:
+    async def _wait(self, ticket: trio.Event) -> None:
         since = trio.current_time()
         while True:
             with trio.move_on_at(since + self._timeout_s):
-                return await turn.wait()
+                return await ticket.wait()
             if self._succeeded_at <= since:
-                raise overloaded()
+                raise overload_error()
             since = self._succeeded_at
 
     def _release(self, size: int) -> None:
         self._in_flight -= size
-        while self._turns and self._in_flight < WINDOW_BYTES:
-            self._served, _, turn = heappop(self._turns)
-            if turn in self._sizes:
-                self._in_flight += self._sizes.pop(turn)
-                turn.set()
+        while self._heap and self._in_flight < WINDOW_BYTES:
+            self._virtual_time, _, ticket = heappop(self._heap)
+            if ticket in self._sizes:
+                self._in_flight += self._sizes.pop(ticket)
+                ticket.set()

@@ -15,27 +15,27 @@ Checks = Mapping[str, Callable[[], Awaitable[bool]]]
 
 def pages(leader: LeaderProbe) -> Pages:
     """Return ``/health``, ``/livez``, ``/readyz``, their single checks, and ``/metrics``."""
-    found: dict[str, Page] = {
+    routes: dict[str, Page] = {
         "/health": partial(_health, leader),
         "/metrics": partial(_metrics, leader),
     }
     probes: dict[str, Checks] = {
         # A failed liveness probe restarts the gateway, which would not bring a replica back.
-        "/livez": {"serializable_read": _passes},
+        "/livez": {"serializable_read": _always_pass},
         "/readyz": {
-            "data_corruption": _passes,  # a gateway stores nothing
+            "data_corruption": _always_pass,  # a gateway stores nothing
             "serializable_read": leader.reaches_replica,
             "linearizable_read": leader.probe,
         },
     }
     for path, checks in probes.items():
-        found[path] = partial(_probe, checks)
+        routes[path] = partial(_probe, checks)
         for name, check in checks.items():
-            found[f"{path}/{name}"] = partial(_probe, {name: check})
-    return found
+            routes[f"{path}/{name}"] = partial(_probe, {name: check})
+    return routes
 
 
-async def _passes() -> bool:
+async def _always_pass() -> bool:
     return True
 
 

@@ -40,7 +40,7 @@ def handlers(callers: Callers, header: Header, writes: FairQueue) -> Handlers:
 
     async def range_(call: Call, request: Message) -> Message:
         try:
-            async with callers.of(call) as caller:
+            async with callers.authenticate(call) as caller:
                 result = await caller.kv.range(_range(request), serializable=request.serializable)
         except OutOfScope:
             if (request.key, request.range_end) != (b"health", b""):
@@ -50,17 +50,17 @@ def handlers(callers: Callers, header: Header, writes: FairQueue) -> Handlers:
         return _range_response(result, header)
 
     async def put(call: Call, request: Message) -> Message:
-        async with callers.of(call) as caller:
+        async with callers.authenticate(call) as caller:
             result = await writes.run(call, request, lambda: caller.kv.put(_put(request)))
         return _put_response(result, header)
 
     async def delete_range(call: Call, request: Message) -> Message:
-        async with callers.of(call) as caller:
+        async with callers.authenticate(call) as caller:
             result = await writes.run(call, request, lambda: caller.kv.delete(_delete(request)))
         return _delete_response(result, header)
 
     async def txn(call: Call, request: Message) -> Message:
-        async with callers.of(call) as caller:
+        async with callers.authenticate(call) as caller:
             operations = [*request.success, *request.failure]
             if all(each.HasField("request_range") for each in operations):
                 flags = {each.request_range.serializable for each in operations}
@@ -70,7 +70,7 @@ def handlers(callers: Callers, header: Header, writes: FairQueue) -> Handlers:
         return _txn_response(result, header)
 
     async def compact(call: Call, request: Message) -> Message:
-        async with callers.of(call) as caller:
+        async with callers.authenticate(call) as caller:
             revision = await caller.kv.compact(request.revision)
         return messages.CompactionResponse(header=header(revision))
 

@@ -86,7 +86,7 @@ class LeaderProbe:
         return self._is_available or await self.probe()
 
     @contextmanager
-    def required(self) -> Iterator[None]:
+    def require_leader(self) -> Iterator[None]:
         """Cancel the body, and raise etcd's "no leader" error, when the leader is lost.
 
         That error tells the client that nothing was applied, so the body must not write keys.

@@ -22,37 +22,37 @@ def handlers(callers: Callers, header: Header) -> Handlers:
     """Return the handlers of the Lease service."""
 
     async def grant(call: Call, request: Message) -> Message:
-        async with callers.of(call) as caller:
+        async with callers.authenticate(call) as caller:
             revision, lease, ttl_s = await caller.kv.grant(request.TTL, request.ID)
         return messages.LeaseGrantResponse(header=header(revision), ID=lease, TTL=ttl_s)
 
     async def revoke(call: Call, request: Message) -> Message:
-        async with callers.of(call) as caller:
+        async with callers.authenticate(call) as caller:
             revision = await caller.kv.revoke(request.ID)
         return messages.LeaseRevokeResponse(header=header(revision))
 
     async def keep_alive(call: Call, requests: AsyncIterator[Message], send: Send) -> None:
-        room = trio.Semaphore(KEEP_ALIVES_MAX)
+        capacity = trio.Semaphore(KEEP_ALIVES_MAX)
 
-        async def renew(lease: int, turn: trio.Event, sent: trio.Event) -> None:
+        async def renew(lease: int, previous_sent: trio.Event, sent: trio.Event) -> None:
             revision, ttl_s = await caller.kv.keep_alive(lease)
-            await turn.wait()  # responses keep the order of the requests
+            await previous_sent.wait()  # responses keep the order of the requests
             await send(
                 messages.LeaseKeepAliveResponse(header=header(revision), ID=lease, TTL=ttl_s)
             )
             sent.set()
-            room.release()
+            capacity.release()
 
-        async with callers.of(call) as caller, trio.open_nursery() as nursery:
+        async with callers.authenticate(call) as caller, trio.open_nursery() as nursery:
             sent = trio.Event()
             sent.set()
             async for request in requests:
-                await room.acquire()
-                turn, sent = sent, trio.Event()
-                nursery.start_soon(renew, request.ID, turn, sent)
+                await capacity.acquire()
+                previous_sent, sent = sent, trio.Event()
+                nursery.start_soon(renew, request.ID, previous_sent, sent)
 
     async def time_to_live(call: Call, request: Message) -> Message:
-        async with callers.of(call) as caller:
+        async with callers.authenticate(call) as caller:
             revision, ttl_s, granted_s, keys = await caller.kv.time_to_live(
                 request.ID, keys=request.keys
             )
@@ -61,7 +61,7 @@ def handlers(callers: Callers, header: Header) -> Handlers:
         )
 
     async def leases(call: Call, _request: Message) -> Message:
-        async with callers.of(call) as caller:
+        async with callers.authenticate(call) as caller:
             revision, ids = await caller.kv.leases()
         return messages.LeaseLeasesResponse(
             header=header(revision), leases=[messages.LeaseStatus(ID=each) for each in ids]

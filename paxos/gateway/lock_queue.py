@@ -100,9 +100,9 @@ class Queue:
 @dataclass(slots=True, eq=False)
 class _Waiter:
     key: bytes
-    created: int
+    create_revision: int
     done: trio.Event = field(default_factory=trio.Event)
-    first_at: int | None = None
+    acquired_revision: int | None = None
 
 
 class Observer:
@@ -113,7 +113,7 @@ class Observer:
         self._leaders: deque[tuple[int, KeyValue]] = deque()
         self._bytes = 0
 
-    async def loaded(self) -> None:
+    async def wait_loaded(self) -> None:
         """Wait until every later change is certain to be reported."""
         while not self._shared.queue.revision:
             await self._shared.next_change()
@@ -149,11 +149,11 @@ class _SharedQueue:
         self.observers: set[Observer] = set()
         self._leader: KeyValue | None = None
         self._changed = trio.lowlevel.ParkingLot()
-        self.following = trio.CancelScope()
+        self.follow_scope = trio.CancelScope()
         self.error: Exception | None = None
 
     async def follow(self) -> None:
-        with self.following:
+        with self.follow_scope:
             try:
                 while True:
                     for changed in await self.queue.advance():
@@ -188,13 +188,13 @@ class _SharedQueue:
         queue = self.queue
         entry = queue.entries.get(key)
         for waiter in self.waiters.get(key, ()):
-            if queue.revision < waiter.created:
+            if queue.revision < waiter.create_revision:
                 continue
-            if entry is None or entry.create_revision != waiter.created:
-                waiter.first_at = None
+            if entry is None or entry.create_revision != waiter.create_revision:
+                waiter.acquired_revision = None
                 waiter.done.set()
             elif entry is queue.first:
-                waiter.first_at = queue.revision
+                waiter.acquired_revision = queue.revision
                 waiter.done.set()
 
 
@@ -210,14 +210,14 @@ class Queues:
         self._shared: dict[tuple[KvClient, bytes], _SharedQueue] = {}
         self._counts: Counter[KvClient] = Counter()
 
-    async def wait(self, kv: KvClient, name: bytes, key: bytes, created: int) -> int | None:
-        """Wait until ``key``, which was created at revision ``created``, is first in its queue.
+    async def wait(self, kv: KvClient, name: bytes, key: bytes, create_revision: int) -> int | None:
+        """Wait until ``key``, which was created at ``create_revision``, is first in its queue.
 
         Returns:
             A revision at which the key was first, or None if it was deleted.
         """
         shared = self._open(kv, name)
-        waiter = _Waiter(key, created)
+        waiter = _Waiter(key, create_revision)
         shared.waiters.setdefault(key, []).append(waiter)
         try:
             shared.wake(key)
@@ -227,12 +227,12 @@ class Queues:
             if not shared.waiters[key]:
                 del shared.waiters[key]
             self._close_if_unused(kv, name, shared)
-        if waiter.first_at is None and shared.error is not None:
+        if waiter.acquired_revision is None and shared.error is not None:
             raise shared.error
-        return waiter.first_at
+        return waiter.acquired_revision
 
     @contextmanager
-    def observing(self, kv: KvClient, name: bytes) -> Iterator[Observer]:
+    def observe(self, kv: KvClient, name: bytes) -> Iterator[Observer]:
         """Collect the changes of an election's leader for the duration of the context."""
         shared = self._open(kv, name)
         shared.observers.add(observer := Observer(shared))
@@ -258,7 +258,7 @@ class Queues:
 
     def _close_if_unused(self, kv: KvClient, name: bytes, shared: _SharedQueue) -> None:
         if not (shared.waiters or shared.observers):
-            shared.following.cancel()
+            shared.follow_scope.cancel()
             self._counts -= Counter([kv])
             if self._shared.get((kv, name)) is shared:
                 del self._shared[kv, name]

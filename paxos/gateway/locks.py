@@ -15,7 +15,7 @@ from paxos.gateway.callers import Callers
 from paxos.gateway.errors import LEASE_NOT_FOUND
 from paxos.gateway.kv import Header, key_value
 from paxos.gateway.lock_queue import RETRY_S, Queues, key_range
-from paxos.gateway.watch_feeds import patiently
+from paxos.gateway.watch_feeds import retry_read
 from paxos.gateway.wire import messages
 from paxos.gateway.wire.rpc import Call, Code, Handlers, Message, RpcError, Send
 from paxos.logging.setup import logger
@@ -60,10 +60,10 @@ class _Entry(NamedTuple):
     name: bytes
     key: bytes
     lease: int
-    created: int
-    written: int
+    create_revision: int
+    mod_revision: int
 
-    def withdrawal(self) -> Txn:
+    def cleanup_txn(self) -> Txn:
         """Return the transaction that removes the key of a call that did not get the lock.
 
         Calls with the same lease share a key, for example when a client retries through another
@@ -71,10 +71,10 @@ class _Entry(NamedTuple):
         a later call, which has rewritten the key, or an earlier one, if the key is first.
         """
         delete = (DeleteRange(self.key),)
-        is_latest = Compare(self.key, b"", _MOD, _EQUAL, self.written)
-        if self.created == self.written:
+        is_latest = Compare(self.key, b"", _MOD, _EQUAL, self.mod_revision)
+        if self.create_revision == self.mod_revision:
             return Txn((is_latest,), delete, ())
-        is_first = Compare(*key_range(self.name), _CREATE, _GREATER, self.created - 1)
+        is_first = Compare(*key_range(self.name), _CREATE, _GREATER, self.create_revision - 1)
         return Txn((is_latest,), (Txn((is_first,), (), delete),), ())
 
 
@@ -92,14 +92,14 @@ class _Service:
         return messages.LockResponse(header=self._header(revision), key=entry.key)
 
     async def unlock(self, call: Call, request: Message) -> Message:
-        async with self._callers.of(call) as caller:
+        async with self._callers.authenticate(call) as caller:
             result = await caller.kv.delete(DeleteRange(request.key))
         return messages.UnlockResponse(header=self._header(result.revision))
 
     async def campaign(self, call: Call, request: Message) -> Message:
         entry, revision = await self._acquire(call, request, request.value, "election")
         leader = messages.LeaderKey(
-            name=entry.name, key=entry.key, rev=entry.created, lease=entry.lease
+            name=entry.name, key=entry.key, rev=entry.create_revision, lease=entry.lease
         )
         return messages.CampaignResponse(header=self._header(revision), leader=leader)
 
@@ -107,7 +107,7 @@ class _Service:
         leader = _leader_of(request)
         put = Put(leader.key, request.value, ignore_lease=True)
         exists = Compare(leader.key, b"", _CREATE, _GREATER, 0)
-        async with self._callers.of(call) as caller:
+        async with self._callers.authenticate(call) as caller:
             result = await caller.kv.txn(Txn((_is_current(leader), exists), (put,), ()))
         if not result.succeeded:
             raise RpcError(Code.UNKNOWN, "election: not leader")
@@ -115,14 +115,14 @@ class _Service:
 
     async def resign(self, call: Call, request: Message) -> Message:
         leader = _leader_of(request)
-        async with self._callers.of(call) as caller:
+        async with self._callers.authenticate(call) as caller:
             result = await caller.kv.txn(
                 Txn((_is_current(leader),), (DeleteRange(leader.key),), ())
             )
         return messages.ResignResponse(header=self._header(result.revision))
 
     async def leader(self, call: Call, request: Message) -> Message:
-        async with self._callers.of(call) as caller:
+        async with self._callers.authenticate(call) as caller:
             result = await caller.kv.range(_oldest(request.name))
         if not result.kvs:
             raise RpcError(Code.UNKNOWN, "election: no leader")
@@ -134,11 +134,11 @@ class _Service:
         request = await anext(requests, None)
         if request is None:
             raise RpcError(Code.INVALID_ARGUMENT, "paxos: Observe needs a request with a name")
-        async with self._callers.of(call) as caller:
-            with self._queues.observing(caller.kv, request.name) as observer:
-                await observer.loaded()
+        async with self._callers.authenticate(call) as caller:
+            with self._queues.observe(caller.kv, request.name) as observer:
+                await observer.wait_loaded()
                 # The shared copy may lag, and the first response must be current.
-                start = await patiently(lambda: caller.kv.range(_oldest(request.name)))
+                start = await retry_read(lambda: caller.kv.range(_oldest(request.name)))
                 revision, first, reported = start.revision, next(iter(start.kvs), None), None
                 while True:
                     if first is not None and first != reported and revision >= start.revision:
@@ -150,13 +150,15 @@ class _Service:
         self, call: Call, request: Message, value: bytes, kind: str
     ) -> tuple[_Entry, int]:
         """Join a queue. Return the entry once it is first, with a revision at which it was."""
-        async with self._callers.of(call) as caller:
+        async with self._callers.authenticate(call) as caller:
             lease = request.lease or (await caller.kv.grant(DEFAULT_TTL_S))[1]
             # Shielded, because only the response tells what a cancelled call must remove.
             with trio.CancelScope(shield=True):
                 entry = await _enqueue(caller.kv, request.name, lease, value)
             try:
-                revision = await self._queues.wait(caller.kv, entry.name, entry.key, entry.created)
+                revision = await self._queues.wait(
+                    caller.kv, entry.name, entry.key, entry.create_revision
+                )
             except GeneratorExit:
                 raise
             except BaseException:
@@ -164,13 +166,13 @@ class _Service:
                 raise
         if revision is None:
             raise RpcError(Code.UNKNOWN, f"{kind}: session is expired")
-        return entry, max(revision, entry.written)
+        return entry, max(revision, entry.mod_revision)
 
     async def _withdraw(self, call: Call, kv: KvClient, entry: _Entry) -> None:
         """Remove an abandoned key. It would block the queue for as long as its lease is renewed."""
         with trio.move_on_after(CLEANUP_S, shield=True):
             try:
-                await kv.txn(entry.withdrawal())
+                await kv.txn(entry.cleanup_txn())
             except (PaxosError, CommandFailed) as error:
                 logger().debug("a cancelled lock request is removed later", why=str(error))
             else:
@@ -179,10 +181,10 @@ class _Service:
 
     async def _withdraw_later(self, call: Call, entry: _Entry) -> None:
         try:
-            async with self._callers.of(call) as caller:
+            async with self._callers.authenticate(call) as caller:
                 while True:
                     try:
-                        await caller.kv.txn(entry.withdrawal())
+                        await caller.kv.txn(entry.cleanup_txn())
                     except ConnectionDenied:
                         raise
                     except (RequestRefused, OutcomeUnknown):
@@ -204,8 +206,8 @@ async def _enqueue(kv: KvClient, name: bytes, lease: int, value: bytes) -> _Entr
         result = await kv.put(Put(key, value, lease=lease, prev_kv=True))
     except LeaseNotFound:
         raise RpcError(Code.UNKNOWN, LEASE_NOT_FOUND) from None
-    created = result.revision if result.prev_kv is None else result.prev_kv.create_revision
-    return _Entry(name, key, lease, created, result.revision)
+    create_revision = result.revision if result.prev_kv is None else result.prev_kv.create_revision
+    return _Entry(name, key, lease, create_revision, result.revision)
 
 
 def _oldest(name: bytes) -> Range:

@@ -15,7 +15,7 @@ from paxos.connect import TIMEOUT_S
 from paxos.core.config import FEATURE_KV
 from paxos.core.errors import PaxosError
 from paxos.errors import OutcomeUnknown, RequestForbidden, RequestRefused
-from paxos.exception_groups import plain_errors
+from paxos.exception_groups import unwrap_groups
 from paxos.gateway import health, kv, leases, locks, watch
 from paxos.gateway.callers import Callers, open_callers
 from paxos.gateway.cluster import Cluster
@@ -64,20 +64,22 @@ async def open_gateway(
         FeatureLevelTooLow: The cluster needs ``paxos upgrade``.
         TransportError: The gateway cannot listen on ``listen``.
     """
-    where = address.parse(f"http://{listen}", "http")
-    stop, running = trio.Event(), trio.CancelScope()
+    listen_address = address.parse(f"http://{listen}", "http")
+    stop, run_scope = trio.Event(), trio.CancelScope()
 
     async def run(task_status: trio.TaskStatus[str]) -> None:
-        with running:
+        with run_scope:
             async with open_callers(target, timeout_s=timeout_s) as callers:
                 await _check_feature_level(callers.own.client)
-                await _serve(callers, where, advertise, timeout_s, stop, task_status.started)
+                await _serve(
+                    callers, listen_address, advertise, timeout_s, stop, task_status.started
+                )
 
-    with plain_errors():
+    with unwrap_groups():
         async with trio.open_nursery() as nursery:
             url = await nursery.start(run)
             # Cancellation drains too: closing at once would hide the outcome of writes in flight.
-            running.shield = True
+            run_scope.shield = True
             try:
                 yield url
             finally:
@@ -86,14 +88,14 @@ async def open_gateway(
 
 async def _serve(
     callers: Callers,
-    where: address.Address,
+    listen_address: address.Address,
     advertise: Sequence[str],
     timeout_s: float,
     stop: trio.Event,
     ready: Callable[[str], None],
 ) -> None:
     scheme = "http" if callers.tls is None else "https"
-    with await address.bind(f"{scheme}://{where}", where, BACKLOG) as listener:
+    with await address.bind(f"{scheme}://{listen_address}", listen_address, BACKLOG) as listener:
         url = address.bound_url(scheme, listener)
         async with trio.open_nursery() as nursery:
             leader = LeaderProbe(callers.own.client)
@@ -107,11 +109,11 @@ async def _serve(
                 **cluster.handlers(),
                 **callers.handlers(),
             }
-            rules = _CallRules(leader)
+            interceptor = _Interceptor(leader)
             ready(url)
             await serve(
                 [listener],
-                {path: partial(rules.run, handler) for path, handler in services.items()},
+                {path: partial(interceptor.run, handler) for path, handler in services.items()},
                 {**cluster.pages(), **health.pages(leader)},
                 Limits(shutdown_timeout_s=DRAIN_S),
                 secure=None if callers.tls is None else callers.tls.accept,
@@ -133,7 +135,7 @@ async def _check_feature_level(client: Client) -> None:
             )
 
 
-class _CallRules:
+class _Interceptor:
     """Applies ``hasleader`` metadata and the error mapping to every call."""
 
     def __init__(self, leader: LeaderProbe) -> None:
@@ -148,7 +150,7 @@ class _CallRules:
                 raise RpcError(Code.UNAVAILABLE, NO_LEADER)
             # A unary call is only checked before it starts, because it may be a write.
             is_stream = len(arguments) > 1
-            with self._leader.required() if is_stream else nullcontext():
+            with self._leader.require_leader() if is_stream else nullcontext():
                 return await handler(call, *arguments)
         except Exception as error:
             causes = list(_leaves(error))
@@ -162,7 +164,7 @@ class _CallRules:
         """Log the details that etcd's error text has no room for."""
         if isinstance(error, RequestForbidden | RequestRefused | OutcomeUnknown | QuotaExceeded):
             now = trio.current_time()
-            self._warnings.tell(now)
+            self._warnings.flush(now)
             self._warnings.warn("a call failed", type(error).__name__, now, detail=str(error))
 
 

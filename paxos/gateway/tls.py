@@ -20,9 +20,9 @@ from paxos.connect import with_tls_options
 from paxos.net.peer_identity import Identity, Role
 from paxos.security.credentials import Credentials
 from paxos.security.settings import CredentialFiles, CredentialsInvalid
-from paxos.transport import Unproven
-from transports.address import remote_of
-from transports.rejection_log import note_refusal
+from paxos.transport import AuthenticationFailed
+from transports.address import remote_address
+from transports.rejection_log import log_rejection
 from transports.tls.session import FIRST_BYTE, NOT_TLS, Session
 from transports.tls.stream import READ_BYTES, TlsStream
 from transports.tls_only import is_encrypted
@@ -55,12 +55,12 @@ def tls_of(target: ClusterFile | Sequence[str]) -> GatewayTls | None:
     urls = target.urls.values() if isinstance(target, ClusterFile) else target
     if not any(map(is_encrypted, urls)):
         return None
-    shown = transports.shown()
-    if shown is None:
+    credentials = transports.default_credentials()
+    if credentials is None:
         raise CredentialsInvalid(
             f"the cluster uses TLS, so the gateway needs a certificate: {_ADVICE}"
         )
-    return GatewayTls(shown.files)
+    return GatewayTls(credentials.files)
 
 
 class GatewayTls(Credentials):
@@ -72,12 +72,15 @@ class GatewayTls(Credentials):
 
     def __init__(self, files: CredentialFiles) -> None:
         # Check the role first, because its absence explains a missing serverAuth key usage.
-        own = Credentials(files).own
-        if own.fault:
-            raise CredentialsInvalid(f"{files.certificate}: {own}: {own.fault}; {_ADVICE}")
-        if own.role is not Role.GATEWAY:
+        identity = Credentials(files).own
+        if identity.fault:
             raise CredentialsInvalid(
-                f"{files.certificate}: this is the certificate of {own}, but a gateway needs its"
+                f"{files.certificate}: {identity}: {identity.fault}; {_ADVICE}"
+            )
+        if identity.role is not Role.GATEWAY:
+            raise CredentialsInvalid(
+                f"{files.certificate}: this is the certificate of {identity}, but a gateway"
+                " needs its"
                 f" own: {_ADVICE}"
             )
         super().__init__(replace(files, listens=True))
@@ -100,31 +103,31 @@ class GatewayTls(Credentials):
         Raises:
             trio.BrokenResourceError: The handshake failed.
         """
-        remote = remote_of(stream.socket)
-        came = bytes(await stream.receive_some(READ_BYTES))
-        if came and not came.startswith(FIRST_BYTE):
+        remote = remote_address(stream.socket)
+        data = bytes(await stream.receive_some(READ_BYTES))
+        if data and not data.startswith(FIRST_BYTE):
             await _refuse(stream, remote, NOT_TLS, _NOT_TLS_RESPONSE)
-        session = Session(self, listening=True)
-        while came:
+        session = Session(self, server_side=True)
+        while data:
             try:
-                is_complete = session.shake_hands(came)
-            except Unproven as error:
-                await _refuse(stream, remote, str(error), session.leaving.read())
-            await stream.send_all(session.leaving.read())
+                is_complete = session.handshake(data)
+            except AuthenticationFailed as error:
+                await _refuse(stream, remote, str(error), session.outgoing.read())
+            await stream.send_all(session.outgoing.read())
             if is_complete:
                 break
-            came = bytes(await stream.receive_some(READ_BYTES))
+            data = bytes(await stream.receive_some(READ_BYTES))
         else:
             raise trio.BrokenResourceError("the client disconnected during the TLS handshake")
-        secured = _CallerStream(stream, session)
+        tls_stream = _CallerStream(stream, session)
         if not session.tls.getpeercert():
-            return secured, None
-        who = session.who
-        if who.fault:
-            note_refusal(remote, f"{who}: {who.fault}")
+            return tls_stream, None
+        identity = session.who
+        if identity.fault:
+            log_rejection(remote, f"{identity}: {identity.fault}")
         else:
-            self.track(secured)
-        return secured, who
+            self.track(tls_stream)
+        return tls_stream, identity
 
 
 class _CallerStream(TlsStream):
@@ -133,8 +136,8 @@ class _CallerStream(TlsStream):
     def __init__(self, stream: trio.SocketStream, session: Session) -> None:
         super().__init__(stream, session)
         self._socket = stream.socket
-        self._heard = True  # a server has its peer's verdict once the handshake is complete
-        self._expelled = ""
+        self._has_received = True  # a server has its peer's verdict once the handshake is complete
+        self._close_reason = ""
 
     @property
     def who(self) -> Identity:
@@ -142,27 +145,27 @@ class _CallerStream(TlsStream):
 
     @property
     def closed(self) -> bool:
-        return bool(self._expelled) or self._socket.fileno() == -1
+        return bool(self._close_reason) or self._socket.fileno() == -1
 
-    def expel(self, why: str) -> None:
-        note_refusal(remote_of(self._socket), why)
-        self._expelled = why
+    def revoke(self, reason: str) -> None:
+        log_rejection(remote_address(self._socket), reason)
+        self._close_reason = reason
         with contextlib.suppress(OSError):  # the client has already disconnected
             self._socket.shutdown(socket.SHUT_RDWR)
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
         data = await super().receive_some(max_bytes)
-        if self._expelled:  # requests that were already received must not run either
-            raise trio.BrokenResourceError(self._expelled)
+        if self._close_reason:  # requests that were already received must not run either
+            raise trio.BrokenResourceError(self._close_reason)
         return data
 
 
-async def _refuse(stream: trio.SocketStream, remote: str, why: str, answer: bytes) -> NoReturn:
+async def _refuse(stream: trio.SocketStream, remote: str, reason: str, answer: bytes) -> NoReturn:
     """Send the reason and drain the input, because closing at once could discard the reason."""
-    note_refusal(remote, why)
+    log_rejection(remote, reason)
     with contextlib.suppress(trio.BrokenResourceError), trio.move_on_after(_DRAIN_S):
         await stream.send_all(answer)
         await stream.send_eof()
         while await stream.receive_some(READ_BYTES):
             pass
-    raise trio.BrokenResourceError(why)
+    raise trio.BrokenResourceError(reason)

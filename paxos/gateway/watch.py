@@ -16,11 +16,11 @@ import trio
 
 from paxos.core.errors import PaxosError
 from paxos.core.state_machine import CommandFailed
-from paxos.exception_groups import plain_errors
+from paxos.exception_groups import unwrap_groups
 from paxos.gateway.callers import NO_CREDENTIALS, Callers
 from paxos.gateway.errors import to_rpc_error
 from paxos.gateway.kv import Header
-from paxos.gateway.watch_backlog import Backlog, Format
+from paxos.gateway.watch_backlog import Backlog, WatchOptions
 from paxos.gateway.watch_feeds import (
     RETRY_S,
     UNREADABLE,
@@ -28,7 +28,7 @@ from paxos.gateway.watch_feeds import (
     Feeds,
     changes_after,
     current_revision,
-    patiently,
+    retry_read,
 )
 from paxos.gateway.watch_ranges import UNBOUNDED, KeyRange
 from paxos.gateway.wire import messages
@@ -64,11 +64,11 @@ def handlers(callers: Callers, header: Header, nursery: trio.Nursery) -> Handler
             # Like etcd, refuse each watch. If the stream fails, some clients silently reconnect.
             async for request in requests:
                 if request.HasField("create_request"):
-                    await send(_refused(NO_CREDENTIALS, header=header(0)))
+                    await send(_refusal_response(NO_CREDENTIALS, header=header(0)))
             return
-        async with callers.of(call) as caller:
+        async with callers.authenticate(call) as caller:
             feeds = shared.setdefault(id(caller.kv), Feeds(caller.kv, nursery))
-            with plain_errors():
+            with unwrap_groups():
                 await _Stream(caller.kv, feeds, header).run(requests, send)
 
     return {"/etcdserverpb.Watch/Watch": watch}
@@ -80,7 +80,7 @@ class _Stream:
     Attributes:
         barrier: While a progress request is being served, the revision that it will report. No
             later event is queued until then, so that a client's position never moves backward.
-        catching_up: Lets one watch query at a time, which bounds the backlog.
+        catch_up_lock: Lets one watch query at a time, which bounds the backlog.
     """
 
     def __init__(self, kv: KvClient, feeds: Feeds, header: Header) -> None:
@@ -88,7 +88,7 @@ class _Stream:
         self.feeds = feeds
         self.backlog = Backlog(header)
         self.barrier: int | None = None
-        self.catching_up = trio.Lock()
+        self.catch_up_lock = trio.Lock()
         self._watches: dict[int, _Watch] = {}
         self._next_id = 0
         self._revision = 0  # the latest revision that a query has returned
@@ -101,7 +101,7 @@ class _Stream:
                 nursery.start_soon(self.backlog.send_all, send)
                 nursery.start_soon(self._notify_periodically)
                 async for request in requests:
-                    await self.backlog.room()
+                    await self.backlog.wait_for_capacity()
                     if request.HasField("create_request"):
                         await self._create(request.create_request, nursery)
                     elif request.HasField("cancel_request"):
@@ -113,7 +113,7 @@ class _Stream:
 
     async def current_revision(self, readable: KeyRange | None = None) -> int:
         """Return the store's revision, and check that the caller may read ``readable``."""
-        self._revision = await patiently(partial(current_revision, self.kv, readable))
+        self._revision = await retry_read(partial(current_revision, self.kv, readable))
         return self._revision
 
     async def wait_for_barrier(self, after: int) -> None:
@@ -129,7 +129,7 @@ class _Stream:
         except CommandFailed as failure:
             revision, refusal = self._revision, _reason(failure)
         if refusal:
-            self.backlog.add_notice(revision, _refused(refusal))
+            self.backlog.add_notice(revision, _refusal_response(refusal))
             return
         watch_id = request.watch_id or self._unused_id()
         watch = self._watches[watch_id] = _Watch(self, watch_id, keys, request, revision)
@@ -171,16 +171,16 @@ class _Stream:
             watch.end()
             del self._watches[watch.id]
             response.watch_id, response.canceled = watch.id, True
-            self.backlog.add_notice(max(self._revision, self.backlog.newest), response)
+            self.backlog.add_notice(max(self._revision, self.backlog.max_revision), response)
 
     async def _report_progress(self) -> None:
         """Report the current revision, once every watch has queued its events up to it."""
         revision = await self.current_revision()
-        self.barrier = revision = max(revision, self.backlog.newest)
+        self.barrier = revision = max(revision, self.backlog.max_revision)
         started = await _advance(self._watches.values(), revision)
         # A client resumes from the reported revision, which must not precede a watch's start.
-        is_for_all = all(watch.starts_after <= revision for watch in self._watches.values())
-        for watch_id in [NO_WATCH] if is_for_all else [watch.id for watch in started]:
+        is_broadcast = all(watch.starts_after <= revision for watch in self._watches.values())
+        for watch_id in [NO_WATCH] if is_broadcast else [watch.id for watch in started]:
             self.backlog.add_progress(revision, watch_id)
         self.barrier = None
         self._barrier_lifted.set()
@@ -189,15 +189,15 @@ class _Stream:
     async def _notify_periodically(self) -> NoReturn:
         while True:
             await trio.sleep(PROGRESS_S)
-            await self.backlog.room()
-            idle = [watch for watch in self._watches.values() if watch.take_idleness()]
+            await self.backlog.wait_for_capacity()
+            idle = [watch for watch in self._watches.values() if watch.take_progress_due()]
             if idle:
                 reached = await _advance(idle, await self.current_revision())
                 for watch in reached if self.barrier is None else ():  # else one is on its way
                     self.backlog.add_progress(watch.position, watch.id)
 
 
-def _refused(reason: str, header: Message = None) -> messages.WatchResponse:
+def _refusal_response(reason: str, header: Message = None) -> messages.WatchResponse:
     return messages.WatchResponse(
         header=header, watch_id=NO_WATCH, created=True, canceled=True, cancel_reason=reason
     )
@@ -215,7 +215,7 @@ async def _advance(watches: Collection[_Watch], revision: int) -> list[_Watch]:
     for watch in started:
         watch.advance_to(revision)
     for watch in started:
-        await watch.reach(revision)
+        await watch.wait_for_revision(revision)
     return [watch for watch in started if not watch.has_ended]
 
 
@@ -235,30 +235,30 @@ class _Watch:
         self.starts_after = max(start - 1, 0) if start else revision
         self._stream = stream
         self._keys = keys
-        self._format = Format(watch_id, request.prev_kv, request.fragment)
+        self._format = WatchOptions(watch_id, request.prev_kv, request.fragment)
         self._filters = frozenset(request.filters)
         self._wants_progress: bool = request.progress_notify
         self._is_idle = True  # no event since the last interval
-        self._after = self.starts_after  # the position, apart from the feed's
+        self._position = self.starts_after  # the position, apart from the feed's
         self._feed: Feed | None = None  # set while subscribed
         self._changed = trio.lowlevel.ParkingLot()
-        self._running = trio.CancelScope()
+        self._run_scope = trio.CancelScope()
 
     @property
     def position(self) -> int:
         """The revision up to which all events of this watch have been queued."""
-        return self._after if self._feed is None else max(self._after, self._feed.through)
+        return self._position if self._feed is None else max(self._position, self._feed.through)
 
     @property
     def has_ended(self) -> bool:
         """Whether the watch was cancelled or has failed."""
-        return self._running.cancel_called
+        return self._run_scope.cancel_called
 
     async def run(self, revision: int) -> None:
         """Queue events until the watch ends. ``revision`` is a recent revision of the store."""
-        with self._running:
+        with self._run_scope:
             while True:
-                async with self._stream.feeds.covering(self._keys, revision) as feed:
+                async with self._stream.feeds.acquire(self._keys, revision) as feed:
                     error = await self._follow(feed)
                 if not isinstance(error, (KeyCompacted, *UNREADABLE)):
                     raise error
@@ -269,10 +269,10 @@ class _Watch:
 
     def end(self) -> None:
         """Stop the watch. It queues no further event."""
-        self._running.cancel()
+        self._run_scope.cancel()
         self._unsubscribe()
 
-    def take_idleness(self) -> bool:
+    def take_progress_due(self) -> bool:
         """Return whether a periodic progress notification is due, and start a new interval."""
         was_idle, self._is_idle = self._is_idle, True
         return was_idle and self._wants_progress
@@ -282,16 +282,16 @@ class _Watch:
         if self._feed is not None and self.position < revision:
             self._feed.advance_to(revision)
 
-    async def reach(self, revision: int) -> None:
+    async def wait_for_revision(self, revision: int) -> None:
         """Wait until the watch has reached an existing revision, or has ended."""
         while self.position < revision and not self.has_ended:
             self.advance_to(revision)
-            await (self._changed.park() if self._feed is None else self._feed.moved())
+            await (self._changed.park() if self._feed is None else self._feed.wait_advanced())
 
     @property
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         """See ``Subscriber``."""
-        return self._stream.backlog.has_room
+        return self._stream.backlog.has_capacity
 
     def deliver(self, events: Sequence[Event], through: int) -> bool:
         """Queue the new events up to ``through``. Return False if the barrier held any back."""
@@ -299,27 +299,27 @@ class _Watch:
         is_complete = True
         if barrier is not None and events and events[-1].kv.mod_revision > barrier:
             through, is_complete = barrier, False
-        wanted = [
+        matching = [
             event
             for event in events
-            if self._after < event.kv.mod_revision <= through
+            if self._position < event.kv.mod_revision <= through
             and (_NO_DELETE if event.deleted else _NO_PUT) not in self._filters
         ]
-        if wanted:
-            self._stream.backlog.add_events(wanted, self._format)
+        if matching:
+            self._stream.backlog.add_events(matching, self._format)
             self._is_idle = False
-        self._after = max(self._after, through)
+        self._position = max(self._position, through)
         return is_complete
 
-    def dropped(self, through: int) -> None:
+    def on_dropped(self, through: int) -> None:
         """See ``Subscriber``."""
-        self._after, self._feed = max(self._after, through), None
+        self._position, self._feed = max(self._position, through), None
         self._changed.unpark_all()
 
     async def _follow(self, feed: Feed) -> Exception:
         """Alternate between catching up and subscribing until the feed fails. Return its error."""
         while feed.error is None:
-            if self._after < feed.through:
+            if self._position < feed.through:
                 await self._catch_up()
                 continue
             if not self.has_ended:
@@ -334,10 +334,10 @@ class _Watch:
 
     async def _catch_up(self) -> None:
         stream = self._stream
-        await stream.wait_for_barrier(self._after)
-        async with stream.catching_up:
-            await stream.backlog.room()
-            changes = await changes_after(stream.kv, self._keys, self._after)
+        await stream.wait_for_barrier(self._position)
+        async with stream.catch_up_lock:
+            await stream.backlog.wait_for_capacity()
+            changes = await changes_after(stream.kv, self._keys, self._position)
         if not self.has_ended:
             self.deliver(changes.events, changes.through)
             self._changed.unpark_all()
@@ -345,4 +345,4 @@ class _Watch:
     def _unsubscribe(self) -> None:
         if self._feed is not None:
             self._feed.unsubscribe(self._keys, self)
-        self.dropped(self.position)
+        self.on_dropped(self.position)

@@ -25,7 +25,7 @@ SEPARATE_REVISIONS_MAX: Final = 8
 _OVERHEAD_BYTES = 256  # an upper bound on the framing of an event, and roughly its memory
 
 
-class Format(NamedTuple):
+class WatchOptions(NamedTuple):
     """The options of a watch that determine its responses."""
 
     watch_id: int
@@ -37,11 +37,11 @@ class Backlog:
     """An ordered queue of responses. Events stay unencoded, and are shared with other watches.
 
     Attributes:
-        newest: The highest revision of any event or progress notification that was queued.
+        max_revision: The highest revision of any event or progress notification that was queued.
     """
 
     def __init__(self, header: Header) -> None:
-        self.newest = 0
+        self.max_revision = 0
         self._header = header
         self._entries: deque[tuple[Iterable[messages.WatchResponse], int]] = deque()
         self._bytes = 0
@@ -49,13 +49,13 @@ class Backlog:
         self._drained = trio.lowlevel.ParkingLot()
 
     @property
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         """Whether the backlog is below its limit."""
         return self._bytes < BACKLOG_BYTES_MAX
 
-    async def room(self) -> None:
+    async def wait_for_capacity(self) -> None:
         """Wait until the backlog is below its limit."""
-        while not self.has_room:
+        while not self.has_capacity:
             await self._drained.park()
 
     def add_notice(self, revision: int, response: messages.WatchResponse) -> None:
@@ -65,13 +65,13 @@ class Backlog:
 
     def add_progress(self, revision: int, watch_id: int) -> None:
         """Queue a progress notification: a promise that no event up to ``revision`` follows."""
-        self.newest = max(self.newest, revision)
+        self.max_revision = max(self.max_revision, revision)
         self.add_notice(revision, messages.WatchResponse(watch_id=watch_id))
 
-    def add_events(self, events: Sequence[Event], form: Format) -> None:
+    def add_events(self, events: Sequence[Event], options: WatchOptions) -> None:
         """Queue the events of whole revisions."""
-        self.newest = max(self.newest, events[-1].kv.mod_revision)
-        self._add(self._responses(events, form), _size(events, prev_kv=True))
+        self.max_revision = max(self.max_revision, events[-1].kv.mod_revision)
+        self._add(self._responses(events, options), _size(events, prev_kv=True))
 
     async def send_all(self, send: Callable[[messages.WatchResponse], Awaitable[None]]) -> NoReturn:
         """Send responses as they are queued. Clients require consecutive fragments."""
@@ -90,29 +90,35 @@ class Backlog:
         self._bytes += size
         self._added.unpark()
 
-    def _responses(self, events: Sequence[Event], form: Format) -> Iterator[messages.WatchResponse]:
+    def _responses(
+        self, events: Sequence[Event], options: WatchOptions
+    ) -> Iterator[messages.WatchResponse]:
         revisions = [list(each) for _, each in groupby(events, lambda e: e.kv.mod_revision)]
         if len(revisions) > SEPARATE_REVISIONS_MAX:
-            revisions = list(_merged(revisions, form))
-        for whole in revisions:
+            revisions = list(_merge_groups(revisions, options))
+        for batch in revisions:
             # Some clients resume after the header's revision, so it must not pass the events.
-            header = self._header(whole[-1].kv.mod_revision)
-            parts = list(_merged(([each] for each in whole), form)) if form.fragment else [whole]
+            header = self._header(batch[-1].kv.mod_revision)
+            parts = (
+                list(_merge_groups(([each] for each in batch), options))
+                if options.fragment
+                else [batch]
+            )
             for part in parts:
                 yield messages.WatchResponse(
                     header=header,
-                    watch_id=form.watch_id,
+                    watch_id=options.watch_id,
                     fragment=part is not parts[-1],
-                    events=[_event(each, form) for each in part],
+                    events=[_event(each, options) for each in part],
                 )
 
 
-def _merged(groups: Iterable[list[Event]], form: Format) -> Iterator[list[Event]]:
+def _merge_groups(groups: Iterable[list[Event]], options: WatchOptions) -> Iterator[list[Event]]:
     """Join consecutive groups up to ``RESPONSE_BYTES_MAX``, without splitting any."""
     merged: list[Event] = []
     total = 0
     for group in groups:
-        size = _size(group, prev_kv=form.prev_kv)
+        size = _size(group, prev_kv=options.prev_kv)
         if merged and total + size > RESPONSE_BYTES_MAX:
             yield merged
             merged, total = [], 0
@@ -130,6 +136,6 @@ def _size(events: Sequence[Event], *, prev_kv: bool) -> int:
     return size
 
 
-def _event(event: Event, form: Format) -> messages.Event:
-    previous = key_value(event.prev_kv) if form.prev_kv and event.prev_kv else None
+def _event(event: Event, options: WatchOptions) -> messages.Event:
+    previous = key_value(event.prev_kv) if options.prev_kv and event.prev_kv else None
     return messages.Event(type=int(event.deleted), kv=key_value(event.kv), prev_kv=previous)

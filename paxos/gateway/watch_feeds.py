@@ -47,13 +47,13 @@ class Subscriber(Protocol):
     """A watch, as seen by its feed."""
 
     @property
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         """Whether the subscriber's backlog is below its limit."""
 
     def deliver(self, events: Sequence[Event], through: int) -> bool:
         """Take all matching events up to revision ``through``. Return False to unsubscribe."""
 
-    def dropped(self, through: int) -> None:
+    def on_dropped(self, through: int) -> None:
         """Note that the subscription has ended, and was complete up to revision ``through``."""
 
 
@@ -62,24 +62,24 @@ class Feed:
 
     Attributes:
         keys: The range that the feed follows.
-        is_brief: Whether the feed omits large values.
+        omits_large: Whether the feed omits large values.
         through: The revision up to which every subscriber has received its events.
         error: Why the feed has failed, or None.
-        users: The number of watches that are subscribed, or are catching up to subscribe.
+        ref_count: The number of watches that are subscribed, or are catching up to subscribe.
     """
 
-    def __init__(self, kv: KvClient, keys: KeyRange, through: int, is_brief: bool) -> None:
+    def __init__(self, kv: KvClient, keys: KeyRange, through: int, omits_large: bool) -> None:
         self.keys = keys
-        self.is_brief = is_brief
+        self.omits_large = omits_large
         self.through = through
         self.error: Exception | None = None
-        self.users = 0
+        self.ref_count = 0
         self._kv = kv
         self._subscribers: RangeIndex[Subscriber] = RangeIndex()
-        self._wanted = 0  # the revision to reach even if no key in the range changes
-        self._moved = trio.Event()
-        self._running = trio.CancelScope()
-        self._waiting = trio.CancelScope()  # the long poll
+        self._target_revision = 0  # the revision to reach even if no key in the range changes
+        self._advanced = trio.Event()
+        self._run_scope = trio.CancelScope()
+        self._poll_scope = trio.CancelScope()  # the long poll
 
     def subscribe(self, keys: KeyRange, subscriber: Subscriber) -> None:
         """Add a subscriber that has already received its events up to ``through``."""
@@ -91,22 +91,22 @@ class Feed:
 
     def advance_to(self, revision: int) -> None:
         """Make ``through`` reach an existing revision, even if the range has no change."""
-        if revision > max(self.through, self._wanted):
-            self._wanted = revision
-            self._waiting.cancel()
+        if revision > max(self.through, self._target_revision):
+            self._target_revision = revision
+            self._poll_scope.cancel()
 
-    async def moved(self) -> None:
+    async def wait_advanced(self) -> None:
         """Wait until the feed advances or ends."""
-        await self._moved.wait()
+        await self._advanced.wait()
 
     def close(self) -> None:
         """Stop polling."""
-        self._running.cancel()
-        self._moved.set()
+        self._run_scope.cancel()
+        self._advanced.set()
 
     async def run(self) -> None:
         """Poll until the feed is closed or fails."""
-        with self._running:
+        with self._run_scope:
             try:
                 while True:
                     self._publish(await self._poll())
@@ -114,32 +114,32 @@ class Feed:
                 self.error = error
                 for keys, subscriber in list(self._subscribers):
                     self._drop(keys, subscriber)
-                self._moved.set()
+                self._advanced.set()
 
     async def _poll(self) -> Changes:
-        if self.through >= self._wanted:
-            with trio.CancelScope() as self._waiting:
+        if self.through >= self._target_revision:
+            with trio.CancelScope() as self._poll_scope:
                 try:
                     return await self._kv.changes(
-                        *self.keys, self.through, wait=True, brief=self.is_brief
+                        *self.keys, self.through, wait=True, brief=self.omits_large
                     )
                 except ConnectionDenied:
                     raise
                 except RequestRefused:
                     await trio.sleep(RETRY_S)  # too many pending watches, so use a query instead
-        return await changes_after(self._kv, self.keys, self.through, brief=self.is_brief)
+        return await changes_after(self._kv, self.keys, self.through, brief=self.omits_large)
 
     def _publish(self, changes: Changes) -> None:
         matches: dict[KeyRange, list[Event]] = {}
         incomplete: set[KeyRange] = set()
         for event in changes.events:
-            for keys in self._subscribers.ranges_with(event.kv.key):
+            for keys in self._subscribers.ranges_containing(event.kv.key):
                 matches.setdefault(keys, []).append(event)
                 if type(event) is LargeEvent:
                     incomplete.add(keys)
         # Check all backlogs first: watches share the events, so one batch is in memory only once.
         offers = [
-            (keys, subscriber, subscriber.has_room and keys not in incomplete)
+            (keys, subscriber, subscriber.has_capacity and keys not in incomplete)
             for keys in matches
             for subscriber in self._subscribers.items_of(keys)
         ]
@@ -147,12 +147,12 @@ class Feed:
             if not (can_take and subscriber.deliver(matches[keys], changes.through)):
                 self._drop(keys, subscriber)
         self.through = max(self.through, changes.through)
-        self._moved.set()
-        self._moved = trio.Event()
+        self._advanced.set()
+        self._advanced = trio.Event()
 
     def _drop(self, keys: KeyRange, subscriber: Subscriber) -> None:
         self.unsubscribe(keys, subscriber)
-        subscriber.dropped(self.through)
+        subscriber.on_dropped(self.through)
 
 
 class Feeds:
@@ -166,38 +166,42 @@ class Feeds:
     def __init__(self, kv: KvClient, nursery: trio.Nursery) -> None:
         self._kv = kv
         self._nursery = nursery
-        self._feeds: dict[tuple[KeyRange, bool], Feed] = {}  # by range and ``is_brief``
+        self._feeds: dict[tuple[KeyRange, bool], Feed] = {}  # by range and ``omits_large``
 
     @asynccontextmanager
-    async def covering(self, keys: KeyRange, revision: int) -> AsyncIterator[Feed]:
+    async def acquire(self, keys: KeyRange, revision: int) -> AsyncIterator[Feed]:
         """Use a feed that covers ``keys``. A new one starts after ``revision``, a recent one."""
         feed = self._find(keys)
         if feed is None:
-            wide = keys if len(self._feeds) < NARROW_FEEDS_MAX else await self._widest(keys)
-            feed = self._find(keys) or self._open(wide, revision, is_brief=wide != keys)
-        feed.users += 1
+            wide = (
+                keys if len(self._feeds) < NARROW_FEEDS_MAX else await self._widest_readable(keys)
+            )
+            feed = self._find(keys) or self._open(wide, revision, omits_large=wide != keys)
+        feed.ref_count += 1
         try:
             yield feed
         finally:
-            feed.users -= 1
-            if not feed.users:
+            feed.ref_count -= 1
+            if not feed.ref_count:
                 feed.close()
-                if self._feeds.get((feed.keys, feed.is_brief)) is feed:
-                    del self._feeds[feed.keys, feed.is_brief]
+                if self._feeds.get((feed.keys, feed.omits_large)) is feed:
+                    del self._feeds[feed.keys, feed.omits_large]
 
     def _find(self, keys: KeyRange) -> Feed | None:
-        found = map(self._feeds.get, [(keys, False), *((each, True) for each in keys.parents())])
-        return next((feed for feed in found if feed and feed.error is None), None)
+        candidates = map(
+            self._feeds.get, [(keys, False), *((each, True) for each in keys.parents())]
+        )
+        return next((feed for feed in candidates if feed and feed.error is None), None)
 
-    def _open(self, keys: KeyRange, revision: int, *, is_brief: bool) -> Feed:
-        feed = self._feeds[keys, is_brief] = Feed(self._kv, keys, revision, is_brief)
+    def _open(self, keys: KeyRange, revision: int, *, omits_large: bool) -> Feed:
+        feed = self._feeds[keys, omits_large] = Feed(self._kv, keys, revision, omits_large)
         self._nursery.start_soon(feed.run)
         return feed
 
-    async def _widest(self, keys: KeyRange) -> KeyRange:
+    async def _widest_readable(self, keys: KeyRange) -> KeyRange:
         for parent in keys.parents():
             try:
-                await patiently(partial(current_revision, self._kv, parent))
+                await retry_read(partial(current_revision, self._kv, parent))
             except UNREADABLE:
                 continue
             return parent
@@ -217,10 +221,10 @@ async def changes_after(
     kv: KvClient, keys: KeyRange, after: int, *, brief: bool = False
 ) -> Changes:
     """Query the next changes of a range, and wait out an outage."""
-    return await patiently(lambda: kv.changes(*keys, after, wait=False, brief=brief))
+    return await retry_read(lambda: kv.changes(*keys, after, wait=False, brief=brief))
 
 
-async def patiently(read: Callable[[], Awaitable[T]]) -> T:
+async def retry_read(read: Callable[[], Awaitable[T]]) -> T:
     """Repeat a read until a replica serves it. As in etcd, a watch survives any outage."""
     while True:
         try:

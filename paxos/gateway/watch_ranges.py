@@ -22,7 +22,7 @@ class KeyRange(NamedTuple):
     end: bytes
 
     @classmethod
-    def of_prefix(cls, prefix: bytes) -> KeyRange:
+    def from_prefix(cls, prefix: bytes) -> KeyRange:
         """Return the range of all keys that start with ``prefix``."""
         stem = prefix.rstrip(b"\xff")
         end = stem[:-1] + bytes([stem[-1] + 1]) if stem else UNBOUNDED
@@ -33,7 +33,7 @@ class KeyRange(NamedTuple):
         """Whether no key can be in the range."""
         return self.end not in (b"", UNBOUNDED) and self.end <= self.key
 
-    def has(self, key: bytes) -> bool:
+    def contains(self, key: bytes) -> bool:
         """Return whether ``key`` is in the range."""
         if not self.end:
             return key == self.key
@@ -43,7 +43,7 @@ class KeyRange(NamedTuple):
         """Yield the ranges of the paths that contain this range, widest first."""
         length = 0
         for _ in range(DEPTH_MAX):
-            parent = KeyRange.of_prefix(self.key[:length])
+            parent = KeyRange.from_prefix(self.key[:length])
             is_within = self.end != UNBOUNDED and self.end <= parent.end
             if not (is_within or parent.end == UNBOUNDED):
                 return
@@ -69,7 +69,7 @@ class RangeIndex(Generic[T]):
         """Add an item."""
         if keys not in self._items:
             self._items[keys] = {}
-            if keys == KeyRange.of_prefix(keys.key):
+            if keys == KeyRange.from_prefix(keys.key):
                 self._prefixes[keys.key] = keys
                 self._lengths[len(keys.key)] += 1
             elif keys.end:
@@ -89,14 +89,14 @@ class RangeIndex(Generic[T]):
             if not self._lengths[len(keys.key)]:
                 del self._lengths[len(keys.key)]
 
-    def ranges_with(self, key: bytes) -> Iterator[KeyRange]:
+    def ranges_containing(self, key: bytes) -> Iterator[KeyRange]:
         """Yield each range in the index that contains ``key``."""
         if (single := KeyRange(key, b"")) in self._items:
             yield single
         for length in self._lengths:
-            if length <= len(key) and (found := self._prefixes.get(key[:length])):
-                yield found
-        yield from (keys for keys in self._others if keys.has(key))
+            if length <= len(key) and (match := self._prefixes.get(key[:length])):
+                yield match
+        yield from (keys for keys in self._others if keys.contains(key))
 
     def items_of(self, keys: KeyRange) -> Iterator[T]:
         """Yield the items that were added with exactly this range."""

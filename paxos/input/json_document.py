@@ -19,7 +19,7 @@ DEPTH_MAX: Final = 500
 
 _TOKEN = re.compile(r'"(?:[^"\\]|\\.)*"|[{}\[\]]|(?P<comma>,)|[^\s"{}\[\]:,]+')
 _WORD = re.compile(r"[^\s,:\[\]{}\"']{1,40}")
-_BLANK = re.compile(r"[ \t\r\n\ufeff]*")
+_WHITESPACE = re.compile(r"[ \t\r\n\ufeff]*")
 _COLON = re.compile(r"\s*:")
 _OPENING: Final[dict[str, str | int]] = {"{": "", "[": 0}
 """The initial path element inside each kind of opening bracket."""
@@ -40,23 +40,23 @@ _ADVICE_BY_TEXT = (
 )
 
 
-class WrittenNumber(float):
+class ExactNumber(float):
     """A float that keeps its source text, for numbers that would not round-trip through a float."""
 
     __slots__ = ("text",)
     text: str
 
-    def __new__(cls, text: str) -> WrittenNumber:
+    def __new__(cls, text: str) -> ExactNumber:
         """Create the nearest float, and store the source text with it."""
-        made = super().__new__(cls, text)
-        made.text = text
-        return made
+        number = super().__new__(cls, text)
+        number.text = text
+        return number
 
 
-def written_number(text: str) -> float:
+def exact_number(text: str) -> float:
     """Parse a JSON number with a fraction or an exponent, preserving its exact digits."""
     value = float(text)
-    return value if repr(value) == text else WrittenNumber(text)
+    return value if repr(value) == text else ExactNumber(text)
 
 
 def parse_json(text: str | bytes) -> Any:
@@ -66,10 +66,10 @@ def parse_json(text: str | bytes) -> Any:
         InputInvalid: The text is not valid JSON, or is ambiguous (it has duplicate member names).
     """
     text = decode_text(text) if isinstance(text, bytes) else text
-    document, end = _read(text, _blank_end(text, 0))
-    end = _blank_end(text, end)
+    document, end = _read(text, _skip_whitespace(text, 0))
+    end = _skip_whitespace(text, end)
     if end < len(text):
-        raise _mistake(text, end, "Extra data")
+        raise _syntax_error(text, end, "Extra data")
     return document
 
 
@@ -109,12 +109,12 @@ def _error_in_json_lines(text: str) -> InputInvalid | None:
 
 def _documents(text: str) -> Iterator[tuple[int, Any]]:
     """Yield (starting line number, document) for each of the consecutive documents."""
-    number, counted, start = 1, 0, _blank_end(text, 0)
+    number, offset, start = 1, 0, _skip_whitespace(text, 0)
     while start < len(text):
-        number, counted = number + text.count("\n", counted, start), start
+        number, offset = number + text.count("\n", offset, start), start
         document, end = _read(text, start)
         yield number, document
-        start = _blank_end(text, end)
+        start = _skip_whitespace(text, end)
 
 
 def json_text(document: object) -> str:
@@ -124,11 +124,11 @@ def json_text(document: object) -> str:
         TypeError, ValueError, RecursionError: The document is not JSON serializable. RFC 8259 does
             not allow NaN or infinity.
     """
-    if isinstance(document, WrittenNumber):
+    if isinstance(document, ExactNumber):
         return document.text
     if isinstance(document, dict | list):
         json.dumps(document)  # rejects circular references, on which _levels would never end
-        if any(isinstance(each, WrittenNumber) for level in _levels(document) for each in level):
+        if any(isinstance(each, ExactNumber) for level in _levels(document) for each in level):
             return _text_with_digits(document)
     return _plain_text(document)
 
@@ -139,7 +139,7 @@ _plain_text = json.JSONEncoder(
 ).encode
 
 
-class _Piece(str):
+class _Fragment(str):
     """A fragment of output that is already serialized."""
 
     __slots__ = ()
@@ -150,19 +150,19 @@ def _text_with_digits(document: object) -> str:
     pending = [document]
     while pending:
         match pending.pop():
-            case _Piece() as piece:
+            case _Fragment() as piece:
                 pieces.append(piece)
-            case WrittenNumber() as number:
+            case ExactNumber() as number:
                 pieces.append(number.text)
             case dict() as members:
-                parts: list[object] = [_Piece("{")]
+                parts: list[object] = [_Fragment("{")]
                 for name in sorted(members):
                     comma = "," if len(parts) > 1 else ""
-                    parts += [_Piece(f"{comma}{_plain_text(str(name))}:"), members[name]]
-                pending += reversed([*parts, _Piece("}")])
+                    parts += [_Fragment(f"{comma}{_plain_text(str(name))}:"), members[name]]
+                pending += reversed([*parts, _Fragment("}")])
             case list() as items:
-                parts = [part for item in items for part in (_Piece(","), item)]
-                pending += reversed([_Piece("["), *parts[1:], _Piece("]")])
+                parts = [part for item in items for part in (_Fragment(","), item)]
+                pending += reversed([_Fragment("["), *parts[1:], _Fragment("]")])
             case other:
                 pieces.append(_plain_text(other))
     return "".join(pieces)
@@ -171,29 +171,29 @@ def _text_with_digits(document: object) -> str:
 # --- parsing --------------------------------------------------------------------------------------
 
 
-class _Refused(Exception):
+class _Rejected(Exception):
     """Raised by parser hooks to reject input that ``json`` would accept. It has no position."""
 
 
 def _constant(name: str) -> NoReturn:
-    raise _Refused(name)
+    raise _Rejected(name)
 
 
 def _members(members: list[tuple[str, Any]]) -> dict[str, Any]:
     document = dict(members)
     if len(document) != len(members):
-        raise _Refused
+        raise _Rejected
     return document
 
 
 _DECODER = json.JSONDecoder(
-    object_pairs_hook=_members, parse_float=written_number, parse_constant=_constant
+    object_pairs_hook=_members, parse_float=exact_number, parse_constant=_constant
 )
 
 
-def _blank_end(text: str, start: int) -> int:
-    found = _BLANK.match(text, start)
-    return start if found is None else found.end()
+def _skip_whitespace(text: str, start: int) -> int:
+    match = _WHITESPACE.match(text, start)
+    return start if match is None else match.end()
 
 
 def _read(text: str, start: int) -> tuple[Any, int]:
@@ -201,11 +201,11 @@ def _read(text: str, start: int) -> tuple[Any, int]:
     try:
         document, end = _DECODER.raw_decode(text, start)
     except json.JSONDecodeError as error:
-        raise _mistake(text, error.pos, error.msg) from None
-    except _Refused:
-        raise _refused(text, start) from None
+        raise _syntax_error(text, error.pos, error.msg) from None
+    except _Rejected:
+        raise _rejection_error(text, start) from None
     except RecursionError:
-        raise too_deep() from None
+        raise depth_error() from None
     except ValueError:
         # Python limits the number of digits in an integer, because conversion takes quadratic time.
         raise InputInvalid("an integer has thousands of digits; write it as a string") from None
@@ -217,7 +217,7 @@ def check_depth(document: object) -> None:
     """Raise ``InputInvalid`` if a document is nested deeper than ``DEPTH_MAX`` levels."""
     for depth, _ in enumerate(_levels(document)):
         if depth > DEPTH_MAX:
-            raise too_deep()
+            raise depth_error()
 
 
 def _levels(document: object) -> Iterator[list[Any]]:
@@ -243,73 +243,75 @@ def line_of(text: str, path: Sequence[str | int]) -> int:
         text: A document that ``parse_json`` accepted.
         path: The member names and zero-based list indexes that lead to the value.
     """
-    here: list[str | int] = []
-    for found in _TOKEN.finditer(text):
-        token = found[0]
+    current_path: list[str | int] = []
+    for match in _TOKEN.finditer(text):
+        token = match[0]
         if token in _CLOSING:
-            here.pop()
-        elif found["comma"]:
-            here[-1] = here[-1] + 1 if isinstance(here[-1], int) else ""
-        elif token[0] == '"' and _COLON.match(text, found.end()):
-            here[-1] = json.loads(token)
-        elif here == list(path):
-            return text.count("\n", 0, found.start()) + 1
+            current_path.pop()
+        elif match["comma"]:
+            current_path[-1] = current_path[-1] + 1 if isinstance(current_path[-1], int) else ""
+        elif token[0] == '"' and _COLON.match(text, match.end()):
+            current_path[-1] = json.loads(token)
+        elif current_path == list(path):
+            return text.count("\n", 0, match.start()) + 1
         elif token in _OPENING:
-            here.append(_OPENING[token])
+            current_path.append(_OPENING[token])
     raise LookupError(f"nothing is at {path}")
 
 
-def too_deep() -> InputInvalid:
+def depth_error() -> InputInvalid:
     """Return the error for a document that exceeds ``DEPTH_MAX``."""
     return InputInvalid(f"the document is nested deeper than {DEPTH_MAX} levels")
 
 
-def _at(text: str, position: int, reason: str) -> InputInvalid:
+def _error_at(text: str, position: int, reason: str) -> InputInvalid:
     line = text.count("\n", 0, position) + 1
     return InputInvalid(reason, line, position - text.rfind("\n", 0, position))
 
 
-def _refused(text: str, start: int) -> InputInvalid:
-    """Locate the cause of ``_Refused``: the first duplicate member name, NaN or infinity."""
+def _rejection_error(text: str, start: int) -> InputInvalid:
+    """Locate the cause of ``_Rejected``: the first duplicate member name, NaN or infinity."""
     names: list[set[str]] = []
-    for found in _TOKEN.finditer(text, start):
-        token = found[0]
+    for match in _TOKEN.finditer(text, start):
+        token = match[0]
         if token in _OPENING:
             names.append(set())
         elif token in _CLOSING:
             names.pop()
         elif token in _CONSTANTS:
-            where = _where(text, found.start())
-            return _at(text, found.start(), f"not JSON{where}: use null or a string, not {token}")
-        elif token[0] == '"' and _COLON.match(text, found.end()):
+            location = _location(text, match.start())
+            return _error_at(
+                text, match.start(), f"not JSON{location}: use null or a string, not {token}"
+            )
+        elif token[0] == '"' and _COLON.match(text, match.end()):
             name = json.loads(token, strict=False)
             if name in names[-1]:
                 reason = f"{token} appears twice in one object; remove the duplicate"
-                return _at(text, found.start(), reason)
+                return _error_at(text, match.start(), reason)
             names[-1].add(name)
     return InputInvalid("a member appears twice in one object")
 
 
-def _mistake(text: str, position: int, message: str) -> InputInvalid:
+def _syntax_error(text: str, position: int, message: str) -> InputInvalid:
     """Build an error with a suggested fix from the parser's ``message`` and ``position``."""
     if message.startswith("Illegal trailing comma"):  # only in some Python versions
-        position = _blank_end(text, position + 1)
+        position = _skip_whitespace(text, position + 1)
     advice = _advice(text, position, message)
-    return _at(text, position, f"not JSON{_where(text, position)}: {advice}")
+    return _error_at(text, position, f"not JSON{_location(text, position)}: {advice}")
 
 
-def _where(text: str, position: int) -> str:
+def _location(text: str, position: int) -> str:
     """Return a suffix that names the innermost member containing ``position``, if any."""
     names: list[str] = []
-    for found in _TOKEN.finditer(text, 0, position):
-        token = found[0]
+    for match in _TOKEN.finditer(text, 0, position):
+        token = match[0]
         if token in _OPENING:
             names.append("")
         elif token in _CLOSING:
             del names[-1:]
-        elif names and found["comma"]:
+        elif names and match["comma"]:
             names[-1] = ""
-        elif names and token[0] == '"' and _COLON.match(text, found.end()):
+        elif names and token[0] == '"' and _COLON.match(text, match.end()):
             names[-1] = token
     return next((f" (in {name})" for name in reversed(names) if name), "")
 
@@ -318,23 +320,23 @@ def _advice(text: str, position: int, message: str) -> str:
     for start, advice in _ADVICE_BY_MESSAGE.items():
         if message.startswith(start):
             return advice
-    before, here = text[:position].rstrip(), text[position : position + 80].partition("\n")[0]
+    before, excerpt = text[:position].rstrip(), text[position : position + 80].partition("\n")[0]
     if not text[position:].strip():
         return "unexpected end of input; is it truncated?" if before else "the input is empty"
     for pattern, advice in _ADVICE_BY_TEXT:
-        if pattern.match(here):
+        if pattern.match(excerpt):
             return advice
-    if here[0] in "]}" and before.endswith(","):
-        return f"remove the comma before {here[0]}"
+    if excerpt[0] in "]}" and before.endswith(","):
+        return f"remove the comma before {excerpt[0]}"
     if not before:
-        return f"the input starts with {here[:20]!r}; is it in another format?"
+        return f"the input starts with {excerpt[:20]!r}; is it in another format?"
     if message == "Extra data":
-        return f"unexpected {here[:20]!r} after the end of the document"
-    if here[0] in "+.x" or text[position - 1].isdecimal():
+        return f"unexpected {excerpt[:20]!r} after the end of the document"
+    if excerpt[0] in "+.x" or text[position - 1].isdecimal():
         return "invalid number; write it like 25, -0.5 or 1e6"
     if "delimiter" in message:
-        return f"{message.split()[1]} is missing before {here[:20]!r}"
-    word = _WORD.match(here)
+        return f"{message.split()[1]} is missing before {excerpt[:20]!r}"
+    word = _WORD.match(excerpt)
     if word is not None:
         return f'{word[0]!r} is not quoted; write strings and names as "{word[0]}"'
-    return f"{here[:20]!r} is not expected here"
+    return f"{excerpt[:20]!r} is not expected here"

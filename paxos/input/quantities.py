@@ -30,7 +30,7 @@ DURATIONS: Final = {
 }
 """Microseconds per duration unit, by the unit's canonical spelling."""
 
-_UNITS_TYPED: Final = {
+_UNIT_ALIASES: Final = {
     "us": ("µs", "μs", "microsecond", "microseconds"),
     "ms": ("millisecond", "milliseconds"),
     "s": ("sec", "secs", "second", "seconds"),
@@ -56,10 +56,10 @@ SIZES: Final = {
 
 _NUMBER = r"[0-9]+(?:\.[0-9]+)?"
 _AMOUNT = re.compile(_NUMBER, re.ASCII)
-_WHOLE = re.compile(r"-?[0-9]{1,18}")
+_INTEGER = re.compile(r"-?[0-9]{1,18}")
 _FLOAT_EXACT_MAX = 2**53
 _MICROS = DURATIONS | {
-    typed: DURATIONS[unit] for unit, spellings in _UNITS_TYPED.items() for typed in spellings
+    alias: DURATIONS[unit] for unit, spellings in _UNIT_ALIASES.items() for alias in spellings
 }
 _DURATION_PART = re.compile(rf" *({_NUMBER}) *({'|'.join(sorted(_MICROS, reverse=True))})(?![a-z])")
 _SECONDS = re.compile(r"(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][+-]?[0-9]{1,2})?")
@@ -67,7 +67,7 @@ _SIZE = re.compile(rf"({_NUMBER}) *([A-Za-z]*)", re.ASCII)
 _DIGITS_MAX = 40
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
-MOMENT_TOLD_MAX: Final = (datetime.max.replace(tzinfo=UTC) - _EPOCH) // timedelta(microseconds=1)
+TIMESTAMP_MAX: Final = (datetime.max.replace(tzinfo=UTC) - _EPOCH) // timedelta(microseconds=1)
 """The latest time that ``datetime`` can represent. It is less than ``QUANTITY_MAX``."""
 
 
@@ -82,10 +82,10 @@ def parse_amount(text: str) -> int:
         QuantityInvalid: The text is not a non-negative decimal number, is more precise than a
             millionth, or is too large.
     """
-    how = f"{text!r} is not an amount; write a decimal number like 2 or 0.25"
+    message = f"{text!r} is not an amount; write a decimal number like 2 or 0.25"
     if len(text) > _DIGITS_MAX or _AMOUNT.fullmatch(text) is None:
-        raise QuantityInvalid(how)
-    return _exact(text, MICRO, f"{text!r} is finer than a millionth")
+        raise QuantityInvalid(message)
+    return _scale_exactly(text, MICRO, f"{text!r} is finer than a millionth")
 
 
 def parse_count(value: object) -> int:
@@ -98,7 +98,7 @@ def parse_count(value: object) -> int:
         return value
     if isinstance(value, float) and value.is_integer() and abs(value) <= _FLOAT_EXACT_MAX:
         return int(value)
-    if isinstance(value, str) and _WHOLE.fullmatch(value):
+    if isinstance(value, str) and _INTEGER.fullmatch(value):
         return int(value)
     raise QuantityInvalid(f"{value!r} is not a whole number")
 
@@ -110,14 +110,16 @@ def parse_duration(text: str) -> int:
         QuantityInvalid: The text is neither a number of seconds nor a sequence of numbers with
             units, is more precise than a microsecond, or is too large.
     """
-    too_fine = f"{text!r} is finer than a microsecond"
+    precision_error = f"{text!r} is finer than a microsecond"
     if len(text) <= _DIGITS_MAX:
         if _SECONDS.fullmatch(text):
-            return _exact(text, MICRO, too_fine)
+            return _scale_exactly(text, MICRO, precision_error)
         parts = list(_DURATION_PART.finditer(text))
         if parts and "".join(part[0] for part in parts) == text:
-            total = sum(_exact(part[1], _MICROS[part[2]], too_fine) for part in parts)
-            return _bounded(total, text)
+            total = sum(
+                _scale_exactly(part[1], _MICROS[part[2]], precision_error) for part in parts
+            )
+            return _check_range(total, text)
     units = ", ".join(DURATIONS)
     raise QuantityInvalid(
         f"{text!r} is not a duration; write it like 90, 90s or 1h30m, with the units {units}"
@@ -141,7 +143,7 @@ def parse_seconds(text: str) -> float:
     return parse_duration(text) / MICRO if math.isnan(seconds) else seconds
 
 
-def parse_moment(text: str) -> int:
+def parse_timestamp(text: str) -> int:
     """Parse a time into microseconds since the Unix epoch, or a delay into a negative number.
 
     A delay is not added to the local clock. The recipient of the value chooses the clock and the
@@ -155,17 +157,17 @@ def parse_moment(text: str) -> int:
     """
     if text.startswith("+"):
         return -max(1, parse_duration(text[1:]))  # 0 would mean that no time is set
-    how = f"{text!r} is not a time; write it like +5m (from now) or 2026-11-21T18:00:00Z"
+    message = f"{text!r} is not a time; write it like +5m (from now) or 2026-11-21T18:00:00Z"
     try:
-        moment = datetime.fromisoformat(text)
+        timestamp = datetime.fromisoformat(text)
     except ValueError:
-        raise QuantityInvalid(how) from None
-    if moment.tzinfo is None:
+        raise QuantityInvalid(message) from None
+    if timestamp.tzinfo is None:
         raise QuantityInvalid(f"{text!r} has no time zone; end it with Z or an offset like +01:00")
-    if moment < _EPOCH:
+    if timestamp < _EPOCH:
         raise QuantityInvalid(f"{text!r} is before 1970")
     # Use integer arithmetic, because timestamp() would round.
-    return (moment - _EPOCH) // timedelta(microseconds=1)
+    return (timestamp - _EPOCH) // timedelta(microseconds=1)
 
 
 def parse_size(text: str) -> int:
@@ -175,13 +177,13 @@ def parse_size(text: str) -> int:
         QuantityInvalid: The text is not a number with an optional unit, is not a whole number of
             bytes, or is too large.
     """
-    found = _SIZE.fullmatch(text) if len(text) <= _DIGITS_MAX else None
-    if found is None or found[2] not in SIZES:
+    match = _SIZE.fullmatch(text) if len(text) <= _DIGITS_MAX else None
+    if match is None or match[2] not in SIZES:
         units = ", ".join(unit for unit in SIZES if unit)
         raise QuantityInvalid(
             f"{text!r} is not a size; write it like 64KiB or 1.5MB, with the units {units}"
         )
-    return _exact(found[1], SIZES[found[2]], f"{text!r} is not a whole number of bytes")
+    return _scale_exactly(match[1], SIZES[match[2]], f"{text!r} is not a whole number of bytes")
 
 
 def amount_text(micro: int) -> str:
@@ -210,26 +212,26 @@ def duration_text(micros: int) -> str:
     return "".join(parts[:2])
 
 
-def moment_text(micros: int) -> str:
-    """Format a time in UTC as ``parse_moment`` accepts it, with microseconds if nonzero."""
-    if micros > MOMENT_TOLD_MAX:
+def timestamp_text(micros: int) -> str:
+    """Format a time in UTC as ``parse_timestamp`` accepts it, with microseconds if nonzero."""
+    if micros > TIMESTAMP_MAX:
         return "after the year 9999"
-    moment = _EPOCH + timedelta(microseconds=micros)
-    return moment.isoformat().replace("+00:00", "Z")
+    timestamp = _EPOCH + timedelta(microseconds=micros)
+    return timestamp.isoformat().replace("+00:00", "Z")
 
 
-def _exact(number: str, scale: int, too_fine: str) -> int:
+def _scale_exactly(number: str, scale: int, precision_error: str) -> int:
     try:
         # Decimal multiplication would round to 28 digits.
         value = Fraction(Decimal(number)) * scale
     except InvalidOperation:
         raise QuantityInvalid(f"{number!r} is not a number") from None
     if value != int(value):
-        raise QuantityInvalid(too_fine)
-    return _bounded(int(value), number)
+        raise QuantityInvalid(precision_error)
+    return _check_range(int(value), number)
 
 
-def _bounded(value: int, text: str) -> int:
+def _check_range(value: int, text: str) -> int:
     if value > QUANTITY_MAX:
         raise QuantityInvalid(f"{text!r} is too large")
     return value

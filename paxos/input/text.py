@@ -26,7 +26,7 @@ LINE_BYTES_MAX: Final = 16 * MEBIBYTE
 """Maximum size of one line in a file that is read line by line."""
 
 # Check UTF-32 first, because its little-endian BOM starts with the UTF-16 BOM.
-_MARKS = (
+_BOMS = (
     (codecs.BOM_UTF32_LE, "utf-32-le"),
     (codecs.BOM_UTF32_BE, "utf-32-be"),
     (codecs.BOM_UTF8, "utf-8"),
@@ -54,9 +54,9 @@ class InputInvalid(ValueError):
     """
 
     def __init__(self, reason: str, line: int | None = None, column: int | None = None) -> None:
-        place = "" if line is None else f"line {line}"
-        place += "" if column is None else f", column {column}"
-        super().__init__(f"{place}: {reason}" if place else reason)
+        location = "" if line is None else f"line {line}"
+        location += "" if column is None else f", column {column}"
+        super().__init__(f"{location}: {reason}" if location else reason)
         self.reason = reason
         self.line = line
         self.column = column
@@ -73,7 +73,7 @@ def read_text(source: Path | BinaryIO, bytes_max: int = TEXT_BYTES_MAX) -> str:
         InputInvalid: The input is too large or is not text.
         OSError: The input cannot be read.
     """
-    with _opened(source) as file:
+    with _open_input(source) as file:
         return decode_text(_read_bounded(file, bytes_max))
 
 
@@ -86,7 +86,7 @@ def decode_text(data: bytes | bytearray) -> str:
     Raises:
         InputInvalid: The data is binary or uses another encoding, such as a Windows code page.
     """
-    return _decoded(data, _encoding(data))
+    return _decode(data, _encoding(data))
 
 
 def read_lines(
@@ -100,21 +100,21 @@ def read_lines(
         InputInvalid: A line is too long or is not text.
         OSError: The file cannot be read.
     """
-    with _opened(source) as file:
+    with _open_input(source) as file:
         encoding = _encoding(file.peek(4)[:4])
         if encoding != "utf-8":
             # Line endings span several bytes here, so read the whole file. Such files are usually
             # saved from an editor and are small.
-            text = _decoded(_read_bounded(file, TEXT_BYTES_MAX), encoding)
+            text = _decode(_read_bounded(file, TEXT_BYTES_MAX), encoding)
             yield from enumerate(text.removesuffix("\n").split("\n"), 1)
             return
         number = 0
         while line := file.readline(line_bytes_max + 1):
             if len(line) > line_bytes_max:
-                most = line_bytes_max // MEBIBYTE
-                raise InputInvalid(f"the line is longer than {most} MiB", number + 1)
+                limit_mib = line_bytes_max // MEBIBYTE
+                raise InputInvalid(f"the line is longer than {limit_mib} MiB", number + 1)
             try:
-                text = _decoded(line, encoding)
+                text = _decode(line, encoding)
             except InputInvalid as error:
                 raise InputInvalid(error.reason, number + 1) from None
             # The chunk holds several lines if they end with a bare carriage return.
@@ -127,11 +127,11 @@ def read_lines(
 
 
 @contextmanager
-def _opened(source: Path | BinaryIO) -> Iterator[io.BufferedReader[Any]]:
+def _open_input(source: Path | BinaryIO) -> Iterator[io.BufferedReader[Any]]:
     """Open a path or wrap an open stream, decompressing gzip input."""
     with ExitStack() as stack:
         file = stack.enter_context(source.open("rb")) if isinstance(source, Path) else source
-        buffered: io.BufferedReader[Any] = io.BufferedReader(_Borrowed(file))
+        buffered: io.BufferedReader[Any] = io.BufferedReader(_NonClosingReader(file))
         if buffered.peek(2)[:2] != _GZIP:
             yield buffered
             return
@@ -141,7 +141,7 @@ def _opened(source: Path | BinaryIO) -> Iterator[io.BufferedReader[Any]]:
             raise InputInvalid(f"the gzip data is corrupt or truncated: {error}") from None
 
 
-class _Borrowed(io.RawIOBase):
+class _NonClosingReader(io.RawIOBase):
     """A wrapper that keeps the caller's file open when the buffered reader is closed."""
 
     def __init__(self, file: BinaryIO) -> None:
@@ -158,18 +158,20 @@ class _Borrowed(io.RawIOBase):
 
 def _read_bounded(file: BinaryIO, bytes_max: int) -> bytearray:
     data = bytearray()
-    while piece := file.read(MEBIBYTE):
-        data += piece
+    while chunk := file.read(MEBIBYTE):
+        data += chunk
         if len(data) > bytes_max:
-            most = bytes_max // MEBIBYTE
-            raise InputInvalid(f"the input is larger than {most} MiB; split it into several files")
+            limit_mib = bytes_max // MEBIBYTE
+            raise InputInvalid(
+                f"the input is larger than {limit_mib} MiB; split it into several files"
+            )
     return data
 
 
 def _encoding(data: bytes | bytearray) -> str:
     """Detect the encoding from the first bytes."""
-    for mark, encoding in _MARKS:
-        if data.startswith(mark):
+    for bom, encoding in _BOMS:
+        if data.startswith(bom):
             return encoding
     match [byte == 0 for byte in data[:4]]:
         case [False, True, True, True]:
@@ -183,21 +185,21 @@ def _encoding(data: bytes | bytearray) -> str:
     return "utf-8"
 
 
-def _decoded(data: bytes | bytearray, encoding: str) -> str:
+def _decode(data: bytes | bytearray, encoding: str) -> str:
     try:
         text = data.decode(encoding)
     except UnicodeDecodeError as error:
-        raise _undecodable(bytes(data), encoding, error) from None
+        raise _decode_error(bytes(data), encoding, error) from None
     if "\0" in text:
         line = text.count("\n", 0, text.index("\0")) + 1
         raise InputInvalid("the input contains a NUL byte, so it is not text", line)
     return text.removeprefix("\ufeff").replace("\r\n", "\n").replace("\r", "\n")
 
 
-def _undecodable(data: bytes, encoding: str, error: UnicodeDecodeError) -> InputInvalid:
-    for magic, what in _ARCHIVES.items():
+def _decode_error(data: bytes, encoding: str, error: UnicodeDecodeError) -> InputInvalid:
+    for magic, description in _ARCHIVES.items():
         if data.startswith(magic):
-            return InputInvalid(f"the input is {what}, not text; unpack or export it first")
+            return InputInvalid(f"the input is {description}, not text; unpack or export it first")
     if encoding != "utf-8":
         return InputInvalid(f"the input starts as {encoding.upper()} but contains invalid bytes")
     line = data.count(b"\n", 0, error.start) + 1

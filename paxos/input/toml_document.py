@@ -7,10 +7,10 @@ import tomllib
 from collections.abc import Callable
 from typing import Any
 
-from paxos.input.json_document import DEPTH_MAX, check_depth, too_deep
+from paxos.input.json_document import DEPTH_MAX, check_depth, depth_error
 from paxos.input.text import InputInvalid
 
-_PLACE = re.compile(r"(.*) \(at (?:line (\d+), column (\d+)|end of document)\)", re.DOTALL)
+_ERROR_LOCATION = re.compile(r"(.*) \(at (?:line (\d+), column (\d+)|end of document)\)", re.DOTALL)
 # Closing quotes are optional, so that scanning takes linear time on invalid input too.
 _STRING_OR_COMMENT = "|".join(
     (
@@ -24,8 +24,8 @@ _STRING_OR_COMMENT = "|".join(
 _DATE = r"\d{4}-\d\d-\d\d"
 _TIME = r"\d\d:\d\d(?::\d\d(?:\.\d+)?)?"
 _DATE_TIME = rf"{_DATE}(?:[Tt ]{_TIME}(?:[Zz]|[-+]\d\d:\d\d)?)?|{_TIME}"
-_LINE_SHOWN_MAX = 60
-_CLEARER = {
+_EXCERPT_MAX = 60
+_MESSAGE_OVERRIDES = {
     "Cannot overwrite a value": "duplicate key",
     "Invalid value": "invalid value (strings need quotes)",
     r"Unescaped '\' in a string": "unescaped backslash (put the string in single quotes)",
@@ -45,20 +45,20 @@ def parse_toml(text: str, parse_float: Callable[[str], Any] = float) -> dict[str
     # tomllib needs quadratic time and memory for a dotted key, so check its length first.
     for key in re.finditer(r"[\w. \t-]+", re.sub(_STRING_OR_COMMENT, "", text)):
         if key[0].count(".") > DEPTH_MAX:
-            raise too_deep()
+            raise depth_error()
     try:
         document = tomllib.loads(text, parse_float=parse_float)
     except tomllib.TOMLDecodeError as error:
         reason, line = str(error), None
-        if found := _PLACE.fullmatch(reason):
-            reason = _CLEARER.get(found[1], found[1])
-            line = int(found[2]) if found[2] else text.rstrip("\n").count("\n") + 1
+        if match := _ERROR_LOCATION.fullmatch(reason):
+            reason = _MESSAGE_OVERRIDES.get(match[1], match[1])
+            line = int(match[2]) if match[2] else text.rstrip("\n").count("\n") + 1
         if line is None:
             raise InputInvalid(f"not TOML: {reason}") from None
-        here = text.split("\n")[line - 1].strip(" \t\r")
-        if "\xa0" in re.sub(_STRING_OR_COMMENT, "", here):
+        excerpt = text.split("\n")[line - 1].strip(" \t\r")
+        if "\xa0" in re.sub(_STRING_OR_COMMENT, "", excerpt):
             reason = "a no-break space (use a normal space)"
-        raise InputInvalid(f"not TOML: {reason} in {here[:_LINE_SHOWN_MAX]!r}", line) from None
+        raise InputInvalid(f"not TOML: {reason} in {excerpt[:_EXCERPT_MAX]!r}", line) from None
     except RecursionError:
         raise InputInvalid("the document is nested too deeply") from None
     check_depth(document)
@@ -72,7 +72,7 @@ def quote_times(text: str) -> str:
     bare key that looks like a date is also quoted, which does not change its meaning.
     """
 
-    def quoted(found: re.Match[str]) -> str:
-        return '"' + found[1].upper().replace(" ", "T") + '"' if found[1] else found[0]
+    def quote(match: re.Match[str]) -> str:
+        return '"' + match[1].upper().replace(" ", "T") + '"' if match[1] else match[0]
 
-    return re.sub(rf"{_STRING_OR_COMMENT}|(?<![\w-])({_DATE_TIME})(?![\w-])", quoted, text)
+    return re.sub(rf"{_STRING_OR_COMMENT}|(?<![\w-])({_DATE_TIME})(?![\w-])", quote, text)

@@ -13,26 +13,26 @@ from typing import Final
 _LINE_ENDS: Final = "\n\r\v\f\x1c-\x1e\x85\u2028\u2029"
 """Characters that some programs treat as a line break."""
 
-_ORDERS: Final = "\x00-\x1f\x7f-\x9f\u061c\u200b\u200e\u200f\u2028-\u202e\u2060-\u206f\ufeff"
-_UNDECODED: Final = "\ud800-\udfff"
-_FIRST_SPELT_ALIKE = 0x7F
+_CONTROL_CHARS: Final = "\x00-\x1f\x7f-\x9f\u061c\u200b\u200e\u200f\u2028-\u202e\u2060-\u206f\ufeff"
+_SURROGATES: Final = "\ud800-\udfff"
+_UNICODE_ESCAPE_MIN = 0x7F
 """From this code point up, escapes use the four-digit form that Python and JSON share."""
 
-_SHORT: Final = {"\n": r"\n", "\r": r"\r", "\t": r"\t"}
+_SHORT_ESCAPES: Final = {"\n": r"\n", "\r": r"\r", "\t": r"\t"}
 
-_acting = re.compile(f"[{_ORDERS}{_UNDECODED}]")
-_acting_in_a_block = re.compile(f"(?![\n\t])[{_ORDERS}{_UNDECODED}]")
+_unsafe_char = re.compile(f"[{_CONTROL_CHARS}{_SURROGATES}]")
+_unsafe_block_char = re.compile(f"(?![\n\t])[{_CONTROL_CHARS}{_SURROGATES}]")
 _line_end = re.compile(f"[{_LINE_ENDS}]")
 
 
 def escape(text: str) -> str:
     """Escape all control characters, so that the text is safe on one line of a terminal."""
-    return text if text.isprintable() else _acting.sub(_escape, text)
+    return text if text.isprintable() else _unsafe_char.sub(_escape, text)
 
 
 def escape_block(text: str) -> str:
     """Escape control characters for a terminal, but keep newlines and tabs."""
-    return _acting_in_a_block.sub(_escape, text)
+    return _unsafe_block_char.sub(_escape, text)
 
 
 def one_line(text: str) -> str:
@@ -40,9 +40,9 @@ def one_line(text: str) -> str:
     return text if text.isprintable() else _line_end.sub(_escape, text)
 
 
-def _escape(found: re.Match[str]) -> str:
-    character = found[0]
+def _escape(match: re.Match[str]) -> str:
+    character = match[0]
     code = ord(character)
-    return _SHORT.get(character) or (
-        f"\\x{code:02x}" if code < _FIRST_SPELT_ALIKE else f"\\u{code:04x}"
+    return _SHORT_ESCAPES.get(character) or (
+        f"\\x{code:02x}" if code < _UNICODE_ESCAPE_MIN else f"\\u{code:04x}"
     )

@@ -13,12 +13,12 @@ from pathlib import Path
 from typing import Any
 
 EVENTS_NAME = "events.jsonl"
-BEFORE_NAME = "events.before.jsonl"
+ROTATED_NAME = "events.before.jsonl"
 
 FILE_BYTES_MAX = 512 * 1024
 """Size at which the file is rotated, replacing the previous one. Roughly 4,000 events."""
 
-STANDING = ("began", "leader changed")
+CONTEXT_EVENTS = ("began", "leader changed")
 """Events that are needed to interpret the others.
 
 The latest occurrence of each is repeated at the start of every new file.
@@ -35,12 +35,12 @@ class FlightRecorder:
 
     def __init__(self, directory: Path, bytes_max: int = FILE_BYTES_MAX) -> None:
         self._path = directory / EVENTS_NAME
-        self._before = directory / BEFORE_NAME
+        self._rotated_path = directory / ROTATED_NAME
         self._bytes_max = bytes_max
         self._lost = 0
-        self._standing: dict[str, str] = {}
+        self._context_lines: dict[str, str] = {}
 
-    def note(self, event: str, **fields: object) -> None:
+    def record(self, event: str, **fields: object) -> None:
         """Record an event. Failed writes are counted in the ``lost`` field of the next event."""
         lost = {"lost": self._lost} if self._lost else {}
         line = json.dumps({"at": time.time(), "event": event, **fields, **lost}, default=str)
@@ -48,16 +48,16 @@ class FlightRecorder:
             # Open the file each time: events are rare, and this recreates a deleted file.
             with self._path.open("ab") as file:
                 if not file.tell():
-                    file.writelines(f"{each}\n".encode() for each in self._standing.values())
+                    file.writelines(f"{each}\n".encode() for each in self._context_lines.values())
                 file.write(line.encode() + b"\n")
                 is_full = file.tell() >= self._bytes_max
             if is_full:
-                self._path.replace(self._before)
+                self._path.replace(self._rotated_path)
             self._lost = 0
         except OSError:  # for example, a full disk
             self._lost += 1
-        if event in STANDING:
-            self._standing[event] = line
+        if event in CONTEXT_EVENTS:
+            self._context_lines[event] = line
 
 
 def read_events(directory: Path) -> list[dict[str, Any]]:
@@ -68,8 +68,8 @@ def read_events(directory: Path) -> list[dict[str, Any]]:
     Raises:
         OSError: The files do not exist or cannot be read.
     """
-    before, latest = directory / BEFORE_NAME, directory / EVENTS_NAME
-    texts = [path.read_text("utf-8", "replace") for path in (before, latest) if path.exists()]
+    rotated, latest = directory / ROTATED_NAME, directory / EVENTS_NAME
+    texts = [path.read_text("utf-8", "replace") for path in (rotated, latest) if path.exists()]
     if not texts:
         raise FileNotFoundError(f"{directory}: no events are kept there")
     lines = dict.fromkeys(line for text in texts for line in text.splitlines())  # deduplicate

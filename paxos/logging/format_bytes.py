@@ -13,41 +13,45 @@ from typing import Any
 
 from msgpack import OutOfData, Unpacker, UnpackException
 
-SHOWN_MAX = 160
+OUTPUT_CHARS_MAX = 160
 """Maximum length of the output, in characters."""
 
 _READ_MAX = 1024  # bytes to decode; more than is ever shown
 _CONTEXT = 16  # bytes shown on each side of the first difference
-_as_utf_8 = codecs.getincrementaldecoder("utf-8")
+_utf8_decoder = codecs.getincrementaldecoder("utf-8")
 _control = re.compile("[\x00-\x08\x0b\x0c\x0e-\x1f\x7f]")  # these indicate binary data
 
 
 def format_bytes(data: bytes) -> str:
     """Return a readable, truncated form of ``data``."""
-    some = data[:_READ_MAX]
-    shown = _text(some) or _array(some) or repr(some)
-    return shown if len(shown) <= SHOWN_MAX else f"{shown[: SHOWN_MAX - 3]}..."
+    prefix = data[:_READ_MAX]
+    formatted = _text(prefix) or _array(prefix) or repr(prefix)
+    return (
+        formatted
+        if len(formatted) <= OUTPUT_CHARS_MAX
+        else f"{formatted[: OUTPUT_CHARS_MAX - 3]}..."
+    )
 
 
-def format_pair(one: bytes, other: bytes) -> tuple[str, str]:
+def format_pair(left: bytes, right: bytes) -> tuple[str, str]:
     """Format two different byte strings so that the difference is visible."""
-    shown = format_bytes(one), format_bytes(other)
-    if shown[0] != shown[1]:
-        return shown
-    pairs = enumerate(zip(one, other, strict=False))
-    first = next((at for at, (a, b) in pairs if a != b), min(len(one), len(other)))
+    formatted = format_bytes(left), format_bytes(right)
+    if formatted[0] != formatted[1]:
+        return formatted
+    pairs = enumerate(zip(left, right, strict=False))
+    first = next((index for index, (a, b) in pairs if a != b), min(len(left), len(right)))
     start = max(first - _CONTEXT, 0)
-    return _from(one, start), _from(other, start)
+    return _format_excerpt(left, start), _format_excerpt(right, start)
 
 
-def _from(data: bytes, start: int) -> str:
+def _format_excerpt(data: bytes, start: int) -> str:
     return f"{data[start : start + 2 * _CONTEXT]!r} from byte {start} on"
 
 
 def _text(data: bytes) -> str:
     """Return ``data`` as quoted text, or "" if it is binary. The last character may be partial."""
     try:
-        text = _as_utf_8().decode(data)
+        text = _utf8_decoder().decode(data)
     except UnicodeDecodeError:
         return ""
     return "" if _control.search(text) else repr(text)
@@ -57,17 +61,17 @@ def _array(data: bytes) -> str:
     """Format a possibly truncated msgpack array. Return "" if ``data`` is not one."""
     unpacker = Unpacker(max_buffer_size=_READ_MAX, strict_map_key=False)
     unpacker.feed(data)
-    shown: list[str] = []
+    formatted: list[str] = []
     try:
         for _ in range(unpacker.read_array_header()):
-            shown.append(_item(unpacker.unpack()))
+            formatted.append(_item(unpacker.unpack()))
         if unpacker.tell() != len(data):
             return ""
     except OutOfData:
-        shown.append("...")  # the data was truncated
+        formatted.append("...")  # the data was truncated
     except (UnpackException, ValueError, RecursionError):
         return ""
-    return f"[{', '.join(shown)}]"
+    return f"[{', '.join(formatted)}]"
 
 
 def _item(item: Any) -> str:

@@ -43,14 +43,14 @@ class LogRateLimiter:
         key = (event, why)
         if key not in self._counts and len(self._counts) >= KINDS_MAX:
             key = _OTHER
-        known = self._counts.get(key)
-        if known is None:
+        entry = self._counts.get(key)
+        if entry is None:
             self._counts[key] = (now, 0)
             self._log.warning(event, why=why, **fields)
         else:
-            self._counts[key] = (known[0], known[1] + 1)
+            self._counts[key] = (entry[0], entry[1] + 1)
 
-    def tell(self, now: float) -> None:
+    def flush(self, now: float) -> None:
         """Log the summaries that are due. Call this periodically."""
         for key, (since, count) in list(self._counts.items()):
             if now - since < INTERVAL_S:

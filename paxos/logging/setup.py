@@ -39,7 +39,7 @@ def configure(
     """
     stream = sys.stderr if stream is None else stream
     structlog.configure(
-        processors=_processors(log_format, colours=stream.isatty()),
+        processors=_processors(log_format, colors=stream.isatty()),
         wrapper_class=structlog.make_filtering_bound_logger(LEVELS[level]),
         logger_factory=structlog.WriteLoggerFactory(file=stream),
         cache_logger_on_first_use=False,
@@ -49,12 +49,12 @@ def configure(
 def log_line(log_format: LogFormat, event: str, **fields: object) -> str:
     """Format a warning as ``configure`` would, for callers that write to the log directly."""
     line: Any = {"event": event, **fields}
-    for process in _processors(log_format, colours=False):
+    for process in _processors(log_format, colors=False):
         line = process(None, "warning", line)
     return str(line)
 
 
-def _processors(log_format: LogFormat, *, colours: bool) -> list[Any]:
+def _processors(log_format: LogFormat, *, colors: bool) -> list[Any]:
     return [
         structlog.processors.add_log_level,
         structlog.processors.TimeStamper(fmt="iso", utc=True),
@@ -62,24 +62,24 @@ def _processors(log_format: LogFormat, *, colours: bool) -> list[Any]:
         *(
             [structlog.processors.JSONRenderer(sort_keys=True)]
             if log_format == "json"
-            else [_make_visible, structlog.dev.ConsoleRenderer(colors=colours)]
+            else [_escape_fields, structlog.dev.ConsoleRenderer(colors=colors)]
         ),
     ]
 
 
-def _make_visible(_logger: object, _method: str, event: dict[str, Any]) -> dict[str, Any]:
+def _escape_fields(_logger: object, _method: str, event: dict[str, Any]) -> dict[str, Any]:
     """Escape string fields, so that remote text cannot control the terminal or forge a line."""
     return {
         name: value
         if not isinstance(value, str)
         else escape_block(value)
-        if name in _BLOCKS
+        if name in _MULTILINE_FIELDS
         else escape(value)
         for name, value in event.items()
     }
 
 
-_BLOCKS = frozenset({"exception", "stack"})
+_MULTILINE_FIELDS = frozenset({"exception", "stack"})
 """Fields that may span several lines."""
 
 
@@ -121,7 +121,7 @@ class NodeLog:
 
     def _record(self, event: str, fields: dict[str, object]) -> None:
         if self._recorder is not None:
-            self._recorder.note(event, **fields)
+            self._recorder.record(event, **fields)
 
     def _log(self, log: Callable[..., object], event: str, fields: dict[str, object]) -> None:
         try:
@@ -141,28 +141,30 @@ def logger(**fields: object) -> NodeLog:
     """Return a logger that adds ``fields`` to every event."""
     if structlog.is_configured():
         return NodeLog(structlog.get_logger().bind(**fields), recorder.get())
-    to_logging = structlog.wrap_logger(
+    stdlib_logger = structlog.wrap_logger(
         _LOGGING,
         processors=[structlog.stdlib.filter_by_level, _as_text],
         wrapper_class=structlog.stdlib.BoundLogger,
     )
-    return NodeLog(to_logging.bind(**fields), recorder.get())
+    return NodeLog(stdlib_logger.bind(**fields), recorder.get())
 
 
 _LOGGING = logging.getLogger("paxos")
 
 
-def _is_wanted(record: logging.LogRecord) -> bool:
+def _should_emit(record: logging.LogRecord) -> bool:
     """Keep warnings from Python's last-resort handler: an ordinary failover causes several."""
     return record.levelno >= logging.ERROR or _LOGGING.hasHandlers()
 
 
-_LOGGING.addFilter(_is_wanted)
+_LOGGING.addFilter(_should_emit)
 
 
 def _as_text(_logger: object, _method: str, event: MutableMapping[str, Any]) -> str:
     """Format an event as one line, such as ``leader changed: node=1``, and then any traceback."""
     text = escape(str(event.pop("event")))
-    blocks = [escape_block(str(event.pop(name))) for name in sorted(_BLOCKS & event.keys())]
+    blocks = [
+        escape_block(str(event.pop(name))) for name in sorted(_MULTILINE_FIELDS & event.keys())
+    ]
     fields = " ".join(f"{name}={escape(str(each))}" for name, each in event.items())
     return "\n".join([f"{text}: {fields}", *blocks])

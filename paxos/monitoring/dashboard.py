@@ -28,9 +28,9 @@ from paxos.errors import NoReplicaReachable, RequestFailed, RequestRefused
 from paxos.fleet.sites import STATES as SITE_STATES
 from paxos.fleet.sites import Sites, site_fields
 from paxos.monitoring.http import Page
-from paxos.operations.diagnostics import Diagnostic, different_states, findings
+from paxos.operations.diagnostics import Diagnostic, check_divergence, diagnose
 from paxos.operations.live import LiveCluster
-from paxos.operations.status import NodeAnswer, answers_of, cluster_document
+from paxos.operations.status import NodeResponse, cluster_document, match_responses
 from paxos.runtime.options import HttpValues
 from paxos.runtime.redaction import HIDDEN, redacted_status
 from paxos.runtime.request_stats import INTERVAL_S, INTERVALS_KEPT
@@ -47,19 +47,19 @@ if TYPE_CHECKING:
 Backlogs = Mapping[str, list[dict[str, Any]]]
 """The groups of ready tasks, by the name of their task log."""
 
-EVERY_S = 1.0
+CACHE_TTL_S = 1.0
 """How long the document is cached."""
 
-SITES_EVERY_S = 10.0
+SITES_TTL_S = 10.0
 """Minimum time for which the fleet's sites are cached. Reading them scans all keys."""
 
-PAUSE = 50
+SCAN_TTL_FACTOR = 50
 """The sites stay cached for at least this many times the duration of the last scan."""
 
 SITES_MAX = 100
 """Maximum number of sites shown. Unhealthy sites come first."""
 
-LAPSED_SHOWN_S = 3600
+EXPIRED_VISIBLE_S = 3600
 """How long a lapsed worker is shown. A worker with a generated name never comes back."""
 
 TIMEOUT_S = 2.0
@@ -92,9 +92,9 @@ class ClusterPage:
         self._transport_for = transport_for
         self._html = files(__package__).joinpath("cluster.html").read_bytes()
         self._policy = _policy(self._html.decode())
-        self._one_at_a_time = trio.Lock()
-        self._latest = b""
-        self._until = 0.0
+        self._lock = trio.Lock()
+        self._cached = b""
+        self._expires_at = 0.0
         self._fleets: dict[str, _Fleet] = {}
 
     async def page(self) -> Page:
@@ -108,51 +108,52 @@ class ClusterPage:
 
     async def document(self) -> Page:
         """Return the cluster's state as JSON, a superset of ``paxos status --json``."""
-        async with self._one_at_a_time:
-            if trio.current_time() >= self._until:
+        async with self._lock:
+            if trio.current_time() >= self._expires_at:
                 # ASCII, because a stored report may contain a lone surrogate, which UTF-8 cannot.
-                self._latest = json.dumps(await self._look()).encode()
-                self._until = trio.current_time() + EVERY_S
-            return Page(200, self._latest, "application/json")
+                self._cached = json.dumps(await self._collect()).encode()
+                self._expires_at = trio.current_time() + CACHE_TTL_S
+            return Page(200, self._cached, "application/json")
 
-    async def _look(self) -> dict[str, Any]:
-        own = self._node.status()
-        live = LiveCluster([self._node.url], own["cluster_id"], TIMEOUT_S, self._transport_for)
-        told = await live.ask_members()
+    async def _collect(self) -> dict[str, Any]:
+        status = self._node.status()
+        live = LiveCluster([self._node.url], status["cluster_id"], TIMEOUT_S, self._transport_for)
+        statuses = await live.ask_members()
         machine_findings: list[Diagnostic] = []
         machines = await self._machines_document(machine_findings)
         # Check for ACLs after all reads, so that no value written after the first grant is shown.
-        hides = self._values == "hide" or (self._values == "auto" and self._node.has_acls)
-        if hides:
-            told = {
+        redact = self._values == "hide" or (self._values == "auto" and self._node.has_acls)
+        if redact:
+            statuses = {
                 url: each if isinstance(each, str) else redacted_status(each)
-                for url, each in told.items()
+                for url, each in statuses.items()
             }
             machines["fleets"] = {
                 name: fleet | {"sites": [_redacted_site(site) for site in fleet["sites"]]}
                 for name, fleet in machines["fleets"].items()
             }
-        answers = answers_of(told, {})
-        document = cluster_document(own["cluster_id"], answers)
-        found = findings(document, answers)
-        different = different_states(document)
-        if different:
-            found.insert(0, different)
-        found += machine_findings
+        answers = match_responses(statuses, {})
+        document = cluster_document(status["cluster_id"], answers)
+        diagnostics = diagnose(document, answers)
+        divergence = check_divergence(document)
+        if divergence:
+            diagnostics.insert(0, divergence)
+        diagnostics += machine_findings
         return {
             **document,
             "asked": self._node.id,
             "time": time.time(),
-            "values_hidden": hides,
-            "findings": [finding._asdict() for finding in found],
+            "values_hidden": redact,
+            "findings": [finding._asdict() for finding in diagnostics],
             "writes": _writes(answers),
             **machines,
         }
 
-    async def _machines_document(self, found: list[Diagnostic]) -> dict[str, Any]:
+    async def _machines_document(self, diagnostics: list[Diagnostic]) -> dict[str, Any]:
         """Summarize the configuration stores and task logs from this node's local state.
 
-        A diagnostic is appended to ``found`` for each state machine that this node may not read.
+        A diagnostic is appended to ``diagnostics`` for each state machine that this node may not
+        read.
         """
         configurations: dict[str, Any] = {}
         fleets: dict[str, Any] = {}
@@ -169,7 +170,7 @@ class ClusterPage:
                     tasks[name] = await _tasks(TaskLogClient(self._client, name))
             except RequestFailed as error:  # no permission, or an edge that has only some keys
                 text, _, remedy = str(error).partition("; ")
-                found.append(Diagnostic(f"{name} is not shown: {text}", remedy))
+                diagnostics.append(Diagnostic(f"{name} is not shown: {text}", remedy))
             except (NoReplicaReachable, RequestRefused):
                 pass  # the replica is still downloading its state
         return {"configurations": configurations, "fleets": fleets, "tasks": tasks}
@@ -186,43 +187,43 @@ class _Fleet:
     def __init__(self, client: Client, machine: str) -> None:
         # Process the keys in a thread, so that a large store does not stall the node.
         self._sites = Sites(client, machine, "local", trio.to_thread.run_sync)
-        self._latest: dict[str, Any] = {}
-        self._until = 0.0
+        self._cached: dict[str, Any] = {}
+        self._expires_at = 0.0
 
     async def document(self) -> dict[str, Any]:
         """Return the site counts by state and the sites to show. Empty if there are no sites."""
-        if trio.current_time() >= self._until:
-            began = trio.current_time()
-            found = await self._sites.read()
-            counts = Counter(site.state for site in found)
+        if trio.current_time() >= self._expires_at:
+            start = trio.current_time()
+            sites = await self._sites.read()
+            counts = Counter(site.state for site in sites)
             states = {state: counts[state] for state in SITE_STATES if counts[state]}
-            shown = [site_fields(site) for site in found[:SITES_MAX]]
-            self._latest = {"states": states, "sites": shown} if found else {}
+            rows = [site_fields(site) for site in sites[:SITES_MAX]]
+            self._cached = {"states": states, "sites": rows} if sites else {}
             now = trio.current_time()
-            self._until = now + max(SITES_EVERY_S, PAUSE * (now - began))
-        return self._latest
+            self._expires_at = now + max(SITES_TTL_S, SCAN_TTL_FACTOR * (now - start))
+        return self._cached
 
 
-def _writes(answers: Iterable[NodeAnswer]) -> dict[str, Any]:
+def _writes(answers: Iterable[NodeResponse]) -> dict[str, Any]:
     """Merge the nodes' recent commands into series for the plots, oldest first.
 
     Each node counts what it answered as the leader. An interval without commands therefore has no
     rate, rather than zero, if a node is unreachable or has restarted since.
     """
-    ages: list[list[list[Any]]] = [[] for _ in range(INTERVALS_KEPT)]
+    buckets: list[list[list[Any]]] = [[] for _ in range(INTERVALS_KEPT)]
     covered = INTERVALS_KEPT
     for answer in answers:
         history = (answer.document or {}).get("writes", {})
         covered = min(covered, history.get("covered", 0))
-        for age, *figures in history.get("intervals", ()):
-            ages[INTERVALS_KEPT - age].append(figures)
+        for age, *values in history.get("intervals", ()):
+            buckets[INTERVALS_KEPT - age].append(values)
     rates, means, maxima = [], [], []
-    for place, rows in enumerate(ages):
-        is_known = rows or INTERVALS_KEPT - place <= covered
-        timed = sum(row[1] for row in rows)
+    for index, rows in enumerate(buckets):
+        is_known = rows or INTERVALS_KEPT - index <= covered
+        samples = sum(row[1] for row in rows)
         rates.append(sum(row[0] for row in rows) / INTERVAL_S if is_known else None)
-        means.append(sum(row[2] for row in rows) / timed if timed else None)
-        maxima.append(max(row[3] for row in rows) if timed else None)
+        means.append(sum(row[2] for row in rows) / samples if samples else None)
+        maxima.append(max(row[3] for row in rows) if samples else None)
     return {"interval_s": INTERVAL_S, "per_s": rates, "mean_s": means, "max_s": maxima}
 
 
@@ -261,7 +262,7 @@ async def _tasks(log: TaskLogClient) -> dict[str, Any]:
                 "queued": node.queued,
             }
             for node in nodes
-            if stats.time - node.until < LAPSED_SHOWN_S * MICRO
+            if stats.time - node.until < EXPIRED_VISIBLE_S * MICRO
         ],
     }
 
@@ -282,7 +283,7 @@ def _policy(html: str) -> str:
 
 
 @asynccontextmanager
-async def looking(
+async def open_dashboard(
     node: Node,
     machines: Mapping[str, StateMachine],
     transport_for: connect.TransportFor,

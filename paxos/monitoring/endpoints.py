@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 import trio
 
 from paxos.core.ids import NodeId
-from paxos.exception_groups import plain_errors
+from paxos.exception_groups import unwrap_groups
 from paxos.logging.setup import NodeLog, logger
 from paxos.monitoring.http import HttpServer, Page
 from transports.address import parse
@@ -32,34 +32,34 @@ class NodePages:
     """The handlers of the health, readiness and metrics endpoints.
 
     Args:
-        figures: Returns the node's current metrics without blocking.
+        get_metrics: Returns the node's current metrics without blocking.
         metrics: Renders the metrics, or None if ``prometheus_client`` is not installed.
-        why_waiting: Returns why the node has not joined its cluster yet, or an empty string.
+        wait_reason: Returns why the node has not joined its cluster yet, or an empty string.
         backlogs: Returns the ready tasks without blocking.
     """
 
     def __init__(
         self,
-        figures: Callable[[], NodeMetrics],
+        get_metrics: Callable[[], NodeMetrics],
         metrics: StatusMetrics | None,
-        why_waiting: Callable[[], str] = lambda: "",
+        wait_reason: Callable[[], str] = lambda: "",
         backlogs: Callable[[], Backlogs] = dict,
     ) -> None:
-        self._why_waiting = why_waiting
+        self._wait_reason = wait_reason
         self._backlogs = backlogs
-        self._figures = figures
+        self._get_metrics = get_metrics
         self._metrics = metrics
-        self._one_at_a_time = trio.CapacityLimiter(1)
+        self._limiter = trio.CapacityLimiter(1)
 
     async def health(self) -> Page:
         """Liveness probe: always return 200. Restarting an offline edge would not help it."""
-        edge = self._figures().shell.edge
+        edge = self._get_metrics().runtime.edge
         return Page(200, b"ok\n" if edge is None else f"ok\n{_edge_text(edge)}".encode())
 
     async def readiness(self) -> Page:
         """Readiness probe: return 200 if the node can serve clients, else 503 with the reason."""
-        why = self._why_waiting() or why_not_ready(self._figures())
-        return Page(503, f"{why}\n".encode()) if why else Page(200, b"ready\n")
+        reason = self._wait_reason() or not_ready_reason(self._get_metrics())
+        return Page(503, f"{reason}\n".encode()) if reason else Page(200, b"ready\n")
 
     async def metrics(self) -> Page:
         """Return the metrics in the Prometheus text format."""
@@ -67,10 +67,10 @@ class NodePages:
             return Page(501, f"{NO_CLIENT_LIBRARY}\n".encode())
         text = await trio.to_thread.run_sync(
             self._metrics.text,
-            self._figures(),
+            self._get_metrics(),
             self._backlogs(),
             abandon_on_cancel=True,  # a hung disk blocks at most one thread
-            limiter=self._one_at_a_time,
+            limiter=self._limiter,
         )
         return Page(200, text, self._metrics.kind)
 
@@ -86,14 +86,14 @@ def _edge_text(edge: Mapping[str, Any]) -> str:
     )
 
 
-def why_not_ready(figures: NodeMetrics) -> str:
+def not_ready_reason(metrics: NodeMetrics) -> str:
     """Return why a node cannot serve clients, or an empty string if it is ready."""
-    replica, shell = figures
-    if shell.edge is not None:
-        return "" if shell.edge["has_copy"] else "no copy yet"
-    if replica.removed or shell.removal is not None:
+    replica, runtime = metrics
+    if runtime.edge is not None:
+        return "" if runtime.edge["has_copy"] else "no copy yet"
+    if replica.removed or runtime.removal is not None:
         return "removed from the cluster"
-    if shell.fetching is not None:
+    if runtime.fetching is not None:
         return "fetching a snapshot"
     if not replica.leader:
         return "no leader"
@@ -101,23 +101,23 @@ def why_not_ready(figures: NodeMetrics) -> str:
 
 
 @asynccontextmanager
-async def serving(
-    where: str,
-    figures: Callable[[], NodeMetrics],
+async def serve_endpoints(
+    address: str,
+    get_metrics: Callable[[], NodeMetrics],
     directory: Path | None,
     node: NodeId,
     cluster: ClusterPage,
-    why_waiting: Callable[[], str] = lambda: "",
+    wait_reason: Callable[[], str] = lambda: "",
 ) -> AsyncIterator[str]:
     """Serve a node's HTTP endpoints for the duration of the context, and yield their URL.
 
     Args:
-        where: The host and port to listen on.
-        figures: Returns the node's current metrics without blocking.
+        address: The host and port to listen on.
+        get_metrics: Returns the node's current metrics without blocking.
         directory: The node's data directory, or None if its log is not on disk.
         node: The node's ID, for logging.
         cluster: The dashboard.
-        why_waiting: See ``NodePages``.
+        wait_reason: See ``NodePages``.
 
     Raises:
         TransportError: Listening on the address failed.
@@ -126,7 +126,7 @@ async def serving(
     metrics = _metrics_or_none(directory)
     if metrics is None:
         log.warning("no metrics", why=NO_CLIENT_LIBRARY)
-    pages = NodePages(figures, metrics, why_waiting, cluster.backlogs)
+    pages = NodePages(get_metrics, metrics, wait_reason, cluster.backlogs)
     server = HttpServer(
         {
             "/": cluster.page,
@@ -137,11 +137,13 @@ async def serving(
         },
         log,
     )
-    async with _listening(server, where, log) as url:
+    async with _listen(server, address, log) as url:
         yield url
 
 
-def waiting(where: str, reason: Callable[[], str]) -> AbstractAsyncContextManager[str]:
+def serve_startup_endpoints(
+    address: str, reason: Callable[[], str]
+) -> AbstractAsyncContextManager[str]:
     """Serve the endpoints of a node that has no log yet. It is alive, but not ready.
 
     Raises:
@@ -156,14 +158,14 @@ def waiting(where: str, reason: Callable[[], str]) -> AbstractAsyncContextManage
 
     log = logger()
     pages = {"/": not_ready, "/metrics": not_ready, "/healthz": alive, "/readyz": not_ready}
-    return _listening(HttpServer(dict(pages), log), where, log)
+    return _listen(HttpServer(dict(pages), log), address, log)
 
 
 @asynccontextmanager
-async def _listening(server: HttpServer, where: str, log: NodeLog) -> AsyncIterator[str]:
-    with plain_errors():
+async def _listen(server: HttpServer, address: str, log: NodeLog) -> AsyncIterator[str]:
+    with unwrap_groups():
         async with trio.open_nursery() as nursery:
-            url = await nursery.start(server.run, parse(f"http://{where}", "http"))
+            url = await nursery.start(server.run, parse(f"http://{address}", "http"))
             log.info("monitoring", url=url)
             yield url
             nursery.cancel_scope.cancel()

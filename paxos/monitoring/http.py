@@ -54,14 +54,14 @@ class HttpServer:
         self._connections = 0
 
     async def run(
-        self, where: Address, *, task_status: trio.TaskStatus[str] = trio.TASK_STATUS_IGNORED
+        self, address: Address, *, task_status: trio.TaskStatus[str] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
         """Listen on an address and serve until canceled. ``nursery.start`` returns the bound URL.
 
         Raises:
             TransportError: Listening on the address failed.
         """
-        sock = await bind(f"http://{where}", where, CONNECTIONS_MAX)
+        sock = await bind(f"http://{address}", address, CONNECTIONS_MAX)
         task_status.started(bound_url("http", sock))
         await serve_isolated(sock, self._serve)
 
@@ -71,13 +71,13 @@ class HttpServer:
         self._connections += 1
         try:
             with trio.move_on_after(TIMEOUT_S):
-                await self._answer(stream)
+                await self._respond(stream)
         except h11.ProtocolError:
             pass  # the client disconnected, or cannot take a response
         finally:
             self._connections -= 1
 
-    async def _answer(self, stream: trio.SocketStream) -> None:
+    async def _respond(self, stream: trio.SocketStream) -> None:
         http = h11.Connection(h11.SERVER, max_incomplete_event_size=REQUEST_BYTES_MAX)
         request = None
         try:
@@ -99,17 +99,17 @@ class HttpServer:
         answer = http.send(h11.Response(status_code=page.status, headers=headers)) or b""
         is_head = request is not None and request.method == b"HEAD"
         await stream.send_all(answer if is_head else answer + page.text)
-        await _close_politely(stream)
+        await _drain_before_close(stream)
 
     async def _page_for(self, request: h11.Request) -> Page:
         if request.method not in (b"GET", b"HEAD"):
             return Page(405, b"only GET and HEAD are allowed\n")
         path = request.target.partition(b"?")[0].decode("ascii", "replace")
-        make = self._pages.get(path)
-        if make is None:
+        handler = self._pages.get(path)
+        if handler is None:
             return Page(404, f"not found; available paths: {', '.join(self._pages)}\n".encode())
         try:
-            return await make()
+            return await handler()
         except Exception as error:  # noqa: BLE001 - a handler must not stop the node
             self._log.error("a page failed", path=path, why=f"{type(error).__name__}: {error}")
             return Page(500, b"internal error; see the node's log\n")
@@ -129,7 +129,7 @@ async def _next_request(stream: trio.SocketStream, http: h11.Connection) -> h11.
             return event if isinstance(event, h11.Request) else None
 
 
-async def _close_politely(stream: trio.SocketStream) -> None:
+async def _drain_before_close(stream: trio.SocketStream) -> None:
     """Read and discard a limited amount of remaining input before the connection is closed.
 
     Closing a socket that has unread input could make the client lose the response.

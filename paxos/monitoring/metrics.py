@@ -94,57 +94,57 @@ class StatusMetrics(Collector):
     def __init__(self, directory: Path | None) -> None:
         self._directory = directory
         self._version = version()
-        self._figures: NodeMetrics
+        self._metrics: NodeMetrics
         self._backlogs: Backlogs = {}
         self._registry = CollectorRegistry()
         ProcessCollector(registry=self._registry)
 
-    def text(self, figures: NodeMetrics, backlogs: Backlogs | None = None) -> bytes:
+    def text(self, metrics: NodeMetrics, backlogs: Backlogs | None = None) -> bytes:
         """Render the metrics of a node.
 
         This reads files, so call it in a worker thread. It is not thread-safe.
         """
-        self._figures, self._backlogs = figures, backlogs or {}
+        self._metrics, self._backlogs = metrics, backlogs or {}
         return text_of(self) + text_of(self._registry)
 
     def collect(self) -> Iterable[Metric]:
         """Yield the node's metrics to ``prometheus_client``."""
-        replica, shell = self._figures
-        who = {
+        replica, runtime = self._metrics
+        labels = {
             "node": str(replica.node),
-            "part": shell.part.name.lower(),
+            "part": runtime.initial_role.name.lower(),
             "version": self._version,
         }
-        yield InfoMetricFamily("paxos_node", "ID, member role and version of the node.", who)
-        gauges = _gauges(self._figures)
+        yield InfoMetricFamily("paxos_node", "ID, member role and version of the node.", labels)
+        gauges = _gauges(self._metrics)
         if self._directory is not None:
             disk = os.statvfs(self._directory)
             gauges["paxos_disk_free_bytes"] = disk.f_bavail * disk.f_frsize
         for name, value in gauges.items():
             yield GaugeMetricFamily(name, GAUGES[name], value)
-        for name, value in _edge_gauges(shell.edge).items():
+        for name, value in _edge_gauges(runtime.edge).items():
             yield GaugeMetricFamily(name, EDGE_GAUGES[name], value)
         for position, (name, text) in enumerate(QUOTA_GAUGES.items()):
             gauge = GaugeMetricFamily(name, text, labels=["machine"])
-            for machine, usage in shell.quotas.items():
+            for machine, usage in runtime.quotas.items():
                 gauge.add_metric([machine], usage[position])
             yield gauge
-        yield CounterMetricFamily("paxos_syncs_total", "Number of log fsyncs.", shell.syncs)
+        yield CounterMetricFamily("paxos_syncs_total", "Number of log fsyncs.", runtime.syncs)
         yield CounterMetricFamily(
-            "paxos_sync_seconds_total", "Total duration of log fsyncs.", shell.sync_s
+            "paxos_sync_seconds_total", "Total duration of log fsyncs.", runtime.sync_s
         )
         yield CounterMetricFamily(
             "paxos_snapshot_sent_bytes_total",
             "Bytes of snapshots sent to peers and clients.",
-            shell.served_bytes,
+            runtime.served_bytes,
         )
         dropped = CounterMetricFamily(
             "paxos_dropped_total", "Messages and connections dropped.", labels=["reason"]
         )
-        for reason, count in (*replica.dropped.items(), *shell.dropped.items()):
+        for reason, count in (*replica.dropped.items(), *runtime.dropped.items()):
             dropped.add_metric([reason], count)
         yield dropped
-        yield from _request_metrics(shell.requests)
+        yield from _request_metrics(runtime.requests)
         versions = GaugeMetricFamily(
             "paxos_machine_version",
             "Version in force of a typed or versioned state machine.",
@@ -218,30 +218,30 @@ def _edge_gauges(edge: Mapping[str, Any] | None) -> dict[str, float]:
     }
 
 
-def _gauges(figures: NodeMetrics) -> dict[str, float]:
-    replica, shell = figures
-    configuration = shell.governing.configuration
+def _gauges(metrics: NodeMetrics) -> dict[str, float]:
+    replica, runtime = metrics
+    configuration = runtime.latest_configuration.configuration
     voters = {member.node for member in configuration.members if member.part is not Part.LEARNER}
     gauges: dict[str, float] = {
         "paxos_has_leader": replica.leader != 0,
         "paxos_is_leader": replica.role == "leader",
         "paxos_promised_round": replica.promised.round,
         "paxos_decided_slot": replica.decided_through,
-        "paxos_snapshot_slot": 0 if shell.snapshot is None else shell.snapshot.through,
+        "paxos_snapshot_slot": 0 if runtime.snapshot is None else runtime.snapshot.through,
         "paxos_configuration_version": configuration.version,
         "paxos_voters": len(voters),
-        "paxos_voters_connected": len(voters & {replica.node, *shell.peers}),
-        "paxos_client_connections": shell.connections,
+        "paxos_voters_connected": len(voters & {replica.node, *runtime.peers}),
+        "paxos_client_connections": runtime.connections,
         "paxos_client_sessions": replica.sessions,
         "paxos_pending_bytes": replica.pending_bytes,
-        "paxos_disk_used_bytes": shell.disk_bytes,
+        "paxos_disk_used_bytes": runtime.disk_bytes,
         "paxos_disk_full": replica.disk_full,
-        "paxos_damaged_places": len(shell.damage),
-        "paxos_snapshot_failed": bool(shell.trouble),
+        "paxos_damaged_places": len(runtime.corruption),
+        "paxos_snapshot_failed": bool(runtime.snapshot_error),
         "paxos_differing_nodes": len(replica.differs),
     }
-    if shell.part is not Part.WITNESS:
+    if runtime.initial_role is not Part.WITNESS:
         gauges["paxos_applied_slot"] = replica.applied_through
-    if shell.url in listening:
-        gauges["paxos_certificate_end_timestamp_seconds"] = listening[shell.url].own.ends
+    if runtime.url in listening:
+        gauges["paxos_certificate_end_timestamp_seconds"] = listening[runtime.url].own.ends
     return gauges

@@ -22,40 +22,40 @@ class ConnectionQuota(Generic[Holder]):
 
     def __init__(self, count: int) -> None:
         self._count = count
-        self._party_of: dict[Holder, str] = {}
+        self._group_of: dict[Holder, str] = {}
         self._holders: dict[str, dict[Holder, None]] = {}  # by party, oldest first
 
     def __len__(self) -> int:
-        return len(self._party_of)
+        return len(self._group_of)
 
-    def held_by(self, party: str) -> int:
+    def group_size(self, group: str) -> int:
         """Return the number of slots held by the connections of one address or client name."""
-        return len(self._holders.get(party, ()))
+        return len(self._holders.get(group, ()))
 
-    def take(self, holder: Holder, party: str) -> Holder | None:
-        """Give a slot to the connection ``holder``, which belongs to the group ``party``.
+    def acquire(self, holder: Holder, group: str) -> Holder | None:
+        """Give a slot to the connection ``holder``, which belongs to the group ``group``.
 
         Returns:
             If the limit is now exceeded, the connection to evict: the oldest one in the largest
                 group. Otherwise None.
         """
-        self._party_of[holder] = party
-        self._holders.setdefault(party, {})[holder] = None
-        if len(self._party_of) <= self._count:
+        self._group_of[holder] = group
+        self._holders.setdefault(group, {})[holder] = None
+        if len(self._group_of) <= self._count:
             return None
-        most = max(self._holders.values(), key=len)
-        leaving = next(iter(most))
-        self.leave(leaving)
-        return leaving
+        largest = max(self._holders.values(), key=len)
+        evicted = next(iter(largest))
+        self.release(evicted)
+        return evicted
 
-    def leave(self, holder: Holder) -> None:
+    def release(self, holder: Holder) -> None:
         """Release the holder's slot, if it has one."""
-        party = self._party_of.pop(holder, None)
-        if party is not None:
-            holders = self._holders[party]
+        group = self._group_of.pop(holder, None)
+        if group is not None:
+            holders = self._holders[group]
             del holders[holder]
             if not holders:
-                del self._holders[party]
+                del self._holders[group]
 
 
 def host_of(remote: str) -> str:

@@ -33,12 +33,12 @@ from enum import Enum
 
 import msgpack
 
-from paxos.core.config import FEATURE_COPIES, FEATURE_FIRST
+from paxos.core.config import FEATURE_FIRST, FEATURE_ROLLBACK_DETECTION
 from paxos.core.errors import PaxosError
 from paxos.core.ids import NodeId, Voter
 from paxos.core.messages import NO_LOG_END, LogEnd
 from paxos.net.peer_identity import Identity, Role
-from paxos.net.shared_settings import refused_differences
+from paxos.net.shared_settings import fatal_differences
 
 PROTOCOL_VERSION = 2
 """The handshake version of this release.
@@ -53,7 +53,7 @@ CLUSTER_CHARS_MAX = 64
 URL_CHARS_MAX = 512
 MACHINES_CHARS_MAX = 512
 SETTINGS_CHARS_MAX = 512
-PLACE_BYTES_MAX = 16
+LOCATION_ID_BYTES_MAX = 16
 REASON_CHARS_MAX = 2_000
 MEMBERS_MAX = 100
 
@@ -66,7 +66,7 @@ _HELLO, _WELCOME, _REJECTED, _PROBE, _PROBE_ANSWER = 1, 2, 3, 4, 5
 _NUMBER_MAX = 2**63 - 1
 
 
-WENT_BACK = "this data directory went back"
+ROLLBACK_PREFIX = "this data directory went back"
 """Prefix of the refusal from a node that has detected its own rollback. Peers match on it."""
 
 
@@ -74,7 +74,7 @@ WAITING = "waiting: "
 """Prefix of the refusal from a node that has no log yet. The reason follows."""
 
 
-MUST_BE_THE_SAME = "it must be the same on every node"
+MISMATCH_SUFFIX = "it must be the same on every node"
 """Suffix of the message about differing settings. Other code matches on it."""
 
 
@@ -82,15 +82,16 @@ class HandshakeInvalid(PaxosError):
     """A frame is not a valid handshake."""
 
 
-class VersionForeign(HandshakeInvalid):
+class VersionMismatch(HandshakeInvalid):
     """The remote side uses another protocol version. The message gives both versions."""
 
-    def __init__(self, theirs: int) -> None:
+    def __init__(self, remote_version: int) -> None:
         super().__init__(
-            f"this side speaks protocol version {PROTOCOL_VERSION}, the other side {theirs}: "
+            f"this side speaks protocol version {PROTOCOL_VERSION}, the other side"
+            f" {remote_version}: "
             "run the same release on both"
         )
-        self.theirs = theirs
+        self.remote_version = remote_version
 
 
 class HandshakeRefused(PaxosError):
@@ -119,7 +120,7 @@ class Hello:
         expected: The ID of the node that the sender intends to reach.
         feature: The highest feature level that the sender supports.
         machines: The names of the sender's state machines; see ``machines_text``.
-        your_log: The end of the receiver's log, as the sender last knew it.
+        receiver_log_end: The end of the receiver's log, as the sender last knew it.
         settings: The settings that must match; see ``paxos.net.shared_settings``.
     """
 
@@ -131,7 +132,7 @@ class Hello:
     expected: NodeId = 0
     feature: int = FEATURE_FIRST
     machines: str = ""
-    your_log: LogEnd = NO_LOG_END
+    receiver_log_end: LogEnd = NO_LOG_END
     settings: str = ""
 
 
@@ -147,7 +148,7 @@ class Welcome:
         members: URL by node ID, so that a client can follow a leader hint.
         feature: The highest feature level that the responding node supports.
         machines: The names of the responding node's state machines; see ``machines_text``.
-        your_log: The end of the dialing side's log, as the responding node last knew it.
+        receiver_log_end: The end of the dialing side's log, as the responding node last knew it.
         settings: The settings that must match; see ``paxos.net.shared_settings``.
     """
 
@@ -158,7 +159,7 @@ class Welcome:
     members: Mapping[NodeId, str] = field(default_factory=dict)
     feature: int = FEATURE_FIRST
     machines: str = ""
-    your_log: LogEnd = NO_LOG_END
+    receiver_log_end: LogEnd = NO_LOG_END
     settings: str = ""
 
 
@@ -224,7 +225,7 @@ def decode(frame: bytes) -> Handshake:
     """Decode a handshake frame.
 
     Raises:
-        VersionForeign: The frame is a handshake of another protocol version.
+        VersionMismatch: The frame is a handshake of another protocol version.
         HandshakeInvalid: The frame is not a handshake.
     """
     if len(frame) > HANDSHAKE_BYTES_MAX:
@@ -238,7 +239,7 @@ def decode(frame: bytes) -> Handshake:
     if kind == _REJECTED:
         return Rejected(body.decode(errors="replace")[:REASON_CHARS_MAX], version)
     if not _VERSION_FIRST <= version <= PROTOCOL_VERSION:
-        raise VersionForeign(version)
+        raise VersionMismatch(version)
     if kind == _HELLO:
         return _hello(*_fields(body, 6, version))
     if kind == _WELCOME:
@@ -297,12 +298,12 @@ def decode_probe_answer(frame: bytes) -> bytes:
     """
     if _kind(frame) == _PROBE_ANSWER:
         return frame[_PREFIX.size :]
-    said = decode(frame)
-    if not isinstance(said, Rejected):
+    message = decode(frame)
+    if not isinstance(message, Rejected):
         raise HandshakeInvalid("not the answer to a probe")
-    if said.reason == f"unknown kind of handshake {_PROBE}":
+    if message.reason == f"unknown kind of handshake {_PROBE}":
         raise HandshakeRefused("its release does not support peer lists; upgrade it")
-    raise HandshakeRefused(said.reason)
+    raise HandshakeRefused(message.reason)
 
 
 def _kind(frame: bytes) -> int | None:
@@ -316,10 +317,10 @@ def late_refusal(frame: bytes) -> str | None:
     Such a frame arrives after the handshake if the dialing side refuses the ``Welcome``.
     """
     try:
-        said = decode(frame)
+        message = decode(frame)
     except HandshakeInvalid:
         return None
-    return said.reason if isinstance(said, Rejected) else None
+    return message.reason if isinstance(message, Rejected) else None
 
 
 def reply(hello: Hello, me: Welcome) -> Welcome:
@@ -327,7 +328,7 @@ def reply(hello: Hello, me: Welcome) -> Welcome:
     return replace(me, feature=FEATURE_FIRST) if hello.feature == FEATURE_FIRST else me
 
 
-def refusal(
+def hello_error(
     hello: Hello, me: Welcome, voters: Mapping[NodeId, Voter], feature: int = FEATURE_FIRST
 ) -> str | None:
     """Validate a ``Hello``. Return the reason to refuse it, or None to accept it.
@@ -359,11 +360,11 @@ def refusal(
             f"(it has nodes {', '.join(map(str, sorted(voters)))})"
         )
     if voter.incarnation != hello.incarnation:
-        return _foreign_incarnation(voter, hello.incarnation)
-    return _unlike(voter, hello, me, me.node, feature)
+        return _incarnation_error(voter, hello.incarnation)
+    return _compatibility_error(voter, hello, me, me.node, feature)
 
 
-def impostor(frame: bytes, who: Identity) -> str:
+def identity_mismatch(frame: bytes, identity: Identity) -> str:
     """Check a handshake against the sender's certificate. Return the mismatch, or "" if none.
 
     Both sides apply this to the first frame that they receive. A sender that claims a node ID must
@@ -372,21 +373,26 @@ def impostor(frame: bytes, who: Identity) -> str:
     that is not a handshake claims no identity, so it passes.
     """
     if _kind(frame) in (_PROBE, _PROBE_ANSWER):
-        is_node = who.role is Role.NODE
-        return "" if is_node else f"{who} is not a node: only nodes may form or join a cluster"
+        is_node = identity.role is Role.NODE
+        return "" if is_node else f"{identity} is not a node: only nodes may form or join a cluster"
     try:
-        said = decode(frame)
+        message = decode(frame)
     except HandshakeInvalid:
         return ""
-    if isinstance(said, Rejected) or (isinstance(said, Hello) and said.kind is Kind.CLIENT):
+    if isinstance(message, Rejected) or (
+        isinstance(message, Hello) and message.kind is Kind.CLIENT
+    ):
         return ""
-    is_passed_on = who.role is Role.PROXY and isinstance(said, Welcome)
-    if who.is_node(said.node) or is_passed_on:
+    is_relayed = identity.role is Role.PROXY and isinstance(message, Welcome)
+    if identity.is_node(message.node) or is_relayed:
         return ""
-    return f"the certificate of {who} is not valid for node {said.node}: each node needs its own"
+    return (
+        f"the certificate of {identity} is not valid for node {message.node}: each"
+        " node needs its own"
+    )
 
 
-def misdirection(
+def welcome_error(
     welcome: Welcome, me: Hello, expected: Voter, feature: int = FEATURE_FIRST
 ) -> str | None:
     """Validate a ``Welcome``. Return the reason to refuse it, or None to accept it.
@@ -408,51 +414,54 @@ def misdirection(
             f"check the url of node {expected.node} in the configuration file"
         )
     if welcome.incarnation != expected.incarnation:
-        return _foreign_incarnation(expected, welcome.incarnation)
-    return _unlike(expected, welcome, me, me.node, feature)
+        return _incarnation_error(expected, welcome.incarnation)
+    return _compatibility_error(expected, welcome, me, me.node, feature)
 
 
-def _unlike(
-    member: Voter, theirs: Hello | Welcome, mine: Hello | Welcome, me: NodeId, feature: int
+def _compatibility_error(
+    member: Voter, remote: Hello | Welcome, local: Hello | Welcome, me: NodeId, feature: int
 ) -> str | None:
     """Return why a member's feature level, state machines or settings are incompatible, or None."""
-    reason = _outdated(member, theirs.feature, feature)
-    reason = reason or _differing(member, theirs.machines, me, mine.machines)
-    if reason is None and feature >= FEATURE_COPIES:
-        found = refused_differences(theirs.settings, mine.settings)
-        reason = differing_settings(member.node, me, found) if found else None
+    reason = _feature_error(member, remote.feature, feature)
+    reason = reason or _machines_error(member, remote.machines, me, local.machines)
+    if reason is None and feature >= FEATURE_ROLLBACK_DETECTION:
+        mismatches = fatal_differences(remote.settings, local.settings)
+        reason = describe_mismatches(member.node, me, mismatches) if mismatches else None
     return reason
 
 
-def differing_settings(member: NodeId, me: NodeId, found: Iterable[tuple[str, str, str]]) -> str:
+def describe_mismatches(
+    member: NodeId, me: NodeId, mismatches: Iterable[tuple[str, str, str]]
+) -> str:
     """Describe differing settings, each given as (key, their value, this node's value)."""
     texts = [
-        f"{key} is {theirs} on node {member} and {mine} on node {me}" for key, theirs, mine in found
+        f"{key} is {remote} on node {member} and {local} on node {me}"
+        for key, remote, local in mismatches
     ]
-    return f"{', '.join(texts)}: {MUST_BE_THE_SAME}"
+    return f"{', '.join(texts)}: {MISMATCH_SUFFIX}"
 
 
-def _outdated(member: Voter, understands: int, feature: int) -> str | None:
-    if understands >= feature:
+def _feature_error(member: Voter, supported: int, feature: int) -> str | None:
+    if supported >= feature:
         return None
     return (
-        f"node {member.node} supports feature level {understands}, but the cluster requires level "
+        f"node {member.node} supports feature level {supported}, but the cluster requires level "
         f"{feature}: upgrade it to the release that the other nodes run"
     )
 
 
-def _differing(member: Voter, theirs: str, me: NodeId, mine: str) -> str | None:
+def _machines_error(member: Voter, remote: str, me: NodeId, local: str) -> str | None:
     """Refuse a member with different state machines, because the replicas would diverge."""
-    if not theirs or not mine or theirs == mine:
+    if not remote or not local or remote == local:
         return None
     return (
-        f"node {member.node} runs the state machines {theirs}, and node {me} runs {mine}: "
+        f"node {member.node} runs the state machines {remote}, and node {me} runs {local}: "
         "[machines] must be the same in the configuration file of every node. Before you add one,"
         " run `paxos upgrade`"
     )
 
 
-def _foreign_incarnation(member: Voter, incarnation: int) -> str:
+def _incarnation_error(member: Voter, incarnation: int) -> str:
     return (
         f"node {member.node} has incarnation {member.incarnation:x} in this cluster, "
         f"not {incarnation:x}: its data directory was copied or recreated; "
@@ -460,15 +469,19 @@ def _foreign_incarnation(member: Voter, incarnation: int) -> str:
     )
 
 
-def _frame(kind: int, fields: list[object], said: Hello | Welcome) -> bytes:
-    version = _VERSION_FIRST if said.feature == FEATURE_FIRST else PROTOCOL_VERSION
+def _frame(kind: int, fields: list[object], message: Hello | Welcome) -> bytes:
+    version = _VERSION_FIRST if message.feature == FEATURE_FIRST else PROTOCOL_VERSION
     if version != _VERSION_FIRST:
         # Use only strings and numbers: earlier releases reject bytes, even in fields they ignore.
-        batch, place = said.your_log
-        more: list[object] = [said.machines, [batch, place.hex()] if batch else [], said.settings]
-        while more and not more[-1]:
-            more.pop()
-        fields = [*fields, said.feature, *more]
+        batch, location_id = message.receiver_log_end
+        optional: list[object] = [
+            message.machines,
+            [batch, location_id.hex()] if batch else [],
+            message.settings,
+        ]
+        while optional and not optional[-1]:
+            optional.pop()
+        fields = [*fields, message.feature, *optional]
     body: bytes = msgpack.packb(fields)
     frame = _PREFIX.pack(_MAGIC, version, kind) + body
     if len(frame) > HANDSHAKE_BYTES_MAX:
@@ -476,15 +489,15 @@ def _frame(kind: int, fields: list[object], said: Hello | Welcome) -> bytes:
     return frame
 
 
-_Said = tuple[int, str, LogEnd, str]
+_OptionalFields = tuple[int, str, LogEnd, str]
 """The optional fields: feature level, state machines, end of the receiver's log, and settings."""
 
 
-_UNSAID: tuple[object, ...] = (FEATURE_FIRST, "", [], "")
+_OPTIONAL_DEFAULTS: tuple[object, ...] = (FEATURE_FIRST, "", [], "")
 """Defaults for the optional fields that the sender omitted."""
 
 
-def _fields(body: bytes, count: int, version: int) -> tuple[list[object], _Said]:
+def _fields(body: bytes, count: int, version: int) -> tuple[list[object], _OptionalFields]:
     """Return the ``count`` required fields, and the optional fields after them."""
     try:
         fields = msgpack.unpackb(
@@ -503,34 +516,34 @@ def _fields(body: bytes, count: int, version: int) -> tuple[list[object], _Said]
             return fields, (FEATURE_FIRST, "", NO_LOG_END, "")
         # Fields after the settings come from a later release and are ignored.
         if version != _VERSION_FIRST and len(fields) > count:
-            feature, machines, your_log, settings = [
+            feature, machines, receiver_log_end, settings = [
                 *fields[count:],
-                *_UNSAID[len(fields) - count :],
+                *_OPTIONAL_DEFAULTS[len(fields) - count :],
             ][:4]
             return fields[:count], (
                 max(FEATURE_FIRST, _number(feature)),
                 _text(machines, MACHINES_CHARS_MAX),
-                _log_end(your_log),
+                _log_end(receiver_log_end),
                 _text(settings, SETTINGS_CHARS_MAX),
             )
     raise HandshakeInvalid("malformed: wrong number of fields")
 
 
-def _log_end(found: object) -> LogEnd:
-    if found == []:
+def _log_end(raw: object) -> LogEnd:
+    if raw == []:
         return NO_LOG_END
-    if not isinstance(found, list) or len(found) != 2:
+    if not isinstance(raw, list) or len(raw) != 2:
         raise HandshakeInvalid("malformed: the end of a log is not a pair")
     try:
-        place = bytes.fromhex(_text(found[1], 2 * PLACE_BYTES_MAX))
+        location_id = bytes.fromhex(_text(raw[1], 2 * LOCATION_ID_BYTES_MAX))
     except ValueError as error:
         raise HandshakeInvalid(f"malformed: {error}") from error
-    if not place or not _number(found[0]):
+    if not location_id or not _number(raw[0]):
         raise HandshakeInvalid("malformed: the end of a log without a place or number")
-    return LogEnd(_number(found[0]), place)
+    return LogEnd(_number(raw[0]), location_id)
 
 
-def _hello(fields: list[object], said: _Said) -> Hello:
+def _hello(fields: list[object], optional: _OptionalFields) -> Hello:
     cluster, kind, node, incarnation, boot, expected = fields
     number = _number(kind)
     if number not in (Kind.REPLICA.value, Kind.CLIENT.value):
@@ -542,11 +555,11 @@ def _hello(fields: list[object], said: _Said) -> Hello:
         _number(incarnation),
         _number(boot),
         _number(expected),
-        *said,
+        *optional,
     )
 
 
-def _welcome(fields: list[object], said: _Said) -> Welcome:
+def _welcome(fields: list[object], optional: _OptionalFields) -> Welcome:
     cluster, node, incarnation, boot, rows = fields
     members: dict[NodeId, str] = {}
     if not isinstance(rows, list):
@@ -561,7 +574,7 @@ def _welcome(fields: list[object], said: _Said) -> Welcome:
         _number(incarnation),
         _number(boot),
         members,
-        *said,
+        *optional,
     )
 
 

@@ -25,7 +25,7 @@ ANY = "any"
 Nodes trust each other anyway, and the handshake still checks their IDs and incarnations.
 """
 
-_NAME_MARKS = frozenset("._-@+")
+_NAME_PUNCTUATION = frozenset("._-@+")
 _NODE = "node "
 _IP_PATTERN = re.compile(r"[0-9*]+(\.[0-9*]*)+|[0-9a-f*]*(:[0-9a-f*]*)+", re.I).fullmatch
 _COMMON_NAME = "commonName"
@@ -116,16 +116,17 @@ def check_name(role: Role, name: str) -> str:
     if role is Role.NODE:
         if name != ANY and not (name.isascii() and name.isdecimal() and name[0] != "0"):
             raise ValueError(f"a node is named by its id, like 4, or {ANY}, not {name!r}")
-    elif not name or len(name) > NAME_CHARS_MAX or not all(map(_is_plain, name)):
-        marks = " ".join(sorted(_NAME_MARKS))
+    elif not name or len(name) > NAME_CHARS_MAX or not all(map(_is_name_char, name)):
+        punctuation = " ".join(sorted(_NAME_PUNCTUATION))
         raise ValueError(
-            f"{name!r} is not a valid name: use 1 to {NAME_CHARS_MAX} letters, digits and {marks}"
+            f"{name!r} is not a valid name: use 1 to {NAME_CHARS_MAX} letters, digits and"
+            f" {punctuation}"
         )
     return name
 
 
-def _is_plain(character: str) -> bool:
-    return character.isascii() and (character.isalnum() or character in _NAME_MARKS)
+def _is_name_char(character: str) -> bool:
+    return character.isascii() and (character.isalnum() or character in _NAME_PUNCTUATION)
 
 
 def parse_identity(text: str) -> tuple[Role, str]:
@@ -134,9 +135,9 @@ def parse_identity(text: str) -> tuple[Role, str]:
     Raises:
         ValueError: The text is not a valid identity.
     """
-    word, _, name = text.partition(" ")
+    role_name, _, name = text.partition(" ")
     try:
-        role = Role(word)
+        role = Role(role_name)
         return role, check_name(role, name) if name or role is Role.NODE else ""
     except (ValueError, IndexError) as error:
         raise ValueError(
@@ -153,35 +154,38 @@ def identify(certificate: Mapping[str, Any], cluster: str, names: Mapping[str, s
         cluster: The cluster ID, or empty to accept any cluster.
         names: Maps names from an external CA to identities. A key may have one ``*`` wildcard.
     """
-    ends = ssl.cert_time_to_seconds(certificate["notAfter"])
-    carried = list(_names(certificate))
-    found: dict[tuple[Role, str], None] = {}
-    fault = ""
-    for kind, name in carried:
+    expires_at = ssl.cert_time_to_seconds(certificate["notAfter"])
+    cert_names = list(_names(certificate))
+    identities: dict[tuple[Role, str], None] = {}
+    error = ""
+    for kind, name in cert_names:
         if kind == "URI" and name.startswith(f"{SCHEME}://"):
-            theirs, _, rest = name.removeprefix(f"{SCHEME}://").partition("/")
-            word, _, own = rest.partition("/")
-            if cluster and theirs not in (cluster, ANY):
-                fault = f"its certificate belongs to cluster {theirs}, not {cluster}"
-            elif word in {role.value for role in Role}:
-                found[Role(word), own] = None
+            cert_cluster, _, rest = name.removeprefix(f"{SCHEME}://").partition("/")
+            role_name, _, identity_name = rest.partition("/")
+            if cluster and cert_cluster not in (cluster, ANY):
+                error = f"its certificate belongs to cluster {cert_cluster}, not {cluster}"
+            elif role_name in {role.value for role in Role}:
+                identities[Role(role_name), identity_name] = None
         else:
-            found |= dict.fromkeys(_mapped(kind, name, names))
-    called = carried[0][1] if carried else "unnamed peer"
-    if len(found) == 1:
-        ((role, name),) = found
-        return Identity(role, name, ends)
-    if found:
-        many = " and ".join(f"{role.value} {name}" for role, name in found)
+            identities |= dict.fromkeys(_map_name(kind, name, names))
+    display_name = cert_names[0][1] if cert_names else "unnamed peer"
+    if len(identities) == 1:
+        ((role, name),) = identities
+        return Identity(role, name, expires_at)
+    if identities:
+        identities_text = " and ".join(f"{role.value} {name}" for role, name in identities)
         return Identity(
-            None, called, ends, f"its certificate maps to {many}; only one identity is allowed"
+            None,
+            display_name,
+            expires_at,
+            f"its certificate maps to {identities_text}; only one identity is allowed",
         )
-    listed = ", ".join(name for _, name in carried) or "there is none"
-    fault = fault or (
-        f"no name in its certificate ({listed}) maps to an identity:"
+    names_text = ", ".join(name for _, name in cert_names) or "there is none"
+    error = error or (
+        f"no name in its certificate ({names_text}) maps to an identity:"
         " add one to [tls.names] in cluster.toml, or to tls_names (PAXOS_TLS_NAMES)"
     )
-    return Identity(None, called, ends, fault)
+    return Identity(None, display_name, expires_at, error)
 
 
 def _names(certificate: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
@@ -207,13 +211,13 @@ def _san_type(pattern: str) -> str:
     return "email" if "@" in pattern else "DNS"
 
 
-def _mapped(kind: str, name: str, names: Mapping[str, str]) -> Iterator[tuple[Role, str]]:
-    for pattern, meaning in names.items():
+def _map_name(kind: str, name: str, names: Mapping[str, str]) -> Iterator[tuple[Role, str]]:
+    for pattern, identity in names.items():
         if kind not in (_COMMON_NAME, _san_type(pattern)):
             continue
         start, star, end = pattern.lower().partition("*")
         lower = name.lower()
-        fits = lower.startswith(start) and lower.endswith(end) and len(lower) >= len(start + end)
-        if fits if star else lower == start:
-            role, own = parse_identity(meaning)
-            yield role, own or name
+        matches = lower.startswith(start) and lower.endswith(end) and len(lower) >= len(start + end)
+        if matches if star else lower == start:
+            role, identity_name = parse_identity(identity)
+            yield role, identity_name or name

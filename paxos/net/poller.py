@@ -30,7 +30,7 @@ _READ = selectors.EVENT_READ
 _WRITE = selectors.EVENT_WRITE
 
 
-class _Watched:
+class _Registration:
     """The channel or callbacks of a registered socket."""
 
     __slots__ = ("channel", "flush", "readable")
@@ -53,14 +53,14 @@ class _Alarm:
     until the earliest deadline that was set, and sleeps again if the deadline has since moved.
 
     Args:
-        ring: Called at the deadline.
+        callback: Called at the deadline.
     """
 
-    def __init__(self, ring: Callable[[], None]) -> None:
-        self._ring = ring
+    def __init__(self, callback: Callable[[], None]) -> None:
+        self._callback = callback
         self._deadline = math.inf  # infinite after the timer has fired
         self._sleep = trio.CancelScope()
-        self._life = trio.CancelScope()
+        self._cancel_scope = trio.CancelScope()
         trio.lowlevel.spawn_system_task(self._run)
 
     def set(self, deadline: float) -> None:
@@ -69,19 +69,19 @@ class _Alarm:
         if deadline < self._sleep.deadline:  # comparing is cheaper than assigning
             self._sleep.deadline = deadline
 
-    def end(self) -> None:
+    def stop(self) -> None:
         """Stop the timer permanently."""
-        self._life.cancel()
+        self._cancel_scope.cancel()
 
     async def _run(self) -> None:
-        with self._life:
+        with self._cancel_scope:
             while True:
                 self._sleep = trio.CancelScope(deadline=self._deadline)
                 with self._sleep:
                     await trio.sleep_forever()
                 if self._deadline <= trio.current_time():
                     self._deadline = math.inf
-                    self._ring()
+                    self._callback()
 
 
 class Poller:
@@ -100,44 +100,46 @@ class Poller:
         self.patience_s = 0.0
         self.now: Callable[[], float] = trio.current_time
         """Reads trio's clock. Once a task has waited, it does so without looking up the run."""
-        self._yielded = -math.inf  # when other tasks last had a chance to run
+        self._yielded_at = -math.inf  # when other tasks last had a chance to run
         self._sockets: set[Channel] = set()  # channels that are registered in the selector
-        self._of_tasks: Channel | None = None  # the task-driven channel that was ready last
+        self._task_channel: Channel | None = None  # the task-driven channel that was ready last
         self._selector = selectors.DefaultSelector()
-        self._rung: dict[Channel, None] = {}
-        """Channels passed to ``ring`` since the last ``wait``, in order."""
-        self._rung_for_all = False
-        """Whether ``ring`` was called without a channel, so that the next ``wait`` returns."""
+        self._woken_channels: dict[Channel, None] = {}
+        """Channels passed to ``wake`` since the last ``wait``, in order."""
+        self._wakeup_pending = False
+        """Whether ``wake`` was called without a channel, so that the next ``wait`` returns."""
         self._sleeping = False
-        """Whether the waiting task may be asleep. If so, ``ring`` writes to the wake-up socket."""
+        """Whether the waiting task may be asleep. If so, ``wake`` writes to the wake-up socket."""
         self._alarm: _Alarm | None = None
-        self._poke, self._poked = socket.socketpair()
-        for end in (self._poke, self._poked):
+        self._wakeup_writer, self._wakeup_reader = socket.socketpair()
+        for end in (self._wakeup_writer, self._wakeup_reader):
             end.setblocking(False)
-        self.watch_readable(self._poked, self._hear_poke)
+        self.watch_readable(self._wakeup_reader, self._drain_wakeups)
 
     # --- waking -----------------------------------------------------------------------------------
 
-    def ring(self, channel: Channel | None = None) -> None:
+    def wake(self, channel: Channel | None = None) -> None:
         """Wake the waiting task, and include ``channel``, if given, in the result of ``wait``.
 
         This is safe to call from any task or thread.
         """
         if channel is None:
-            self._rung_for_all = True
+            self._wakeup_pending = True
         else:
-            self._rung[channel] = None
+            self._woken_channels[channel] = None
         # The order matters across threads: `ring` records the wake-up and then reads `_sleeping`,
         # while `wait` sets `_sleeping` and then reads the wake-ups. At least one sees the other.
         if self._sleeping:
             try:
                 self._sleeping = False
-                self._poke.send(b"\0")
+                self._wakeup_writer.send(b"\0")
             except BlockingIOError:
                 pass  # the socket is full of unread wake-ups, so the task will wake anyway
             except BaseException:
                 self._sleeping = True  # after Ctrl-C, the next caller must not skip the wake-up
                 raise
+
+    ring = wake  # the name in earlier releases
 
     # --- registration, for transports -------------------------------------------------------------
 
@@ -151,12 +153,12 @@ class Poller:
             channel: The channel to return.
             flush: Called inside ``wait`` when the socket is writable, after ``want_writable``.
         """
-        self._selector.register(sock, _READ, _Watched(channel, None, flush))
+        self._selector.register(sock, _READ, _Registration(channel, None, flush))
         self._sockets.add(channel)
 
     def watch_readable(self, sock: socket.socket, readable: Callable[[], None]) -> None:
         """Register another socket. ``wait`` calls ``readable`` whenever the socket is readable."""
-        self._selector.register(sock, _READ, _Watched(None, readable, None))
+        self._selector.register(sock, _READ, _Registration(None, readable, None))
 
     def want_writable(self, sock: socket.socket, wanted: bool) -> None:
         """Enable or disable calls of the channel's ``flush`` when ``sock`` is writable."""
@@ -170,7 +172,7 @@ class Poller:
     # --- waiting ------------------------------------------------------------------------------
 
     async def wait(self, deadline: float) -> list[Channel]:
-        """Wait until a channel is ready, ``ring`` is called, or the deadline passes.
+        """Wait until a channel is ready, ``wake`` is called, or the deadline passes.
 
         This is a trio checkpoint, so a busy node does not starve other tasks. With ``patience_s``
         set, a busy node yields only every ``YIELD_S``.
@@ -187,51 +189,53 @@ class Poller:
         if self.now is trio.current_time:
             self.now = trio.lowlevel.current_clock().current_time
         now = self.now()
-        due = self._rung or self._rung_for_all or deadline <= now
-        patience_s = self.patience_s
-        if patience_s and self._of_tasks is not None and not self._of_tasks.closed:
-            patience_s = 0.0
-        arrived = self._collect(ready, 0 if due else min(patience_s, deadline - now))
-        if arrived or due or self._rung or self._rung_for_all:
+        due = self._woken_channels or self._wakeup_pending or deadline <= now
+        timeout_s = self.patience_s
+        if timeout_s and self._task_channel is not None and not self._task_channel.closed:
+            timeout_s = 0.0
+        has_input = self._collect(ready, 0 if due else min(timeout_s, deadline - now))
+        if has_input or due or self._woken_channels or self._wakeup_pending:
             # A checkpoint is much cheaper than sleeping and being woken immediately.
             self._sleeping = False
-            if not patience_s or now - self._yielded > YIELD_S:
-                self._yielded = now
+            if not timeout_s or now - self._yielded_at > YIELD_S:
+                self._yielded_at = now
                 await trio.lowlevel.checkpoint()
         else:
             if self._alarm is None and deadline < math.inf:
-                self._alarm = _Alarm(self.ring)
+                self._alarm = _Alarm(self.wake)
             if self._alarm is not None:
                 self._alarm.set(deadline)
             await trio.lowlevel.wait_readable(self._selector.fileno())
-            self._sleeping, self._yielded = False, self.now()
+            self._sleeping, self._yielded_at = False, self.now()
             self._collect(ready)
-        self._rung_for_all = False
+        self._wakeup_pending = False
         # Another thread may call `ring`, so iterate over a copy and delete entries one by one.
-        for channel in list(self._rung):
-            del self._rung[channel]
+        for channel in list(self._woken_channels):
+            del self._woken_channels[channel]
             ready[channel] = None
             if channel not in self._sockets:
-                self._of_tasks = channel
+                self._task_channel = channel
         return list(ready)
 
-    def _collect(self, ready: dict[Channel, None], patience_s: float = 0) -> bool:
-        """Poll the selector for up to ``patience_s``. Return whether any socket was ready."""
-        keys = self._selector.select(patience_s)
+    def _collect(self, ready: dict[Channel, None], timeout_s: float = 0) -> bool:
+        """Poll the selector for up to ``timeout_s``. Return whether any socket was ready."""
+        keys = self._selector.select(timeout_s)
         for key, mask in keys:
-            watched: _Watched = key.data
-            if mask & _WRITE and watched.flush is not None:
-                watched.flush()
+            registration: _Registration = key.data
+            if mask & _WRITE and registration.flush is not None:
+                registration.flush()
             if mask & _READ:
-                if watched.channel is not None:
-                    ready[watched.channel] = None
-                elif watched.readable is not None:
-                    watched.readable()
+                if registration.channel is not None:
+                    ready[registration.channel] = None
+                elif registration.readable is not None:
+                    registration.readable()
         return bool(keys)
 
-    def _hear_poke(self) -> None:
+    def _drain_wakeups(self) -> None:
         try:
-            self._poked.recv(4096)  # any remaining bytes make the next wait return immediately
+            self._wakeup_reader.recv(
+                4096
+            )  # any remaining bytes make the next wait return immediately
         except BlockingIOError:
             pass
 
@@ -241,10 +245,10 @@ class Poller:
         """Release the selector and its registrations. Idempotent. Does not close any channel."""
         self._sleeping = False
         if self._alarm is not None:
-            self._alarm.end()
+            self._alarm.stop()
         self._selector.close()
-        self._poke.close()
-        self._poked.close()
+        self._wakeup_writer.close()
+        self._wakeup_reader.close()
 
     def __enter__(self) -> Poller:
         return self

@@ -1,6 +1,6 @@
 """The settings that must be the same on every node, and their comparison in the handshake.
 
-A difference in a ``REFUSED`` setting would make replicas diverge, so the peer is refused. Other
+A difference in a ``STRICT_KEYS`` setting would make replicas diverge, so the peer is refused. Other
 differences only cause a warning.
 
 The Python version is compared too, because a deeply recursive command can fail on one version and
@@ -15,10 +15,10 @@ from paxos.core.limits import Limits
 
 PYTHON = "python"
 
-REFUSED = ("alpha", "sessions_max", "session_requests_max")
+STRICT_KEYS = ("alpha", "sessions_max", "session_requests_max")
 """If these differed, nodes would decide under different rules or return different results."""
 
-TOLD = (PYTHON, "snapshot_log_bytes", "snapshot_entries")
+WARNING_KEYS = (PYTHON, "snapshot_log_bytes", "snapshot_entries")
 """Settings that only cause a warning if they differ between nodes.
 
 With different snapshot intervals, nodes take snapshots at different slots and cannot compare them.
@@ -41,16 +41,16 @@ def settings_text(alpha: int, limits: Limits) -> str:
     return " ".join(f"{key}={value}" for key, value in values.items())
 
 
-def differences(theirs: str, mine: str) -> list[Difference]:
+def differences(remote: str, local: str) -> list[Difference]:
     """Return the settings that differ, ignoring those that only one side sent."""
-    other, own = _read(theirs), _read(mine)
+    other, own = _parse(remote), _parse(local)
     return [(key, other[key], own[key]) for key in own if other.get(key, own[key]) != own[key]]
 
 
-def refused_differences(theirs: str, mine: str) -> list[Difference]:
+def fatal_differences(remote: str, local: str) -> list[Difference]:
     """Return the differences for which a member must be refused."""
-    return [each for each in differences(theirs, mine) if each[0] in REFUSED]
+    return [each for each in differences(remote, local) if each[0] in STRICT_KEYS]
 
 
-def _read(text: str) -> dict[str, str]:
+def _parse(text: str) -> dict[str, str]:
     return {key: value for key, _, value in (item.partition("=") for item in text.split())}

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     pass
 
 
-NEWS = 0
+MEMBERSHIP_UPDATE = 0
 """The request number of an unsolicited ``StatusAnswer`` that announces a membership change.
 
 Clients of earlier releases ignore it, because it matches none of their requests.
@@ -29,7 +29,7 @@ def members_document(urls: Mapping[NodeId, str]) -> bytes:
     return status_document({"members": {str(node): url for node, url in sorted(urls.items())}})
 
 
-def members_from(document: bytes) -> dict[NodeId, str] | None:
+def parse_members(document: bytes) -> dict[NodeId, str] | None:
     """Decode the output of ``members_document``. Return None for any other input."""
     try:
         members = json.loads(document)["members"]

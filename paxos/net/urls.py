@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping
 from urllib.parse import urlsplit
 
 
-def plain(url: str) -> str:
+def normalize_url(url: str) -> str:
     """Normalize ``url``: lowercase the scheme and host, and remove trailing slashes."""
     try:
         parts = urlsplit(url.strip())
@@ -26,12 +26,12 @@ def without_secrets(url: str) -> str:
 
 def distinct(urls: Iterable[str]) -> tuple[str, ...]:
     """Remove duplicate addresses, keeping the order and the first spelling of each."""
-    found: dict[str, str] = {}
+    unique: dict[str, str] = {}
     for url in urls:
-        found.setdefault(plain(url), url)
-    return tuple(found.values())
+        unique.setdefault(normalize_url(url), url)
+    return tuple(unique.values())
 
 
-def troubles_text(reasons: Mapping[str, str]) -> str:
+def format_url_errors(reasons: Mapping[str, str]) -> str:
     """Join the connection error of each URL into one message, without repeating a URL."""
-    return "; ".join(f"{url}: {why.removeprefix(f'{url}: ')}" for url, why in reasons.items())
+    return "; ".join(f"{url}: {reason.removeprefix(f'{url}: ')}" for url, reason in reasons.items())

@@ -19,8 +19,8 @@ from typing import Any, BinaryIO, Protocol
 
 import trio
 
-from paxos.client.admin.backup import acknowledged_through, snapshot_reflecting
-from paxos.client.admin.discovery import Survey
+from paxos.client.admin.backup import acknowledged_through, wait_for_snapshot
+from paxos.client.admin.discovery import DiscoveryResult
 from paxos.client.admin.requests import AdminRefused
 from paxos.codec.snapshot import SnapshotInvalid, read, verify
 from paxos.core.config import Member, Part
@@ -31,16 +31,16 @@ from paxos.core.snapshot import Snapshot, SnapshotHead
 from paxos.errors import NoReplicaReachable, RequestRefused
 from paxos.operations import membership_plans as plans
 from paxos.operations.membership_plans import DirectoryTaken
-from paxos.storage.disk import create_private, rename_durably, sync_written
+from paxos.storage.disk import create_private, flush_and_fsync, rename_durably
 
 BACKUP_FORMAT = 1
 DIGEST_BYTES = 16
-HEAD_BYTES_MAX = 1024 * 1024
+HEADER_BYTES_MAX = 1024 * 1024
 """Maximum length of the JSON line, which includes a cluster file."""
 READ_BYTES = 1024 * 1024
 ATTEMPTS = 3
 """Maximum number of attempts when the node replaces its snapshot during the download."""
-PATIENCE_S = 30.0
+STALL_TIMEOUT_S = 30.0
 """How long to wait for a lagging node that makes no progress."""
 
 _MAGIC = f"paxos backup format {BACKUP_FORMAT}\n".encode()
@@ -49,10 +49,10 @@ Progress = Callable[[int, int], None]
 """A callback that receives the bytes processed so far and the total."""
 
 
-class Source(Protocol):
+class BackupSource(Protocol):
     """The cluster operations that a backup needs. See ``paxos.operations.live``."""
 
-    async def survey(self) -> Survey:
+    async def survey(self) -> DiscoveryResult:
         """Request the status of all members."""
 
     async def barrier(self) -> Slot:
@@ -72,7 +72,7 @@ class BackupInvalid(PaxosError):
 
 
 @dataclass(frozen=True, slots=True)
-class BackupHead:
+class BackupHeader:
     """The metadata of a backup.
 
     Attributes:
@@ -99,8 +99,8 @@ class Backup:
     """An opened backup. Its state is read from the file on demand."""
 
     path: Path
-    head: BackupHead
-    starts_at: int
+    head: BackupHeader
+    data_offset: int
 
     @property
     def snapshot(self) -> Snapshot:
@@ -113,7 +113,7 @@ class Backup:
 
     def _read_at(self, offset: int, length: int) -> bytes:
         with self.path.open("rb") as file:
-            file.seek(self.starts_at + offset)
+            file.seek(self.data_offset + offset)
             return file.read(length)
 
 
@@ -134,21 +134,22 @@ def open_backup(path: Path) -> Backup:
                 f"{path}: is not a backup of format {BACKUP_FORMAT}: it does not begin with"
                 f" {_MAGIC.decode().strip()!r}"
             )
-        line = file.readline(HEAD_BYTES_MAX)
-        starts_at = file.tell()
-        whole = os.fstat(file.fileno()).st_size
+        line = file.readline(HEADER_BYTES_MAX)
+        data_offset = file.tell()
+        file_size = os.fstat(file.fileno()).st_size
     try:
-        head = BackupHead(**json.loads(line))
-        wanted = starts_at + head.size + DIGEST_BYTES
+        head = BackupHeader(**json.loads(line))
+        expected_size = data_offset + head.size + DIGEST_BYTES
     except (TypeError, ValueError) as error:
         raise BackupInvalid(
             f"{path}: the metadata on its second line is corrupt: {error}"
         ) from error
-    if whole != wanted:
+    if file_size != expected_size:
         raise BackupInvalid(
-            f"{path}: has {whole} bytes instead of {wanted}: it is truncated or has trailing data"
+            f"{path}: has {file_size} bytes instead of {expected_size}: it is truncated or"
+            " has trailing data"
         )
-    return Backup(path, head, starts_at)
+    return Backup(path, head, data_offset)
 
 
 def verify_backup(path: Path, progress: Progress | None = None) -> tuple[Backup, SnapshotHead]:
@@ -162,27 +163,27 @@ def verify_backup(path: Path, progress: Progress | None = None) -> tuple[Backup,
     total = hashlib.blake2b(digest_size=DIGEST_BYTES)
     state = hashlib.blake2b(digest_size=DIGEST_BYTES)
     with path.open("rb") as file:
-        total.update(file.read(backup.starts_at))
+        total.update(file.read(backup.data_offset))
 
-        def pieces() -> Iterator[bytes]:
+        def chunks() -> Iterator[bytes]:
             done = 0
             while done < backup.head.size:
-                piece = file.read(min(READ_BYTES, backup.head.size - done))
-                if not piece:
+                chunk = file.read(min(READ_BYTES, backup.head.size - done))
+                if not chunk:
                     raise BackupInvalid(f"{path}: is truncated")
-                total.update(piece)
-                state.update(piece)
-                done += len(piece)
+                total.update(chunk)
+                state.update(chunk)
+                done += len(chunk)
                 if progress is not None:
                     progress(done, backup.head.size)
-                yield piece
+                yield chunk
 
         try:
-            head = verify(pieces())
+            head = verify(chunks())
         except SnapshotInvalid as error:
             raise BackupInvalid(f"{path}: the state in it is corrupt: {error}") from error
-        said = file.read(DIGEST_BYTES)
-    if total.digest() != said or state.hexdigest() != backup.head.digest:
+        stored_digest = file.read(DIGEST_BYTES)
+    if total.digest() != stored_digest or state.hexdigest() != backup.head.digest:
         raise BackupInvalid(f"{path}: is corrupt: its checksum does not match")
     if head.through != backup.head.through:
         raise BackupInvalid(
@@ -198,7 +199,7 @@ def verify_backup(path: Path, progress: Progress | None = None) -> tuple[Backup,
 class _Writer:
     """A backup that is being written under a temporary name."""
 
-    def __init__(self, path: Path, head: BackupHead, progress: Progress | None) -> None:
+    def __init__(self, path: Path, head: BackupHeader, progress: Progress | None) -> None:
         self._path = path
         self._head = head
         self._progress = progress
@@ -222,10 +223,10 @@ class _Writer:
     def finish(self) -> None:
         """Fsync and verify the file, then rename it to its final name."""
         self._file.write(self._digest.digest())
-        sync_written(self._file)
+        flush_and_fsync(self._file)
         self._file.close()
         verify_backup(self._temporary)
-        _refuse_existing(self._path)
+        _check_absent(self._path)
         rename_durably(self._temporary, self._path)
 
     def discard(self) -> None:
@@ -234,7 +235,7 @@ class _Writer:
         self._temporary.unlink(missing_ok=True)
 
 
-def _refuse_existing(path: Path) -> None:
+def _check_absent(path: Path) -> None:
     if path.exists():
         raise DirectoryTaken(
             f"{path} exists, and a backup never overwrites a file",
@@ -243,14 +244,14 @@ def _refuse_existing(path: Path) -> None:
 
 
 async def take_backup(
-    cluster: Source,
+    cluster: BackupSource,
     path: Path,
     *,
     node: int | None = None,
     cluster_file: str | None = None,
     version: str,
     progress: Progress | None = None,
-) -> BackupHead:
+) -> BackupHeader:
     """Back up a running cluster, including every write acknowledged before the call.
 
     If ``node`` is given, this also works without a quorum. The backup then has that node's state,
@@ -270,42 +271,44 @@ async def take_backup(
         RequestRefused: No leader could confirm the last acknowledged write.
         OSError: The file cannot be written.
     """
-    _refuse_existing(path)
-    found = await cluster.survey()
-    wanted = await _wanted(cluster, found, node)
-    cluster_id = next(iter(found.documents.values()))["cluster_id"]
-    trouble: AdminRefused | NoReplicaReachable | None = None
-    for member in _sources(found, node):
-        empty = BackupHead(cluster_id, member.node, version, 0, 0, "", cluster_file)
+    _check_absent(path)
+    discovery = await cluster.survey()
+    required_slot = await _required_slot(cluster, discovery, node)
+    cluster_id = next(iter(discovery.documents.values()))["cluster_id"]
+    last_error: AdminRefused | NoReplicaReachable | None = None
+    for member in _sources(discovery, node):
+        template = BackupHeader(cluster_id, member.node, version, 0, 0, "", cluster_file)
         try:
-            reached = member._replace(url=found.url_of(member))
-            return await _take_from(cluster, reached, wanted, path, empty, progress)
+            source = member._replace(url=discovery.url_of(member))
+            return await _back_up_from(cluster, source, required_slot, path, template, progress)
         except (AdminRefused, NoReplicaReachable) as error:
-            trouble = error
-    if trouble is not None:
-        raise trouble
+            last_error = error
+    if last_error is not None:
+        raise last_error
     raise NoReplicaReachable("no member that stores the state responded")
 
 
-def _sources(found: Survey, node: int | None) -> list[Member]:
+def _sources(discovery: DiscoveryResult, node: int | None) -> list[Member]:
     """Return the members to back up from, in order of preference."""
-    configuration = found.governing.configuration
+    configuration = discovery.governing.configuration
     if node is not None:
-        return [plans.the_member(configuration, node)]
+        return [plans.require_member(configuration, node)]
     usable = []
     for member in configuration.members:
-        document = found.of(member)
+        document = discovery.of(member)
         if document is not None and member.part is not Part.WITNESS:
-            leads = member.node == found.leader
-            usable.append((leads, -document["applied_through"], member))
+            is_leader = member.node == discovery.leader
+            usable.append((is_leader, -document["applied_through"], member))
     return [member for _, _, member in sorted(usable)]
 
 
-async def _wanted(cluster: Source, found: Survey, node: int | None) -> Slot:
+async def _required_slot(
+    cluster: BackupSource, discovery: DiscoveryResult, node: int | None
+) -> Slot:
     """Return the lowest slot that the backup must include."""
     try:
         return await acknowledged_through(
-            found.decided_through, cluster.barrier, is_node_named=node is not None
+            discovery.decided_through, cluster.barrier, has_explicit_node=node is not None
         )
     except RequestRefused as error:
         raise RequestRefused(
@@ -314,19 +317,21 @@ async def _wanted(cluster: Source, found: Survey, node: int | None) -> Slot:
         ) from error
 
 
-async def _take_from(
-    cluster: Source,
+async def _back_up_from(
+    cluster: BackupSource,
     member: Member,
-    wanted: Slot,
+    required_slot: Slot,
     path: Path,
-    empty: BackupHead,
+    template: BackupHeader,
     progress: Progress | None,
-) -> BackupHead:
-    take = partial(cluster.take_snapshot, member.url)
+) -> BackupHeader:
+    take_snapshot = partial(cluster.take_snapshot, member.url)
     attempts = ATTEMPTS
     while True:
-        name = await snapshot_reflecting(wanted, take, f"node {member.node}", PATIENCE_S)
-        head = replace(empty, through=name.through, size=name.size, digest=name.digest.hex())
+        name = await wait_for_snapshot(
+            required_slot, take_snapshot, f"node {member.node}", STALL_TIMEOUT_S
+        )
+        head = replace(template, through=name.through, size=name.size, digest=name.digest.hex())
         try:
             await _fetch(cluster, member, name, path, head, progress)
         except LookupError as error:
@@ -340,11 +345,11 @@ async def _take_from(
 
 
 async def _fetch(
-    cluster: Source,
+    cluster: BackupSource,
     member: Member,
     name: SnapshotName,
     path: Path,
-    head: BackupHead,
+    head: BackupHeader,
     progress: Progress | None,
 ) -> None:
     writer = _Writer(path, head, progress)
@@ -355,7 +360,7 @@ async def _fetch(
         writer.discard()
 
 
-def backup_fields(head: BackupHead) -> dict[str, Any]:
+def backup_fields(head: BackupHeader) -> dict[str, Any]:
     """Return a backup's metadata as the JSON fields that scripts depend on."""
     fields = asdict(head)
     del fields["cluster_file"]

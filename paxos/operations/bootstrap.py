@@ -38,9 +38,9 @@ from paxos.core.messages import SnapshotName
 from paxos.core.sessions import SessionTable
 from paxos.core.snapshot import SESSIONS, Snapshot, SnapshotPart
 from paxos.core.state_machine import Numbered, StateMachine, supported_versions
-from paxos.core.versions import VERSIONS, Active, Versions
+from paxos.core.versions import VERSIONS, ActiveVersion, Versions
 from paxos.operations.membership_plans import DirectoryTaken
-from paxos.security.authority import ADMINISTRATOR, DIRECTORY, FIRST_SETTINGS, Authority
+from paxos.security.authority import ADMINISTRATOR, DIRECTORY, INITIAL_SETTINGS, Authority
 from paxos.storage.disk import create_private
 
 SESSION_IDS_SKIPPED = 2**32
@@ -60,30 +60,30 @@ class BootstrapPlan:
     Attributes:
         directory: Must be empty or absent.
         urls: The URL of each node, starting with node 1.
-        like: The old cluster file, which supplies the state machines, limits and ``alpha`` (the
+        template: The old cluster file, which supplies the state machines, limits and ``alpha`` (the
             maximum number of slots in flight). State machines that the old cluster did not run
             start empty.
         storage: The storage back end.
-        rights: Receives the old cluster's ACL.
+        acl: Receives the old cluster's ACL.
         http: ``host:port`` of the monitoring endpoints, empty for none, or None to inherit them.
     """
 
     directory: Path
     urls: Sequence[str]
-    like: ClusterFile
+    template: ClusterFile
     storage: StorageKind
-    rights: AccessControlList = field(default_factory=AccessControlList)
+    acl: AccessControlList = field(default_factory=AccessControlList)
     http: str | None = None
 
 
 def bootstrap_from(
-    state: Snapshot, founding: BootstrapPlan, progress: Progress | None = None
+    state: Snapshot, plan: BootstrapPlan, progress: Progress | None = None
 ) -> ClusterFile:
     """Bootstrap a cluster whose log starts from ``state``. On failure, its files are deleted.
 
     Args:
         state: The initial state. Its parts are read once.
-        founding: The settings of the new cluster.
+        plan: The settings of the new cluster.
         progress: Called with the number of nodes created so far and the total.
 
     Raises:
@@ -95,105 +95,107 @@ def bootstrap_from(
         StorageError: A data directory could not be created.
         OSError: The directory or a file could not be written.
     """
-    directory = founding.directory
+    directory = plan.directory
     if directory.exists() and (not directory.is_dir() or any(directory.iterdir())):
         raise DirectoryTaken(
             f"{directory} is not an empty directory", "Choose one that is empty or does not exist."
         )
     nodes = tuple(
         NodeEntry(node, url, f"node-{node}", secrets.randbelow(2**62) + 1)
-        for node, url in enumerate(founding.urls, 1)
+        for node, url in enumerate(plan.urls, 1)
     )
-    wanted = replace(
-        founding.like,
+    draft = replace(
+        plan.template,
         path=directory / FILE_NAME,
         cluster=secrets.token_hex(16),
         nodes=nodes,
         joined=(),
         feature=FEATURE,
-        storage=founding.storage,
+        storage=plan.storage,
         # Certificates are specific to a cluster, so a secure cluster gets a new CA.
-        tls=None if founding.like.tls is None else FIRST_SETTINGS,
+        tls=None if plan.template.tls is None else INITIAL_SETTINGS,
     )
-    if founding.http is not None:
-        wanted = replace(wanted, serving=replace(wanted.serving, http=founding.http))
-    cluster_file.parse(cluster_file.dump(wanted), wanted.path)  # validates the addresses
-    text = cluster_file.dump(replace(wanted, nodes=_monitored(nodes, founding)))
-    made = cluster_file.parse(text, wanted.path)
+    if plan.http is not None:
+        draft = replace(draft, serving=replace(draft.serving, http=plan.http))
+    cluster_file.parse(cluster_file.dump(draft), draft.path)  # validates the addresses
+    text = cluster_file.dump(replace(draft, nodes=_assign_http_addresses(nodes, plan)))
+    cluster = cluster_file.parse(text, draft.path)
     directory.mkdir(parents=True, exist_ok=True)
-    held = directory / STATE_NAME
+    state_path = directory / STATE_NAME
     try:
-        size = _write_state(made, state, held, founding.rights)
-        for entry in made.nodes:
-            cluster_file.create_data_directory(made, entry.id)
-            _fill(made, entry.id, _opened(held, size))
+        size = _write_state(cluster, state, state_path, plan.acl)
+        for entry in cluster.nodes:
+            cluster_file.create_data_directory(cluster, entry.id)
+            _install_snapshot(cluster, entry.id, _open_snapshot(state_path, size))
             if progress is not None:
-                progress(entry.id, len(made.nodes))
-        held.unlink()
-        if made.tls is not None:
-            Authority(directory, made.cluster).found(made.urls)
-        cluster_file.write_durably(made.path, text)
+                progress(entry.id, len(cluster.nodes))
+        state_path.unlink()
+        if cluster.tls is not None:
+            Authority(directory, cluster.cluster).create(cluster.urls)
+        cluster_file.write_durably(cluster.path, text)
     except BaseException:
-        for entry in made.nodes:
-            shutil.rmtree(made.data_directory(entry.id), ignore_errors=True)
+        for entry in cluster.nodes:
+            shutil.rmtree(cluster.data_directory(entry.id), ignore_errors=True)
         shutil.rmtree(directory / DIRECTORY, ignore_errors=True)
-        held.unlink(missing_ok=True)
-        made.path.unlink(missing_ok=True)
+        state_path.unlink(missing_ok=True)
+        cluster.path.unlink(missing_ok=True)
         raise
-    return made
+    return cluster
 
 
-def _monitored(nodes: Sequence[NodeEntry], founding: BootstrapPlan) -> tuple[NodeEntry, ...]:
+def _assign_http_addresses(
+    nodes: Sequence[NodeEntry], plan: BootstrapPlan
+) -> tuple[NodeEntry, ...]:
     """Return the nodes with monitoring addresses that do not collide."""
-    like = founding.like
-    if founding.http is not None:
-        return with_consecutive_ports(nodes, founding.http)
-    if not any(entry.http for entry in like.entries):
-        return with_consecutive_ports(nodes, like.serving.http)
-    made = list(nodes)
+    template = plan.template
+    if plan.http is not None:
+        return with_consecutive_ports(nodes, plan.http)
+    if not any(entry.http for entry in template.entries):
+        return with_consecutive_ports(nodes, template.serving.http)
+    entries = list(nodes)
     for index, entry in enumerate(nodes):
-        made[index] = with_http(entry, like, made[:index] + made[index + 1 :], entry.id)
-    return tuple(made)
+        entries[index] = with_http(
+            entry, template, entries[:index] + entries[index + 1 :], entry.id
+        )
+    return tuple(entries)
 
 
-def _write_state(
-    cluster: ClusterFile, state: Snapshot, path: Path, rights: AccessControlList
-) -> int:
+def _write_state(cluster: ClusterFile, state: Snapshot, path: Path, acl: AccessControlList) -> int:
     """Write the initial snapshot to a file, and return its size.
 
     Every node needs the snapshot, but the parts of ``state`` can be read only once.
     """
-    founding = Governing(1, cluster.configurations().latest)
-    head = state.head._replace(governing=(founding,))
+    initial = Governing(1, cluster.configurations().latest)
+    head = state.head._replace(governing=(initial,))
     size = 0
     with create_private(path) as file:
-        for piece in encode(Snapshot(head, lambda: _initial_parts(cluster, state, rights))):
-            size += file.write(piece)
+        for chunk in encode(Snapshot(head, lambda: _initial_parts(cluster, state, acl))):
+            size += file.write(chunk)
     return size
 
 
 def _initial_parts(
-    cluster: ClusterFile, state: Snapshot, rights: AccessControlList
+    cluster: ClusterFile, state: Snapshot, acl: AccessControlList
 ) -> Iterator[SnapshotPart]:
     """Yield the parts of the initial snapshot. Newly added state machines start empty."""
     machines = load_machines(cluster.machines)
-    ahead, versions = sorted(machines), Versions(machines)
-    known = _without_sessions(state, rights, cluster.tls is not None)
-    for section, parts in groupby(_with_roster(known, machines), key=attrgetter("section")):
-        while section not in (SESSIONS, ACCESS, VERSIONS) and ahead and ahead[0] < section:
-            name = ahead.pop(0)
-            yield from _added(name, machines[name])
+    remaining, versions = sorted(machines), Versions(machines)
+    old_parts = _without_sessions(state, acl, cluster.tls is not None)
+    for section, parts in groupby(_with_roster(old_parts, machines), key=attrgetter("section")):
+        while section not in (SESSIONS, ACCESS, VERSIONS) and remaining and remaining[0] < section:
+            name = remaining.pop(0)
+            yield from _new_machine_parts(name, machines[name])
         if section == VERSIONS:
             versions.restore(part.chunk for part in parts)
             yield from (SnapshotPart(VERSIONS, chunk) for chunk in versions.capture())
-        elif ahead and ahead[0] == section:
+        elif remaining and remaining[0] == section:
             if state.head.results_digest:  # before the first batch, no version is in force
                 versions.adopt(section, state.head.through)
-            yield from _skip_issued_numbers(section, machines[ahead.pop(0)], parts)
+            yield from _skip_issued_numbers(section, machines[remaining.pop(0)], parts)
         else:
             yield from parts
-    for name in ahead:
-        yield from _added(name, machines[name])
+    for name in remaining:
+        yield from _new_machine_parts(name, machines[name])
 
 
 def _with_roster(parts: Iterator[SnapshotPart], names: Iterable[str]) -> Iterator[SnapshotPart]:
@@ -208,14 +210,14 @@ def _with_roster(parts: Iterator[SnapshotPart], names: Iterable[str]) -> Iterato
             parts = chain([part], parts)
             break
     versions.restore(chunks)
-    before = versions.active.get(roster.ROSTER)
-    names = {*names, *(roster.names_in(before.entry) if before else ())}
-    versions.active[roster.ROSTER] = Active(roster.entry(0, names), 0)
+    previous = versions.active.get(roster.ROSTER)
+    names = {*names, *(roster.names_in(previous.entry) if previous else ())}
+    versions.active[roster.ROSTER] = ActiveVersion(roster.entry(0, names), 0)
     yield from (SnapshotPart(VERSIONS, chunk) for chunk in versions.capture())
     yield from parts
 
 
-def _added(name: str, machine: StateMachine) -> Iterator[SnapshotPart]:
+def _new_machine_parts(name: str, machine: StateMachine) -> Iterator[SnapshotPart]:
     """Return the parts of a state machine that the old cluster did not run.
 
     It has no activation entry, so it starts at version 1 and is then migrated.
@@ -225,7 +227,7 @@ def _added(name: str, machine: StateMachine) -> Iterator[SnapshotPart]:
             f"state machine {name!r} is not in the backup, so it starts at version 1, which its"
             " code does not support: remove its oldest_version"
         )
-    return _state(name, machine)
+    return _snapshot_parts(name, machine)
 
 
 def _skip_issued_numbers(
@@ -236,10 +238,10 @@ def _skip_issued_numbers(
         return parts
     hooks.restore(name, machine, (part.chunk for part in parts))
     hooks.skip_numbers(name, machine, time.time_ns() // 1000)
-    return _state(name, machine)
+    return _snapshot_parts(name, machine)
 
 
-def _state(name: str, machine: StateMachine) -> Iterator[SnapshotPart]:
+def _snapshot_parts(name: str, machine: StateMachine) -> Iterator[SnapshotPart]:
     """Yield a state machine's snapshot chunks as parts."""
     try:
         for chunk in hooks.read_snapshot(machine):
@@ -254,26 +256,26 @@ def _state(name: str, machine: StateMachine) -> Iterator[SnapshotPart]:
 
 
 def _without_sessions(
-    state: Snapshot, rights: AccessControlList, proves_names: bool
+    state: Snapshot, acl: AccessControlList, is_secure: bool
 ) -> Iterator[SnapshotPart]:
     for section, parts in groupby(state.parts(), key=attrgetter("section")):
         if section == ACCESS:
-            rights.restore(part.chunk for part in parts)
-            if proves_names:
-                rights.name_administrator(ADMINISTRATOR)
-                yield from (SnapshotPart(ACCESS, chunk) for chunk in rights.capture([]))
+            acl.restore(part.chunk for part in parts)
+            if is_secure:
+                acl.name_administrator(ADMINISTRATOR)
+                yield from (SnapshotPart(ACCESS, chunk) for chunk in acl.capture([]))
             continue
         if section != SESSIONS:
             yield from parts
             continue
         table = SessionTable(1)
         table.restore(part.chunk for part in parts)
-        table.forget_all(SESSION_IDS_SKIPPED)
+        table.clear(SESSION_IDS_SKIPPED)
         for chunk in table.chunks():
             yield SnapshotPart(SESSIONS, chunk)
 
 
-def _opened(path: Path, size: int) -> Snapshot:
+def _open_snapshot(path: Path, size: int) -> Snapshot:
     def read_at(offset: int, length: int) -> bytes:
         with path.open("rb") as file:
             file.seek(offset)
@@ -282,7 +284,7 @@ def _opened(path: Path, size: int) -> Snapshot:
     return read(size, read_at)
 
 
-def _fill(cluster: ClusterFile, node: int, state: Snapshot) -> SnapshotName:
+def _install_snapshot(cluster: ClusterFile, node: int, state: Snapshot) -> SnapshotName:
     """Install ``state`` as a new node's snapshot, and compact its log through that slot."""
     through = state.head.through
     storage = open_storage(cluster, node)
@@ -290,8 +292,8 @@ def _fill(cluster: ClusterFile, node: int, state: Snapshot) -> SnapshotName:
         loaded = storage.load()
         ensure(not loaded.records and loaded.snapshot is None, "a new data directory is not empty")
         writer = storage.begin_snapshot(through)
-        for piece in encode(state):
-            writer.write(piece)
+        for chunk in encode(state):
+            writer.write(chunk)
         name = writer.finish()
         storage.compact(through)
         storage.sync()
@@ -300,6 +302,6 @@ def _fill(cluster: ClusterFile, node: int, state: Snapshot) -> SnapshotName:
         storage.close()
 
 
-def urls_from(transport: str, base_port: int, replicas: int) -> list[str]:
+def loopback_urls(transport: str, base_port: int, replicas: int) -> list[str]:
     """Return loopback URLs with consecutive ports, as ``paxos init`` does."""
     return [f"{transport}://127.0.0.1:{base_port + node}" for node in range(replicas)]

@@ -19,7 +19,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Protocol
 
-from paxos.client.admin.discovery import Survey
+from paxos.client.admin.discovery import DiscoveryResult
 from paxos.client.admin.requests import AdminDone, AdminRefused
 from paxos.client.event_loops import run_all, sleep
 from paxos.cluster import ClusterFile
@@ -28,8 +28,8 @@ from paxos.core.errors import PaxosError
 from paxos.core.ids import NodeId
 from paxos.errors import NoReplicaReachable, OutcomeUnknown
 from paxos.operations import membership_plans as plans
-from paxos.operations.join_directory import NewNode, make_directory, take_up, unmake
-from paxos.operations.membership_plans import AS_BEFORE, PlanRefused, QuorumChoice
+from paxos.operations.join_directory import NewNode, clear_directory, load_directory, make_directory
+from paxos.operations.membership_plans import KEEP_QUORUMS, PlanRefused, QuorumChoice
 
 POLL_S = 0.25
 """The interval between status requests while waiting for a node."""
@@ -46,7 +46,7 @@ If nothing needs to change, it returns an equal configuration.
 class Cluster(Protocol):
     """The cluster operations that the workflows need."""
 
-    async def survey(self) -> Survey:
+    async def survey(self) -> DiscoveryResult:
         """Request the status of all members."""
 
     async def status(self, url: str) -> Mapping[str, Any] | str:
@@ -72,7 +72,7 @@ class Watcher(Protocol):
         """Called when a change is settled."""
 
 
-class Unwatched:
+class NullWatcher:
     """A ``Watcher`` that ignores all progress."""
 
     def joined(self, node: NewNode) -> None:
@@ -88,7 +88,7 @@ class Unwatched:
         """Do nothing."""
 
 
-class NotInTime(PaxosError):
+class CatchUpTimeout(PaxosError):
     """Waiting for a node timed out. Completed steps remain in effect.
 
     Attributes:
@@ -101,7 +101,7 @@ class NotInTime(PaxosError):
 
 
 @dataclass(frozen=True, slots=True)
-class Joining:
+class JoinRequest:
     """The URL, directory, role and priority requested for a new node."""
 
     url: str
@@ -123,8 +123,8 @@ class Changes:
         self, cluster: Cluster, watcher: Watcher | None = None, patience_s: float = math.inf
     ) -> None:
         self._cluster = cluster
-        self._watcher = Unwatched() if watcher is None else watcher
-        self._patience_s = patience_s
+        self._watcher = NullWatcher() if watcher is None else watcher
+        self._timeout_s = patience_s
 
     # --- one change ---------------------------------------------------------------------------
 
@@ -138,23 +138,25 @@ class Changes:
         """
         for _ in range(RACES_MAX):
             latest = (await self._cluster.survey()).governing.configuration
-            wanted = plan(latest)
-            if plans.same_members(latest, wanted):
+            planned = plan(latest)
+            if plans.same_members(latest, planned):
                 # Already decided, perhaps by an interrupted run. Wait until it is settled.
-                wanted = latest
+                planned = latest
             try:
-                done = await self._cluster.reconfigure(wanted)
+                done = await self._cluster.reconfigure(planned)
             except AdminRefused:
-                now = (await self._cluster.survey()).governing.configuration
-                if now.version == latest.version:
+                current = (await self._cluster.survey()).governing.configuration
+                if current.version == latest.version:
                     raise
                 continue  # another change won the race; plan again
             except OutcomeUnknown as error:
-                waits_for = (await self._cluster.survey()).waits_for
-                told = (f"; still waiting for the change {waits_for}") if waits_for else ""
-                raise OutcomeUnknown(f"{error.reason}{told}") from error
-            self._watcher.changed(wanted, done.text)
-            return wanted
+                pending_change = (await self._cluster.survey()).waits_for
+                suffix = (
+                    (f"; still waiting for the change {pending_change}") if pending_change else ""
+                )
+                raise OutcomeUnknown(f"{error.reason}{suffix}") from error
+            self._watcher.changed(planned, done.text)
+            return planned
         raise PlanRefused(
             f"the change conflicted with other configuration changes {RACES_MAX} times",
             "Coordinate with the other administrators, then retry. Completed steps remain in"
@@ -164,7 +166,7 @@ class Changes:
     # --- joining ------------------------------------------------------------------------------
 
     async def join(
-        self, file: ClusterFile, joining: Joining, instead_of: NodeId | None = None
+        self, file: ClusterFile, joining: JoinRequest, instead_of: NodeId | None = None
     ) -> Member:
         """Create a node's directory and add the node as a learner, or resume doing so.
 
@@ -180,41 +182,43 @@ class Changes:
             latest = (await self._cluster.survey()).governing.configuration
             node = self._directory(file, latest, joining, instead_of)
             member = node.member(joining.priority)
-            there = latest.member(member.node)
-            if there is None or there.voter != member.voter:
-                wanted = plans.with_joined(_vacated(latest, member.url, instead_of), member)
+            existing = latest.member(member.node)
+            if existing is None or existing.voter != member.voter:
+                planned = plans.with_member(
+                    _clear_reused_url(latest, member.url, instead_of), member
+                )
                 try:
-                    told = (await self._cluster.reconfigure(wanted)).text
+                    text = (await self._cluster.reconfigure(planned)).text
                 except AdminRefused:
-                    now = (await self._cluster.survey()).governing.configuration
-                    if member not in now.members:
-                        unmake(node)
-                        if now.version != latest.version:
+                    current = (await self._cluster.survey()).governing.configuration
+                    if member not in current.members:
+                        clear_directory(node)
+                        if current.version != latest.version:
                             continue  # another node took the ID; retry with the next one
                     raise
                 except OutcomeUnknown:
                     # Adding a learner removes no member, so a decided change is enough. The nodes
                     # that have not confirmed it may be the ones being replaced.
-                    now = (await self._cluster.survey()).governing.configuration
-                    if member not in now.members:
+                    current = (await self._cluster.survey()).governing.configuration
+                    if member not in current.members:
                         raise
-                    told = f"configuration {now.version} is decided but not settled yet"
-                self._watcher.changed(wanted, told)
-                there = member
+                    text = f"configuration {current.version} is decided but not settled yet"
+                self._watcher.changed(planned, text)
+                existing = member
             self._watcher.joined(node)
-            return there
+            return existing
         raise PlanRefused(
             f"other nodes joined concurrently {RACES_MAX} times", "Run the command again."
         )
 
     async def prepare_witness(
-        self, file: ClusterFile, joining: Joining, instead_of: NodeId | None = None
+        self, file: ClusterFile, joining: JoinRequest, instead_of: NodeId | None = None
     ) -> Member:
         """Create a witness's directory and wait for it to start. It is not a member yet.
 
         Raises:
             PlanRefused: As for ``join``.
-            NotInTime: The witness did not respond in time.
+            CatchUpTimeout: The witness did not respond in time.
         """
         latest = (await self._cluster.survey()).governing.configuration
         node = self._directory(file, latest, joining, instead_of)
@@ -227,21 +231,21 @@ class Changes:
         self,
         file: ClusterFile,
         latest: Configuration,
-        joining: Joining,
-        instead_of: NodeId | None,
+        joining: JoinRequest,
+        replaces: NodeId | None,
     ) -> NewNode:
         """Return the new node, reusing its directory from an earlier run or creating it."""
         is_witness = joining.part is Part.WITNESS
-        node = take_up(file, joining.directory)
+        node = load_directory(file, joining.directory)
         if node is None:
-            _refuse_used_url(latest, joining.url, instead_of)
+            _check_url_unused(latest, joining.url, replaces)
             return make_directory(
                 file,
                 latest,
                 joining.directory,
                 joining.url,
                 is_witness=is_witness,
-                instead_of=instead_of,
+                replaces=replaces,
             )
         if (node.member().part is Part.WITNESS) != is_witness:
             article = "not a" if is_witness else "a"
@@ -256,9 +260,9 @@ class Changes:
                 f"Use that URL to resume. Otherwise run `paxos member remove {node.entry.id}` if"
                 " the node has joined, and choose an empty directory.",
             )
-        there = latest.member(node.entry.id)
-        if there is None or there.incarnation != node.entry.incarnation:
-            plans.refuse_used_id(latest, node.member())
+        existing = latest.member(node.entry.id)
+        if existing is None or existing.incarnation != node.entry.incarnation:
+            plans.check_next_id(latest, node.member())
         return node
 
     # --- catching up --------------------------------------------------------------------------
@@ -267,32 +271,32 @@ class Changes:
         """Wait until the nodes respond and have caught up with the recently decided slots.
 
         Raises:
-            NotInTime: A node did not catch up in time.
+            CatchUpTimeout: A node did not catch up in time.
         """
-        late = dict.fromkeys(members, False)  # whether each has responded
-        waits = [partial(self._wait_caught_up, member, late) for member in late]
-        await run_all(waits, self._patience_s)
-        for member, appeared in late.items():
-            what = "caught up" if appeared else f"responded at {member.url}"
-            text = f"node {member.node} has not {what} within {self._patience_s:g} s"
-            raise NotInTime(text, appeared=appeared)
+        pending = dict.fromkeys(members, False)  # whether each has responded
+        waits = [partial(self._wait_caught_up, member, pending) for member in pending]
+        await run_all(waits, self._timeout_s)
+        for member, appeared in pending.items():
+            progress = "caught up" if appeared else f"responded at {member.url}"
+            text = f"node {member.node} has not {progress} within {self._timeout_s:g} s"
+            raise CatchUpTimeout(text, appeared=appeared)
 
-    async def _wait_caught_up(self, member: Member, late: dict[Member, bool]) -> None:
+    async def _wait_caught_up(self, member: Member, pending: dict[Member, bool]) -> None:
         while True:
-            goal = await self._decided_through()
-            told = await self._cluster.status(member.url)
-            if goal is None:
+            target_slot = await self._decided_through()
+            status = await self._cluster.status(member.url)
+            if target_slot is None:
                 self._watcher.waiting(member, "no other replica responds")
-            elif isinstance(told, str):
-                self._watcher.waiting(member, told)
-            elif (told["node"], told["incarnation"]) != member.voter:
-                other = ("(another incarnation) ") if told["node"] == member.node else ""
-                self._watcher.waiting(member, f"node {told['node']} {other}responds at that URL")
-            elif self._report_progress(member, told, goal):
-                del late[member]
+            elif isinstance(status, str):
+                self._watcher.waiting(member, status)
+            elif (status["node"], status["incarnation"]) != member.voter:
+                other = ("(another incarnation) ") if status["node"] == member.node else ""
+                self._watcher.waiting(member, f"node {status['node']} {other}responds at that URL")
+            elif self._report_progress(member, status, target_slot):
+                del pending[member]
                 return
             else:
-                late[member] = True
+                pending[member] = True
             await sleep(POLL_S)
 
     async def _decided_through(self) -> int | None:
@@ -301,19 +305,24 @@ class Changes:
         except NoReplicaReachable:
             return None  # an election or restart must not abort a catch-up that can take hours
 
-    def _report_progress(self, member: Member, told: Mapping[str, Any], goal: int) -> bool:
-        fetching = told.get("fetching")
+    def _report_progress(self, member: Member, status: Mapping[str, Any], target_slot: int) -> bool:
+        fetching = status.get("fetching")
         if fetching is not None:
             self._watcher.catching_up(member, fetching["offset"], fetching["size"])
             return False
-        has = told["decided_through"] if member.part is Part.WITNESS else told["applied_through"]
-        self._watcher.catching_up(member, min(has, goal), goal)
-        return bool(has >= goal)
+        position = (
+            status["decided_through"] if member.part is Part.WITNESS else status["applied_through"]
+        )
+        self._watcher.catching_up(member, min(position, target_slot), target_slot)
+        return bool(position >= target_slot)
 
     # --- workflows ----------------------------------------------------------------------------
 
     async def add(
-        self, file: ClusterFile, joinings: Sequence[Joining], quorums: QuorumChoice = AS_BEFORE
+        self,
+        file: ClusterFile,
+        joinings: Sequence[JoinRequest],
+        quorums: QuorumChoice = KEEP_QUORUMS,
     ) -> Configuration:
         """Add nodes as learners, then promote the new voters together once they catch up.
 
@@ -330,7 +339,7 @@ class Changes:
             for each in joinings
             if each.part is not Part.WITNESS
         }
-        parts = {node: wanted for node, wanted in joined.items() if wanted[0] is Part.VOTER}
+        parts = {node: planned for node, planned in joined.items() if planned[0] is Part.VOTER}
         if not parts:
             return (await self._cluster.survey()).governing.configuration
         return await self.promote(parts, quorums)
@@ -338,7 +347,7 @@ class Changes:
     async def promote(
         self,
         parts: Mapping[NodeId, tuple[Part, int | None]],
-        quorums: QuorumChoice = AS_BEFORE,
+        quorums: QuorumChoice = KEEP_QUORUMS,
     ) -> Configuration:
         """Wait for nodes to catch up, then make them voters.
 
@@ -353,7 +362,7 @@ class Changes:
         def plan(latest: Configuration) -> Configuration:
             changed = []
             for node, (part, priority) in parts.items():
-                member = plans.the_member(latest, node)
+                member = plans.require_member(latest, node)
                 if member.part is Part.WITNESS:
                     raise PlanRefused(
                         f"node {node} is a witness and has no state, so it cannot be promoted",
@@ -371,14 +380,14 @@ class Changes:
         plan(latest)
         await self.wait_caught_up(
             [
-                plans.the_member(latest, node)._replace(part=part)
+                plans.require_member(latest, node)._replace(part=part)
                 for node, (part, _) in parts.items()
             ]
         )
         return await self.apply(plan)
 
     async def remove(
-        self, nodes: Collection[NodeId], quorums: QuorumChoice = AS_BEFORE
+        self, nodes: Collection[NodeId], quorums: QuorumChoice = KEEP_QUORUMS
     ) -> Configuration:
         """Demote members and then remove them. On return, their data can be deleted.
 
@@ -392,12 +401,16 @@ class Changes:
         nodes = [node for node in nodes if not plans.was_removed(latest, node)]
         if not nodes:
             return await self.settle()
-        plans.without(latest, nodes, quorums)
-        if any(plans.the_member(latest, node).part for node in nodes):
-            await self.apply(lambda now: plans.demoted(now, nodes, quorums))
-        return await self.apply(lambda now: plans.without(now, _still(now, nodes)))
+        plans.without_members(latest, nodes, quorums)
+        if any(plans.require_member(latest, node).part for node in nodes):
+            await self.apply(lambda current: plans.with_demoted(current, nodes, quorums))
+        return await self.apply(
+            lambda current: plans.without_members(current, _remaining_members(current, nodes))
+        )
 
-    async def replace(self, file: ClusterFile, joinings: Mapping[NodeId, Joining]) -> Configuration:
+    async def replace(
+        self, file: ClusterFile, joinings: Mapping[NodeId, JoinRequest]
+    ) -> Configuration:
         """Replace live or dead members. The new nodes catch up, then take over together.
 
         Args:
@@ -410,22 +423,24 @@ class Changes:
                 effect.
         """
         latest = (await self._cluster.survey()).governing.configuration
-        olds = {old: plans.the_member(latest, old) for old in joinings}
-        news: dict[NodeId, Member] = {}
+        old_members = {old: plans.require_member(latest, old) for old in joinings}
+        successors: dict[NodeId, Member] = {}
         for old, joining in joinings.items():
-            if olds[old].part is Part.WITNESS:
+            if old_members[old].part is Part.WITNESS:
                 as_witness = replace(joining, part=Part.WITNESS)
-                news[old] = await self.prepare_witness(file, as_witness, old)
-                await self.apply(partial(plans.with_replaced, successors={old: news[old]}))
+                successors[old] = await self.prepare_witness(file, as_witness, old)
+                await self.apply(partial(plans.with_replaced, successors={old: successors[old]}))
             else:
-                news[old] = await self.join(file, joining, old)
-        await self.wait_caught_up(list(news.values()))
-        await self.apply(lambda now: plans.with_replaced(now, news))
-        return await self.apply(lambda now: plans.without(now, _still(now, joinings)))
+                successors[old] = await self.join(file, joining, old)
+        await self.wait_caught_up(list(successors.values()))
+        await self.apply(lambda current: plans.with_replaced(current, successors))
+        return await self.apply(
+            lambda current: plans.without_members(current, _remaining_members(current, joinings))
+        )
 
     async def settle(self) -> Configuration:
         """Wait until the latest configuration is settled."""
-        return await self.apply(lambda now: now)
+        return await self.apply(lambda current: current)
 
 
 def _with_witness(
@@ -433,14 +448,14 @@ def _with_witness(
 ) -> Configuration:
     if configuration.member(witness.node) == witness:
         return configuration
-    return plans.with_joined(configuration, witness, quorums)
+    return plans.with_member(configuration, witness, quorums)
 
 
-def _still(configuration: Configuration, nodes: Collection[NodeId]) -> list[NodeId]:
+def _remaining_members(configuration: Configuration, nodes: Collection[NodeId]) -> list[NodeId]:
     return [node for node in nodes if configuration.member(node) is not None]
 
 
-def _vacated(configuration: Configuration, url: str, old: NodeId | None) -> Configuration:
+def _clear_reused_url(configuration: Configuration, url: str, old: NodeId | None) -> Configuration:
     """Clear the URL of the node being replaced, if its successor will reuse it."""
     members = tuple(
         each._replace(url="") if each.node == old and each.url == url else each
@@ -449,11 +464,17 @@ def _vacated(configuration: Configuration, url: str, old: NodeId | None) -> Conf
     return replace(configuration, members=members)
 
 
-def _refuse_used_url(configuration: Configuration, url: str, instead_of: NodeId | None) -> None:
+def _check_url_unused(configuration: Configuration, url: str, replaces: NodeId | None) -> None:
     for member in configuration.members:
-        if member.url.rstrip("/") == url.rstrip("/") and member.node != instead_of:
+        if member.url.rstrip("/") == url.rstrip("/") and member.node != replaces:
             raise PlanRefused(
                 f"node {member.node} already listens at {url}",
                 "Give the new node a different URL, or use `paxos member replace` to replace the"
                 " existing node.",
             )
+
+
+# Names from earlier releases.
+Unwatched = NullWatcher
+NotInTime = CatchUpTimeout
+Joining = JoinRequest

@@ -9,9 +9,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from paxos.core.config import FEATURE_OWNERS, FEATURE_QUOTAS, FEATURE_VERSIONS
-from paxos.net.handshake import MUST_BE_THE_SAME, WAITING, WENT_BACK
+from paxos.net.handshake import MISMATCH_SUFFIX, ROLLBACK_PREFIX, WAITING
 from paxos.operations.machine_versions import machine_versions
-from paxos.operations.status import NodeAnswer, differing
+from paxos.operations.status import NodeResponse, describe_divergence
 
 QUOTA_WARNING = 0.8
 """The fraction of a state quota above which a warning is reported."""
@@ -36,25 +36,25 @@ class Diagnostic(NamedTuple):
     is_urgent: bool = False
 
 
-def findings(document: Mapping[str, Any], answers: Sequence[NodeAnswer]) -> list[Diagnostic]:
+def diagnose(document: Mapping[str, Any], answers: Sequence[NodeResponse]) -> list[Diagnostic]:
     """Return the diagnostics of a cluster, urgent ones first.
 
     Args:
         document: The result of ``status.cluster_document``.
         answers: The node responses from which the document was built.
     """
-    found = [
-        *_of_cluster(document, answers),
-        *_of_limits(document),
-        *_of_versions(document),
-        *_of_nodes(answers),
+    diagnostics = [
+        *_check_cluster(document, answers),
+        *_check_limits(document),
+        *_check_versions(document),
+        *_check_nodes(answers),
     ]
-    return sorted(found, key=lambda each: not each.is_urgent)
+    return sorted(diagnostics, key=lambda each: not each.is_urgent)
 
 
-def different_states(document: Mapping[str, Any]) -> Diagnostic | None:
+def check_divergence(document: Mapping[str, Any]) -> Diagnostic | None:
     """Return a diagnostic if replicas have diverged. It is more severe than any other."""
-    difference = differing(document["nodes"])
+    difference = describe_divergence(document["nodes"])
     if not difference:
         return None
     remedy = (
@@ -64,7 +64,9 @@ def different_states(document: Mapping[str, Any]) -> Diagnostic | None:
     return Diagnostic(f"STATES DIFFER: {difference}", remedy, is_urgent=True)
 
 
-def _of_cluster(document: Mapping[str, Any], answers: Sequence[NodeAnswer]) -> Iterator[Diagnostic]:
+def _check_cluster(
+    document: Mapping[str, Any], answers: Sequence[NodeResponse]
+) -> Iterator[Diagnostic]:
     nodes = [node for node in document["nodes"] if node["reachable"]]
     members = {each["node"]: each for each in (document["configuration"] or {}).get("members", ())}
     unreachable = {answer.node: answer for answer in answers if answer.document is None}
@@ -76,15 +78,15 @@ def _of_cluster(document: Mapping[str, Any], answers: Sequence[NodeAnswer]) -> I
             else "an election may be in progress; if this persists, check the nodes' logs"
         )
         yield Diagnostic("there is no leader, so writes are blocked", remedy, is_urgent=True)
-    heard = {node["node"] for node in nodes}
-    for node in sorted(members.keys() - heard):
-        unreachable.setdefault(node, NodeAnswer(members[node].get("url", ""), node, None, ""))
+    reachable = {node["node"] for node in nodes}
+    for node in sorted(members.keys() - reachable):
+        unreachable.setdefault(node, NodeResponse(members[node].get("url", ""), node, None, ""))
     for node, answer in unreachable.items():
-        part = members.get(node, {}).get("part", "")
-        yield _unreachable(answer, part)
+        role = members.get(node, {}).get("part", "")
+        yield _unreachable(answer, role)
 
 
-def _of_limits(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
+def _check_limits(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
     """Report a pending ``paxos upgrade``, and quotas that are full or nearly full."""
     feature = (document["configuration"] or {}).get("feature")
     nodes = [node for node in document["nodes"] if node["reachable"]]
@@ -98,18 +100,18 @@ def _of_limits(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
         )
     latest = max(nodes, key=lambda node: (bool(node["quotas"]), node["applied_through"]))
     for machine, usage in (latest["quotas"] or {}).items():
-        share = usage["state_bytes"] / usage["state_bytes_max"]
-        if share > QUOTA_WARNING:
-            is_full = share >= 1 and feature >= FEATURE_QUOTAS
+        fraction = usage["state_bytes"] / usage["state_bytes_max"]
+        if fraction > QUOTA_WARNING:
+            is_full = fraction >= 1 and feature >= FEATURE_QUOTAS
             yield Diagnostic(
-                f"state machine {machine} uses {share:.0%} of its quota"
+                f"state machine {machine} uses {fraction:.0%} of its quota"
                 + (" and refuses new data" if is_full else ""),
                 f"delete data, or raise the quota: `paxos quota --machine {machine} --state SIZE`",
                 is_urgent=is_full,
             )
 
 
-def _of_versions(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
+def _check_versions(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
     """Report state machine versions and commands that are deployed but not yet in force."""
     configuration = document["configuration"] or {}
     feature = configuration.get("feature", FEATURE_VERSIONS)
@@ -137,63 +139,63 @@ def _of_versions(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
                 "deploy it on every member, then run `paxos upgrade --release`",
             )
         elif is_behind or machine.latest["disabled"]:
-            waiting = [f"version {machine.newest}"] * is_behind + machine.latest["disabled"]
+            pending = [f"version {machine.newest}"] * is_behind + machine.latest["disabled"]
             down = ", ".join(map(str, machine.unreachable))
             yield Diagnostic(
-                f"state machine {name}: not in force yet: {', '.join(waiting)}",
+                f"state machine {name}: not in force yet: {', '.join(pending)}",
                 "deploy the same code on every member"
                 + (f", and start or remove node {down}" if down else ""),
             )
 
 
-def _unreachable(answer: NodeAnswer, part: str) -> Diagnostic:
+def _unreachable(answer: NodeResponse, role: str) -> Diagnostic:
     node, url = answer.node, answer.url
-    who = url if node is None else f"{part or 'node'} {node}"
-    why = answer.reason.removeprefix(f"{url}: ")
-    text = (f"{who} is unreachable") + (f" at {url}" * (node is not None) if url else "")
+    label = url if node is None else f"{role or 'node'} {node}"
+    reason = answer.reason.removeprefix(f"{url}: ")
+    text = (f"{label} is unreachable") + (f" at {url}" * (node is not None) if url else "")
     return Diagnostic(
-        f"{text}: {why}" if why else text,
+        f"{text}: {reason}" if reason else text,
         ""
-        if node is None or why.startswith(WAITING)
+        if node is None or reason.startswith(WAITING)
         else (
             "start it as before, with its peer list (it replaces lost data itself) or with"
             f" `paxos serve --node {node}` (if its data is lost: `paxos member replace {node} --url"
             f" URL DIR`); if it is gone for good: `paxos member remove {node}`"
         ),
-        is_urgent=part in ("voter", "witness"),
+        is_urgent=role in ("voter", "witness"),
     )
 
 
-def _of_nodes(answers: Sequence[NodeAnswer]) -> Iterator[Diagnostic]:
+def _check_nodes(answers: Sequence[NodeResponse]) -> Iterator[Diagnostic]:
     for answer in answers:
         if answer.document is not None:
             edge = answer.document.get("edge")
             name = f"edge {edge['site']}".rstrip() if edge else f"node {answer.document['node']}"
-            for finding in of_node(answer.document):
+            for finding in check_node(answer.document):
                 yield finding._replace(text=f"{name}: {finding.text}")
 
 
-def edge_findings(edge: Mapping[str, Any]) -> Iterator[Diagnostic]:
+def check_edge(edge: Mapping[str, Any]) -> Iterator[Diagnostic]:
     """Yield the diagnostics of an edge from the ``edge`` field of its status."""
-    if trouble := edge["trouble"]:
+    if failure := edge["trouble"]:
         yield Diagnostic(
-            f"it does not follow its cluster, so its copy is getting stale: {trouble['why']}",
-            _EDGE_REMEDIES.get(trouble["cause"], ""),
+            f"it does not follow its cluster, so its copy is getting stale: {failure['why']}",
+            _EDGE_REMEDIES.get(failure["cause"], ""),
             is_urgent=True,
         )
     elif not edge["connected"]:
         yield Diagnostic("it has not caught up with its cluster since it started", is_urgent=True)
-    if trouble := edge["upload_trouble"]:
+    if failure := edge["upload_trouble"]:
         yield Diagnostic(
-            f"the cluster refuses its pending writes: {trouble['why']}", is_urgent=True
+            f"the cluster refuses its pending writes: {failure['why']}", is_urgent=True
         )
 
 
-def of_node(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
+def check_node(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
     """Yield the diagnostics of one node from its status document."""
     node = document["node"]
     if edge := document.get("edge"):
-        yield from edge_findings(edge)
+        yield from check_edge(edge)
     if document["disk_full"]:
         yield Diagnostic(
             "its disk is full, so it accepts no writes",
@@ -202,10 +204,10 @@ def of_node(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
         )
     if document.get("damage"):
         ranges = ", ".join(f"{first} to {last}" for first, last in document["unknown"])
-        doubt = (f"; affected slots: {ranges}") if ranges else ""
-        places = len(document["damage"])
+        affected = (f"; affected slots: {ranges}") if ranges else ""
+        count = len(document["damage"])
         yield Diagnostic(
-            f"corruption in {places} place{'s' * (places > 1)}, repair in progress{doubt}",
+            f"corruption in {count} place{'s' * (count > 1)}, repair in progress{affected}",
             f"run `paxos scrub --node {node}` on its host for details; replace the disk if this"
             " recurs",
         )
@@ -221,17 +223,17 @@ def of_node(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
             f" --node {node}`",
         )
     if document.get("role") == "leader":  # every replica has the same errors
-        for machine, why in (document.get("timer_errors") or {}).items():
+        for machine, reason in (document.get("timer_errors") or {}).items():
             yield Diagnostic(
-                f"the timer of state machine {machine} fails: {why}",
+                f"the timer of state machine {machine} fails: {reason}",
                 "correct due() or pass_time() in a new version; the node's log has the details",
                 is_urgent=True,
             )
-    for peer, why in (document.get("troubles") or {}).items():
+    for peer, reason in (document.get("troubles") or {}).items():
         # Skip peers that are merely unreachable; the status table already shows them.
-        is_refused = why.startswith(WENT_BACK) or why.endswith(MUST_BE_THE_SAME)
+        is_refused = reason.startswith(ROLLBACK_PREFIX) or reason.endswith(MISMATCH_SUFFIX)
         if is_refused or int(peer) in document["peers"]:
-            yield Diagnostic(f"connection to node {peer}: {why}")
+            yield Diagnostic(f"connection to node {peer}: {reason}")
     fetching = document.get("fetching")
     if fetching:
         done = 100 * fetching["offset"] // max(1, fetching["size"])
@@ -240,9 +242,9 @@ def of_node(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
         yield Diagnostic(f"a membership change is in progress: {document['change']}")
     if document.get("removed"):
         is_done = document.get("may_be_deleted")
-        then = (
+        next_step = (
             "its directory may be deleted"
             if is_done
             else "it will exit once the cluster no longer needs it"
         )
-        yield Diagnostic(f"it was removed from the cluster: {then}")
+        yield Diagnostic(f"it was removed from the cluster: {next_step}")

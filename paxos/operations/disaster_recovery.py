@@ -35,13 +35,13 @@ from paxos.storage.read_only import open_snapshot, read_directory
 
 
 @dataclass(frozen=True, slots=True)
-class Survivor:
+class RecoverySource:
     """A surviving data directory.
 
     Attributes:
         directory: Its path.
         identity: Its owner.
-        held: The accepted or decided value of each slot above the compaction point.
+        entries: The accepted or decided value of each slot above the compaction point.
         snapshot: Its latest valid snapshot.
         damage: The data that it lost to corruption, if any.
         compacted_through: Records at or below this slot may have been discarded.
@@ -49,7 +49,7 @@ class Survivor:
 
     directory: Path
     identity: Identity
-    held: dict[Slot, Held]
+    entries: dict[Slot, Held]
     snapshot: SnapshotName | None
     damage: Damage | None
     compacted_through: Slot = 0
@@ -60,19 +60,19 @@ class Survivor:
         return Voter(self.identity.node, self.identity.incarnation)
 
     @property
-    def knows_all(self) -> bool:
+    def is_complete(self) -> bool:
         """Whether the directory still has every value that the node accepted."""
         return self.damage is None or not (self.damage.unknown or self.damage.hides_promise)
 
 
-def read_survivors(file: ClusterFile, directories: Sequence[Path]) -> list[Survivor]:
+def read_sources(file: ClusterFile, directories: Sequence[Path]) -> list[RecoverySource]:
     """Read the surviving directories without modifying them.
 
     Raises:
         PlanRefused: A directory is in use, belongs to another cluster, or is listed twice.
         StorageError: A directory is unreadable.
     """
-    survivors: list[Survivor] = []
+    sources: list[RecoverySource] = []
     for directory in directories:
         stored = read_directory(directory)
         identity, loaded = stored.identity, stored.loaded
@@ -87,16 +87,18 @@ def read_survivors(file: ClusterFile, directories: Sequence[Path]) -> list[Survi
                 f"{directory} belongs to cluster {identity.cluster}, not to {file.cluster}",
                 "Pass that cluster's cluster.toml with --config.",
             )
-        held = replay(loaded.records, compacted_through=loaded.compacted_through).held
+        entries = replay(loaded.records, compacted_through=loaded.compacted_through).held
         compacted_through = loaded.compacted_through
-        survivors.append(
-            Survivor(directory, identity, held, loaded.snapshot, loaded.damage, compacted_through)
+        sources.append(
+            RecoverySource(
+                directory, identity, entries, loaded.snapshot, loaded.damage, compacted_through
+            )
         )
-    nodes = [survivor.identity.node for survivor in survivors]
+    nodes = [source.identity.node for source in sources]
     for node in nodes:
         if nodes.count(node) > 1:
             raise PlanRefused(f"two directories belong to node {node}", "List each node only once.")
-    return survivors
+    return sources
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,21 +106,21 @@ class RecoveredState:
     """The combined contents of the surviving directories.
 
     Attributes:
-        survivors: All surviving directories.
+        sources: All surviving directories.
         base: The survivor whose snapshot is the starting point, or None to start from an empty
             state.
         values: The values of the consecutive slots after the snapshot, in order.
         decided_through: All slots through this one are known to be decided.
         dropped: Slots that have a value but are discarded because an earlier slot is missing.
-        live: The configurations that are active after the recovered slots.
+        active_configurations: The configurations that are active after the recovered slots.
     """
 
-    survivors: tuple[Survivor, ...]
-    base: Survivor | None
+    sources: tuple[RecoverySource, ...]
+    base: RecoverySource | None
     values: dict[Slot, Value]
     decided_through: Slot
     dropped: tuple[Slot, ...]
-    live: tuple[Configuration, ...]
+    active_configurations: tuple[Configuration, ...]
 
     @property
     def through(self) -> Slot:
@@ -138,9 +140,9 @@ class RecoveredState:
     @property
     def missing(self) -> tuple[NodeId, ...]:
         """The members with no surviving directory."""
-        here = {survivor.voter for survivor in self.survivors}
-        members = {member for each in self.live for member in each.members}
-        return tuple(sorted({each.node for each in members if each.voter not in here}))
+        present = {source.voter for source in self.sources}
+        members = {member for each in self.active_configurations for member in each.members}
+        return tuple(sorted({each.node for each in members if each.voter not in present}))
 
     @property
     def has_quorum(self) -> bool:
@@ -149,48 +151,50 @@ class RecoveredState:
         If they can, no recovery is needed. This is False if a survivor has compacted its log past
         the recoverable state.
         """
-        if self._lacks_state:
+        if self._is_state_missing:
             return False
-        able = {
-            survivor.voter
-            for survivor in self.survivors
-            if survivor.damage is None or not survivor.damage.hides_promise
+        eligible = {
+            source.voter
+            for source in self.sources
+            if source.damage is None or not source.damage.hides_promise
         }
         return all(
-            each.quorums.is_phase1(able) and each.quorums.is_phase2(able) for each in self.live
+            each.quorums.is_phase1(eligible) and each.quorums.is_phase2(eligible)
+            for each in self.active_configurations
         )
 
     @property
-    def may_lose(self) -> bool:
+    def may_lose_writes(self) -> bool:
         """Whether an acknowledged write may be missing from the recovered state."""
-        knowing = {survivor.voter for survivor in self.survivors if survivor.knows_all}
-        decided_without_them = any(
-            each.quorums.is_phase2(each.quorums.voters - knowing) for each in self.live
+        intact = {source.voter for source in self.sources if source.is_complete}
+        has_lost_quorum = any(
+            each.quorums.is_phase2(each.quorums.voters - intact)
+            for each in self.active_configurations
         )
-        return decided_without_them or bool(self.dropped) or self._lacks_state
+        return has_lost_quorum or bool(self.dropped) or self._is_state_missing
 
     @property
-    def _lacks_state(self) -> bool:
-        return any(survivor.compacted_through > self.through for survivor in self.survivors)
+    def _is_state_missing(self) -> bool:
+        return any(source.compacted_through > self.through for source in self.sources)
 
 
-def sum_up(file: ClusterFile, survivors: Sequence[Survivor]) -> RecoveredState:
+def merge_sources(file: ClusterFile, sources: Sequence[RecoverySource]) -> RecoveredState:
     """Combine the contents of the surviving directories.
 
     Raises:
         PlanRefused: The directories contain no state.
     """
-    base = _base(survivors)
+    base = _base(sources)
     configurations = file.configurations()
     through = 0
     if base is not None:
         head = _snapshot_of(base).head
         through = head.through
         configurations.install(head.governing)
-    held = _together(survivors)
+    entries = _merge_entries(sources)
     values: dict[Slot, Value] = {}
     decided_through, all_decided = through, True  # a snapshot covers only decided slots
-    while (best := held.get(through + 1)) is not None:
+    while (best := entries.get(through + 1)) is not None:
         through += 1
         values[through] = best.value
         all_decided = all_decided and best.decided
@@ -204,46 +208,49 @@ def sum_up(file: ClusterFile, survivors: Sequence[Survivor]) -> RecoveredState:
             "There is nothing to recover; `paxos init` creates an empty cluster.",
         )
     return RecoveredState(
-        survivors=tuple(survivors),
+        sources=tuple(sources),
         base=base,
         values=values,
         decided_through=decided_through,
-        dropped=tuple(sorted(slot for slot in held if slot > through)),
-        live=configurations.live(through),
+        dropped=tuple(sorted(slot for slot in entries if slot > through)),
+        active_configurations=configurations.live(through),
     )
 
 
-def _base(survivors: Sequence[Survivor]) -> Survivor | None:
+def _base(sources: Sequence[RecoverySource]) -> RecoverySource | None:
     """Return the survivor with the latest snapshot, ignoring witnesses' stateless snapshots."""
 
-    def latest(survivor: Survivor) -> SnapshotName:
-        return survivor.snapshot or SnapshotName(0, 0, b"")
+    def latest(source: RecoverySource) -> SnapshotName:
+        return source.snapshot or SnapshotName(0, 0, b"")
 
-    for survivor in sorted(survivors, key=latest, reverse=True):
-        if survivor.snapshot is None:
+    for source in sorted(sources, key=latest, reverse=True):
+        if source.snapshot is None:
             break
-        if next(iter(_snapshot_of(survivor).parts()), None) is not None:
-            return survivor
+        if next(iter(_snapshot_of(source).parts()), None) is not None:
+            return source
     return None
 
 
-def _together(survivors: Sequence[Survivor]) -> dict[Slot, Held]:
+def _merge_entries(sources: Sequence[RecoverySource]) -> dict[Slot, Held]:
     """Return each slot's decided value, or else the value with the highest ballot."""
     best: dict[Slot, Held] = {}
-    for survivor in survivors:
-        for slot, held in survivor.held.items():
-            before = best.get(slot)
-            if before is None or (held.decided, held.ballot) > (before.decided, before.ballot):
-                best[slot] = held
+    for source in sources:
+        for slot, entry in source.entries.items():
+            previous = best.get(slot)
+            if previous is None or (entry.decided, entry.ballot) > (
+                previous.decided,
+                previous.ballot,
+            ):
+                best[slot] = entry
     return best
 
 
-def _snapshot_of(survivor: Survivor) -> Snapshot:
-    assert survivor.snapshot is not None
-    return open_snapshot(survivor.directory, survivor.snapshot)
+def _snapshot_of(source: RecoverySource) -> Snapshot:
+    assert source.snapshot is not None
+    return open_snapshot(source.directory, source.snapshot)
 
 
-def recovered_state(file: ClusterFile, remains: RecoveredState) -> Snapshot:
+def build_snapshot(file: ClusterFile, recovered: RecoveredState) -> Snapshot:
     """Replay the recovered slots through the state machines and return a snapshot.
 
     Raises:
@@ -253,11 +260,11 @@ def recovered_state(file: ClusterFile, remains: RecoveredState) -> Snapshot:
     """
     limits = file.limits
     machines = load_machines(file.machines)
-    directories = [survivor.directory for survivor in remains.survivors]
-    snapshot = None if remains.base is None else _snapshot_of(remains.base)
+    directories = [source.directory for source in recovered.sources]
+    snapshot = None if recovered.base is None else _snapshot_of(recovered.base)
     # A witness records no schemas; neither did release 0.3.0.
     for directory in [d for d in directories if (d / SCHEMAS_NAME).exists()] or directories[:1]:
-        check_values(directory, machines, remains.values, snapshot)
+        check_values(directory, machines, recovered.values, snapshot)
     for history in map(read_history, directories):
         if history.record.run is not None:
             check_at_startup(history, history.record.run, machines)
@@ -271,9 +278,9 @@ def recovered_state(file: ClusterFile, remains: RecoveredState) -> Snapshot:
     if snapshot is not None:
         executor.restore(snapshot)
         configurations.install(snapshot.head.governing)
-    for slot, value in remains.values.items():
+    for slot, value in recovered.values.items():
         executor.apply(slot, value, configurations.at(slot).feature)
         if value.change is not None:
             configurations.decide(slot, value.change)
-    governing = tuple(Governing(1, each) for each in remains.live[-1:])
-    return executor.snapshot(governing)
+    active = tuple(Governing(1, each) for each in recovered.active_configurations[-1:])
+    return executor.snapshot(active)

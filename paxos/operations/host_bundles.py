@@ -8,10 +8,10 @@ from pathlib import Path
 from paxos.cluster import FILE_NAME, ClusterFile, dump, write_durably
 from paxos.core.ids import NodeId
 from paxos.net.peer_identity import Role
-from paxos.security.authority import Authority, joining
+from paxos.security.authority import Authority, joining_node_settings
 
 
-def part_by_machine(cluster: ClusterFile) -> dict[NodeId, Path]:
+def split_by_host(cluster: ClusterFile) -> dict[NodeId, Path]:
     """Move each initial node into its own directory next to the cluster file.
 
     Each directory gets the node's data, a cluster file and the certificates for its host. The data
@@ -24,17 +24,17 @@ def part_by_machine(cluster: ClusterFile) -> dict[NodeId, Path]:
     Raises:
         OSError: A directory could not be created.
     """
-    made = {}
+    directories = {}
     authority = Authority(cluster.path.parent, cluster.cluster)
     for entry in cluster.nodes:
-        directory = made[entry.id] = cluster.path.parent / f"machine-{entry.id}"
+        directory = directories[entry.id] = cluster.path.parent / f"machine-{entry.id}"
         directory.mkdir()
-        theirs = cluster
+        host_file = cluster
         if cluster.tls is not None:
-            theirs = replace(cluster, tls=joining(cluster.tls, entry.id))
-            authority.equip(cluster.tls, directory)
-            own = authority.path(Role.NODE, str(entry.id))
-            own.rename(authority.path(Role.NODE, str(entry.id), directory))
+            host_file = replace(cluster, tls=joining_node_settings(cluster.tls, entry.id))
+            authority.copy_trust_files(cluster.tls, directory)
+            certificate = authority.path(Role.NODE, str(entry.id))
+            certificate.rename(authority.path(Role.NODE, str(entry.id), directory))
         cluster.data_directory(entry.id).rename(directory / entry.data)
-        write_durably(directory / FILE_NAME, dump(theirs))
-    return made
+        write_durably(directory / FILE_NAME, dump(host_file))
+    return directories

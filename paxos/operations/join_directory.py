@@ -18,7 +18,7 @@ from paxos.core.config import Configuration, Member, Part
 from paxos.core.ids import NodeId
 from paxos.net.peer_identity import Role
 from paxos.operations.membership_plans import DirectoryTaken
-from paxos.security.authority import Authority, joining, unequip
+from paxos.security.authority import Authority, joining_node_settings, remove_trust_files
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,8 +36,8 @@ class NewNode:
     def member(self, priority: int = 0) -> Member:
         """Return the node as a member: a witness, or otherwise initially a learner."""
         entry = self.entry
-        part = Part.WITNESS if entry.part == "witness" else Part.LEARNER
-        return Member(entry.id, entry.incarnation, part, entry.url, priority)
+        role = Part.WITNESS if entry.part == "witness" else Part.LEARNER
+        return Member(entry.id, entry.incarnation, role, entry.url, priority)
 
 
 def make_directory(
@@ -47,7 +47,7 @@ def make_directory(
     url: str,
     *,
     is_witness: bool = False,
-    instead_of: NodeId | None = None,
+    replaces: NodeId | None = None,
 ) -> NewNode:
     """Create the directory of the next node. On failure, the new files are deleted.
 
@@ -57,7 +57,7 @@ def make_directory(
         directory: Must be empty or absent.
         url: The URL on which the node will listen.
         is_witness: Whether the node votes without storing application state.
-        instead_of: The node that it replaces, whose monitoring address it inherits.
+        replaces: The node that it replaces, whose monitoring address it inherits.
 
     Raises:
         DirectoryTaken: The directory is not empty.
@@ -70,27 +70,27 @@ def make_directory(
             f"{directory} is not an empty directory", "Choose one that is empty or does not exist."
         )
     node = configuration.next_node
-    part: PartName = "witness" if is_witness else "voter"
+    role: PartName = "witness" if is_witness else "voter"
     incarnation = secrets.randbelow(2**62) + 1
-    entry = NodeEntry(node, url, f"node-{node}", incarnation, part)
+    entry = NodeEntry(node, url, f"node-{node}", incarnation, role)
     members = _entries_of(file, configuration)
     # A node that reuses a URL also takes over the ports of the node that had it.
-    entry = with_http(entry, file, [each for each in members if each.url != url], instead_of)
+    entry = with_http(entry, file, [each for each in members if each.url != url], replaces)
     text = cluster_file.dump(_file_for(file, members, directory / FILE_NAME, entry))
-    made = cluster_file.parse(text, directory / FILE_NAME)
+    node_file = cluster_file.parse(text, directory / FILE_NAME)
     directory.mkdir(parents=True, exist_ok=True)
     try:
-        cluster_file.create_data_directory(made, node)
+        cluster_file.create_data_directory(node_file, node)
         if file.tls is not None:
             authority = Authority(file.path.parent, file.cluster)
-            authority.equip(file.tls, directory)
+            authority.copy_trust_files(file.tls, directory)
             if authority.can_issue:
                 authority.issue(Role.NODE, str(node), directory=directory)
-        cluster_file.write_durably(made.path, text)
+        cluster_file.write_durably(node_file.path, text)
     except BaseException:
-        unmake(NewNode(made, entry))
+        clear_directory(NewNode(node_file, entry))
         raise
-    return NewNode(made, made.node(node))
+    return NewNode(node_file, node_file.node(node))
 
 
 def _entries_of(file: ClusterFile, configuration: Configuration) -> list[NodeEntry]:
@@ -107,13 +107,15 @@ def _file_for(
     file: ClusterFile, members: list[NodeEntry], path: Path, entry: NodeEntry
 ) -> ClusterFile:
     """Return the joining node's cluster file: the initial nodes, plus later members."""
-    founders = {each.id for each in file.nodes}
-    others = [each for each in members if each.id not in founders]
-    tls = None if file.tls is None else joining(file.tls, entry.id)
+    initial_ids = {each.id for each in file.nodes}
+    others = [each for each in members if each.id not in initial_ids]
+    tls = None if file.tls is None else joining_node_settings(file.tls, entry.id)
     return replace(file, path=path, joined=(*others, entry), tls=tls)
 
 
-def take_up(file: ClusterFile, directory: Path, node: NodeId | None = None) -> NewNode | None:
+def load_directory(
+    file: ClusterFile, directory: Path, node: NodeId | None = None
+) -> NewNode | None:
     """Return the node that already owns a directory, or None if it has no cluster file.
 
     Args:
@@ -128,22 +130,22 @@ def take_up(file: ClusterFile, directory: Path, node: NodeId | None = None) -> N
     path = directory / FILE_NAME
     if not path.exists():
         return None
-    found = cluster_file.load(path)
-    if found.cluster != file.cluster:
+    existing = cluster_file.load(path)
+    if existing.cluster != file.cluster:
         raise DirectoryTaken(
-            f"{path} belongs to cluster {found.cluster}, not to {file.cluster}",
+            f"{path} belongs to cluster {existing.cluster}, not to {file.cluster}",
             "Choose an empty directory.",
         )
-    if not found.joined or (node is not None and found.joined[-1].id != node):
+    if not existing.joined or (node is not None and existing.joined[-1].id != node):
         raise DirectoryTaken(
             f"{path} is not the cluster file of a joining node", "Choose an empty directory."
         )
-    return NewNode(found, found.joined[-1])
+    return NewNode(existing, existing.joined[-1])
 
 
-def unmake(node: NewNode) -> None:
+def clear_directory(node: NewNode) -> None:
     """Delete the files of a node that never joined, leaving its directory empty."""
     node.file.path.unlink(missing_ok=True)
     shutil.rmtree(node.file.data_directory(node.entry.id), ignore_errors=True)
     if node.file.tls is not None:
-        unequip(node.file.tls, node.file.path.parent)
+        remove_trust_files(node.file.tls, node.file.path.parent)

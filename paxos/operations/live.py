@@ -12,8 +12,14 @@ from typing import Any
 
 from paxos import connect
 from paxos.client.admin import requests as admin
-from paxos.client.admin.discovery import Survey, Told, ask_members, node_status, survey
-from paxos.client.admin.explain import Explanation, explanation_of
+from paxos.client.admin.discovery import (
+    DiscoveryResult,
+    StatusResult,
+    discover_members,
+    node_status,
+    query_members,
+)
+from paxos.client.admin.explain import Explanation, explain_request
 from paxos.client.admin.requests import AdminDone
 from paxos.client.event_loops import in_any_loop
 from paxos.core.config import Configuration
@@ -56,27 +62,29 @@ class LiveCluster:
         self._transport_for = connect.transports_for(self._endpoints, transport_for)
 
     @in_any_loop
-    async def survey(self) -> Survey:
+    async def survey(self) -> DiscoveryResult:
         """Request the status of all members.
 
         Raises:
             NoReplicaReachable: No node responded.
         """
-        found = await survey(self._ask, self._endpoints)
-        named = [member.url for member in found.governing.configuration.members if member.url]
+        discovery = await discover_members(self._fetch_status, self._endpoints)
+        member_urls = [
+            member.url for member in discovery.governing.configuration.members if member.url
+        ]
         # Put responsive nodes first, so that requests do not wait on dead ones.
-        known = dict.fromkeys((*found.documents, *named, *self._endpoints))
-        self._endpoints = tuple(known)
-        self._cluster = next(iter(found.documents.values()))["cluster_id"]
-        return found
+        urls = dict.fromkeys((*discovery.documents, *member_urls, *self._endpoints))
+        self._endpoints = tuple(urls)
+        self._cluster = next(iter(discovery.documents.values()))["cluster_id"]
+        return discovery
 
     @in_any_loop
-    async def ask_members(self) -> dict[str, Told]:
+    async def ask_members(self) -> dict[str, StatusResult]:
         """Return each member's status, or the reason that it did not respond, by URL.
 
         The endpoints that this object already knows come first.
         """
-        return await ask_members(self._ask, self._endpoints)
+        return await query_members(self._fetch_status, self._endpoints)
 
     @in_any_loop
     async def explain(self, request: RequestName) -> Explanation:
@@ -85,26 +93,26 @@ class LiveCluster:
         Raises:
             NoReplicaReachable: No node responded.
         """
-        ask = partial(
+        fetch = partial(
             node_status,
             transport_for=self._transport_for,
             cluster=self._cluster,
             timeout_s=self._status_timeout_s,
             request=request,
         )
-        told = await ask_members(ask, self._endpoints)
-        if all(isinstance(each, str) for each in told.values()):
-            raise NoReplicaReachable("; ".join(map(str, told.values())))
-        return explanation_of(str(request), told)
+        statuses = await query_members(fetch, self._endpoints)
+        if all(isinstance(each, str) for each in statuses.values()):
+            raise NoReplicaReachable("; ".join(map(str, statuses.values())))
+        return explain_request(str(request), statuses)
 
     async def status(self, url: str) -> Mapping[str, Any] | str:
         """Return one node's status, or a string that explains why it did not respond."""
         try:
-            return await self._ask(url)
+            return await self._fetch_status(url)
         except NoReplicaReachable as error:
             return error.reason
 
-    async def _ask(self, url: str) -> Mapping[str, Any]:
+    async def _fetch_status(self, url: str) -> Mapping[str, Any]:
         return await connect.node_status(
             url,
             cluster=self._cluster,
@@ -120,7 +128,7 @@ class LiveCluster:
             NoReplicaReachable: The request was never sent.
             OutcomeUnknown: The request was sent but got no response. Retrying is safe.
         """
-        return await self._ask_leader(Reconfigure(1, configuration))
+        return await self._send_to_leader(Reconfigure(1, configuration))
 
     async def transfer_leader(self, to: NodeId = 0) -> AdminDone:
         """Transfer leadership to another node.
@@ -128,10 +136,10 @@ class LiveCluster:
         Raises:
             AdminRefused, NoReplicaReachable, OutcomeUnknown: As for ``reconfigure``.
         """
-        return await self._ask_leader(TransferLeader(1, to))
+        return await self._send_to_leader(TransferLeader(1, to))
 
     @in_any_loop
-    async def _ask_leader(self, request: Reconfigure | TransferLeader) -> AdminDone:
+    async def _send_to_leader(self, request: Reconfigure | TransferLeader) -> AdminDone:
         return await admin.ask_leader(
             self._endpoints,
             self._transport_for,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
-HELD = "new state machine versions are on hold until `paxos upgrade --release`"
+ON_HOLD_MESSAGE = "new state machine versions are on hold until `paxos upgrade --release`"
 
 
 class MachineVersions(NamedTuple):
@@ -60,23 +60,25 @@ def machine_versions(document: Mapping[str, Any]) -> Iterator[MachineVersions]:
     """Yield the versions of each state machine that a reachable node reports."""
     nodes = [n for n in document["nodes"] if n["reachable"] and n["part"] != "witness"]
     members = (document["configuration"] or {}).get("members", ())
-    heard = {node["node"] for node in nodes}
-    unreachable = [m["node"] for m in members if m["part"] != "witness" and m["node"] not in heard]
+    reachable = {node["node"] for node in nodes}
+    unreachable = [
+        m["node"] for m in members if m["part"] != "witness" and m["node"] not in reachable
+    ]
     reports = {node["node"]: node.get("machines") or {} for node in nodes}
     by_progress = sorted(nodes, key=lambda node: node["applied_through"])
     for name in sorted({name for report in reports.values() for name in report}):
-        found = [reports[n["node"]][name] for n in by_progress if name in reports[n["node"]]]
+        statuses = [reports[n["node"]][name] for n in by_progress if name in reports[n["node"]]]
         supported = {
             node: (report[name]["oldest"], report[name]["newest"]) if name in report else (1, 1)
             for node, report in reports.items()
-            if name in report or found[-1]["version"] != 0
+            if name in report or statuses[-1]["version"] != 0
         }
         latest = {
-            **found[-1],
-            "disabled": sorted({each for status in found for each in status["disabled"]}),
+            **statuses[-1],
+            "disabled": sorted({each for status in statuses for each in status["disabled"]}),
         }
-        error = next((each["migration_error"] for each in found if each["migration_error"]), "")
-        newest = max(each["newest"] for each in found)
+        error = next((each["migration_error"] for each in statuses if each["migration_error"]), "")
+        newest = max(each["newest"] for each in statuses)
         rehearsed = [
             n for n, each in reports.items() if each.get(name, {}).get("rehearsed") == newest
         ]

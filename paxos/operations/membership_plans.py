@@ -50,11 +50,11 @@ class QuorumChoice:
     phase2_sets: tuple[tuple[NodeId, ...], ...] = ()
 
 
-AS_BEFORE = QuorumChoice()
+KEEP_QUORUMS = QuorumChoice()
 
 
-def with_joined(
-    configuration: Configuration, joining: Member, quorums: QuorumChoice = AS_BEFORE
+def with_member(
+    configuration: Configuration, new_member: Member, quorums: QuorumChoice = KEEP_QUORUMS
 ) -> Configuration:
     """Return the next configuration, with a new learner or witness.
 
@@ -63,29 +63,30 @@ def with_joined(
     Raises:
         PlanRefused: The node ID is not the next unused one, or as for ``with_changed``.
     """
-    refuse_used_id(configuration, joining)
-    part = Part.WITNESS if joining.part is Part.WITNESS else Part.LEARNER
-    members = (*configuration.members, joining._replace(part=part))
-    choice = quorums if part else AS_BEFORE
-    return _next(configuration, members, choice, next_node=joining.node + 1)
+    check_next_id(configuration, new_member)
+    role = Part.WITNESS if new_member.part is Part.WITNESS else Part.LEARNER
+    members = (*configuration.members, new_member._replace(part=role))
+    choice = quorums if role else KEEP_QUORUMS
+    return _next(configuration, members, choice, next_node=new_member.node + 1)
 
 
-def refuse_used_id(configuration: Configuration, joining: Member) -> None:
+def check_next_id(configuration: Configuration, new_member: Member) -> None:
     """Check that a new node has the next unused ID.
 
     Raises:
         PlanRefused: The ID was used before, or skips an unused one.
     """
-    if joining.node != configuration.next_node:
+    if new_member.node != configuration.next_node:
         raise PlanRefused(
-            f"the next node of this cluster is node {configuration.next_node}, not {joining.node}:"
+            f"the next node of this cluster is node {configuration.next_node}, not"
+            f" {new_member.node}:"
             " IDs are never reused",
             "Delete its directory, or choose an empty one, to create a node with a new ID.",
         )
 
 
 def with_changed(
-    configuration: Configuration, changed: Iterable[Member], quorums: QuorumChoice = AS_BEFORE
+    configuration: Configuration, changed: Iterable[Member], quorums: QuorumChoice = KEEP_QUORUMS
 ) -> Configuration:
     """Return the next configuration, with updated members and optionally new quorums.
 
@@ -95,13 +96,13 @@ def with_changed(
     """
     by_node = {member.node: member for member in configuration.members}
     for member in changed:
-        the_member(configuration, member.node)
+        require_member(configuration, member.node)
         by_node[member.node] = member
     return _next(configuration, tuple(by_node.values()), quorums)
 
 
-def without(
-    configuration: Configuration, nodes: Collection[NodeId], quorums: QuorumChoice = AS_BEFORE
+def without_members(
+    configuration: Configuration, nodes: Collection[NodeId], quorums: QuorumChoice = KEEP_QUORUMS
 ) -> Configuration:
     """Return the next configuration, without the given members.
 
@@ -109,26 +110,26 @@ def without(
         PlanRefused: No voter would remain, or as for ``with_changed``.
     """
     for node in nodes:
-        the_member(configuration, node)
-    left = tuple(member for member in configuration.members if member.node not in nodes)
-    return _next(configuration, left, quorums)
+        require_member(configuration, node)
+    remaining = tuple(member for member in configuration.members if member.node not in nodes)
+    return _next(configuration, remaining, quorums)
 
 
-def demoted(
-    configuration: Configuration, nodes: Collection[NodeId], quorums: QuorumChoice = AS_BEFORE
+def with_demoted(
+    configuration: Configuration, nodes: Collection[NodeId], quorums: QuorumChoice = KEEP_QUORUMS
 ) -> Configuration:
     """Return the next configuration, in which the given members no longer vote.
 
     Voters become learners. A witness has no state machine, so it is removed instead.
 
     Raises:
-        PlanRefused: As for ``without``.
+        PlanRefused: As for ``without_members``.
     """
-    gone = {node for node in nodes if the_member(configuration, node).part is Part.WITNESS}
+    witnesses = {node for node in nodes if require_member(configuration, node).part is Part.WITNESS}
     members = [
         each._replace(part=Part.LEARNER) if each.node in nodes else each
         for each in configuration.members
-        if each.node not in gone
+        if each.node not in witnesses
     ]
     return _next(configuration, members, quorums)
 
@@ -150,33 +151,33 @@ def with_replaced(
         PlanRefused: A new node's ID is not the next unused one.
     """
     by_node = {member.node: member for member in configuration.members}
-    renamed: dict[Voter, Voter] = {}
+    replacements: dict[Voter, Voter] = {}
     next_node = configuration.next_node
     for old_node, new in successors.items():
         old = by_node.get(old_node)
         if old is None or not old.part:
             continue
         if new.node not in by_node:
-            refuse_used_id(replace(configuration, next_node=next_node), new)
+            check_next_id(replace(configuration, next_node=next_node), new)
             next_node = new.node + 1
         by_node[new.node] = new._replace(part=old.part, priority=old.priority)
         if old.part is Part.WITNESS:
             del by_node[old_node]
         else:
             by_node[old_node] = old._replace(part=Part.LEARNER)
-        renamed[old.voter] = new.voter
+        replacements[old.voter] = new.voter
     return replace(
         configuration,
         version=configuration.version + 1,
         members=tuple(sorted(by_node.values())),
-        quorums=_renamed(configuration.quorums, renamed),
+        quorums=_replace_voters(configuration.quorums, replacements),
         next_node=next_node,
     )
 
 
-def _renamed(quorums: QuorumSystem, renamed: Mapping[Voter, Voter]) -> QuorumSystem:
+def _replace_voters(quorums: QuorumSystem, replacements: Mapping[Voter, Voter]) -> QuorumSystem:
     def rename(voters: frozenset[Voter]) -> frozenset[Voter]:
-        return frozenset(renamed.get(voter, voter) for voter in voters)
+        return frozenset(replacements.get(voter, voter) for voter in voters)
 
     if isinstance(quorums, Quorums):
         return replace(quorums, voters=rename(quorums.voters))
@@ -217,7 +218,7 @@ def with_hold(planned: Configuration, is_held: bool) -> Configuration:
     return replace(planned, holds_versions=is_held)
 
 
-def the_member(configuration: Configuration, node: NodeId) -> Member:
+def require_member(configuration: Configuration, node: NodeId) -> Member:
     """Return the member with the given ID.
 
     Raises:
@@ -225,15 +226,15 @@ def the_member(configuration: Configuration, node: NodeId) -> Member:
     """
     member = configuration.member(node)
     if member is None:
-        known = ", ".join(str(each.node) for each in configuration.members)
+        member_ids = ", ".join(str(each.node) for each in configuration.members)
         if was_removed(configuration, node):
             raise PlanRefused(
-                f"node {node} is no longer a member of this cluster; the members are {known}",
+                f"node {node} is no longer a member of this cluster; the members are {member_ids}",
                 f"A new node gets a new ID. Run `paxos member remove {node}` again to confirm that"
                 " the old node's data can be deleted.",
             )
         raise PlanRefused(
-            f"node {node} is not a member of this cluster; the members are {known}",
+            f"node {node} is not a member of this cluster; the members are {member_ids}",
             "`paxos member list` shows them.",
         )
     return member
@@ -271,26 +272,30 @@ def _next(
     )
 
 
-def _quorums(before: QuorumSystem, voters: frozenset[Voter], choice: QuorumChoice) -> QuorumSystem:
+def _quorums(current: QuorumSystem, voters: frozenset[Voter], choice: QuorumChoice) -> QuorumSystem:
     if choice.sizes is not None:
         return Quorums(voters, *choice.sizes)
     if choice.phase1_sets or choice.phase2_sets:
         by_node = {voter.node: voter for voter in voters}
         return QuorumSets(
-            voters, _named(choice.phase1_sets, by_node), _named(choice.phase2_sets, by_node)
+            voters,
+            _resolve_sets(choice.phase1_sets, by_node),
+            _resolve_sets(choice.phase2_sets, by_node),
         )
-    if choice.majority or (before.voters != voters and before == Quorums.majority(before.voters)):
+    if choice.majority or (
+        current.voters != voters and current == Quorums.majority(current.voters)
+    ):
         return Quorums.majority(voters)
-    if before.voters == voters:
-        return before
+    if current.voters == voters:
+        return current
     raise PlanRefused(
-        f"this cluster has custom quorums ({quorums_text(before)}), and the voters would change to"
+        f"this cluster has custom quorums ({quorums_text(current)}), and the voters would change to"
         f" {', '.join(str(voter.node) for voter in sorted(voters))}",
         "Specify the new quorums: --majority, --phase1 N --phase2 N, or explicit sets.",
     )
 
 
-def _named(
+def _resolve_sets(
     sets: Sequence[Sequence[NodeId]], voters: Mapping[NodeId, Voter]
 ) -> frozenset[frozenset[Voter]]:
     for quorum in sets:

@@ -23,26 +23,26 @@ from urllib.parse import urlsplit
 from paxos.cluster import ClusterFile
 from paxos.net.peer_identity import Identity
 from paxos.operations.diagnostics import Diagnostic
-from paxos.security.credentials import day, warning
+from paxos.security.credentials import expiry_warning, format_date
 from transports import ENCRYPTED
 
-IN_MEMORY = frozenset({"tmpfs", "ramfs"})
-OVER_A_NETWORK = frozenset({"nfs", "nfs4", "cifs", "smb3", "9p", "ceph", "fuse.glusterfs"})
+MEMORY_FILE_SYSTEMS = frozenset({"tmpfs", "ramfs"})
+NETWORK_FILE_SYSTEMS = frozenset({"nfs", "nfs4", "cifs", "smb3", "9p", "ceph", "fuse.glusterfs"})
 
 MOUNTS = Path("/proc/self/mounts")
 """The Linux mount table."""
 
-SYNCS = 20
-SYNC_SLOW_S = 0.02
+FSYNC_SAMPLES = 20
+FSYNC_SLOW_S = 0.02
 """The fsync latency above which to warn. Typical: 1 ms on an SSD, 10 ms on a hard disk."""
 
-ROOM_MIN = 1 << 30
+FREE_BYTES_MIN = 1 << 30
 """The free space, in bytes, below which to warn. It fits a short log and two small snapshots."""
 
-FILES_SPARE = 256
+RESERVED_FDS = 256
 """The file descriptors that a node needs in addition to one per client."""
 
-CLOCKS_APART_S = 1.0
+CLOCK_SKEW_MAX_S = 1.0
 """The clock skew above which to warn.
 
 Consensus does not depend on clocks, but the wall-clock time that state machines see does.
@@ -52,38 +52,40 @@ Consensus does not depend on clocks, but the wall-clock time that state machines
 class Check(NamedTuple):
     """The result of one check: its subject, the observed value, and any diagnostics."""
 
-    what: str
-    found: str
-    findings: tuple[Diagnostic, ...] = ()
+    subject: str
+    summary: str
+    diagnostics: tuple[Diagnostic, ...] = ()
 
 
 # --- the cluster file ---------------------------------------------------------------------------
 
 
-def addresses(cluster: ClusterFile) -> Check:
+def check_addresses(cluster: ClusterFile) -> Check:
     """Check for node addresses that other nodes cannot reach."""
     parts = {entry.id: urlsplit(entry.url) for entry in cluster.nodes}
     hosts = {node: part.hostname or "localhost" for node, part in parts.items()}
     return Check(
         "addresses",
         ", ".join(dict.fromkeys(hosts.values())),
-        tuple(_wrong_addresses(cluster, hosts)),
+        tuple(_diagnose_addresses(cluster, hosts)),
     )
 
 
-def _wrong_addresses(cluster: ClusterFile, hosts: Mapping[int, str]) -> Iterator[Diagnostic]:
+def _diagnose_addresses(cluster: ClusterFile, hosts: Mapping[int, str]) -> Iterator[Diagnostic]:
     for url, count in Counter(entry.url for entry in cluster.nodes).items():
         if count > 1:
             yield Diagnostic(f"{count} nodes have the address {url}", "give each its own port")
     for node, host in hosts.items():
-        if _is(host, "is_unspecified"):
+        if _address_has(host, "is_unspecified"):
             yield Diagnostic(
                 f"node {node} has the wildcard address {host}, which other hosts cannot connect to",
                 "use the host's name or address; `paxos serve --url` sets a different listen"
                 " address",
             )
     local = [
-        node for node, host in hosts.items() if host == "localhost" or _is(host, "is_loopback")
+        node
+        for node, host in hosts.items()
+        if host == "localhost" or _address_has(host, "is_loopback")
     ]
     if len(local) == len(hosts):
         return
@@ -101,9 +103,9 @@ def _wrong_addresses(cluster: ClusterFile, hosts: Mapping[int, str]) -> Iterator
         )
 
 
-def _is(host: str, quality: str) -> bool:
+def _address_has(host: str, attribute: str) -> bool:
     try:
-        return bool(getattr(ipaddress.ip_address(host), quality))
+        return bool(getattr(ipaddress.ip_address(host), attribute))
     except ValueError:
         return False  # a host name
 
@@ -111,53 +113,53 @@ def _is(host: str, quality: str) -> bool:
 # --- this machine -------------------------------------------------------------------------------
 
 
-def open_files(clients_max: int) -> Check:
+def check_open_files(clients_max: int) -> Check:
     """Check that the open file limit allows the maximum number of clients."""
-    allowed, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    needed = clients_max + FILES_SPARE
-    if allowed == resource.RLIM_INFINITY:
+    limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    needed = clients_max + RESERVED_FDS
+    if limit == resource.RLIM_INFINITY:
         return Check("open files", "unlimited")
     finding = Diagnostic(
-        f"the open file limit is {allowed}, but a node with the maximum number of clients needs"
+        f"the open file limit is {limit}, but a node with the maximum number of clients needs"
         f" {needed}",
         f"run `ulimit -n {needed}` before starting it, or set LimitNOFILE={needed} in its systemd"
         " unit",
     )
-    return Check("open files", f"{allowed} allowed", (finding,) * (allowed < needed))
+    return Check("open files", f"{limit} allowed", (finding,) * (limit < needed))
 
 
-def disk(what: str, directory: Path) -> Check:
+def check_disk(subject: str, directory: Path) -> Check:
     """Check a data directory's file system type, free space and fsync latency."""
     kind = _file_system(directory, MOUNTS)
     free = shutil.disk_usage(directory).free
-    sync_s = _sync_s(directory)
-    found = []
-    if kind in IN_MEMORY:
-        found.append(
+    sync_s = _fsync_latency_s(directory)
+    diagnostics = []
+    if kind in MEMORY_FILE_SYSTEMS:
+        diagnostics.append(
             Diagnostic(
                 "the file system is in memory, so a reboot loses the node's data and votes",
                 "move the data directory to a disk",
             )
         )
-    if kind in OVER_A_NETWORK:
-        found.append(
+    if kind in NETWORK_FILE_SYSTEMS:
+        diagnostics.append(
             Diagnostic(
                 "this is a network file system, which may lose acknowledged writes",
                 "use a local disk",
             )
         )
-    if free < ROOM_MIN:
+    if free < FREE_BYTES_MIN:
         remedy = "free up disk space: a node with a full disk accepts no writes"
-        found.append(Diagnostic(f"only {free >> 20} MiB are free", remedy))
-    if sync_s > SYNC_SLOW_S:
-        found.append(
+        diagnostics.append(Diagnostic(f"only {free >> 20} MiB are free", remedy))
+    if sync_s > FSYNC_SLOW_S:
+        diagnostics.append(
             Diagnostic(
                 f"an fsync takes {1000 * sync_s:.0f} ms, and every write waits for one",
                 "use a faster or dedicated disk",
             )
         )
-    told = f"{kind + ', ' if kind else ''}{free / (1 << 30):.1f} GiB free, an fsync takes"
-    return Check(what, f"{told} {1000 * sync_s:.1f} ms", tuple(found))
+    text = f"{kind + ', ' if kind else ''}{free / (1 << 30):.1f} GiB free, an fsync takes"
+    return Check(subject, f"{text} {1000 * sync_s:.1f} ms", tuple(diagnostics))
 
 
 def _file_system(directory: Path, mounts: Path) -> str:
@@ -166,73 +168,77 @@ def _file_system(directory: Path, mounts: Path) -> str:
         lines = mounts.read_bytes().split(b"\n")[:-1]
     except OSError:
         return ""
-    above = {directory.resolve(), *directory.resolve().parents}
-    found, depth = "", 0
+    ancestors = {directory.resolve(), *directory.resolve().parents}
+    fs_type, depth = "", 0
     for point, kind in map(_mount, lines):
         # The deepest mount point wins. If it is mounted more than once, the last entry wins.
-        if Path(point) in above and len(point) >= depth:
-            found, depth = kind, len(point)
-    return found
+        if Path(point) in ancestors and len(point) >= depth:
+            fs_type, depth = kind, len(point)
+    return fs_type
 
 
 def _mount(line: bytes) -> tuple[str, str]:
     _, point, kind, *_ = line.split(b" ")
     # The mount table escapes whitespace and backslashes as octal numbers.
-    point = re.sub(rb"\\([0-7]{3})", lambda found: bytes([int(found[1], 8)]), point)
+    point = re.sub(rb"\\([0-7]{3})", lambda match: bytes([int(match[1], 8)]), point)
     return os.fsdecode(point), kind.decode()
 
 
-def _sync_s(directory: Path) -> float:
+def _fsync_latency_s(directory: Path) -> float:
     """Return the median latency of a small write followed by an fsync, in seconds."""
-    took = []
+    durations = []
     with tempfile.TemporaryFile(dir=directory) as file:
-        for _ in range(SYNCS):
-            began = time.perf_counter()
+        for _ in range(FSYNC_SAMPLES):
+            start = time.perf_counter()
             file.write(bytes(4096))
             file.flush()
             os.fsync(file.fileno())
-            took.append(time.perf_counter() - began)
-    return statistics.median(took)
+            durations.append(time.perf_counter() - start)
+    return statistics.median(durations)
 
 
 # --- node status --------------------------------------------------------------------------------
 
 
-def pythons(documents: Sequence[Mapping[str, Any]]) -> Check:
+def check_python_versions(documents: Sequence[Mapping[str, Any]]) -> Check:
     """Check that all replicas run the same minor version of Python."""
     releases = {d["node"]: d.get("python") or "unknown" for d in documents}
     kinds = {release.rpartition(".")[0] for release in releases.values()}
-    told = ", ".join(f"{release} on node {node}" for node, release in releases.items())
+    text = ", ".join(f"{release} on node {node}" for node, release in releases.items())
     finding = Diagnostic(
         "the replicas run different Python versions; only a node with the most common one can lead",
         "switch the remaining nodes one at a time, without long pauses",
     )
-    return Check("Python", told, (finding,) * (len(kinds) > 1))
+    return Check("Python", text, (finding,) * (len(kinds) > 1))
 
 
-RENEW = "run `paxos cert renew` on the host with the CA key"
+RENEW_HINT = "run `paxos cert renew` on the host with the CA key"
 
 
-def certificate(own: Identity, now: float) -> Check:
+def check_certificate(identity: Identity, now: float) -> Check:
     """Check whether a certificate is invalid or expires soon."""
-    told = own.fault or warning(own, now)
-    finding = Diagnostic(told, RENEW)
-    return Check(f"certificate of {own}", f"until {day(own.ends)}", (finding,) * bool(told))
+    text = identity.fault or expiry_warning(identity, now)
+    finding = Diagnostic(text, RENEW_HINT)
+    return Check(
+        f"certificate of {identity}", f"until {format_date(identity.ends)}", (finding,) * bool(text)
+    )
 
 
-def clocks(offsets: Mapping[int, float]) -> Check:
+def check_clocks(offsets: Mapping[int, float]) -> Check:
     """Check the clock skew between the replicas and this machine.
 
     Args:
         offsets: A lower bound on each node's clock offset from this machine, in seconds.
     """
-    found = [
+    diagnostics = [
         Diagnostic(
             f"the clock of node {node} differs from this machine's by {offset:+.1f} s",
             "synchronize both clocks with NTP (chrony, systemd-timesyncd)",
         )
         for node, offset in offsets.items()
-        if abs(offset) > CLOCKS_APART_S
+        if abs(offset) > CLOCK_SKEW_MAX_S
     ]
-    within = max(map(abs, offsets.values()), default=0.0)
-    return Check("clocks", f"{len(offsets)} within {within:.1f} s of this one", tuple(found))
+    max_skew = max(map(abs, offsets.values()), default=0.0)
+    return Check(
+        "clocks", f"{len(offsets)} within {max_skew:.1f} s of this one", tuple(diagnostics)
+    )

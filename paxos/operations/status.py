@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
-from paxos.client.admin.discovery import Told, latest_configuration
+from paxos.client.admin.discovery import StatusResult, latest_configuration
 from paxos.core.config import Member
 from paxos.core.ids import NodeId, Slot
-from paxos.net.urls import plain
+from paxos.net.urls import normalize_url
 from paxos.runtime.command_errors import difference_text
 
 FIELDS = (
@@ -52,7 +52,7 @@ A field is null if the node does not report it, for example because it runs an o
 """
 
 
-class NodeAnswer(NamedTuple):
+class NodeResponse(NamedTuple):
     """One node's response: its status document, or the reason why there is none."""
 
     url: str
@@ -61,67 +61,71 @@ class NodeAnswer(NamedTuple):
     reason: str
 
 
-def answers_of(told: Mapping[str, Told], urls: Mapping[NodeId, str]) -> list[NodeAnswer]:
+def match_responses(
+    statuses: Mapping[str, StatusResult], urls: Mapping[NodeId, str]
+) -> list[NodeResponse]:
     """Match the responses, keyed by URL, to node IDs.
 
     The membership reported by the cluster takes precedence. If no node reports a membership, the
     IDs of unreachable nodes are taken from the cluster file.
 
     Args:
-        told: The result of ``LiveCluster.ask_members``.
+        statuses: The result of ``LiveCluster.ask_members``.
         urls: The node URLs from the cluster file. Empty if the operator gave URLs directly.
     """
     answers = [
-        NodeAnswer(url, None, None, each)
+        NodeResponse(url, None, None, each)
         if isinstance(each, str)
-        else NodeAnswer(url, each["node"], dict(each), "")
-        for url, each in told.items()
+        else NodeResponse(url, each["node"], dict(each), "")
+        for url, each in statuses.items()
     ]
-    latest = latest_configuration(told.values())
+    latest = latest_configuration(statuses.values())
     if latest is None:
-        nodes = {plain(url): node for node, url in urls.items()}
-        return [each._replace(node=each.node or nodes.get(plain(each.url))) for each in answers]
-    return _of_members(answers, latest.configuration.members, given=not urls)
+        nodes = {normalize_url(url): node for node, url in urls.items()}
+        return [
+            each._replace(node=each.node or nodes.get(normalize_url(each.url))) for each in answers
+        ]
+    return _match_members(answers, latest.configuration.members, explicit_urls=not urls)
 
 
-def _of_members(
-    answers: list[NodeAnswer], members: Sequence[Member], *, given: bool
-) -> list[NodeAnswer]:
+def _match_members(
+    answers: list[NodeResponse], members: Sequence[Member], *, explicit_urls: bool
+) -> list[NodeResponse]:
     """Match the responses to the members.
 
     Args:
         answers: One response per URL.
         members: The members of the latest configuration.
-        given: Whether the operator gave the URLs directly. If so, unreachable URLs that belong to
-            no member are included.
+        explicit_urls: Whether the operator gave the URLs directly. If so, unreachable URLs that
+            belong to no member are included.
     """
     present = {answer.node for answer in answers}
-    shown: list[NodeAnswer] = []
+    rows: list[NodeResponse] = []
     for answer in answers:
         # List a node once, even if it responds both directly and through a proxy.
-        if answer.document is not None and answer.node not in {each.node for each in shown}:
-            shown.append(answer)
-        here = [each for each in members if plain(each.url) == plain(answer.url)]
-        for member in here:
+        if answer.document is not None and answer.node not in {each.node for each in rows}:
+            rows.append(answer)
+        at_url = [each for each in members if normalize_url(each.url) == normalize_url(answer.url)]
+        for member in at_url:
             if member.node not in present:
-                why = answer.reason or f"node {answer.node} responds at that URL"
-                shown.append(NodeAnswer(answer.url, member.node, None, why))
-        if given and not here and answer.document is None:
-            shown.append(answer)
-    return shown
+                reason = answer.reason or f"node {answer.node} responds at that URL"
+                rows.append(NodeResponse(answer.url, member.node, None, reason))
+        if explicit_urls and not at_url and answer.document is None:
+            rows.append(answer)
+    return rows
 
 
-def differing(nodes: Sequence[dict[str, Any]]) -> str:
+def describe_divergence(nodes: Sequence[dict[str, Any]]) -> str:
     """Describe which nodes have diverged and at which slot. Return ``""`` if none have."""
-    told = {
+    slots = {
         (min(node["node"], int(other)), max(node["node"], int(other))): slot
         for node in nodes
         for other, slot in (node["differs"] or {}).items()
     }
-    if told:
+    if slots:
         pairs, first = (
-            ", ".join(f"{one} and {other}" for one, other in sorted(told)),
-            min(told.values()),
+            ", ".join(f"{one} and {other}" for one, other in sorted(slots)),
+            min(slots.values()),
         )
         text = (
             f"nodes {pairs} returned different results for the same commands, starting at slot"
@@ -132,23 +136,23 @@ def differing(nodes: Sequence[dict[str, Any]]) -> str:
     for node in nodes:
         if node["digest"] and node["part"] != "witness":
             states.setdefault(node["applied_through"], {}).setdefault(node["digest"], node["node"])
-    for slot, found in states.items():
-        if len(found) > 1:
-            which = ", ".join(map(str, sorted(found.values())))
-            return f"nodes {which} have different states at slot {slot}"
+    for slot, digests in states.items():
+        if len(digests) > 1:
+            node_ids = ", ".join(map(str, sorted(digests.values())))
+            return f"nodes {node_ids} have different states at slot {slot}"
     return ""
 
 
 def _first_difference(nodes: Sequence[dict[str, Any]], slot: Slot) -> str:
     """Describe the first command with different results, if a node reported it."""
     for node in nodes:
-        for other, found in (node.get("differences") or {}).items():
-            if found["slot"] == slot:
-                return f": {difference_text(found, node['node'], int(other))}"
+        for other, difference in (node.get("differences") or {}).items():
+            if difference["slot"] == slot:
+                return f": {difference_text(difference, node['node'], int(other))}"
     return ""
 
 
-def cluster_document(cluster: str | None, answers: Sequence[NodeAnswer]) -> dict[str, Any]:
+def cluster_document(cluster: str | None, answers: Sequence[NodeResponse]) -> dict[str, Any]:
     """Combine the nodes' responses into the cluster status document.
 
     Args:
@@ -159,21 +163,23 @@ def cluster_document(cluster: str | None, answers: Sequence[NodeAnswer]) -> dict
     decided = max((document["decided_through"] for document in documents), default=0)
     if cluster is None and documents:
         cluster = documents[0]["cluster_id"]
-    told = [document["configuration"] for document in documents if "configuration" in document]
+    configurations = [
+        document["configuration"] for document in documents if "configuration" in document
+    ]
     return {
         "cluster_id": cluster,
-        "configuration": max(told, key=lambda each: int(each["version"]), default=None),
+        "configuration": max(configurations, key=lambda each: int(each["version"]), default=None),
         "nodes": [_node_fields(answer, decided) for answer in answers],
     }
 
 
-def _node_fields(answer: NodeAnswer, decided_through: int) -> dict[str, Any]:
+def _node_fields(answer: NodeResponse, decided_through: int) -> dict[str, Any]:
     document = answer.document
     if document is None:
         absent: dict[str, Any] = dict.fromkeys(FIELDS)
         return {"node": answer.node, "url": answer.url, "reachable": False} | absent
     # A witness runs no state machine, so its lag is measured in decided slots.
-    behind = "decided_through" if document.get("part") == "witness" else "applied_through"
-    known = document | {"lag": decided_through - document[behind]}
-    shown = {name: known.get(name) for name in FIELDS}
-    return {"node": document["node"], "url": answer.url, "reachable": True} | shown
+    progress_field = "decided_through" if document.get("part") == "witness" else "applied_through"
+    status = document | {"lag": decided_through - document[progress_field]}
+    fields = {name: status.get(name) for name in FIELDS}
+    return {"node": document["node"], "url": answer.url, "reachable": True} | fields

@@ -14,7 +14,7 @@ from paxos.core.ids import Slot
 from paxos.core.messages import Activate, SnapshotName
 from paxos.core.state_machine import StateMachine, supported_versions
 from paxos.core.value import Value
-from paxos.core.versions import for_batch
+from paxos.core.versions import encode_batch_item
 from paxos.replay.comparison import Comparison, ResultDifference, StateDifference
 from paxos.replay.history import History, read_history, slot_of
 from paxos.replay.record import RESULTS_NAME, Run
@@ -23,7 +23,7 @@ from paxos.replay.startup import python_advice
 from paxos.storage.base import StorageError
 from statemachines.typed import NOT_KNOWN
 
-FIX = (
+FIX_HINT = (
     "Restore the previous code, or make the change in a new version of the state machine"
     " (docs/evolution.md). If the code has not changed, a query or watch changes the state, or the"
     " code is not deterministic"
@@ -79,8 +79,10 @@ class ReplayReport:
     notes: tuple[str, ...]
 
     def __str__(self) -> str:
-        counted = _commands(self.commands)
-        lines = [f"replayed slots {self.first} to {self.last}: {counted} gave the recorded result"]
+        count_text = _count_text(self.commands)
+        lines = [
+            f"replayed slots {self.first} to {self.last}: {count_text} gave the recorded result"
+        ]
         lines += [f"{n}: the state matches after slot {s}" for n, s in self.state_through.items()]
         lines += [f"{n}: migrated from version {a} to {b}" for n, (a, b) in self.migrated.items()]
         return "\n".join([*lines, *(f"note: {note}" for note in self.notes)])
@@ -90,27 +92,27 @@ def check_data_directory(directory: Path, machines: Mapping[str, StateMachine]) 
     """Replay a data directory through new state machines. See ``paxos.testing.replay``."""
     history = read_history(directory)
     run = _run_of(history, machines)
-    own = {name: machines[name] for name in run.own}
-    added = (name for name in machines if name not in run.own + run.built_in)
+    app_machines = {name: machines[name] for name in run.app_machines}
+    added = (name for name in machines if name not in run.app_machines + run.built_in)
     notes = [f"the node did not run a state machine named {name!r}" for name in added]
-    if history.is_damaged:
+    if history.is_corrupt:
         notes.append("the log is corrupt or was copied during a write; see `paxos inspect`")
     *older, latest = history.starting_points()
     # A node does not replay what its latest snapshot covers, so that code may have been deleted.
     for start in older:
-        with scratch_machines(own) as scratch:
+        with scratch_machines(app_machines) as scratch:
             comparison = Comparison(history, run, scratch, history.record.entries)
             try:
                 _replay(comparison, start)
             except (ReplayFailed, StorageError) as error:
-                why = str(error)
+                reason = str(error)
             else:
-                if not (why := _retired(comparison, slot_of(latest))):
-                    return _conclude(history, comparison, scratch, notes)
-        notes.append(f"the replay from slot {slot_of(start) + 1} was skipped: {why}")
-    comparison = Comparison(history, run, own, history.record.entries)
+                if not (reason := _removed_command(comparison, slot_of(latest))):
+                    return _build_report(history, comparison, scratch, notes)
+        notes.append(f"the replay from slot {slot_of(start) + 1} was skipped: {reason}")
+    comparison = Comparison(history, run, app_machines, history.record.entries)
     _replay(comparison, latest)
-    return _conclude(history, comparison, own, notes)
+    return _build_report(history, comparison, app_machines, notes)
 
 
 def _run_of(history: History, machines: Mapping[str, StateMachine]) -> Run:
@@ -122,7 +124,7 @@ def _run_of(history: History, machines: Mapping[str, StateMachine]) -> Run:
             " 0.5.0 on, if it runs a state machine that is not built in and is not a witness."
             " Copy the whole data directory of such a node"
         )
-    if missing := [name for name in run.own if name not in machines]:
+    if missing := [name for name in run.app_machines if name not in machines]:
         raise ReplayDiffers(
             f"the node ran state machine {missing[0]!r}, but the check was given only"
             f" {', '.join(map(repr, machines)) or 'none'}. A state machine cannot be renamed or"
@@ -147,35 +149,35 @@ def _replay(comparison: Comparison, start: SnapshotName | None) -> None:
         ) from error
 
 
-def _retired(comparison: Comparison, snapshot_through: Slot) -> str:
+def _removed_command(comparison: Comparison, snapshot_through: Slot) -> str:
     """Describe the difference if it is a deleted command that a snapshot covers."""
-    found = comparison.result
+    difference = comparison.result
     is_unknown = comparison.replayed_result.startswith(NOT_KNOWN.encode())
-    if found is None or found.slot > snapshot_through or not is_unknown:
+    if difference is None or difference.slot > snapshot_through or not is_unknown:
         return ""
-    return f"this code does not know the command {found.command} in slot {found.slot}"
+    return f"this code does not know the command {difference.command} in slot {difference.slot}"
 
 
-def _conclude(
+def _build_report(
     history: History,
     comparison: Comparison,
     machines: Mapping[str, StateMachine],
     notes: list[str],
 ) -> ReplayReport:
     if comparison.differences:
-        found = ". Before that, in ".join(map(str, comparison.differences))
-        text = f"{found}\n{FIX}{python_advice(history, comparison)}"
+        difference = ". Before that, in ".join(map(str, comparison.differences))
+        text = f"{difference}\n{FIX_HINT}{python_advice(history, comparison)}"
         raise ReplayDiffers(text, comparison.result, comparison.state)
     first, last = comparison.start + 1, comparison.executor.applied_through
-    unchecked = [n for n in machines if not comparison.compared[n] + comparison.state_covers[n]]
+    unchecked = [n for n in machines if not comparison.compared[n] + comparison.verified_counts[n]]
     if len(unchecked) == len(machines):
-        raise NothingToReplay("; ".join([_why_nothing(history, comparison), *notes]))
+        raise NothingToReplay("; ".join([_unchecked_reason(history, comparison), *notes]))
     notes += [f"no command of {name!r} could be checked" for name in unchecked]
     for name in machines:
-        if later := comparison.replayed[name] - comparison.state_covers[name]:
-            notes.append(f"no recorded state of {name!r} covers the last {_commands(later)}")
+        if uncovered := comparison.replayed[name] - comparison.verified_counts[name]:
+            notes.append(f"no recorded state of {name!r} covers the last {_count_text(uncovered)}")
     if comparison.unrecorded:
-        notes.append(f"no result is recorded for {_commands(comparison.unrecorded)}")
+        notes.append(f"no result is recorded for {_count_text(comparison.unrecorded)}")
     return ReplayReport(
         first,
         last,
@@ -187,20 +189,22 @@ def _conclude(
     )
 
 
-def _why_nothing(history: History, comparison: Comparison) -> str:
+def _unchecked_reason(history: History, comparison: Comparison) -> str:
     if comparison.unrecorded:
-        why = f"no result is recorded for the {_commands(comparison.unrecorded)} in its log"
+        reason = f"no result is recorded for the {_count_text(comparison.unrecorded)} in its log"
     elif comparison.start:
-        why = f"its log has no command of these machines after the snapshot at {comparison.start}"
+        reason = (
+            f"its log has no command of these machines after the snapshot at {comparison.start}"
+        )
     else:
-        why = "its log has no command of these machines that can be replayed"
+        reason = "its log has no command of these machines that can be replayed"
     return (
-        f"nothing could be checked in {history.directory}: {why}. Copy the directory again after"
+        f"nothing could be checked in {history.directory}: {reason}. Copy the directory again after"
         " the node has applied more commands"
     )
 
 
-def _commands(count: int) -> str:
+def _count_text(count: int) -> str:
     return f"{count} command{'' if count == 1 else 's'}"
 
 
@@ -210,10 +214,10 @@ def _migrate(
     """Activate each state machine's newest version, and check that its state can be stored."""
     migrated = {}
     for name, machine in machines.items():
-        before, (_, newest) = executor.versions.of(name), supported_versions(machine)
+        before, (_, newest) = executor.versions.version_of(name), supported_versions(machine)
         if newest == before or name not in executor.versions.running:
             continue
-        entry = for_batch(Activate(name, executor.versions.next_epoch(name), newest, b""))
+        entry = encode_batch_item(Activate(name, executor.versions.next_epoch(name), newest, b""))
         time, calendar = executor.moment
         try:
             value = Value(time, entry, calendar=calendar)

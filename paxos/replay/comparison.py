@@ -15,12 +15,12 @@ from paxos.core.hooks import read_snapshot
 from paxos.core.ids import RequestNumber, SessionId, Slot, Voter
 from paxos.core.messages import Proved, Result, SnapshotName, Submit
 from paxos.core.quorum import Quorums
-from paxos.core.results import REJECTED, Applied, comparable
+from paxos.core.results import REJECTED, Applied, comparable_result
 from paxos.core.state_machine import Stamp, StateMachine
 from paxos.core.value import Value
 from paxos.replay.descriptions import could_be_error_text, describe_command, describe_results
 from paxos.replay.history import History, slot_of
-from paxos.replay.record import Entries, Run, chunks_digest, shortened, value_checksum
+from paxos.replay.record import Entries, Run, chunks_digest, shorten, value_checksum
 from paxos.storage.read_only import open_snapshot
 
 _Key = tuple[SessionId, str, RequestNumber]
@@ -68,7 +68,7 @@ class StateDifference:
         )
 
 
-class _Skipped:
+class _StubMachine:
     """Takes the place of a state machine that is not compared. No other machine depends on it."""
 
     def apply(self, command: bytes, at: Stamp) -> bytes:
@@ -104,7 +104,7 @@ class Comparison:
         compared: The number of commands whose result was compared, by state machine.
         unrecorded: The number of replayed commands that have no recorded result.
         state_through: The last slot at which the state matched, by state machine.
-        state_covers: The number of commands up to that slot, by state machine.
+        verified_counts: The number of commands up to that slot, by state machine.
     """
 
     def __init__(
@@ -114,27 +114,29 @@ class Comparison:
         self._run = run
         self._expected = expected
         self._snapshots = {name.through: name for name in history.snapshots}
-        self._use(machines)
+        self._set_machines(machines)
         # Only the feature level of each slot matters here, so any member will do.
-        founding = Configuration(1, Quorums.majority([Voter(1, 1)]), feature=run.feature)
-        self._configurations = Configurations(founding, run.alpha)
+        bootstrap = Configuration(1, Quorums.majority([Voter(1, 1)]), feature=run.feature)
+        self._configurations = Configurations(bootstrap, run.alpha)
         self.result: ResultDifference | None = None
         self.replayed_result = b""
         self.state: StateDifference | None = None
         self.compared: Counter[str] = Counter()
         self.unrecorded = 0
         self.state_through: dict[str, Slot] = {}
-        self.state_covers: Counter[str] = Counter()
+        self.verified_counts: Counter[str] = Counter()
         self.replayed: Counter[str] = Counter()
         self.start: Slot = 0
 
-    def _use(self, machines: Mapping[str, StateMachine]) -> None:
+    def _set_machines(self, machines: Mapping[str, StateMachine]) -> None:
         run, self._machines = self._run, machines
-        everything = {name: _Skipped() for name in run.own + run.built_in} | dict(machines)
-        self.executor = Executor(
-            everything, codec.unpack_batch, run.sessions_max, run.session_requests_max
+        all_machines = {name: _StubMachine() for name in run.app_machines + run.built_in} | dict(
+            machines
         )
-        self.executor.versions.verifies = False  # the comparison names what differs
+        self.executor = Executor(
+            all_machines, codec.unpack_batch, run.sessions_max, run.session_requests_max
+        )
+        self.executor.versions.verify_migrations = False  # the comparison names what differs
 
     @property
     def differences(self) -> list[ResultDifference | StateDifference]:
@@ -156,12 +158,14 @@ class Comparison:
             self._configurations.install(snapshot.head.governing)
         self._replay_rest()
 
-    def continue_on(self, copies: Mapping[str, StateMachine], known: Configurations) -> None:
+    def continue_on_copies(
+        self, copies: Mapping[str, StateMachine], configurations: Configurations
+    ) -> None:
         """Replay the rest of the log on copies of the state machines, in a copy of ``executor``."""
         original = self.executor
-        self._use(copies)
+        self._set_machines(copies)
         self.executor.continue_from(original)
-        self._configurations.install(known.governing(original.applied_through))
+        self._configurations.install(configurations.governing(original.applied_through))
         self._replay_rest()
 
     def _replay_rest(self) -> None:
@@ -176,7 +180,7 @@ class Comparison:
     def compare(self, value: Value, applied: Applied) -> None:
         """Compare the results and states of the slot that ``executor`` has just applied."""
         slot = self.executor.applied_through
-        self._compare_results(slot, value, applied, self.executor.rights.feature)
+        self._compare_results(slot, value, applied, self.executor.acl.feature)
         if not self.differences and slot in self._expected.states:
             checksum = self._expected.state_checksums.get(slot)
             if checksum is None or checksum == value_checksum(value):
@@ -185,7 +189,7 @@ class Comparison:
             self._compare_states(slot, self._digests_in(self._snapshots[slot]))
 
     def _compare_results(self, slot: Slot, value: Value, applied: Applied, feature: int) -> None:
-        if not applied.results and not applied.of_names:
+        if not applied.results and not applied.results_by_sender:
             return
         entry = self._expected.results.get(slot)
         results = list(_in_recorded_order(applied))
@@ -207,7 +211,7 @@ class Comparison:
                 continue
             self.compared[name] += 1
             if not _is_same(piece, result, feature):
-                self._note_difference(name, command, piece, result)
+                self._record_difference(name, command, piece, result)
                 return
 
     def _commands(self, value: Value) -> Iterator[tuple[_Key, str, bytes]]:
@@ -219,11 +223,11 @@ class Comparison:
                     yield (each.session, sender, request), each.machine, command
             sender = each.name if isinstance(each, Proved) else ""
 
-    def _note_difference(self, name: str, command: bytes, piece: bytes, result: Result) -> None:
+    def _record_difference(self, name: str, command: bytes, piece: bytes, result: Result) -> None:
         machine = self._machines[name]
         before, now = describe_results(machine, command, piece, result)
-        described = describe_command(machine, command)
-        self.result = ResultDifference(name, result.slot, described, before, now)
+        description = describe_command(machine, command)
+        self.result = ResultDifference(name, result.slot, description, before, now)
         self.replayed_result = result.data
 
     def _compare_states(self, slot: Slot, digests: Mapping[str, bytes]) -> None:
@@ -234,29 +238,29 @@ class Comparison:
                 first = self.state_through.get(name, self.start) + 1
                 self.state = StateDifference(name, min(first, slot), slot)
                 return
-            self.state_through[name], self.state_covers[name] = slot, self.replayed[name]
+            self.state_through[name], self.verified_counts[name] = slot, self.replayed[name]
 
     def _digests_in(self, name: SnapshotName) -> dict[str, bytes]:
         parts = open_snapshot(self._history.directory, name).parts()
-        found = {
-            section: chunks_digest(part.chunk for part in of_section)
-            for section, of_section in groupby(parts, key=attrgetter("section"))
+        digests = {
+            section: chunks_digest(part.chunk for part in section_parts)
+            for section, section_parts in groupby(parts, key=attrgetter("section"))
         }
         # A state machine with an empty state has no section. A witness's snapshot has none at all.
-        return dict.fromkeys(self._machines, chunks_digest(())) | found if found else {}
+        return dict.fromkeys(self._machines, chunks_digest(())) | digests if digests else {}
 
 
 def _in_recorded_order(applied: Applied) -> Iterator[tuple[_Key, Result] | None]:
     """Yield the request and result for each recorded piece, or None for a header."""
     anonymous = {(session, ""): results for session, results in applied.results.items()}
-    for (session, sender), results in (anonymous | (applied.of_names or {})).items():
+    for (session, sender), results in (anonymous | (applied.results_by_sender or {})).items():
         yield None
         yield from (((session, sender, result.request), result) for result in results)
 
 
 def _is_same(recorded: bytes, result: Result, feature: int) -> bool:
     if feature >= FEATURE_VERSIONS:
-        return recorded == shortened(comparable(result.status, result.data))
+        return recorded == shorten(comparable_result(result.status, result.data))
     # Below level 6, the record has the text of an error, and nothing that marks it as one.
-    is_rejected = comparable(result.status, result.data) == REJECTED
-    return recorded == shortened(result.data) or (is_rejected and could_be_error_text(recorded))
+    is_rejected = comparable_result(result.status, result.data) == REJECTED
+    return recorded == shorten(result.data) or (is_rejected and could_be_error_text(recorded))

@@ -20,19 +20,19 @@ class History:
 
     Attributes:
         directory: The data directory.
-        held: The log entries above the compaction point.
+        entries: The log entries above the compaction point.
         snapshots: The snapshots, oldest first.
         latest: The snapshot that the node starts from, if any.
         record: The results record.
-        is_damaged: Whether part of the log or a snapshot is corrupt.
+        is_corrupt: Whether part of the log or a snapshot is corrupt.
     """
 
     directory: Path
-    held: dict[Slot, Held]
+    entries: dict[Slot, Held]
     snapshots: tuple[SnapshotName, ...]
     latest: SnapshotName | None
     record: Record
-    is_damaged: bool
+    is_corrupt: bool
 
     def decided_after(self, slot: Slot) -> Iterator[tuple[Slot, Value]]:
         """Yield the decided values that follow ``slot`` without a gap.
@@ -40,13 +40,13 @@ class History:
         The log learns of a decision only with a later write, so it does not mark its last slots as
         decided. Such a slot counts if the record shows that the node applied the same value.
         """
-        while (held := self.held.get(slot := slot + 1)) is not None:
+        while (entry := self.entries.get(slot := slot + 1)) is not None:
             recorded = self.record.entries.results.get(slot)
-            if not held.decided and (
-                recorded is None or recorded.checksum != value_checksum(held.value)
+            if not entry.decided and (
+                recorded is None or recorded.checksum != value_checksum(entry.value)
             ):
                 return
-            yield slot, held.value
+            yield slot, entry.value
 
     def starting_points(self) -> list[SnapshotName | None]:
         """Return the snapshots from which the log leads to the latest state, oldest first.
@@ -55,12 +55,12 @@ class History:
         """
         through = 0 if self.latest is None else self.latest.through
         older = (None, *(name for name in self.snapshots if name.through < through))
-        reaching = [
+        usable = [
             name
             for name in older
             if through and any(s == through for s, _ in self.decided_after(slot_of(name)))
         ]
-        return [*reaching, self.latest]
+        return [*usable, self.latest]
 
 
 def slot_of(snapshot: SnapshotName | None) -> Slot:

@@ -8,7 +8,7 @@ A file starts with ``MAGIC``, followed by frames. A frame is a 4-byte length, a 
 msgpack array whose first item is the frame's kind:
 
 - ``RUN``: the fields of ``Run``. The following frames belong to this run of the node.
-- ``RESULTS``: a slot, the checksum of its value, and its result pieces after ``shortened``.
+- ``RESULTS``: a slot, the checksum of its value, and its result pieces after ``shorten``.
 - ``STATE``: a slot, and the digest of each state machine after that slot. For slot 0, it
   holds the run's Python version instead, because earlier releases stop at a frame of a new kind.
 - ``TRUSTED``: the slots through which the run's results and states are trusted. The last one wins.
@@ -37,8 +37,8 @@ from paxos.core.state_machine import StateMachine
 from paxos.core.value import Value
 
 RESULTS_NAME = "results.log"
-BEFORE_NAME = "results.before.log"
-BOTH_NAMES = "results*.log"
+ROTATED_NAME = "results.before.log"
+RESULTS_GLOB = "results*.log"
 
 MAGIC = b"paxos results format 1\n"
 RUN, RESULTS, STATE, TRUSTED = range(4)
@@ -65,7 +65,7 @@ class Run(NamedTuple):
         alpha: See ``Configurations``.
         sessions_max: See ``Limits``.
         session_requests_max: See ``Limits``.
-        own: The names of the application's state machines.
+        app_machines: The names of the application's state machines.
         built_in: The names of the other state machines.
     """
 
@@ -75,7 +75,7 @@ class Run(NamedTuple):
     alpha: int
     sessions_max: int
     session_requests_max: int
-    own: tuple[str, ...]
+    app_machines: tuple[str, ...]
     built_in: tuple[str, ...]
 
 
@@ -120,17 +120,17 @@ class Record:
         trusted: The trusted entries of all runs.
         entries: ``trusted``, and all entries of the latest run.
         valid_bytes: The length of the readable start of the current file.
-        before_through: The highest slot in the previous file.
-        pythons: The highest slot that was recorded on each Python version. Empty for releases
-            before 0.7.0.
+        rotated_through: The highest slot in the previous file.
+        python_versions: The highest slot that was recorded on each Python version. Empty for
+            releases before 0.7.0.
     """
 
     run: Run | None = None
     trusted: Entries = field(default_factory=Entries)
     entries: Entries = field(default_factory=Entries)
     valid_bytes: int = 0
-    before_through: Slot = 0
-    pythons: dict[str, Slot] = field(default_factory=dict)
+    rotated_through: Slot = 0
+    python_versions: dict[str, Slot] = field(default_factory=dict)
 
 
 def value_checksum(value: Value) -> int:
@@ -138,7 +138,7 @@ def value_checksum(value: Value) -> int:
     return zlib.crc32(value.commands, (value.stamp or 0) & 0xFFFFFFFF)
 
 
-def shortened(piece: bytes) -> bytes:
+def shorten(piece: bytes) -> bytes:
     """Return a result in its recorded form."""
     if len(piece) <= VERBATIM_BYTES_MAX:
         return piece
@@ -169,7 +169,7 @@ def is_built_in(machine: StateMachine) -> bool:
 
 def read_record(directory: Path, cluster: str) -> Record:
     """Read a data directory's record. Unreadable parts and other clusters' runs are skipped."""
-    return parse(_read(directory / BEFORE_NAME), _read(directory / RESULTS_NAME), cluster)
+    return parse(_read(directory / ROTATED_NAME), _read(directory / RESULTS_NAME), cluster)
 
 
 def _read(path: Path) -> bytes:
@@ -179,12 +179,12 @@ def _read(path: Path) -> bytes:
         return b""  # the record is optional, and its writer logs what is wrong with the file
 
 
-def parse(before: bytes, current: bytes, cluster: str) -> Record:
+def parse(rotated: bytes, current: bytes, cluster: str) -> Record:
     """Parse the contents of both files, each up to its first invalid frame. Never raises."""
     record = Record()
     runs: dict[int, Entries] = {}
     trusted: dict[int, tuple[Slot, Slot]] = {}
-    for data, is_current in ((before, False), (current, True)):
+    for data, is_current in ((rotated, False), (current, True)):
         run, end, through = None, 0, 0
         for frame, frame_end in _frames(data):
             if (started := _run_of(frame, cluster)) is not None:
@@ -200,15 +200,15 @@ def parse(before: bytes, current: bytes, cluster: str) -> Record:
         if is_current:
             record.valid_bytes = end
         else:
-            record.before_through = through
+            record.rotated_through = through
     for number, entries in runs.items():
-        if isinstance(given := entries.states.pop(0, {}).get("python"), bytes):
-            python = given.decode(errors="replace")
-            last = max((*entries.results, *entries.states, record.pythons.get(python, 0)))
-            record.pythons[python] = last
+        if isinstance(raw_version := entries.states.pop(0, {}).get("python"), bytes):
+            python = raw_version.decode(errors="replace")
+            last = max((*entries.results, *entries.states, record.python_versions.get(python, 0)))
+            record.python_versions[python] = last
         record.trusted.add(entries, *trusted.get(number, (0, 0)))
-    kept = record.trusted
-    record.entries = Entries(kept.results.copy(), kept.states.copy(), kept.state_checksums.copy())
+    base = record.trusted
+    record.entries = Entries(base.results.copy(), base.states.copy(), base.state_checksums.copy())
     if record.run is not None:
         record.entries.add(runs[record.run.number], math.inf, math.inf)
     return record
@@ -234,8 +234,8 @@ def _run_of(frame: Any, cluster: str) -> Run | None:
     match frame:
         case (kind, int(), str(), int(), int(), int(), int(), tuple(), tuple()) if kind == RUN:
             run = Run(*frame[1:])
-            are_names = all(type(name) is str for name in run.own + run.built_in)
-            return run if run.cluster == cluster and min(run[2:6]) > 0 and are_names else None
+            has_valid_names = all(type(name) is str for name in run.app_machines + run.built_in)
+            return run if run.cluster == cluster and min(run[2:6]) > 0 and has_valid_names else None
     return None
 
 
@@ -279,8 +279,8 @@ class RecordWriter:
         self._bytes_max = bytes_max
         self._size = record.valid_bytes
         self._through = max((*record.entries.results, *record.entries.states), default=0)
-        self._before_through = record.before_through
-        self._rotated_for: Slot = 0
+        self._rotated_through = record.rotated_through
+        self._rotation_slot: Slot = 0
         self._run_frame = self._frame((RUN, *run)) + self._frame(
             (STATE, 0, {"python": PYTHON.encode()})
         )
@@ -311,13 +311,13 @@ class RecordWriter:
             OSError: The buffered frames are lost. A later call may succeed.
         """
         frames, self.buffer = self.buffer, bytearray()
-        is_outdated = compacted_through > self._rotated_for and (
-            compacted_through >= self._before_through
+        is_outdated = compacted_through > self._rotation_slot and (
+            compacted_through >= self._rotated_through
         )
         if self._size and (is_outdated or self._size + len(frames) > self._bytes_max):
-            self._size, self._rotated_for = 0, compacted_through
-            self._before_through = self._through
-            self.path.replace(self.path.with_name(BEFORE_NAME))
+            self._size, self._rotation_slot = 0, compacted_through
+            self._rotated_through = self._through
+            self.path.replace(self.path.with_name(ROTATED_NAME))
         self._through = max(self._through, through)
         self._append(frames + self._frame((TRUSTED, *trusted)))
 
@@ -325,10 +325,10 @@ class RecordWriter:
         # Opened each time, so that a deleted file is created again. O_NONBLOCK is for a FIFO.
         file = os.open(self.path, os.O_WRONLY | os.O_CREAT | os.O_NONBLOCK, 0o600)
         try:
-            found = os.fstat(file).st_size
-            if found < self._size:
+            file_size = os.fstat(file).st_size
+            if file_size < self._size:
                 self._size = 0
-            if found != self._size:
+            if file_size != self._size:
                 os.ftruncate(file, self._size)
             if not (self._size and self._has_run):
                 frames[:0] = (b"" if self._size else MAGIC) + self._run_frame

@@ -28,7 +28,7 @@ from paxos.replay.record import (
     RecordWriter,
     Run,
     chunks_digest,
-    shortened,
+    shorten,
     value_checksum,
 )
 
@@ -91,17 +91,17 @@ class ResultsRecorder:
     ) -> None:
         directory, run, record, _ = recording
         self._writer = RecordWriter(directory, run, record)
-        self._machines = {name: machines[name] for name in run.own}
-        self._alone = {me}
+        self._machines = {name: machines[name] for name in run.app_machines}
+        self._sole_voter = {me}
         self._configurations = configurations
         self._log = log
-        self._held = recovered.held  # the acceptor keeps it up to date
+        self._entries = recovered.held  # the acceptor keeps it up to date
         base = 0 if recovered.snapshot is None else recovered.snapshot[0].through
-        self._known = {s: each for s, each in record.trusted.results.items() if s > base}
-        self._known_states = {s: each for s, each in record.trusted.states.items() if s > base}
+        self._recorded_results = {s: each for s, each in record.trusted.results.items() if s > base}
+        self._recorded_states = {s: each for s, each in record.trusted.states.items() if s > base}
         record.trusted, record.entries = Entries(), Entries()
         self._is_first_run = not recovered.held and record.run is None
-        self._unvoted: Slot = 0  # the last slot with commands that arrived by catch-up
+        self._last_catch_up_slot: Slot = 0  # the last slot with commands that arrived by catch-up
         self._confirmed: Slot = 0
         self._trusted = (0, 0)  # as last written
         self._has_written = False
@@ -115,27 +115,29 @@ class ResultsRecorder:
         """Record the results of a batch, or compare them if an earlier run has recorded them."""
         pieces = pieces[1:]
         if pieces and max(map(len, pieces)) > VERBATIM_BYTES_MAX:
-            pieces = list(map(shortened, pieces))
-        held = self._held.get(slot)
-        if self._known and self._compare(slot, held, pieces):
+            pieces = list(map(shorten, pieces))
+        entry = self._entries.get(slot)
+        if self._recorded_results and self._compare(slot, entry, pieces):
             return
-        if pieces and (held is None or held.ballot == BALLOT_ZERO):
-            self._unvoted = slot
-        if held is not None:
-            self._writer.add_results(slot, value_checksum(held.value), pieces)
+        if pieces and (entry is None or entry.ballot == BALLOT_ZERO):
+            self._last_catch_up_slot = slot
+        if entry is not None:
+            self._writer.add_results(slot, value_checksum(entry.value), pieces)
 
-    def _compare(self, slot: Slot, held: Held | None, pieces: list[bytes]) -> bool:
+    def _compare(self, slot: Slot, entry: Held | None, pieces: list[bytes]) -> bool:
         """Note if a slot replays differently. Return whether an earlier run has recorded it.
 
         Typed and versioned state machines were checked before the node started, so this concerns
         the others.
         """
-        known = self._known.pop(slot, None)
-        if known is None or (held is not None and known.checksum != value_checksum(held.value)):
+        expected = self._recorded_results.pop(slot, None)
+        if expected is None or (
+            entry is not None and expected.checksum != value_checksum(entry.value)
+        ):
             return False
-        differs = tuple(pieces) != known.pieces
-        if not self._known:  # one digest is enough, and each may take a while
-            recorded = self._known_states.get(slot, {})
+        differs = tuple(pieces) != expected.pieces
+        if not self._recorded_results:  # one digest is enough, and each may take a while
+            recorded = self._recorded_states.get(slot, {})
             digests = self._digests(STATE_BYTES_MAX_AT_EXIT) if recorded else {}
             differs |= any(recorded.get(name, each) != each for name, each in digests.items())
         if differs and not self._differs_at:
@@ -149,10 +151,10 @@ class ResultsRecorder:
         if self._started_at is None:
             self._started_at = now
         if now >= self._state_at and replica.executor.applied_through > self._state_slot:
-            began = time.perf_counter()
+            started_at = time.perf_counter()
             self._add_state(replica, STATE_BYTES_MAX)
-            spent = time.perf_counter() - began
-            self._state_at = now + max(STATE_INTERVAL_S, spent / STATE_TIME_SHARE)
+            elapsed_s = time.perf_counter() - started_at
+            self._state_at = now + max(STATE_INTERVAL_S, elapsed_s / STATE_TIME_SHARE)
         self._flush(replica, now)
 
     def close(self, replica: Replica, now: float, *, is_clean: bool) -> None:
@@ -187,7 +189,7 @@ class ResultsRecorder:
                 hint=f"`paxos inspect {self._writer.path.parent} --replay CLUSTER_FILE` names the"
                 " command; see docs/replay-check.md",
             )
-        trusted = self._trust(replica, now)
+        trusted = self._trusted_through(replica, now)
         if self._has_written and not self._writer.buffer and trusted == self._trusted:
             return
         self._flush_at = now + FLUSH_INTERVAL_S
@@ -205,17 +207,17 @@ class ResultsRecorder:
         else:
             self._trusted, self._has_written, self._is_failing = trusted, True, False
 
-    def _trust(self, replica: Replica, now: float) -> tuple[Slot, Slot]:
+    def _trusted_through(self, replica: Replica, now: float) -> tuple[Slot, Slot]:
         """Return the slots through which the results and states of this run are trusted."""
         applied, snapshots = replica.executor.applied_through, replica.snapshots
-        if self._configurations.latest.full_voters == self._alone:
+        if self._configurations.latest.full_voters == self._sole_voter:
             return applied, applied
         if snapshots.must_stop:
             return 0, 0
         self._confirmed = max(self._confirmed, snapshots.agreed_through)
         is_old = self._started_at is not None and now >= self._started_at + PROBATION_S
-        is_established = (is_old and self._confirmed >= self._unvoted) or (
-            self._is_first_run and not self._unvoted
+        is_established = (is_old and self._confirmed >= self._last_catch_up_slot) or (
+            self._is_first_run and not self._last_catch_up_slot
         )
         if is_established and not snapshots.differing:
             return applied, applied

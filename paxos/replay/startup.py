@@ -26,7 +26,7 @@ from paxos.core.state_machine import StateMachine, Versioned
 from paxos.core.value import Value
 from paxos.replay.comparison import Comparison
 from paxos.replay.history import History, slot_of
-from paxos.replay.record import BOTH_NAMES, PYTHON, Run
+from paxos.replay.record import PYTHON, RESULTS_GLOB, Run
 from paxos.replay.recorder import Recording
 from paxos.replay.scratch import scratch_machines
 from paxos.storage.base import StorageError
@@ -46,7 +46,9 @@ def check_at_startup(history: History, run: Run, machines: Mapping[str, StateMac
     """
     if history.record.run is None or not any(history.decided_after(slot_of(history.latest))):
         return
-    enforced = {n: m for n, m in machines.items() if is_enforced(m) and _can_try(history, n, m)}
+    enforced = {
+        n: m for n, m in machines.items() if is_enforced(m) and _can_trial_replay(history, n, m)
+    }
     with scratch_machines(enforced) as scratch:
         comparison = Comparison(history, run, scratch, history.record.trusted)
         try:
@@ -79,7 +81,7 @@ class ReplayObserver:
         self._comparison = Comparison(self._history, recording.run, self._machines, record.trusted)
         self._comparison.start = slot_of(latest)
 
-    def replayed(self, executor: Executor, value: Value, applied: Applied) -> None:
+    def on_replayed(self, executor: Executor, value: Value, applied: Applied) -> None:
         """Check the slot that the replica has just applied."""
         self._comparison.executor = executor
         self._comparison.compare(value, applied)
@@ -91,7 +93,7 @@ class ReplayObserver:
         if any(self._history.decided_after(executor.applied_through)):
             self._comparison.executor = executor
             with scratch_machines(self._machines) as copies:
-                self._comparison.continue_on(copies, configurations)
+                self._comparison.continue_on_copies(copies, configurations)
                 for each in copies.values():  # free the states now: an executor is a cycle
                     take_state(each, cast("Any", each)._blank())
         _refuse_differences(self._history, self._comparison)
@@ -108,11 +110,11 @@ def _refuse_differences(history: History, comparison: Comparison) -> None:
             f" was changed. {fix}{python_advice(history, comparison)}. If the code has not changed,"
             " it is not deterministic, or a query or watch changes the state, which the log does"
             " not record. If the recorded results are wrong and this code is right, delete"
-            f" {history.directory / BOTH_NAMES}; see docs/replay-check.md"
+            f" {history.directory / RESULTS_GLOB}; see docs/replay-check.md"
         )
 
 
-def _can_try(history: History, name: str, machine: StateMachine) -> bool:
+def _can_trial_replay(history: History, name: str, machine: StateMachine) -> bool:
     """Whether a trial replay can be undone, which takes a snapshot of a hand-written machine.
 
     Raises:
@@ -135,9 +137,13 @@ def _can_try(history: History, name: str, machine: StateMachine) -> bool:
 
 def python_advice(history: History, comparison: Comparison) -> str:
     """Return sentences to append if another interpreter may have recorded what differs."""
-    result, state, pythons = comparison.result, comparison.state, history.record.pythons
+    result, state, python_versions = (
+        comparison.result,
+        comparison.state,
+        history.record.python_versions,
+    )
     slot = state.last if state is not None else 0 if result is None else result.slot
-    recorded = next((python for python, last in pythons.items() if last >= slot), "")
+    recorded = next((python for python, last in python_versions.items() if last >= slot), "")
     if recorded == PYTHON:
         return ""
     cause = f"The log was recorded on Python {recorded or 'of an unknown version'}"

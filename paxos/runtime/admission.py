@@ -20,15 +20,15 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from paxos.core.config import FEATURE_COPIES, FEATURE_FIRST, FEATURE_MEMBERSHIP
+from paxos.core.config import FEATURE_FIRST, FEATURE_MEMBERSHIP, FEATURE_ROLLBACK_DETECTION
 from paxos.core.ids import ClientId, NodeId, Voter
 from paxos.core.messages import LogEnd
 from paxos.net import handshake
 from paxos.net.connection_quota import ConnectionQuota
 from paxos.net.handshake import Hello, Kind, Rejected, Welcome
-from paxos.net.shared_settings import Difference, differences, refused_differences
+from paxos.net.shared_settings import Difference, differences, fatal_differences
 from paxos.runtime.receive_budget import ReceiveBudget
-from paxos.transport import ChannelClosed, Gathering
+from paxos.transport import BufferingChannel, ChannelClosed
 
 if TYPE_CHECKING:
     from paxos.logging.rate_limit import LogRateLimiter
@@ -69,7 +69,7 @@ UNANSWERED_S = 20.0
 Clients fail over to another node sooner than this.
 """
 
-PARTY_OUTBOXES = 4
+GROUP_UNSENT_FACTOR = 4
 """Limit on the unsent bytes of all connections from one address or authenticated name.
 
 It is expressed as a multiple of ``client_unsent_bytes_max``.
@@ -77,7 +77,7 @@ It is expressed as a multiple of ``client_unsent_bytes_max``.
 
 
 @dataclass(frozen=True, slots=True)
-class WentBack:
+class LocalRollback:
     """A rollback of this node's log: it no longer contains ``end``, which ``peer`` once saw.
 
     The node must send nothing more.
@@ -88,7 +88,7 @@ class WentBack:
 
 
 @dataclass(frozen=True, slots=True)
-class PeerWentBack:
+class PeerRollback:
     """A peer reported that its own data directory was rolled back."""
 
     peer: Voter
@@ -103,7 +103,7 @@ class ConnectionLimits:
         clients: The node's admitted clients, oldest first.
         is_waiting: Returns whether a client has a request that may wait indefinitely.
         drop: Closes a connection for a reason, and calls ``release``.
-        repeats: The rate-limited log.
+        limited_log: The rate-limited log.
 
     Attributes:
         frames_bad: The number of connections dropped because of a partial frame.
@@ -117,14 +117,14 @@ class ConnectionLimits:
         clients: Mapping[ClientId, Connection],
         is_waiting: Callable[[ClientId], bool],
         drop: Callable[[Connection, str], None],
-        repeats: LogRateLimiter,
+        limited_log: LogRateLimiter,
     ) -> None:
         self._node = node
         self._options = options
         self._clients = clients
         self._is_waiting = is_waiting
         self._drop = drop
-        self._repeats = repeats
+        self._limited_log = limited_log
         self._pending: ConnectionQuota[Connection] = ConnectionQuota(PENDING_HANDSHAKES_MAX)
         """Inbound connections whose handshake is pending."""
         self._operators = 0
@@ -132,27 +132,27 @@ class ConnectionLimits:
         self._receive_budget: ReceiveBudget[Connection] = ReceiveBudget(
             options.unfinished_bytes_max,
             options.frame_timeout_s,
-            lambda connection: connection.party,
+            lambda connection: connection.group,
         )
         self.frames_bad = 0
 
     def add_pending(self, connection: Connection) -> None:
         """Count a new inbound connection, and evict one if too many handshakes are pending."""
-        evicted = self._pending.take(connection, connection.party)
+        evicted = self._pending.acquire(connection, connection.group)
         if evicted is not None:
-            why = f"evicted: more than {PENDING_HANDSHAKES_MAX} pending handshakes"
+            reason = f"evicted: more than {PENDING_HANDSHAKES_MAX} pending handshakes"
             now = trio.current_time()
-            self._repeats.warn("connection refused", why, now, remote=evicted.channel.remote)
-            self._drop(evicted, why)
+            self._limited_log.warn("connection refused", reason, now, remote=evicted.channel.remote)
+            self._drop(evicted, reason)
 
     def add_client(self, connection: Connection) -> None:
         """Count a connection as a client, now that its handshake has completed."""
-        self._pending.leave(connection)
+        self._pending.release(connection)
         self._operators += connection.is_operator
 
     def release(self, connection: Connection) -> None:
         """Stop counting a connection that was closed or admitted as a peer."""
-        self._pending.leave(connection)
+        self._pending.release(connection)
         self._receive_budget.forget(connection)
         self._operators -= connection.is_operator
 
@@ -167,7 +167,7 @@ class ConnectionLimits:
             )
         self._limit_send_buffers()
 
-    def make_space(self, for_operator: bool, party: str) -> str | None:
+    def ensure_capacity(self, for_operator: bool, group: str) -> str | None:
         """Make space for one more client. Return the reason if that is impossible, else None.
 
         At the limit, the client that has been idle longest is evicted. If none is idle, clients are
@@ -181,12 +181,12 @@ class ConnectionLimits:
         if idle is not None:
             self._drop(idle, "evicted at the connection limit: idle")
             return None
-        evicted = self._oldest_of_largest_party(for_operator, party)
+        evicted = self._oldest_of_largest_group(for_operator, group)
         if evicted is not None:
-            why = "evicted at the connection limit: its address or name has the most connections"
+            reason = "evicted at the connection limit: its address or name has the most connections"
             remote = evicted.channel.remote
-            self._repeats.warn("client cut off", why, trio.current_time(), remote=remote)
-            self._drop(evicted, why)
+            self._limited_log.warn("client cut off", reason, trio.current_time(), remote=remote)
+            self._drop(evicted, reason)
             return None
         node = self._node
         if for_operator:
@@ -196,73 +196,73 @@ class ConnectionLimits:
             " try another node, or raise clients_max"
         )
 
-    def _oldest_of_largest_party(self, is_operator: bool, party: str) -> Connection | None:
+    def _oldest_of_largest_group(self, is_operator: bool, group: str) -> Connection | None:
         candidates = [each for each in self._clients.values() if each.is_operator is is_operator]
-        counts = Counter(connection.party for connection in candidates)
-        most, count = counts.most_common(1)[0]
-        if count <= counts[party] + 1:
+        counts = Counter(connection.group for connection in candidates)
+        largest, count = counts.most_common(1)[0]
+        if count <= counts[group] + 1:
             return None
         return next(
-            connection for connection in candidates if connection.party == most
+            connection for connection in candidates if connection.group == largest
         )  # its oldest
 
     def _longest_idle(self, is_operator: bool) -> Connection | None:
         now = trio.current_time()
         longest: Connection | None = None
         for client, connection in self._clients.items():
-            quiet_since = max(connection.heard, connection.told)
-            idle_s = IDLE_S if connection.told >= connection.heard else UNANSWERED_S
-            if connection.is_operator is not is_operator or now - quiet_since < idle_s:
+            idle_since = max(connection.received_at, connection.replied_at)
+            idle_s = IDLE_S if connection.replied_at >= connection.received_at else UNANSWERED_S
+            if connection.is_operator is not is_operator or now - idle_since < idle_s:
                 continue
-            if longest is not None and quiet_since >= max(longest.heard, longest.told):
+            if longest is not None and idle_since >= max(longest.received_at, longest.replied_at):
                 continue
             if not self._is_waiting(client):
                 longest = connection
         return longest
 
-    def note_partial(
-        self, connection: Connection, channel: Gathering, is_new_frame: bool, now: float
+    def track_partial_frame(
+        self, connection: Connection, channel: BufferingChannel, is_new_frame: bool, now: float
     ) -> None:
         """Update the receive budget for partial frames, and evict clients if it is exceeded."""
         size = channel.held_bytes
-        if not size and not self._receive_budget.holds(connection):
+        if not size and not self._receive_budget.has_buffered(connection):
             return  # the common case
         if connection.origin is None and size > handshake.HANDSHAKE_BYTES_MAX:
             self._reject_frame(connection, "too much data before the handshake")
             return
-        is_amid_frame = channel.is_amid_frame
-        excess = self._receive_budget.note(
-            connection, size, now, is_amid_frame=is_amid_frame, is_new_frame=is_new_frame
+        has_partial_frame = channel.is_amid_frame
+        victim = self._receive_budget.update(
+            connection, size, now, has_partial_frame=has_partial_frame, is_new_frame=is_new_frame
         )
-        while excess is not None:
-            most = self._options.unfinished_bytes_max
-            self._reject_frame(excess, f"partial frames exceed the limit of {most} bytes")
-            excess = self._receive_budget.excess()
+        while victim is not None:
+            limit = self._options.unfinished_bytes_max
+            self._reject_frame(victim, f"partial frames exceed the limit of {limit} bytes")
+            victim = self._receive_budget.next_victim()
 
-    def _reject_frame(self, connection: Connection, why: str) -> None:
+    def _reject_frame(self, connection: Connection, reason: str) -> None:
         self.frames_bad += 1
         remote = connection.channel.remote
-        self._repeats.warn("client cut off", why, trio.current_time(), remote=remote)
-        self._drop(connection, why)
+        self._limited_log.warn("client cut off", reason, trio.current_time(), remote=remote)
+        self._drop(connection, reason)
 
     def _limit_send_buffers(self) -> None:
         """Limit the total unsent bytes of clients that share an authenticated name or address."""
         unsent = Counter[str]()
         for connection in self._clients.values():
-            unsent[connection.party] += connection.channel.unsent_bytes
-        for party, size in unsent.items():
-            if size > PARTY_OUTBOXES * self._options.client_unsent_bytes_max:
-                own = [
-                    connection for connection in self._clients.values() if connection.party == party
+            unsent[connection.group] += connection.channel.unsent_bytes
+        for group, size in unsent.items():
+            if size > GROUP_UNSENT_FACTOR * self._options.client_unsent_bytes_max:
+                connections = [
+                    connection for connection in self._clients.values() if connection.group == group
                 ]
-                fullest = max(own, key=lambda connection: connection.channel.unsent_bytes)
-                why, remote = (
+                fullest = max(connections, key=lambda connection: connection.channel.unsent_bytes)
+                reason, remote = (
                     "clients of this address or name do not read their responses",
                     fullest.channel.remote,
                 )
                 fields = {"remote": remote, "unsent_bytes": size}
-                self._repeats.warn("client cut off", why, trio.current_time(), **fields)
-                self._drop(fullest, why)
+                self._limited_log.warn("client cut off", reason, trio.current_time(), **fields)
+                self._drop(fullest, reason)
 
 
 class Handshakes:
@@ -274,10 +274,10 @@ class Handshakes:
         machines: Returns the ``machines`` field of the next handshake.
         voters: The nodes that may connect, with their expected incarnations.
         peers: The node's admitted peers.
-        rival_window_s: A second process that claims a node ID is refused if the first one sent a
-            frame within this time.
-        log_of: Returns the last known end of a peer's log.
-        lacks: Returns whether this node's log lacks a batch that a peer has seen in it.
+        duplicate_window_s: A second process that claims a node ID is refused if the first one sent
+            a frame within this time.
+        peer_log_end: Returns the last known end of a peer's log.
+        is_batch_missing: Returns whether this node's log lacks a batch that a peer has seen in it.
         admit_client: Registers a connection as a client.
         admit_peer: Registers a connection as a peer, given its voter, boot ID and settings.
         drop: Closes a connection for a reason.
@@ -285,10 +285,11 @@ class Handshakes:
         emit: Queues a rollback event for the node.
         answer_probe: Returns the answer to a probe, or None if this node answers none.
         log: The node's logger.
-        repeats: The rate-limited log.
+        limited_log: The rate-limited log.
 
     Attributes:
-        notes: The problem that a handshake revealed, by node ID: differing settings or a rollback.
+        peer_errors: The problem that a handshake revealed, by node ID: differing settings or a
+            rollback.
         frames_bad: The number of invalid ``Hello`` frames.
     """
 
@@ -300,26 +301,26 @@ class Handshakes:
         machines: Callable[[], str],
         voters: Mapping[NodeId, Voter],
         peers: Mapping[NodeId, Connection],
-        rival_window_s: float,
-        log_of: Callable[[Voter], LogEnd],
-        lacks: Callable[[LogEnd], bool],
+        duplicate_window_s: float,
+        peer_log_end: Callable[[Voter], LogEnd],
+        is_batch_missing: Callable[[LogEnd], bool],
         admit_client: Callable[[Connection], None],
         admit_peer: Callable[[Connection, Voter, int, str], None],
         drop: Callable[[Connection, str], None],
         fail: Callable[[Connection, str], None],
-        emit: Callable[[WentBack | PeerWentBack], None],
+        emit: Callable[[LocalRollback | PeerRollback], None],
         answer_probe: Callable[[], bytes | None],
         log: NodeLog,
-        repeats: LogRateLimiter,
+        limited_log: LogRateLimiter,
     ) -> None:
         self._welcome = welcome
         self._limits = limits
         self._machines = machines
         self._voters = voters
         self._peers = peers
-        self._rival_window_s = rival_window_s
-        self._log_of = log_of
-        self._lacks = lacks
+        self._duplicate_window_s = duplicate_window_s
+        self._peer_log_end = peer_log_end
+        self._is_batch_missing = is_batch_missing
         self._admit_client = admit_client
         self._admit_peer = admit_peer
         self._drop = drop
@@ -327,14 +328,16 @@ class Handshakes:
         self._emit = emit
         self._answer_probe = answer_probe
         self._log = log
-        self._repeats = repeats
+        self._limited_log = limited_log
         self._next_node: NodeId | None = None
         self._feature = FEATURE_FIRST
-        self.notes: dict[NodeId, str] = {}
+        self.peer_errors: dict[NodeId, str] = {}
         self.frames_bad = 0
 
-    def follow(self, urls: Mapping[NodeId, str], next_node: NodeId | None, feature: int) -> None:
-        """Apply a membership change to later handshakes. See ``Connections.follow``."""
+    def update_members(
+        self, urls: Mapping[NodeId, str], next_node: NodeId | None, feature: int
+    ) -> None:
+        """Apply a membership change to later handshakes. See ``Connections.update_members``."""
         self._welcome = replace(self._welcome, members=urls)
         self._next_node = next_node
         self._feature = feature
@@ -351,22 +354,22 @@ class Handshakes:
             expected.node,
             me.feature,
             self._machines(),
-            self._log_of(expected),
+            self._peer_log_end(expected),
             me.settings,
         )
 
-    def greet(self, connection: Connection, frames: list[bytes]) -> list[bytes]:
+    def process(self, connection: Connection, frames: list[bytes]) -> list[bytes]:
         """Handle the handshake frame, and return the frames that follow it.
 
         Return an empty list if the connection was refused.
         """
         if connection.expected is None:
-            admitted = self._greet_inbound(connection, frames[0])
+            admitted = self._process_inbound(connection, frames[0])
         else:
-            admitted = self._greet_outbound(connection, connection.expected, frames[0])
+            admitted = self._process_outbound(connection, connection.expected, frames[0])
         return frames[1:] if admitted else []
 
-    def _greet_inbound(self, connection: Connection, frame: bytes) -> bool:
+    def _process_inbound(self, connection: Connection, frame: bytes) -> bool:
         """Validate the ``Hello`` of an inbound connection and respond. Return True if admitted."""
         if handshake.decode_probe(frame) is not None and (body := self._answer_probe()):
             with suppress(ChannelClosed):  # the sender needs no answer any more
@@ -380,7 +383,7 @@ class Handshakes:
             return self._refuse(connection, str(error))
         voters = self._acceptable_voters(hello)
         welcome = replace(self._welcome, machines=self._machines())
-        reason = handshake.refusal(hello, welcome, voters, self._feature)
+        reason = handshake.hello_error(hello, welcome, voters, self._feature)
         if reason is None:
             reason = self._capacity_refusal(connection, hello)
         elif self._was_removed(hello):
@@ -392,9 +395,9 @@ class Handshakes:
             return self._refuse(connection, reason)
         peer = Voter(hello.node, hello.incarnation)
         if hello.kind is Kind.REPLICA:
-            if self._lacks(hello.your_log):
-                return self._report_rollback(connection, peer, hello.your_log)
-            welcome = replace(welcome, your_log=self._log_of(peer))
+            if self._is_batch_missing(hello.receiver_log_end):
+                return self._report_rollback(connection, peer, hello.receiver_log_end)
+            welcome = replace(welcome, receiver_log_end=self._peer_log_end(peer))
         try:
             connection.channel.send_nowait([handshake.encode(handshake.reply(hello, welcome))])
         except ChannelClosed as error:
@@ -409,8 +412,8 @@ class Handshakes:
         return True
 
     def _was_removed(self, hello: Hello) -> bool:
-        mine = hello.kind is Kind.REPLICA and hello.cluster == self._welcome.cluster
-        if not mine or self._next_node is None or hello.expected != self._welcome.node:
+        is_same_cluster = hello.kind is Kind.REPLICA and hello.cluster == self._welcome.cluster
+        if not is_same_cluster or self._next_node is None or hello.expected != self._welcome.node:
             return False
         return 0 < hello.node < self._next_node and hello.node not in self._voters
 
@@ -419,52 +422,53 @@ class Handshakes:
         node, next_node = hello.node, self._next_node
         if hello.kind is Kind.CLIENT or next_node is None or node in self._voters:
             return self._voters
-        strangers = sum(1 for each in self._peers if each not in self._voters)
-        if node < next_node or (strangers >= UNKNOWN_PEERS_MAX and node not in self._peers):
+        unknown_peers = sum(1 for each in self._peers if each not in self._voters)
+        if node < next_node or (unknown_peers >= UNKNOWN_PEERS_MAX and node not in self._peers):
             return self._voters
         return {**self._voters, node: Voter(node, hello.incarnation)}
 
-    def _greet_outbound(self, connection: Connection, expected: Voter, frame: bytes) -> bool:
+    def _process_outbound(self, connection: Connection, expected: Voter, frame: bytes) -> bool:
         """Validate the response on an outbound connection. Return True if the peer is admitted."""
-        assert connection.said is not None
+        assert connection.hello is not None
         try:
             welcome = handshake.decode_answer(frame)
         except handshake.HandshakeRefused as error:
-            self.hear_refusal(expected, str(error))
+            self.on_refusal(expected, str(error))
             self._fail(connection, str(error))
             return False
         except handshake.HandshakeInvalid as error:
             self._fail(connection, str(error))
             return False
-        reason = handshake.misdirection(welcome, connection.said, expected, self._feature)
+        reason = handshake.welcome_error(welcome, connection.hello, expected, self._feature)
         if reason is not None:
             self._fail(connection, reason)
             return False
-        if self._lacks(welcome.your_log):
-            return self._report_rollback(connection, expected, welcome.your_log)
+        if self._is_batch_missing(welcome.receiver_log_end):
+            return self._report_rollback(connection, expected, welcome.receiver_log_end)
         connection.feature = welcome.feature
         self._admit_peer(connection, expected, welcome.boot, welcome.settings)
         return True
 
     def _report_rollback(self, connection: Connection, peer: Voter, end: LogEnd) -> bool:
         """Report that this node's data directory was rolled back, and refuse the connection."""
-        self._emit(WentBack(peer, end))
+        self._emit(LocalRollback(peer, end))
         return self._refuse(
             connection,
-            f"{handshake.WENT_BACK}: node {self._welcome.node} once held batch {end.batch} of its"
+            f"{handshake.ROLLBACK_PREFIX}: node {self._welcome.node} once held batch"
+            f" {end.batch} of its"
             " log, and lacks it now. It is an older copy, or its disk lost fsynced writes",
         )
 
-    def hear_refusal(self, peer: Voter, reason: str) -> None:
+    def on_refusal(self, peer: Voter, reason: str) -> None:
         """Handle a peer's refusal, which may report that the peer was rolled back."""
-        if reason.startswith(handshake.WENT_BACK):
-            self.notes[peer.node] = reason
-            self._emit(PeerWentBack(peer))
+        if reason.startswith(handshake.ROLLBACK_PREFIX):
+            self.peer_errors[peer.node] = reason
+            self._emit(PeerRollback(peer))
             self._log.error("peer went back", peer=peer.node, why=reason)
 
     def _refuse(self, connection: Connection, reason: str) -> bool:
         now = trio.current_time()
-        self._repeats.warn("connection refused", reason, now, remote=connection.channel.remote)
+        self._limited_log.warn("connection refused", reason, now, remote=connection.channel.remote)
         try:
             connection.channel.send_nowait([handshake.encode(Rejected(reason))])
         except ChannelClosed:
@@ -476,13 +480,14 @@ class Handshakes:
     def _capacity_refusal(self, connection: Connection, hello: Hello) -> str | None:
         """Return why a connection limit or a duplicate node ID excludes the sender, or None."""
         if hello.kind is Kind.CLIENT:
-            return self._limits.make_space(is_operator(hello), connection.party)
-        present = self._peers.get(hello.node)
-        silent_s = trio.current_time() - present.heard if present else math.inf
-        if present is None or present.boot == hello.boot or silent_s > self._rival_window_s:
+            return self._limits.ensure_capacity(is_operator(hello), connection.group)
+        existing = self._peers.get(hello.node)
+        idle_s = trio.current_time() - existing.received_at if existing else math.inf
+        if existing is None or existing.boot == hello.boot or idle_s > self._duplicate_window_s:
             return None
         return (
-            f"two processes claim node {hello.node}: one at {present.channel.remote}, connected to "
+            f"two processes claim node {hello.node}: one at {existing.channel.remote},"
+            " connected to "
             f"node {self._welcome.node} now, and one at {connection.channel.remote}:"
             " stop one of them"
         )
@@ -493,20 +498,20 @@ class Handshakes:
         """Log and return the settings that differ from a peer's.
 
         Some settings must match on all nodes. If one of them differs, the peer is treated as
-        supporting only feature levels below ``FEATURE_COPIES``, because such a peer is refused from
-        that level on.
+        supporting only feature levels below ``FEATURE_ROLLBACK_DETECTION``, because such a peer is
+        refused from that level on.
         """
-        before = self.notes.pop(peer.node, "")
-        found = differences(settings, self._welcome.settings)
-        if not found:
-            return found
-        text = handshake.differing_settings(peer.node, self._welcome.node, found)
-        self.notes[peer.node] = text
-        if refused_differences(settings, self._welcome.settings):
-            connection.feature = min(connection.feature, FEATURE_COPIES - 1)
-        if text != before:
+        previous = self.peer_errors.pop(peer.node, "")
+        mismatches = differences(settings, self._welcome.settings)
+        if not mismatches:
+            return mismatches
+        text = handshake.describe_mismatches(peer.node, self._welcome.node, mismatches)
+        self.peer_errors[peer.node] = text
+        if fatal_differences(settings, self._welcome.settings):
+            connection.feature = min(connection.feature, FEATURE_ROLLBACK_DETECTION - 1)
+        if text != previous:
             self._log.warning("settings differ", peer=peer.node, what=text)
-        return found
+        return mismatches
 
 
 def is_operator(hello: Hello) -> bool:

@@ -24,7 +24,7 @@ from paxos.logging.setup import NodeLog
 KINDS_MAX = 100
 """Maximum number of distinct exceptions that are logged."""
 
-NOTHING: Mapping[Voter, Difference] = MappingProxyType({})
+NO_DIFFERENCES: Mapping[Voter, Difference] = MappingProxyType({})
 
 
 class CommandErrors:
@@ -36,20 +36,20 @@ class CommandErrors:
 
     def __init__(self, log: NodeLog) -> None:
         self._log = log
-        self._limited = LogRateLimiter(log)
+        self._limited_log = LogRateLimiter(log)
         self._kinds: set[tuple[str, type[BaseException], frozenset[tuple[str, int]]]] = set()
         self._timer_errors: Mapping[str, str] = {}
         self._differing: Mapping[Voter, Slot] = {}
         self._differences: Mapping[Voter, Difference] = {}
 
-    def note_exception(self, machine: str, slot: Slot, error: BaseException) -> None:
+    def log_exception(self, machine: str, slot: Slot, error: BaseException) -> None:
         """Log an ACL denial, or an exception other than ``CommandFailed`` from a state machine.
 
         Denials are rate limited. An exception is logged once for each combination of state machine,
         exception class and source lines in the traceback.
         """
         if isinstance(error, NotAllowed):
-            self._limited.warn("refused", str(error), time.monotonic(), slot=slot)
+            self._limited_log.warn("refused", str(error), time.monotonic(), slot=slot)
             return
         kind = machine, type(error), _lines(error.__traceback__)
         if kind in self._kinds or len(self._kinds) == KINDS_MAX:
@@ -59,18 +59,20 @@ class CommandErrors:
             "state machine raised: a command that did so failed, on every replica",
             machine=machine,
             slot=slot,
-            exception=_formatted(error),
+            exception=_format_traceback(error),
         )
 
-    def note_timers(self, errors: Mapping[str, str]) -> None:
+    def log_timer_errors(self, errors: Mapping[str, str]) -> None:
         """Log each timer that has begun to fail since the last call."""
-        for machine, why in errors.items():
+        for machine, reason in errors.items():
             if machine not in self._timer_errors:
-                self._limited.warn("timer fails", why, time.monotonic(), machine=machine)
+                self._limited_log.warn("timer fails", reason, time.monotonic(), machine=machine)
         self._timer_errors = errors
 
-    def look(
-        self, differing: Mapping[Voter, Slot], differences: Mapping[Voter, Difference] = NOTHING
+    def log_divergence(
+        self,
+        differing: Mapping[Voter, Slot],
+        differences: Mapping[Voter, Difference] = NO_DIFFERENCES,
     ) -> None:
         """Log divergence from other nodes, if anything changed since the last call.
 
@@ -78,11 +80,13 @@ class CommandErrors:
             differing: For each diverged node, the first slot known to differ.
             differences: For each node, the first command whose result differed, if known.
         """
-        self._limited.tell(time.monotonic())
-        for voter, found in differences.items():
-            if self._differences.get(voter) != found:
+        self._limited_log.flush(time.monotonic())
+        for voter, difference in differences.items():
+            if self._differences.get(voter) != difference:
                 self._log.error(
-                    "a command gave other results", other=voter.node, **difference_fields(found)
+                    "a command gave other results",
+                    other=voter.node,
+                    **difference_fields(difference),
                 )
         self._differences = differences
         if differing == self._differing:
@@ -98,27 +102,27 @@ class CommandErrors:
         self._differing = differing
 
 
-def difference_fields(found: Difference) -> dict[str, Any]:
+def difference_fields(difference: Difference) -> dict[str, Any]:
     """Return a command and its results on this node and the other, as readable log fields."""
-    here, there = format_pair(found.here, found.there)
+    local, remote = format_pair(difference.here, difference.there)
     return {
-        "slot": found.slot,
-        "request": None if found.request is None else str(found.request),
-        "command": None if found.request is None else format_bytes(found.command),
-        "here": here,
-        "there": there,
+        "slot": difference.slot,
+        "request": None if difference.request is None else str(difference.request),
+        "command": None if difference.request is None else format_bytes(difference.command),
+        "here": local,
+        "there": remote,
     }
 
 
-def difference_text(fields: Mapping[str, Any], here: NodeId, there: NodeId) -> str:
-    """Describe the ``difference_fields`` that node ``here`` reported about node ``there``."""
-    what = "a command" if fields["request"] is None else f"request {fields['request']}"
+def difference_text(fields: Mapping[str, Any], local: NodeId, remote: NodeId) -> str:
+    """Describe the ``difference_fields`` that node ``local`` reported about node ``remote``."""
+    subject = "a command" if fields["request"] is None else f"request {fields['request']}"
     command = f"; the command was {fields['command']}" if fields["command"] else ""
-    answers = f"{fields['here']} on node {here} and {fields['there']} on node {there}"
-    return f"{what} gave {answers}{command}"
+    answers = f"{fields['here']} on node {local} and {fields['there']} on node {remote}"
+    return f"{subject} gave {answers}{command}"
 
 
-def _formatted(error: BaseException) -> str:
+def _format_traceback(error: BaseException) -> str:
     """Return a traceback, even for an exception whose attributes cannot be read."""
     try:
         return "".join(traceback.format_exception(error)).rstrip()

@@ -32,13 +32,13 @@ from paxos.net.handshake import Hello, Welcome
 from paxos.net.peer_identity import Identity
 from paxos.net.peer_identity import Role as SecurityRole
 from paxos.net.shared_settings import PYTHON
-from paxos.runtime.admission import ConnectionLimits, Handshakes, PeerWentBack, WentBack
+from paxos.runtime.admission import ConnectionLimits, Handshakes, LocalRollback, PeerRollback
 from paxos.runtime.options import NodeOptions
 from paxos.transport import (
+    BufferingChannel,
     Channel,
     ChannelClosed,
     FrameInvalid,
-    Gathering,
     Transport,
     TransportError,
 )
@@ -68,7 +68,7 @@ Each attempt costs the peer a handshake and a log line, and a refusal rarely cle
 HANDSHAKE_TIMEOUT_S = 3.0
 """A connection that has not completed the handshake within this time is closed."""
 
-SILENCE_TIMEOUTS = 10
+IDLE_TIMEOUT_FACTOR = 10
 """Idle timeout of a peer connection, in election timeouts.
 
 Replicas send heartbeats continuously, so this detects a network that silently drops packets.
@@ -80,7 +80,7 @@ CHECK_INTERVAL_S = 0.25
 With a long election timeout, the interval grows to at most 2.5 s.
 """
 
-LEAVING_TIMEOUTS = 20
+REMOVAL_GRACE_FACTOR = 20
 """How long a removed node stays connected, in election timeouts.
 
 This gives it time to learn of its removal, and gives the members time to confirm the change to each
@@ -130,10 +130,10 @@ class ClientDown:
     client: ClientId
 
 
-ConnectionEvent = PeerUp | PeerDown | ClientUp | ClientDown | WentBack | PeerWentBack
+ConnectionEvent = PeerUp | PeerDown | ClientUp | ClientDown | LocalRollback | PeerRollback
 
 
-class Taken(NamedTuple):
+class ReceivedFrames(NamedTuple):
     """Frames received together on one channel, and their sender."""
 
     channel: Channel
@@ -141,7 +141,9 @@ class Taken(NamedTuple):
     frames: list[bytes]
 
 
-_new_taken: Callable[[tuple[Channel, Origin, list[bytes]]], Taken] = partial(tuple.__new__, Taken)
+_new_received: Callable[[tuple[Channel, Origin, list[bytes]]], ReceivedFrames] = partial(
+    tuple.__new__, ReceivedFrames
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -154,7 +156,7 @@ class PeerConnection:
         remote: The remote address, or empty if not connected.
         unsent_bytes: Bytes waiting in the send buffer.
         sends_dropped: Number of ``send`` calls dropped since the node started.
-        trouble: Why the last connection attempt failed, or empty after a success.
+        error: Why the last connection attempt failed, or empty after a success.
     """
 
     node: NodeId
@@ -162,7 +164,7 @@ class PeerConnection:
     remote: str
     unsent_bytes: int
     sends_dropped: int
-    trouble: str
+    error: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -179,18 +181,18 @@ class Connection:
 
     __slots__ = (
         "boot",
+        "buffered_channel",
         "channel",
+        "closed",
         "expected",
         "feature",
-        "gathering",
-        "gone",
-        "heard",
+        "group",
+        "hello",
         "is_operator",
-        "opened",
+        "opened_at",
         "origin",
-        "party",
-        "said",
-        "told",
+        "received_at",
+        "replied_at",
     )
 
     def __init__(self, channel: Channel, expected: Voter | None, now: float) -> None:
@@ -199,34 +201,36 @@ class Connection:
         """The peer that this node dialed, or None for an inbound connection."""
         self.origin: Origin = None
         """None until the handshake has completed."""
-        self.said: Hello | None = None
+        self.hello: Hello | None = None
         """The ``Hello`` that this node sent, for an outbound connection."""
         self.boot = 0
         self.feature = FEATURE_FIRST
         """The feature level of the remote end, if it is a replica."""
-        self.opened = now
-        self.heard = now
+        self.opened_at = now
+        self.received_at = now
         """When the last frame was received."""
-        self.told = now
+        self.replied_at = now
         """When the last response was sent, for a client."""
         self.is_operator = False
         """Whether this is a client that only sends administrative requests."""
         # Outbound connections lead to peers, which are exempt from the receive budget.
-        self.gathering = channel if expected is None and isinstance(channel, Gathering) else None
+        self.buffered_channel = (
+            channel if expected is None and isinstance(channel, BufferingChannel) else None
+        )
         """The channel, if it buffers partial frames and is subject to the receive budget."""
-        self.party = _party_of(channel)
+        self.group = _group_of(channel)
         """The address or authenticated name under which the connection counts toward limits."""
-        self.gone = trio.Event()
+        self.closed = trio.Event()
 
 
-def _party_of(channel: Channel) -> str:
+def _group_of(channel: Channel) -> str:
     """Return the authenticated name of a channel's remote end.
 
     Return the remote host instead if the remote end is not authenticated or is a proxy.
     """
-    who: Identity | None = getattr(channel, "who", None)  # set on ``Proven`` channels
-    if who is not None and who.role is not SecurityRole.PROXY:
-        return str(who)
+    identity: Identity | None = getattr(channel, "who", None)  # set on ``Authenticated`` channels
+    if identity is not None and identity.role is not SecurityRole.PROXY:
+        return str(identity)
     return host_of(channel.remote)
 
 
@@ -237,7 +241,7 @@ class Connections:
         identity: This node's identity.
         boot: A random number generated at process start. It distinguishes two processes that claim
             the same node ID.
-        members: All replicas of the cluster by node ID, including this one. See ``follow``.
+        members: All replicas of the cluster by node ID, including this one. See ``update_members``.
         poller: The poller that the node's main task waits on.
         transport_for: Returns the transport for a URL.
         rng: Source of jitter for reconnection delays.
@@ -247,9 +251,9 @@ class Connections:
         machines: Describes this node's state machines, or returns "". A member with a different
             description is refused.
         settings: The settings that must be the same on all nodes, as sent in the handshake.
-        log_of: Returns the last known end of a peer's log, which the handshake sends to that peer
-            for rollback detection.
-        lacks: Returns whether this node's log lacks a batch that a peer has seen in it.
+        peer_log_end: Returns the last known end of a peer's log, which the handshake sends to that
+            peer for rollback detection.
+        is_batch_missing: Returns whether this node's log lacks a batch that a peer has seen in it.
         is_waiting: Returns whether a client has a request that may wait indefinitely.
         answer_probe: Returns the answer to a probe, or None if this node answers none.
     """
@@ -267,8 +271,8 @@ class Connections:
         election_timeout_s: float,
         machines: Callable[[], str] = str,
         settings: str = "",
-        log_of: Callable[[Voter], LogEnd] = lambda _: NO_LOG_END,
-        lacks: Callable[[LogEnd], bool] = lambda _: False,
+        peer_log_end: Callable[[Voter], LogEnd] = lambda _: NO_LOG_END,
+        is_batch_missing: Callable[[LogEnd], bool] = lambda _: False,
         is_waiting: Callable[[ClientId], bool] = lambda _: False,
         answer_probe: Callable[[], bytes | None] = lambda: None,
     ) -> None:
@@ -277,18 +281,18 @@ class Connections:
         """All nodes that may connect, including recently removed ones."""
         self._voters: dict[NodeId, Voter] = {}
         """The same nodes, with their expected incarnations."""
-        self._leaving: dict[NodeId, float] = {}
+        self._grace_deadlines: dict[NodeId, float] = {}
         """Recently removed nodes, and when their grace period ends."""
         self._nursery: trio.Nursery | None = None
-        self._dialling: dict[NodeId, trio.CancelScope] = {}
+        self._dial_scopes: dict[NodeId, trio.CancelScope] = {}
         self._poller = poller
         self._transport_for = functools.cache(transport_for)
         self._rng = rng
         self._options = options
         self._election_timeout_s = election_timeout_s
         self._log = logger(node=identity.node)
-        self._repeats = LogRateLimiter(self._log)
-        self._silence_s = SILENCE_TIMEOUTS * election_timeout_s
+        self._limited_log = LogRateLimiter(self._log)
+        self._idle_timeout_s = IDLE_TIMEOUT_FACTOR * election_timeout_s
 
         self._connections: dict[Channel, Connection] = {}
         """All open channels."""
@@ -301,7 +305,7 @@ class Connections:
         """When the current event loop iteration started."""
         self.events: list[ConnectionEvent] = []
         self._dropped: dict[NodeId, int] = {}
-        self._trouble: dict[NodeId, str] = {}
+        self._dial_errors: dict[NodeId, str] = {}
         self._frames_bad = 0
         self._limits = ConnectionLimits(
             identity.node,
@@ -309,7 +313,7 @@ class Connections:
             clients=self._clients,
             is_waiting=is_waiting,
             drop=self._drop,
-            repeats=self._repeats,
+            limited_log=self._limited_log,
         )
         self._handshakes = Handshakes(
             Welcome(
@@ -324,9 +328,9 @@ class Connections:
             machines=machines,
             voters=self._voters,
             peers=self._peers,
-            rival_window_s=election_timeout_s,
-            log_of=log_of,
-            lacks=lacks,
+            duplicate_window_s=election_timeout_s,
+            peer_log_end=peer_log_end,
+            is_batch_missing=is_batch_missing,
             admit_client=self._admit_client,
             admit_peer=self._admit_peer,
             drop=self._drop,
@@ -334,9 +338,9 @@ class Connections:
             emit=lambda event: self.events.append(event),
             answer_probe=answer_probe,
             log=self._log,
-            repeats=self._repeats,
+            limited_log=self._limited_log,
         )
-        self.follow(members, None)
+        self.update_members(members, None)
 
     # --- lifecycle --------------------------------------------------------------------------------
 
@@ -358,7 +362,7 @@ class Connections:
             ):
                 self._nursery = nursery
                 self._dial_members()
-                nursery.start_soon(self._watch_silence)
+                nursery.start_soon(self._check_timeouts)
                 task_status.started(bound)
         finally:
             for connection in list(self._connections.values()):
@@ -381,23 +385,21 @@ class Connections:
         """Run exactly one dialing task for each member that this node must dial."""
         if self._nursery is None:
             return  # not running yet
-        for node in [node for node in self._dialling if node not in self._members]:
-            self._dialling.pop(node).cancel()
+        for node in [node for node in self._dial_scopes if node not in self._members]:
+            self._dial_scopes.pop(node).cancel()
         for node, voter in self._voters.items():
             # One connection per pair: the node with the larger ID dials.
-            if node < self._node and node not in self._dialling:
-                scope = self._dialling[node] = trio.CancelScope()
-                self._nursery.start_soon(self._keep_dialling, voter, scope, self._nursery)
+            if node < self._node and node not in self._dial_scopes:
+                scope = self._dial_scopes[node] = trio.CancelScope()
+                self._nursery.start_soon(self._dial_loop, voter, scope, self._nursery)
 
-    async def _keep_dialling(
-        self, peer: Voter, scope: trio.CancelScope, nursery: trio.Nursery
-    ) -> None:
+    async def _dial_loop(self, peer: Voter, scope: trio.CancelScope, nursery: trio.Nursery) -> None:
         pause_s = RETRY_FIRST_S
         with scope:
             while True:
                 connection = await self._dial(peer, self._handshakes.hello(peer), nursery)
                 if connection is not None:
-                    await connection.gone.wait()
+                    await connection.closed.wait()
                 if connection is not None and connection.origin is not None:
                     pause_s = RETRY_FIRST_S
                 await trio.sleep(pause_s * self._rng.uniform(0.5, 1.0))
@@ -414,17 +416,17 @@ class Connections:
         try:
             channel = await self._transport_for(url).connect(url, self._poller, nursery)
         except TransportError as error:
-            self._note_trouble(peer.node, str(error))
+            self._record_dial_error(peer.node, str(error))
             return None
         connection = self._open(channel, peer)
-        connection.said = hello
+        connection.hello = hello
         try:
             channel.send_nowait([handshake.encode(hello)])
         except ChannelClosed as error:
             self._drop(connection, str(error))
         return connection
 
-    async def _watch_silence(self) -> None:
+    async def _check_timeouts(self) -> None:
         interval_s = max(CHECK_INTERVAL_S, min(self._election_timeout_s / 10, 2.5))
         now = trio.current_time()
         while True:
@@ -437,21 +439,21 @@ class Connections:
                 continue
             for connection in list(self._connections.values()):
                 if connection.origin is None:
-                    if now - connection.opened > HANDSHAKE_TIMEOUT_S:
+                    if now - connection.opened_at > HANDSHAKE_TIMEOUT_S:
                         self._fail(connection, f"no handshake within {HANDSHAKE_TIMEOUT_S:g} s")
                 elif (
                     isinstance(connection.origin, Voter)
-                    and now - connection.heard > self._silence_s
+                    and now - connection.received_at > self._idle_timeout_s
                 ):
-                    self._drop(connection, f"silent for {now - connection.heard:.1f} s")
+                    self._drop(connection, f"silent for {now - connection.received_at:.1f} s")
             self._limits.enforce(now)
-            if self._leaving:
-                self._end_leaving(now)
-            self._repeats.tell(now)
+            if self._grace_deadlines:
+                self._expire_removed(now)
+            self._limited_log.flush(now)
 
     # --- membership changes -----------------------------------------------------------------------
 
-    def follow(
+    def update_members(
         self,
         members: Mapping[NodeId, Member],
         next_node: NodeId | None,
@@ -459,8 +461,8 @@ class Connections:
     ) -> None:
         """Set the members that this node connects to and accepts connections from.
 
-        A former member that is not in ``members`` stays connected for ``LEAVING_TIMEOUTS``, so that
-        it learns of its removal. After that, it is refused with an explanation.
+        A former member that is not in ``members`` stays connected for ``REMOVAL_GRACE_FACTOR``, so
+        that it learns of its removal. After that, it is refused with an explanation.
 
         Args:
             members: The members of all configurations still in use, by node ID.
@@ -468,19 +470,19 @@ class Connections:
                 and are accepted. None if membership is static.
             feature: The minimum feature level. A member below it is refused.
         """
-        until = (
-            trio.current_time() + LEAVING_TIMEOUTS * self._election_timeout_s
+        deadline = (
+            trio.current_time() + REMOVAL_GRACE_FACTOR * self._election_timeout_s
             if self._members
             else 0
         )
         for node, before in list(self._members.items()):
-            now = members.get(node)
-            if now is None:
-                self._leaving.setdefault(node, until)
-            elif now.incarnation != before.incarnation:
+            current = members.get(node)
+            if current is None:
+                self._grace_deadlines.setdefault(node, deadline)
+            elif current.incarnation != before.incarnation:
                 self._forget(node, f"node {node} has another incarnation now")
         for node, member in members.items():
-            self._leaving.pop(node, None)
+            self._grace_deadlines.pop(node, None)
             self._members[node] = member
             self._voters[node] = Voter(node, member.incarnation)
             self._dropped.setdefault(node, 0)
@@ -488,31 +490,31 @@ class Connections:
             if connection is not None and connection.origin != self._voters[node]:
                 self._drop(connection, f"node {node} has another incarnation")
         urls = {node: member.url for node, member in sorted(members.items())}
-        self._handshakes.follow(urls, next_node, feature)
+        self._handshakes.update_members(urls, next_node, feature)
         self._dial_members()
 
-    def _end_leaving(self, now: float) -> None:
-        for node in [node for node, until in self._leaving.items() if now >= until]:
-            del self._leaving[node]
+    def _expire_removed(self, now: float) -> None:
+        for node in [node for node, deadline in self._grace_deadlines.items() if now >= deadline]:
+            del self._grace_deadlines[node]
             self._forget(node, f"node {node} is no longer a member")
         self._dial_members()
 
-    def _forget(self, node: NodeId, why: str) -> None:
+    def _forget(self, node: NodeId, reason: str) -> None:
         del self._members[node], self._voters[node]
-        self._trouble.pop(node, None)
-        self._handshakes.notes.pop(node, None)
+        self._dial_errors.pop(node, None)
+        self._handshakes.peer_errors.pop(node, None)
         for connection in list(self._connections.values()):
             if connection is self._peers.get(node) or (
                 connection.expected and connection.expected.node == node
             ):
-                self._drop(connection, why)
-        scope = self._dialling.pop(node, None)
+                self._drop(connection, reason)
+        scope = self._dial_scopes.pop(node, None)
         if scope is not None:
             scope.cancel()
 
     # --- called by the node's main task -----------------------------------------------------------
 
-    def take(self, channels: Iterable[Channel]) -> list[Taken]:
+    def receive(self, channels: Iterable[Channel]) -> list[ReceivedFrames]:
         """Receive the frames that have arrived. Never raises: a channel that fails is closed.
 
         Returns:
@@ -520,28 +522,30 @@ class Connections:
                 frames that arrived behind a handshake are returned.
         """
         self._now = self._poller.now()
-        return list(map(self._take, channels))
+        return list(map(self._receive, channels))
 
-    def _take(self, channel: Channel) -> Taken:
+    def _receive(self, channel: Channel) -> ReceivedFrames:
         connection = self._connections.get(channel)
         if connection is None:
-            return Taken(channel, None, [])
+            return ReceivedFrames(channel, None, [])
         try:
             frames = channel.receive_nowait()
         except FrameInvalid as error:
             self._frames_bad += 1
             self._fail(connection, str(error))
-            return Taken(channel, None, [])
+            return ReceivedFrames(channel, None, [])
         except ChannelClosed as error:
             self._fail(connection, str(error))
-            return Taken(channel, None, [])
-        if connection.gathering is not None:
-            self._limits.note_partial(connection, connection.gathering, bool(frames), self._now)
+            return ReceivedFrames(channel, None, [])
+        if connection.buffered_channel is not None:
+            self._limits.track_partial_frame(
+                connection, connection.buffered_channel, bool(frames), self._now
+            )
         if frames:
-            connection.heard = self._now
+            connection.received_at = self._now
             if connection.origin is None:
-                frames = self._handshakes.greet(connection, frames)
-        return _new_taken((channel, connection.origin, frames))
+                frames = self._handshakes.process(connection, frames)
+        return _new_received((channel, connection.origin, frames))
 
     def reject(self, channel: Channel, reason: str, frame: bytes = b"") -> None:
         """Close a channel that delivered an undecodable frame, and count and log the error.
@@ -555,19 +559,19 @@ class Connections:
         refusal = handshake.late_refusal(frame) if isinstance(connection.origin, Voter) else None
         if refusal is not None:
             assert isinstance(connection.origin, Voter)
-            self._handshakes.hear_refusal(connection.origin, refusal)
+            self._handshakes.on_refusal(connection.origin, refusal)
             self._drop(connection, refusal)
         else:
             self._frames_bad += 1
             fields = {"remote": channel.remote, "origin": str(connection.origin)}
-            self._repeats.warn("bad frame", reason, self._now, **fields)
+            self._limited_log.warn("bad frame", reason, self._now, **fields)
             self._drop(connection, reason)
 
     def take_events(self) -> list[ConnectionEvent]:
         """Return the connection events since the last call, in order.
 
-        Call this after ``take`` in every event loop iteration, even if no channel was ready. Handle
-        the events before the frames of that iteration.
+        Call this after ``receive`` in every event loop iteration, even if no channel was ready.
+        Handle the events before the frames of that iteration.
         """
         events = self.events
         self.events = []
@@ -602,20 +606,20 @@ class Connections:
         if connection.channel.unsent_bytes > self._options.client_unsent_bytes_max:
             self.disconnect_slow(client)
             return False
-        connection.told = self._now
+        connection.replied_at = self._now
         return self._transmit(connection, frames)
 
     def disconnect_slow(self, client: ClientId) -> None:
         """Disconnect a client that does not read its responses, if it is still connected."""
         connection = self._clients.get(client)
         if connection is not None:
-            why = "client does not read its responses"
+            reason = "client does not read its responses"
             fields = {
                 "remote": connection.channel.remote,
                 "unsent_bytes": connection.channel.unsent_bytes,
             }
-            self._repeats.warn("client cut off", why, self._now, **fields)
-            self._drop(connection, why)
+            self._limited_log.warn("client cut off", reason, self._now, **fields)
+            self._drop(connection, reason)
 
     def peer_unsent_bytes(self, node: NodeId) -> int:
         """Return the number of bytes in a peer's send buffer."""
@@ -629,9 +633,9 @@ class Connections:
 
     def status(self) -> ConnectionsStatus:
         """Return the state of all connections."""
-        known = sorted({*self._members, *self._peers} - {self._node})
+        nodes = sorted({*self._members, *self._peers} - {self._node})
         return ConnectionsStatus(
-            tuple(self._peer_status(node) for node in known),
+            tuple(self._peer_status(node) for node in nodes),
             len(self._clients),
             self._frames_bad + self._handshakes.frames_bad + self._limits.frames_bad,
         )
@@ -644,7 +648,7 @@ class Connections:
             remote=connection.channel.remote if connection else "",
             unsent_bytes=connection.channel.unsent_bytes if connection else 0,
             sends_dropped=self._dropped.get(node, 0),
-            trouble=self._handshakes.notes.get(node) or self._trouble.get(node, ""),
+            error=self._handshakes.peer_errors.get(node) or self._dial_errors.get(node, ""),
         )
 
     # --- opening and closing ----------------------------------------------------------------------
@@ -657,7 +661,7 @@ class Connections:
         connection = Connection(channel, expected, trio.current_time())
         self._connections[channel] = connection
         # Data that arrived before the channel was registered would otherwise go unnoticed.
-        self._poller.ring(channel)
+        self._poller.wake(channel)
         return connection
 
     def _transmit(self, connection: Connection, frames: Sequence[bytes]) -> bool:
@@ -675,13 +679,15 @@ class Connections:
             return False
         return True
 
-    def _fail(self, connection: Connection, why: str) -> None:
+    def _fail(self, connection: Connection, reason: str) -> None:
         """Drop a connection. If an outbound handshake failed, record why for the status."""
         if connection.expected is not None and connection.origin is None:
-            self._note_trouble(connection.expected.node, f"{connection.channel.remote}: {why}")
-        self._drop(connection, why)
+            self._record_dial_error(
+                connection.expected.node, f"{connection.channel.remote}: {reason}"
+            )
+        self._drop(connection, reason)
 
-    def _drop(self, connection: Connection, why: str) -> None:
+    def _drop(self, connection: Connection, reason: str) -> None:
         if self._connections.pop(connection.channel, None) is None:
             return
         connection.channel.close()
@@ -691,29 +697,29 @@ class Connections:
             del self._peers[origin.node]
             self.events.append(PeerDown(origin))
             self._log.info(
-                "peer disconnected", peer=origin.node, remote=connection.channel.remote, why=why
+                "peer disconnected", peer=origin.node, remote=connection.channel.remote, why=reason
             )
         elif origin is not None:
             del self._clients[origin]
             self.events.append(ClientDown(origin))
             self._log.debug(
-                "client disconnected", client=origin, remote=connection.channel.remote, why=why
+                "client disconnected", client=origin, remote=connection.channel.remote, why=reason
             )
-        connection.gone.set()
+        connection.closed.set()
         # This may run outside an event loop iteration, so wake the main task to handle the event.
-        self._poller.ring()
+        self._poller.wake()
 
-    def _note_trouble(self, node: NodeId, why: str) -> None:
+    def _record_dial_error(self, node: NodeId, reason: str) -> None:
         # Log only when the reason changes, so that retries to a down peer do not flood the log.
-        if self._trouble.get(node) != why:
-            self._trouble[node] = why
-            self._log.warning("cannot connect to peer", peer=node, why=why)
+        if self._dial_errors.get(node) != reason:
+            self._dial_errors[node] = reason
+            self._log.warning("cannot connect to peer", peer=node, why=reason)
 
     # --- after a handshake ------------------------------------------------------------------------
 
     def _admit_client(self, connection: Connection) -> None:
         self._limits.add_client(connection)
-        connection.told = connection.heard  # the ``Welcome`` counts as a response
+        connection.replied_at = connection.received_at  # the ``Welcome`` counts as a response
         self._clients_seen += 1
         connection.origin = self._clients_seen
         self._clients[self._clients_seen] = connection
@@ -723,16 +729,16 @@ class Connections:
         )
 
     def _admit_peer(self, connection: Connection, peer: Voter, boot: int, settings: str) -> None:
-        present = self._peers.get(peer.node)
-        if present is not None:
-            self._drop(present, "replaced by a newer connection")
+        existing = self._peers.get(peer.node)
+        if existing is not None:
+            self._drop(existing, "replaced by a newer connection")
         self._limits.release(connection)
         connection.origin = peer
-        connection.gathering = None
+        connection.buffered_channel = None
         connection.boot = boot
         self._peers[peer.node] = connection
-        self._trouble.pop(peer.node, None)
-        found = self._handshakes.compare_settings(connection, peer, settings)
-        python = next((theirs for key, theirs, _ in found if key == PYTHON), "")
+        self._dial_errors.pop(peer.node, None)
+        mismatches = self._handshakes.compare_settings(connection, peer, settings)
+        python = next((remote for key, remote, _ in mismatches if key == PYTHON), "")
         self.events.append(PeerUp(peer, connection.feature, python))
         self._log.info("peer connected", peer=peer.node, remote=connection.channel.remote)

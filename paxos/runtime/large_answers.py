@@ -110,7 +110,7 @@ def _replacement(status: int, data: bytes, effect: str) -> tuple[int, bytes]:
     return Status.FAILED, text.encode()
 
 
-def _held_bytes(message: Message) -> int:
+def _memory_bytes(message: Message) -> int:
     """Return the memory cost of a queued response.
 
     The data of command results is not counted, because the session table holds it anyway.
@@ -123,14 +123,14 @@ def _held_bytes(message: Message) -> int:
 @dataclass(slots=True)
 class _Queue:
     messages: deque[Message] = field(default_factory=deque)
-    held_bytes: int = 0
+    memory_bytes: int = 0
 
 
 class LargeAnswers:
     """Queues large responses, and those behind them, until the client has read earlier ones.
 
     Args:
-        links: The node's connections.
+        connections: The node's connections.
         backpressure: The replica's backpressure state. This class sets its window.
         options: The limits on slow clients.
 
@@ -139,14 +139,14 @@ class LargeAnswers:
     """
 
     def __init__(
-        self, links: Connections, backpressure: Backpressure, options: NodeOptions
+        self, connections: Connections, backpressure: Backpressure, options: NodeOptions
     ) -> None:
-        self._connections = links
+        self._connections = connections
         self._backpressure = backpressure
         self._timeout_s = options.frame_timeout_s
         # A full window plus one frame stays below the limit at which a client is disconnected.
         self._window_bytes = backpressure.window_bytes = options.client_unsent_bytes_max // 4
-        self._held_bytes_max = 4 * options.client_unsent_bytes_max + FRAME_BYTES_MAX
+        self._memory_bytes_max = 4 * options.client_unsent_bytes_max + FRAME_BYTES_MAX
         self._blocked_since: dict[ClientId, float] = {}
         self.queues: dict[ClientId, _Queue] = {}
 
@@ -155,17 +155,17 @@ class LargeAnswers:
         queue = self.queues.setdefault(client, _Queue())
         for part in _split_to_fit(message):
             queue.messages.append(part)
-            queue.held_bytes += _held_bytes(part)
+            queue.memory_bytes += _memory_bytes(part)
 
     def send(self, now: float) -> None:
         """Send as many queued responses as each client's window allows."""
         for client, queue in list(self.queues.items()):
             is_connected = True
-            while is_connected and queue.messages and self._has_room(client, now):
+            while is_connected and queue.messages and self._has_capacity(client, now):
                 message = queue.messages.popleft()
-                queue.held_bytes -= _held_bytes(message)
+                queue.memory_bytes -= _memory_bytes(message)
                 is_connected = self._connections.reply(client, [codec.encode(message)])
-            if queue.held_bytes > self._held_bytes_max:
+            if queue.memory_bytes > self._memory_bytes_max:
                 self._connections.disconnect_slow(client)
             if not (is_connected and queue.messages):
                 del self.queues[client]
@@ -176,7 +176,7 @@ class LargeAnswers:
         for client in list(self._backpressure.unsent):
             if len(self._backpressure.deferred.get(client, ())) > DEFERRED_MAX:
                 self._connections.disconnect_slow(client)
-            elif client not in self.queues and self._has_room(client, now):
+            elif client not in self.queues and self._has_capacity(client, now):
                 requests = self._backpressure.resume(
                     client, self._connections.client_unsent_bytes(client)
                 )
@@ -188,7 +188,7 @@ class LargeAnswers:
         self.queues.pop(client, None)
         self._blocked_since.pop(client, None)
 
-    def _has_room(self, client: ClientId, now: float) -> bool:
+    def _has_capacity(self, client: ClientId, now: float) -> bool:
         """Return whether the client's unsent bytes are within the window, so more can be sent.
 
         A client that keeps the window full for too long is disconnected.

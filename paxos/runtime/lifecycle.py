@@ -7,7 +7,7 @@ from typing import Self, TypeVar
 
 import trio
 
-from paxos.exception_groups import plain_errors
+from paxos.exception_groups import unwrap_groups
 from paxos.storage.base import StorageFailed
 
 R = TypeVar("R")
@@ -38,7 +38,7 @@ class Lifecycle:
     async def guard(self, task: Callable[..., Awaitable[R]], *args: object, **kwargs: object) -> R:
         """Run one of the node's tasks, and record its exception as the node's failure."""
         try:
-            with plain_errors():
+            with unwrap_groups():
                 return await task(*args, **kwargs)
         except BaseException as error:
             if isinstance(error, StorageFailed) and isinstance(self.failure, StorageFailed):
@@ -62,25 +62,25 @@ class Lifecycle:
         self.is_running = self.is_leader = False
         self._changed.set()
 
-    def lead(self, is_leader: bool) -> None:
+    def set_leader(self, is_leader: bool) -> None:
         """Record that the node became, or stopped being, the leader."""
         self.is_leader = is_leader and self.is_running
         self._changed.set()
         self._changed = trio.Event()
 
-    async def wait_leadership(self, known: bool | None) -> bool | None:
-        """Wait until ``is_leader`` is not ``known`` or the node stops; see ``next_leadership``."""
+    async def wait_leadership(self, last_seen: bool | None) -> bool | None:
+        """Wait until ``is_leader`` differs from ``last_seen``, or the node stops."""
         await trio.lowlevel.checkpoint()
-        while self.is_running and self.is_leader is known:
+        while self.is_running and self.is_leader is last_seen:
             await self._changed.wait()
-        return self.next_leadership(known)
+        return self.next_leadership(last_seen)
 
-    def next_leadership(self, known: bool | None) -> bool | None:
-        """Return the value that follows ``known``, or None at the end. Raise the node's failure.
+    def next_leadership(self, last_seen: bool | None) -> bool | None:
+        """Return the value after ``last_seen``, or None at the end. Raise the node's failure.
 
         A node that stops as the leader reports False first, so that the program stops its work.
         """
-        if self.is_running or known:
+        if self.is_running or last_seen:
             return self.is_leader
         if self.failure is not None:
             raise self.failure
@@ -96,14 +96,14 @@ class Leadership:
 
     def __init__(self, wait: Callable[[bool | None], Awaitable[bool | None]]) -> None:
         self._wait = wait
-        self._known: bool | None = None
+        self._last_seen: bool | None = None
 
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> bool:
-        is_leader = await self._wait(self._known)
+        is_leader = await self._wait(self._last_seen)
         if is_leader is None:
             raise StopAsyncIteration
-        self._known = is_leader
+        self._last_seen = is_leader
         return is_leader

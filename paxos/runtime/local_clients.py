@@ -49,22 +49,22 @@ class LocalClients:
             credentials: Authenticate the client as their owner. None leaves it anonymous.
         """
 
-        def note_responses(_: Channel | None) -> None:
-            if self._is_iterating and near.iterate is not None:
-                self._due[near] = None
+        def on_responses(_: Channel | None) -> None:
+            if self._is_iterating and client_end.iterate is not None:
+                self._due[client_end] = None
             else:
-                poller.ring(near)
+                poller.wake(client_end)
 
-        requests = Direction(self._note_requests, FRAME_BYTES_MAX)
-        responses = Direction(note_responses, FRAME_BYTES_MAX)
-        near = _ClientEnd(url, requests, responses, self._wake_for)
+        requests = Direction(self._on_requests, FRAME_BYTES_MAX)
+        responses = Direction(on_responses, FRAME_BYTES_MAX)
+        client_end = _ClientEnd(url, requests, responses, self._wake_for)
         if credentials is None:
             self._accept(MemoryChannel(REMOTE, responses, requests, FRAME_BYTES_MAX))
         else:
             self._accept(_AuthenticatedEnd(responses, requests, credentials))
-        return near
+        return client_end
 
-    def around(self, iterate: Callable[[list[Channel]], None], ready: list[Channel]) -> None:
+    def run_iteration(self, iterate: Callable[[list[Channel]], None], ready: list[Channel]) -> None:
         """Run one iteration of the node. Clients send before it, and receive after it."""
         if self._due:
             self._ready = ready
@@ -89,17 +89,17 @@ class LocalClients:
 
     def _wake_for(self, end: _ClientEnd) -> None:
         self._due[end] = None
-        self._poller.ring()
+        self._poller.wake()
 
-    def _note_requests(self, channel: Channel | None) -> None:
+    def _on_requests(self, channel: Channel | None) -> None:
         if self._ready is None or channel is None:
-            self._poller.ring(channel)
+            self._poller.wake(channel)
         elif channel not in self._ready:
             self._ready.append(channel)
 
 
 class _ClientEnd(MemoryChannel):
-    """The client's end of a connection. It implements ``paxos.client.client.Hosting``."""
+    """The client's end of a connection. It implements ``paxos.client.client.HostChannel``."""
 
     def __init__(
         self, url: str, outgoing: Direction, incoming: Direction, wake: Callable[[_ClientEnd], None]
@@ -131,10 +131,10 @@ class _AuthenticatedEnd(MemoryChannel):
 
     @property
     def who(self) -> Identity:
-        """See ``paxos.transport.Proven``."""
-        who = self._credentials.own
-        return replace(who, role=None, name=str(who)) if who.fault else who
+        """See ``paxos.transport.Authenticated``."""
+        identity = self._credentials.own
+        return replace(identity, role=None, name=str(identity)) if identity.fault else identity
 
-    def expel(self, why: str) -> None:
+    def revoke(self, reason: str) -> None:
         """See ``paxos.security.credentials.Revocable``."""
-        self.sever(why)
+        self.sever(reason)

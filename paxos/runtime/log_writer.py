@@ -47,7 +47,7 @@ def record_bytes(records: Sequence[Record]) -> int:
     return total
 
 
-def room_min(limits: Limits) -> int:
+def min_free_bytes(limits: Limits) -> int:
     """Return the disk space that a node needs in order to vote: enough for the largest record."""
     largest = max(limits.batch_bytes_max, limits.submission_bytes_max, CHANGE_BYTES_MAX)
     return largest + RECORD_OVERHEAD + WRITE_OVERHEAD
@@ -101,43 +101,43 @@ class ThreadDisk:
 
     Args:
         storage: The thread uses it only between ``begin`` and ``finished``.
-        ring: Called from the thread when an fsync has completed.
+        wake: Called from the thread when an fsync has completed.
     """
 
-    def __init__(self, storage: Storage, ring: Callable[[], None]) -> None:
+    def __init__(self, storage: Storage, wake: Callable[[], None]) -> None:
         self._storage = storage
-        self._ring = ring
-        self._wanted: SimpleQueue[bool] = SimpleQueue()
-        self._ended = True
+        self._wake = wake
+        self._requests: SimpleQueue[bool] = SimpleQueue()
+        self._is_done = True
         self._failure: BaseException | None = None
         self._thread = threading.Thread(target=self._run, name="paxos-sync", daemon=True)
         self._thread.start()
 
     def begin(self) -> None:
         """Start an fsync in the thread."""
-        self._ended = False
-        self._wanted.put(True)
+        self._is_done = False
+        self._requests.put(True)
 
     def finished(self) -> bool:
         """Return whether the fsync has completed, or re-raise its exception."""
-        if self._ended and self._failure is not None:
+        if self._is_done and self._failure is not None:
             raise self._failure
-        return self._ended
+        return self._is_done
 
     def close(self) -> None:
         """Wait for the thread to exit."""
-        self._wanted.put(False)
+        self._requests.put(False)
         self._thread.join()
 
     def _run(self) -> None:
-        while self._wanted.get() and isinstance(self._failure, StorageFull | None):
+        while self._requests.get() and isinstance(self._failure, StorageFull | None):
             self._failure = None
             try:
                 self._storage.sync()
             except BaseException as failure:  # noqa: BLE001 - re-raised by `finished`
                 self._failure = failure
-            self._ended = True
-            self._ring()
+            self._is_done = True
+            self._wake()
 
 
 class Writer:
@@ -154,7 +154,7 @@ class Writer:
         self._staged: deque[tuple[Persist, int]] = deque()  # with their maximum size on disk
         self._outstanding: list[Persist] = []  # appended, not yet known to be durable
         self._syncing = False  # an fsync is in flight
-        self._held_back = False  # the last fsync found the disk full and must be retried
+        self._needs_retry = False  # the last fsync found the disk full and must be retried
         self._compacting = False  # the next fsync includes a compaction
         self._compacted = False  # the fsync in flight includes a compaction
         self.has_work = False
@@ -164,12 +164,14 @@ class Writer:
         self.syncs = 0
         self.sync_s = 0.0
         """Total fsync time in seconds, as observed by the event loop."""
-        self._sync_began = 0.0
+        self._sync_started_at = 0.0
         self.written_bytes = 0
         self.compactions = 0
         """Number of durable compactions. The data that they made obsolete can be deleted."""
-        self._traced = storage if isinstance(storage, DetectsRollback) else None
-        self.log_end = NO_LOG_END if self._traced is None else self._traced.log_end
+        self._rollback_storage = storage if isinstance(storage, DetectsRollback) else None
+        self.log_end = (
+            NO_LOG_END if self._rollback_storage is None else self._rollback_storage.log_end
+        )
         """The last durable batch, if the storage supports rollback detection."""
 
     @property
@@ -181,7 +183,7 @@ class Writer:
         """Return whether ``write`` would start a write immediately."""
         if self._syncing:
             return False
-        if self._held_back:
+        if self._needs_retry:
             return self._fits(1)
         if self._compacting and self._fits(1):
             return True
@@ -206,16 +208,19 @@ class Writer:
         released: list[Send] = []
         if self._syncing:
             self._check_sync(released)
-        if self._held_back and self._fits(1):
+        if self._needs_retry and self._fits(1):
             self._sync(released)
-        compacts = self._compacting and self._fits(1)
-        if self._syncing or self._held_back or not (self._staged or compacts):
+        should_compact = self._compacting and self._fits(1)
+        if self._syncing or self._needs_retry or not (self._staged or should_compact):
             return released
         records = self._next_group()
-        if records or compacts:
+        if records or should_compact:
             if records:
                 self._storage.append(records)
-            self._compacted, self._compacting = compacts, self._compacting and not compacts
+            self._compacted, self._compacting = (
+                should_compact,
+                self._compacting and not should_compact,
+            )
             self._sync(released)
         else:
             self._release(released)  # only barriers were staged, and no write is in flight
@@ -224,20 +229,20 @@ class Writer:
     def _sync(self, released: list[Send]) -> None:
         """Start making the appended records durable."""
         self.syncs += 1
-        self._syncing, self._held_back = True, False
-        self._sync_began = time.perf_counter()
+        self._syncing, self._needs_retry = True, False
+        self._sync_started_at = time.perf_counter()
         self._disk.begin()
         self._check_sync(released)
 
     def _check_sync(self, released: list[Send]) -> None:
         try:
             if self._disk.finished():
-                self.sync_s += time.perf_counter() - self._sync_began
+                self.sync_s += time.perf_counter() - self._sync_started_at
                 self.writes += 1
                 self._release(released)
         except StorageFull:
             # None of the records is known to be durable. The storage keeps them staged.
-            self._syncing, self._held_back = False, True
+            self._syncing, self._needs_retry = False, True
             self.writes += 1
 
     def close(self) -> None:
@@ -250,8 +255,8 @@ class Writer:
         self._outstanding.clear()
         self.has_work = bool(self._staged) or self._compacting
         self._syncing = False
-        if self._traced is not None:
-            self.log_end = self._traced.log_end
+        if self._rollback_storage is not None:
+            self.log_end = self._rollback_storage.log_end
         if self._compacted:
             self._compacted = False
             self.compactions += 1

@@ -73,7 +73,7 @@ class Membership:
         )
         return replace(latest, members=members)
 
-    def changed(self, decided_through: Slot) -> PeerSet | None:
+    def poll_peers(self, decided_through: Slot) -> PeerSet | None:
         """Return the peer set if it may have changed since the last call, else None. Cheap."""
         configurations = self._configurations
         latest = configurations.latest
@@ -105,8 +105,8 @@ class Membership:
         return entry.url if entry is not None and entry.incarnation == voter.incarnation else ""
 
 
-def part_at_start(
-    me: Voter, configurations: Configurations, recovered: Recovered, otherwise: Part
+def initial_role(
+    me: Voter, configurations: Configurations, recovered: Recovered, default: Part
 ) -> Part:
     """Return a node's member role at startup, from the latest known configuration that lists it.
 
@@ -114,13 +114,13 @@ def part_at_start(
         me: The node.
         configurations: Contains the bootstrap configuration.
         recovered: The state recovered from disk.
-        otherwise: The role of a joining node, which no known configuration lists.
+        default: The role of a joining node, which no known configuration lists.
     """
-    known = [configurations.latest]
+    history = [configurations.latest]
     if recovered.snapshot is not None:
-        known += [each.configuration for each in recovered.snapshot[1].head.governing]
-    for configuration in reversed(known):
+        history += [each.configuration for each in recovered.snapshot[1].head.governing]
+    for configuration in reversed(history):
         member = configuration.member(me.node)
         if member is not None and member.voter == me:
             return member.part
-    return otherwise
+    return default

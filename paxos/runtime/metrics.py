@@ -14,8 +14,8 @@ class NodeMetrics(NamedTuple):
 
     Attributes:
         replica: The status of the replica.
-        shell: The status of the runtime.
+        runtime: The status of the runtime.
     """
 
     replica: ReplicaStatus
-    shell: RuntimeStatus
+    runtime: RuntimeStatus

@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, assert_never
 import trio
 
 from paxos import codec
-from paxos.clocks import read_slept_us
+from paxos.clocks import read_suspended_us
 from paxos.core.client_events import Done
 from paxos.core.config import FEATURE_ROSTER, Configurations, Governing, Part
 from paxos.core.effects import (
@@ -82,14 +82,14 @@ from paxos.core.state_machine import StateMachine
 from paxos.core.step_order import StepOrder
 from paxos.core.thrifty import Thrifty
 from paxos.errors import NoReplicaReachable, RequestRefused
-from paxos.exception_groups import plain_errors
+from paxos.exception_groups import unwrap_groups
 from paxos.logging import setup as log_setup
 from paxos.logging.flight_recorder import FlightRecorder
 from paxos.net.handshake import machines_text
 from paxos.net.peer_identity import node_name
 from paxos.net.poller import Poller
 from paxos.net.shared_settings import settings_text
-from paxos.net.status import NEWS, members_document, status_document
+from paxos.net.status import MEMBERSHIP_UPDATE, members_document, status_document
 from paxos.replay.recorder import Recording, ResultsRecorder
 from paxos.replay.startup import ReplayObserver
 from paxos.runtime import admission
@@ -102,18 +102,18 @@ from paxos.runtime.connections import (
     Member,
     PeerDown,
     PeerUp,
-    Taken,
+    ReceivedFrames,
 )
-from paxos.runtime.disk_space import DiskSpaceKeeper
+from paxos.runtime.disk_space import DiskSpaceManager
 from paxos.runtime.forwarder import Forwarder
 from paxos.runtime.large_answers import LARGE_BYTES, POLL_INTERVAL_S, LargeAnswers, payload_bytes
 from paxos.runtime.lifecycle import Leadership, Lifecycle
 from paxos.runtime.local_clients import LocalClients
-from paxos.runtime.log_writer import Disk, InlineDisk, ThreadDisk, Writer, room_min
-from paxos.runtime.membership import Membership, part_at_start
+from paxos.runtime.log_writer import Disk, InlineDisk, ThreadDisk, Writer, min_free_bytes
+from paxos.runtime.membership import Membership, initial_role
 from paxos.runtime.metrics import NodeMetrics
 from paxos.runtime.options import NodeOptions
-from paxos.runtime.recovery import Recovery, older_copy, recover
+from paxos.runtime.recovery import Recovery, recover, rollback_error
 from paxos.runtime.redaction import redacted_status
 from paxos.runtime.removal import Removal, RemovalWatcher
 from paxos.runtime.request_lookup import find_request
@@ -124,7 +124,7 @@ from paxos.runtime.status import RuntimeStatus, status_fields
 from paxos.security.credentials import Credentials, listening
 from paxos.storage.base import Identity, Storage, StorageError
 from paxos.storage.rollback_detection import DetectsRollback
-from paxos.transport import Channel, Proven, Transport
+from paxos.transport import Authenticated, Channel, Transport
 from statemachines.common.quota import HasQuota
 from transports.tls_only import is_encrypted
 
@@ -145,19 +145,19 @@ def read_wall_clock_us() -> int:
 DIGEST_BYTES_MAX = 128 * 1024
 """A status omits the digest of a state above this size, as hashing would block the event loop."""
 
-DIGEST_BYTES_MAX_QUIET = 4 * 1024 * 1024
+DIGEST_BYTES_MAX_IDLE = 4 * 1024 * 1024
 """The digest size limit on an idle node. Hashing this much takes less than an election timeout."""
 
-PATIENCE_S = 0.003
+POLL_BLOCK_S = 0.003
 """How long the poller may block. In a busy cluster, the next message usually arrives sooner."""
 
-ASK_TIMEOUT_S = 2.0
+STATUS_TIMEOUT_S = 2.0
 """Timeout of each status request that a node sends to check whether it was removed."""
 
 CERTIFICATE_CHECK_S = 0.1
 """How often direct reads validate the node's certificate, which costs more than a read."""
 
-DIGEST_QUIET_S = 1.0
+DIGEST_IDLE_S = 1.0
 """A node is idle if status requests have seen no newly applied slot for this long."""
 
 
@@ -221,7 +221,7 @@ async def running(setup: NodeSetup) -> AsyncIterator[Node]:
         TransportError: Listening on the node's URL failed.
         InvariantBroken: The node detected a violation of its own invariants and stopped.
     """
-    with plain_errors():
+    with unwrap_groups():
         try:
             _check_interpreter()
             may_refuse = setup.recording is not None and bool(setup.recording.observed)
@@ -231,11 +231,11 @@ async def running(setup: NodeSetup) -> AsyncIterator[Node]:
             setup.on_loaded()
             with Poller() as poller:
                 # Loggers that are created during construction pick up the recorder.
-                before = log_setup.recorder.set(setup.recorder)
+                token = log_setup.recorder.set(setup.recorder)
                 try:
                     node = Node(setup, recovery, poller)
                 finally:
-                    log_setup.recorder.reset(before)
+                    log_setup.recorder.reset(token)
                 try:
                     setup.prepare(node)
                     async with trio.open_nursery() as nursery:
@@ -259,7 +259,7 @@ def _check_interpreter() -> None:
 
 def _disk_for(setup: NodeSetup, poller: Poller) -> Disk:
     if setup.options.sync == "thread":
-        return ThreadDisk(setup.storage, poller.ring)
+        return ThreadDisk(setup.storage, poller.wake)
     return InlineDisk(setup.storage)
 
 
@@ -279,42 +279,49 @@ class Node(StepOrder):
             Voter(setup.identity.node, setup.identity.incarnation), self._read_clocks()
         )
         self._log = log_setup.logger(node=self._me.node)
-        self.part = part_at_start(self._me, setup.configurations, recovery.recovered, setup.part)
+        self.part = initial_role(self._me, setup.configurations, recovery.recovered, setup.part)
         """The member role that the node was started with."""
         # A witness runs no state machines.
         machines = {} if self.part is Part.WITNESS else setup.machines
-        self._with_quota = {n: m for n, m in machines.items() if isinstance(m, HasQuota)}
+        self._quota_machines = {n: m for n, m in machines.items() if isinstance(m, HasQuota)}
         self._connections = self._make_connections(machines)
         self._local = LocalClients(poller, self._connections.accept)
         self._due = self._now.monotonic  # the deadline that the current iteration waited for
-        self._began = self._due  # when the last iteration started
-        self._late_s = setup.timing.election_timeout_s / 2  # a longer stall risks an election
+        self._iteration_started_at = self._due  # when the last iteration started
+        self._stall_threshold_s = (
+            setup.timing.election_timeout_s / 2
+        )  # a longer stall risks an election
         self._membership = Membership(self._me, setup.configurations, setup.members)
-        self._findings = recovery.findings
+        self._corruption_reports = recovery.diagnostics
         self._is_intact = True  # false once an iteration has failed, perhaps inside a command
         self._start_replica(recovery, machines)
         recovery.finish()
         self._writer = Writer(self._storage, _disk_for(setup, poller))
         self._stage, self._write = self._writer.stage, self._writer.write
         self._replica.activation.maintain_roster()
-        self._react, self._execute = self._replica.take, self._replica.execute
+        self._step_replica, self._execute = self._replica.take, self._replica.execute
         self._thrifty: Thrifty = Thrifty(self._replica.agreement, setup.timing)
-        self._serves = False
-        self._authenticated_until = -math.inf  # for ``read_at_once``
+        self._is_serving = False
+        self._authenticated_until = -math.inf  # for ``read_nowait``
         self.lifecycle = Lifecycle()
         self._name = ""  # the last result of ``_own_name``
-        self._troubles = CommandErrors(self._log)
-        self._replica.executor.note = self._troubles.note_exception
-        self._still = (0, 0.0)  # the applied slot at the last status, and when it was first seen
+        self._command_errors = CommandErrors(self._log)
+        self._replica.executor.on_error = self._command_errors.log_exception
+        self._last_progress = (
+            0,
+            0.0,
+        )  # the applied slot at the last status, and when it was first seen
         # Outgoing frames of the current iteration, by recipient.
         self._to_peers: dict[NodeId, list[bytes]] = {}
         self._to_clients: dict[ClientId, list[bytes]] = {}
-        self._large = LargeAnswers(self._connections, self._replica.backpressure, setup.options)
+        self._large_responses = LargeAnswers(
+            self._connections, self._replica.backpressure, setup.options
+        )
         self._last_sent: tuple[Message | None, bytes] = (None, b"")
         self._peers: set[NodeId] = set()  # connected peers, as reported to the replica
         self._clients: set[ClientId] = set()  # connected clients
-        self._unheard: set[ClientId] = set()  # clients that have sent no request yet
-        self._taken: Sequence[Taken] = ()  # frames received for the current iteration
+        self._new_clients: set[ClientId] = set()  # clients that have sent no request yet
+        self._received: Sequence[ReceivedFrames] = ()  # frames received for the current iteration
         self._leader: NodeId = 0  # as last logged
         self._last_leader: NodeId = 0  # the last one that was known
         self._versions: dict[str, int] = {}  # as last logged
@@ -323,15 +330,17 @@ class Node(StepOrder):
         self._forwarder: Forwarder | None = None
         self.edge_status: Callable[[], Mapping[str, Any] | None] = lambda: None
         """Returns the ``edge`` field of the status. An edge replaces it."""
-        self._told: deque[Event] = deque()  # events from background tasks, for the next iteration
-        self._disk_full_told = False
-        self._room = DiskSpaceKeeper(
+        self._queued_events: deque[Event] = (
+            deque()
+        )  # events from background tasks, for the next iteration
+        self._disk_full_reported = False
+        self._disk_space = DiskSpaceManager(
             self._storage,
             self._writer,
-            room_min(setup.limits),
+            min_free_bytes(setup.limits),
             setup.options.disk_retry_s,
             self._me.node,
-            poller.ring,
+            poller.wake,
         )
         self._snapshots = self._make_snapshots()
         self._removal_watcher = self._make_removal_watcher()
@@ -357,8 +366,8 @@ class Node(StepOrder):
             election_timeout_s=setup.timing.election_timeout_s,
             machines=compared_machines,
             settings=settings_text(setup.configurations.alpha, setup.limits),
-            log_of=self._log_of,
-            lacks=self._lacks,
+            peer_log_end=self._peer_log_end,
+            is_batch_missing=self._is_batch_missing,
             is_waiting=self._is_waiting,
             answer_probe=lambda: setup.answer_probe(self),
         )
@@ -377,9 +386,9 @@ class Node(StepOrder):
         progress = StartupProgress(recovered, self._log)
 
         def on_replayed(executor: Executor, value: Value, applied: Applied) -> None:
-            progress.replayed(executor.applied_through)
+            progress.on_replayed(executor.applied_through)
             if observer is not None:
-                observer.replayed(executor, value, applied)
+                observer.on_replayed(executor, value, applied)
 
         self._replica = Replica(
             self._me,
@@ -398,10 +407,10 @@ class Node(StepOrder):
         if observer is not None:
             observer.finish(self._replica.executor, setup.configurations)
 
-    def _log_of(self, peer: Voter) -> LogEnd:
-        return self._replica.peer_logs.of(peer)
+    def _peer_log_end(self, peer: Voter) -> LogEnd:
+        return self._replica.peer_logs.position(peer)
 
-    def _lacks(self, end: LogEnd) -> bool:
+    def _is_batch_missing(self, end: LogEnd) -> bool:
         return isinstance(self._storage, DetectsRollback) and self._storage.lacks(end)
 
     def _is_waiting(self, client: ClientId) -> bool:
@@ -414,15 +423,15 @@ class Node(StepOrder):
             self._setup.limits,
             self._me.node,
             self._connections,
-            self._tell,
-            self._poller.ring,
-            blank=self._replica.executor.blank,
+            self._queue_event,
+            self._poller.wake,
+            new_executor=self._replica.executor.empty_copy,
         )
 
     def _make_removal_watcher(self) -> RemovalWatcher:
         timeout_s = self._setup.timing.election_timeout_s
         urls = self._membership.urls
-        return RemovalWatcher(self._me, timeout_s, self._status, urls, self._ask_member)
+        return RemovalWatcher(self._me, timeout_s, self._status, urls, self._fetch_member_status)
 
     # --- API for the application ------------------------------------------------------------------
 
@@ -461,34 +470,34 @@ class Node(StepOrder):
     @property
     def has_acls(self) -> bool:
         """Whether the cluster has any grants, as far as this node has applied the log."""
-        return bool(self._replica.executor.rights.grants)
+        return bool(self._replica.executor.acl.grants)
 
     def status(self) -> dict[str, Any]:
         """Return this node's status, as shown by ``paxos status``.
 
         The digest of a large state is omitted, because computing it would block the event loop. A
         later call includes it if nothing was applied in between and the state is no larger than
-        ``DIGEST_BYTES_MAX_QUIET``.
+        ``DIGEST_BYTES_MAX_IDLE``.
         """
         replica = self._status()
-        slot, since = self._still
+        slot, since = self._last_progress
         if slot != replica.applied_through:
             since = self._now.monotonic
-            self._still = (replica.applied_through, since)
-        is_quiet = self._now.monotonic >= since + DIGEST_QUIET_S
-        bytes_max = DIGEST_BYTES_MAX_QUIET if is_quiet else DIGEST_BYTES_MAX
+            self._last_progress = (replica.applied_through, since)
+        is_idle = self._now.monotonic >= since + DIGEST_IDLE_S
+        bytes_max = DIGEST_BYTES_MAX_IDLE if is_idle else DIGEST_BYTES_MAX
         return status_fields(replica, self._replica.digest(bytes_max), self._runtime_status())
 
-    def figures(self) -> NodeMetrics:
+    def metrics(self) -> NodeMetrics:
         """Return the node's metrics.
 
         This is cheap, because it does not compute the state digest.
         """
         return NodeMetrics(self._status(), self._runtime_status())
 
-    def tell_ages(self, ages: Staleness) -> None:
+    def set_staleness(self, staleness: Staleness) -> None:
         """Set the staleness tracker for bounded-staleness reads. Used by an edge's node."""
-        self._replica.ages = ages
+        self._replica.staleness = staleness
 
     def forward_to(self, forwarder: Forwarder) -> None:
         """Forward requests for state machines that this node does not run to ``forwarder``."""
@@ -497,7 +506,7 @@ class Node(StepOrder):
     def answer(self, client: ClientId, message: ClientAnswer) -> None:
         """Send a response to a client on the node's behalf. Does nothing if it has disconnected."""
         self._answer(client, message)
-        self._poller.ring()
+        self._poller.wake()
 
     def connect_in_process(self, poller: Poller) -> Channel | None:
         """Open a connection for a client in this trio run, as if it had dialed ``url``.
@@ -508,7 +517,7 @@ class Node(StepOrder):
             The client's end, or None if the node has stopped or its certificate is not valid. The
                 caller must then dial ``url``, which reports the error.
         """
-        if not (self._serves and self.is_running):
+        if not (self._is_serving and self.is_running):
             return None
         if not self._own_name():
             return None
@@ -519,10 +528,14 @@ class Node(StepOrder):
         if not is_encrypted(self.url):
             return node_name(self.id)
         credentials = listening.get(self.url)
-        own = credentials.own if isinstance(credentials, Credentials) else None
-        return own.proved_name if own and not own.fault and own.is_node(self.id) else ""
+        identity = credentials.own if isinstance(credentials, Credentials) else None
+        return (
+            identity.proved_name
+            if identity and not identity.fault and identity.is_node(self.id)
+            else ""
+        )
 
-    def read_at_once(
+    def read_nowait(
         self, machine: str, query: bytes, max_age: float, at_least: Slot
     ) -> Done | None:
         """Serve a local bounded-staleness read from a state at most ``max_age`` seconds old.
@@ -535,7 +548,7 @@ class Node(StepOrder):
         """
         replica = self._replica
         slot = replica.executor.applied_through
-        if not self._serves or slot < at_least or self._removal_watcher.removal is not None:
+        if not self._is_serving or slot < at_least or self._removal_watcher.removal is not None:
             return None
         now = self._read_clocks()
         if now.monotonic >= self._authenticated_until:
@@ -543,7 +556,7 @@ class Node(StepOrder):
             if not self._name:
                 return None
             self._authenticated_until = now.monotonic + CERTIFICATE_CHECK_S
-        age_s = replica.ages.age(now.elapsed, slot) / 1e6
+        age_s = replica.staleness.age(now.elapsed, slot) / 1e6
         if 2 * age_s > max_age or replica.snapshots.must_stop:
             return None
         status, data = replica.executor.query(machine, query, self._name)
@@ -606,18 +619,18 @@ class Node(StepOrder):
             members = self._setup.configurations.latest.members
             voters = [member.node for member in members if member.part is not Part.LEARNER]
             timing = asdict(self._setup.timing)
-            self._setup.recorder.note("began", node=self.id, voters=voters, timing=timing)
-        self._follow_members()
+            self._setup.recorder.record("began", node=self.id, voters=voters, timing=timing)
+        self._sync_members()
         guard = self.lifecycle.guard
         self.url = await nursery.start(guard, self._connections.run, self.url)
         for task in (
-            self._room.run,
+            self._disk_space.run,
             *self._snapshots.tasks,
             self._removal_watcher.run,
             self._serve,
         ):
             nursery.start_soon(guard, task)
-        for finding in self._findings:
+        for finding in self._corruption_reports:
             self._log.error("damaged", what=finding)
         self._log.info(
             "ready",
@@ -626,10 +639,10 @@ class Node(StepOrder):
             sync=self._storage.sync_method,
         )
 
-    def has_process(self) -> None:
+    def set_dedicated_process(self) -> None:
         """Declare that the node has the process to itself, so its poller may block briefly."""
-        self._poller.patience_s = PATIENCE_S
-        self._room.trims_heap = True
+        self._poller.patience_s = POLL_BLOCK_S
+        self._disk_space.trims_heap = True
 
     async def listen(self, url: str, nursery: trio.Nursery) -> None:
         """Also listen on ``url`` until ``nursery`` is canceled, and make it the node's URL.
@@ -641,7 +654,7 @@ class Node(StepOrder):
         """
         self.url = await nursery.start(self._connections.listen, url)
         self._membership.advertise(self.url)
-        self._follow_members()
+        self._sync_members()
 
     def close(self) -> None:
         """Wake the tasks that wait for this node, and finish the writes in flight."""
@@ -654,44 +667,44 @@ class Node(StepOrder):
 
     async def _serve(self) -> None:
         self._monotonic = trio.lowlevel.current_clock().current_time  # works in other threads too
-        self._serves = True
+        self._is_serving = True
         try:
             while True:
                 if self._writer.has_work and self._writer.can_write():
                     # Staged records are ready to be written, so poll without blocking.
-                    self._poller.ring()
+                    self._poller.wake()
                 self._due = self._replica.next_deadline()
                 wake = min(self._due, self._thrifty.deadline)
-                if self._large.queues or self._replica.backpressure.deferred:
+                if self._large_responses.queues or self._replica.backpressure.deferred:
                     wake = min(wake, self._monotonic() + POLL_INTERVAL_S)
-                self._local.around(self._iterate, await self._poller.wait(wake))
+                self._local.run_iteration(self._iterate, await self._poller.wait(wake))
         except StatesDiffer as error:
             self._check_divergence()
             raise StatesDiffer(f"{error}{self._difference_text()}") from error
         finally:
-            self._serves = False  # a failed iteration may have left a command half applied
+            self._is_serving = False  # a failed iteration may have left a command half applied
 
     def _read_clocks(self) -> Instant:
-        return new_instant((self._monotonic(), self._wall_clock_us(), read_slept_us()))
+        return new_instant((self._monotonic(), self._wall_clock_us(), read_suspended_us()))
 
     # --- one event loop iteration -----------------------------------------------------------------
 
     def _iterate(self, channels: Sequence[Channel]) -> None:
         self._is_intact = False
         decided_through = self._replica.learner.decided_through
-        self._taken = self._connections.take(channels)
+        self._received = self._connections.receive(channels)
         writes = self._writer.writes
         self._run_iteration()
         if self._writer.writes != writes:
-            self._room.look()
+            self._disk_space.check()
         if self._results is not None:
             self._results.tick(self._replica, self._now.monotonic)
-        if self._findings:
+        if self._corruption_reports:
             self._check_repaired()
         if self._replica.learner.decided_through != decided_through:
-            self._follow_members()
+            self._sync_members()
         if self._replica.proposer.leading is not self.lifecycle.is_leader:
-            self.lifecycle.lead(self._replica.proposer.leading)
+            self.lifecycle.set_leader(self._replica.proposer.leading)
         if self._waiters:
             status = self._status()
             for condition, changed in self._waiters:
@@ -699,27 +712,31 @@ class Node(StepOrder):
                     changed.set()
         self._is_intact = True
 
-    def _take_arrived(self) -> None:
+    def _process_input(self) -> None:
         before = self._now.monotonic
         # Read the clock after the frames, so that no timeout ignores a frame that came in time.
         self._now = self._read_clocks()
         now = self._now.monotonic
         # Detect a stall: a slow write in the last iteration, or a late start of this one.
-        stood_s = before - self._began
+        stalled_s = before - self._iteration_started_at
         late_s = now - (before if before > self._due else self._due)
-        self._began = now
-        if late_s > self._late_s or stood_s > self._late_s:
-            self._log.warning("stood still", for_s=round(max(late_s, stood_s), 3))
+        self._iteration_started_at = now
+        if late_s > self._stall_threshold_s or stalled_s > self._stall_threshold_s:
+            self._log.warning("stood still", for_s=round(max(late_s, stalled_s), 3))
         if self._connections.events:
             self._handle_connections(self._connections.take_events())
-        if self._told or self._snapshots.held_back or self._room.full is not self._disk_full_told:
-            self._handle_told()
+        if (
+            self._queued_events
+            or self._snapshots.deferred
+            or self._disk_space.full is not self._disk_full_reported
+        ):
+            self._handle_queued_events()
         from_clients = []
-        for taken in self._taken:
-            if type(taken.origin) is Voter:
-                self._handle_peer(taken.channel, taken.origin, taken.frames)
+        for received in self._received:
+            if type(received.origin) is Voter:
+                self._handle_peer(received.channel, received.origin, received.frames)
             else:
-                from_clients.append(taken)
+                from_clients.append(received)
         if self._replica.backpressure.unsent:
             self._resume_deferred()
         if from_clients:
@@ -728,7 +745,7 @@ class Node(StepOrder):
     def _resume_deferred(self) -> None:
         """Resubmit the reads and watches that were deferred until their clients caught up."""
         reads: list[tuple[ClientId, Read]] = []
-        for client, request in self._large.resume(self._now.monotonic):
+        for client, request in self._large_responses.resume(self._now.monotonic):
             if isinstance(request, Watch):
                 self._handle(WatchRequested(client, request))
             else:
@@ -736,32 +753,34 @@ class Node(StepOrder):
         if reads:
             self._handle(ReadsRequested(reads))
 
-    def _take_deadline(self) -> None:
+    def _process_deadline(self) -> None:
         # Events may have postponed the deadline. If they advanced it, the next iteration fires it.
         now = self._now.monotonic
         if now >= self._due and now >= self._replica.next_deadline():
             self._handle(DeadlinePassed(self._writer.log_end))
-            self._room.look()
-            self._note_leader()
-            self._note_versions()
-            self._troubles.note_timers(self._replica.executor.timer_errors())
-            shown = listening.get(self.url)
-            if shown is not None:
-                shown.tokens = self._replica.executor.rights.tokens
+            self._disk_space.check()
+            self._log_leader_change()
+            self._log_version_changes()
+            self._command_errors.log_timer_errors(self._replica.executor.timer_errors())
+            credentials = listening.get(self.url)
+            if credentials is not None:
+                credentials.tokens = self._replica.executor.acl.tokens
             self._check_divergence()
 
     def _check_divergence(self) -> None:
         snapshots = self._replica.snapshots
-        self._troubles.look(snapshots.differing, snapshots.differences)
+        self._command_errors.log_divergence(snapshots.differing, snapshots.differences)
 
     def _difference_text(self) -> str:
         """Describe the first command whose result differed from another node's, if known."""
-        for voter, found in self._replica.snapshots.differences.items():
-            text = difference_text(difference_fields(found), self.id, voter.node)
+        for voter, difference in self._replica.snapshots.differences.items():
+            text = difference_text(difference_fields(difference), self.id, voter.node)
             return f". The first to differ: {text}"
         return ""
 
-    def _keep(self, effect: SaveSnapshot | Compact | ServeSnapshot | StoreChunk) -> None:
+    def _run_snapshot_effect(
+        self, effect: SaveSnapshot | Compact | ServeSnapshot | StoreChunk
+    ) -> None:
         if isinstance(effect, SaveSnapshot):
             self._snapshots.save(effect)
         elif isinstance(effect, Compact):
@@ -773,7 +792,7 @@ class Node(StepOrder):
 
     def _post(self, send: Send) -> None:
         if send.to == self._me.node:
-            self._to_self.append(send.message)
+            self._loopback.append(send.message)
         elif send.to in self._peers:
             # The same message often goes to several peers in a row, so encode it once.
             if self._last_sent[0] is not send.message:
@@ -783,9 +802,9 @@ class Node(StepOrder):
     def _answer(self, client: ClientId, message: Message) -> None:
         if client not in self._clients:
             return
-        self._requests.answered(client, message, self._now.monotonic)
-        if client in self._large.queues or payload_bytes(message) > LARGE_BYTES:
-            self._large.add(client, message)
+        self._requests.on_response(client, message, self._now.monotonic)
+        if client in self._large_responses.queues or payload_bytes(message) > LARGE_BYTES:
+            self._large_responses.add(client, message)
         else:
             self._to_clients.setdefault(client, []).append(codec.encode(message))
 
@@ -800,8 +819,8 @@ class Node(StepOrder):
             for client, frames in self._to_clients.items():
                 self._connections.reply(client, frames)
             self._to_clients = {}
-        if self._large.queues:
-            self._large.send(self._now.monotonic)
+        if self._large_responses.queues:
+            self._large_responses.send(self._now.monotonic)
 
     # --- incoming events and frames ---------------------------------------------------------------
 
@@ -815,17 +834,17 @@ class Node(StepOrder):
                     self._peers.discard(peer.node)
                     self._snapshots.forget_peer(peer.node)
                     self._handle(PeerDisconnected(peer))
-                case admission.WentBack(peer, end):
-                    self._end_as_older_copy(peer, end)
-                case admission.PeerWentBack(peer):
+                case admission.LocalRollback(peer, end):
+                    self._stop_after_rollback(peer, end)
+                case admission.PeerRollback(peer):
                     self._handle(PeerWentBack(peer))
                 case ClientUp(client):
                     self._clients.add(client)
-                    self._unheard.add(client)
+                    self._new_clients.add(client)
                 case ClientDown(client):
                     self._clients.discard(client)
-                    self._unheard.discard(client)
-                    self._large.forget(client)
+                    self._new_clients.discard(client)
+                    self._large_responses.forget(client)
                     self._requests.forget(client)
                     self._snapshots.forget_client(client)
                     if self._forwarder is not None:
@@ -834,7 +853,7 @@ class Node(StepOrder):
                 case _:
                     assert_never(event)
 
-    def _end_as_older_copy(self, peer: Voter, end: LogEnd) -> NoReturn:
+    def _stop_after_rollback(self, peer: Voter, end: LogEnd) -> NoReturn:
         """Stop because a rollback lost votes. Record the rollback, so that restarts fail too."""
         self._writer.close()
         try:
@@ -842,7 +861,7 @@ class Node(StepOrder):
             self._storage.sync()
         except StorageError as error:
             self._log.warning("could not be noted in the log", what="it went back", why=str(error))
-        raise older_copy(self._me.node, end, f"node {peer.node} remembers")
+        raise rollback_error(self._me.node, end, f"node {peer.node} remembers")
 
     def _handle_peer(self, channel: Channel, peer: Voter, frames: list[bytes]) -> None:
         for frame in frames:
@@ -851,20 +870,20 @@ class Node(StepOrder):
             except codec.ProtocolError as error:
                 self._connections.reject(channel, str(error), frame)
                 return
-            if type(message) is not SnapshotChunk or not self._snapshots.hold_back(peer, message):
+            if type(message) is not SnapshotChunk or not self._snapshots.defer_chunk(peer, message):
                 self._handle(Received(peer, message))
 
-    def _handle_clients(self, taken: Iterable[Taken]) -> None:
+    def _handle_clients(self, received: Iterable[ReceivedFrames]) -> None:
         """Pass client requests to the replica, with one event each for submissions and reads."""
         submissions: list[Submission] = []
         reads: list[tuple[ClientId, Read]] = []
-        for channel, origin, frames in taken:
+        for channel, origin, frames in received:
             # Skip clients that disconnected in this iteration, or the replica would keep them.
             if origin in self._clients:
-                if origin in self._unheard:
-                    self._note_name(origin, channel)
+                if origin in self._new_clients:
+                    self._report_identity(origin, channel)
                 try:
-                    self._take_client(origin, frames, submissions, reads)
+                    self._handle_client(origin, frames, submissions, reads)
                 except codec.ProtocolError as error:
                     self._connections.reject(channel, str(error))
         if submissions:
@@ -872,14 +891,14 @@ class Node(StepOrder):
         if reads:
             self._handle(ReadsRequested(reads))
 
-    def _note_name(self, client: ClientId, channel: Channel) -> None:
+    def _report_identity(self, client: ClientId, channel: Channel) -> None:
         """Report a client's authenticated name to the replica, before its first request."""
-        self._unheard.discard(client)
-        name = channel.who.proved_name if isinstance(channel, Proven) else ""
+        self._new_clients.discard(client)
+        name = channel.who.proved_name if isinstance(channel, Authenticated) else ""
         if name:
-            self._handle(ClientProved(client, name, codec.name_mark(name)))
+            self._handle(ClientProved(client, name, codec.encode_sender(name)))
 
-    def _take_client(
+    def _handle_client(
         self,
         client: ClientId,
         frames: Sequence[bytes],
@@ -893,7 +912,7 @@ class Node(StepOrder):
             if frame[:1] in _SUBMISSIONS:
                 submission = codec.read_submission(client, frame)
                 submissions.append(submission)
-                self._requests.submitted(submission, self._now.monotonic)
+                self._requests.on_submission(submission, self._now.monotonic)
                 continue
             message = codec.decode_client(frame)
             if removed and isinstance(message, Read | Watch) and _is_for_any_replica(message):
@@ -926,19 +945,19 @@ class Node(StepOrder):
 
     # --- snapshots, disk space and membership -----------------------------------------------------
 
-    def _tell(self, event: Event) -> None:
+    def _queue_event(self, event: Event) -> None:
         """Queue an event from a background task for the next event loop iteration."""
-        self._told.append(event)
-        self._poller.ring()
+        self._queued_events.append(event)
+        self._poller.wake()
 
-    def _handle_told(self) -> None:
-        if self._room.full is not self._disk_full_told:
-            self._disk_full_told = self._room.full
-            self._handle(DiskFull(self._room.full))
-        while self._told:
-            self._handle(self._told.popleft())
+    def _handle_queued_events(self) -> None:
+        if self._disk_space.full is not self._disk_full_reported:
+            self._disk_full_reported = self._disk_space.full
+            self._handle(DiskFull(self._disk_space.full))
+        while self._queued_events:
+            self._handle(self._queued_events.popleft())
         # Backpressure: snapshot chunks are accepted no faster than the disk writes them.
-        for peer, chunk in self._snapshots.take_held_back():
+        for peer, chunk in self._snapshots.take_deferred():
             self._handle(Received(peer, chunk))
 
     def _check_repaired(self) -> None:
@@ -947,28 +966,28 @@ class Node(StepOrder):
         lost = replica.executor.applied_through < replica.acceptor.compacted_through
         if not (replica.acceptor.unknown or lost):
             self._log.info("damage mended", applied_through=replica.executor.applied_through)
-            self._findings = ()
+            self._corruption_reports = ()
 
-    def _follow_members(self) -> None:
+    def _sync_members(self) -> None:
         """Update the connections and notify clients if the membership has changed."""
-        peer_set = self._membership.changed(self._replica.learner.decided_through)
+        peer_set = self._membership.poll_peers(self._replica.learner.decided_through)
         if peer_set is not None:
-            self._connections.follow(peer_set.members, peer_set.next_node, peer_set.feature)
+            self._connections.update_members(peer_set.members, peer_set.next_node, peer_set.feature)
             self._log.info("members", version=peer_set.version, nodes=list(peer_set.members))
             # Long-lived clients need the current members in order to fail over.
             urls = {node: member.url for node, member in peer_set.members.items()}
             for client in self._clients:
-                self._answer(client, StatusAnswer(NEWS, members_document(urls)))
+                self._answer(client, StatusAnswer(MEMBERSHIP_UPDATE, members_document(urls)))
             self._flush()
-            self._removal_watcher.look()
+            self._removal_watcher.check()
 
-    async def _ask_member(self, url: str) -> dict[str, Any] | None:
+    async def _fetch_member_status(self, url: str) -> dict[str, Any] | None:
         try:
             return await self._setup.node_status(
                 url,
                 self._setup.transport_for,
                 cluster=self._setup.identity.cluster,
-                timeout_s=ASK_TIMEOUT_S,
+                timeout_s=STATUS_TIMEOUT_S,
             )
         except (NoReplicaReachable, ValueError) as error:
             self._log.debug("asked in vain whether this is a member", url=url, why=str(error))
@@ -976,7 +995,7 @@ class Node(StepOrder):
 
     # --- logging and status -----------------------------------------------------------------------
 
-    def _note_leader(self) -> None:
+    def _log_leader_change(self) -> None:
         leader = self._replica.leader(self._now)
         if leader != self._leader:
             self._leader = leader
@@ -986,7 +1005,7 @@ class Node(StepOrder):
             ballot = self._status().ballot
             self._log.info("leader changed", leader=leader, ballot=str(ballot))
 
-    def _note_versions(self) -> None:
+    def _log_version_changes(self) -> None:
         for name, (entry, slot) in self._replica.executor.versions.active.items():
             if name != ROSTER and self._versions.get(name) != entry.version:
                 self._versions[name] = entry.version
@@ -1004,7 +1023,7 @@ class Node(StepOrder):
     def _runtime_status(self) -> RuntimeStatus:
         connections = self._connections.status()
         configurations = self._setup.configurations
-        helper = self._replica.snapshots.fetcher.helper
+        source = self._replica.snapshots.fetcher.source
         return RuntimeStatus(
             cluster=self._setup.identity.cluster,
             url=self.url,
@@ -1018,21 +1037,23 @@ class Node(StepOrder):
                 "peer outbox full": sum(peer.sends_dropped for peer in connections.peers),
             },
             incarnation=self._me.incarnation,
-            part=self.part,
-            governing=Governing(configurations.latest_first, self._membership.advertised()),
+            initial_role=self.part,
+            latest_configuration=Governing(
+                configurations.latest_first, self._membership.advertised()
+            ),
             snapshot=self._replica.snapshots.latest,
             unknown=self._replica.acceptor.unknown,
-            damage=self._findings,
+            corruption=self._corruption_reports,
             saving=self._snapshots.saving,
             fetching=self._snapshots.fetching,
-            helper=0 if helper is None else helper.node,
-            trouble=self._snapshots.trouble,
+            snapshot_source=0 if source is None else source.node,
+            snapshot_error=self._snapshots.last_error,
             served_bytes=self._snapshots.served_bytes,
-            troubles={peer.node: peer.trouble for peer in connections.peers if peer.trouble},
+            peer_errors={peer.node: peer.error for peer in connections.peers if peer.error},
             removal=self._removal_watcher.removal,
             quotas={
                 name: usage
-                for name, machine in self._with_quota.items()
+                for name, machine in self._quota_machines.items()
                 if (usage := machine.quota_usage()) is not None
             },
             requests=copy.deepcopy(self._requests.totals),

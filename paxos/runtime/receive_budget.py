@@ -16,7 +16,7 @@ from typing import Generic, NamedTuple, TypeVar
 Holder = TypeVar("Holder", bound=Hashable)
 
 
-class _Held(NamedTuple):
+class _Usage(NamedTuple):
     size: int
     since: float
     """When the partial frame started, or infinity if there is none."""
@@ -28,24 +28,24 @@ class ReceiveBudget(Generic[Holder]):
     Args:
         bytes_max: The limit for all holders together.
         timeout_s: The time limit for receiving one frame.
-        party_of: Returns the group that a holder belongs to.
+        group_of: Returns the group that a holder belongs to.
     """
 
     def __init__(
-        self, bytes_max: int, timeout_s: float, party_of: Callable[[Holder], str] = lambda _: ""
+        self, bytes_max: int, timeout_s: float, group_of: Callable[[Holder], str] = lambda _: ""
     ) -> None:
-        self._party_of = party_of
+        self._group_of = group_of
         self._bytes_max = bytes_max
         self._timeout_s = timeout_s
-        self._held: dict[Holder, _Held] = {}  # ordered by activity, longest idle first
+        self._usage: dict[Holder, _Usage] = {}  # ordered by activity, longest idle first
         self.total = 0
 
-    def holds(self, holder: Holder) -> bool:
+    def has_buffered(self, holder: Holder) -> bool:
         """Return whether the holder had buffered bytes at its last update."""
-        return holder in self._held
+        return holder in self._usage
 
-    def note(
-        self, holder: Holder, size: int, now: float, *, is_amid_frame: bool, is_new_frame: bool
+    def update(
+        self, holder: Holder, size: int, now: float, *, has_partial_frame: bool, is_new_frame: bool
     ) -> Holder | None:
         """Update a holder's buffered bytes after it has sent data.
 
@@ -53,40 +53,40 @@ class ReceiveBudget(Generic[Holder]):
             holder: The connection.
             size: The bytes now buffered, possibly 0.
             now: The current time.
-            is_amid_frame: Whether a frame is partially received. If not, the memory is still
+            has_partial_frame: Whether a frame is partially received. If not, the memory is still
                 allocated from an earlier large frame, and the timeout does not apply.
             is_new_frame: Whether a frame completed since the last update. Restarts the timeout.
 
         Returns:
             The holder to evict if the limit is exceeded, else None. After evicting it, call
-            ``excess`` to check whether another holder must be evicted.
+            ``next_victim`` to check whether another holder must be evicted.
         """
-        before = self._held.pop(holder, None)
-        if before is not None:
-            self.total -= before.size
+        previous = self._usage.pop(holder, None)
+        if previous is not None:
+            self.total -= previous.size
         if size:
-            began = now if before is None or is_new_frame else min(now, before.since)
-            self._held[holder] = _Held(size, began if is_amid_frame else math.inf)
+            started_at = now if previous is None or is_new_frame else min(now, previous.since)
+            self._usage[holder] = _Usage(size, started_at if has_partial_frame else math.inf)
             self.total += size
-        return self.excess()
+        return self.next_victim()
 
-    def excess(self) -> Holder | None:
+    def next_victim(self) -> Holder | None:
         """Return the holder to evict if the limit is exceeded, else None."""
         if self.total <= self._bytes_max:
             return None
         sizes = Counter[str]()
-        for holder, held in self._held.items():
-            sizes[self._party_of(holder)] += held.size
-        most = max(sizes, key=sizes.__getitem__)
-        return next(holder for holder in self._held if self._party_of(holder) == most)
+        for holder, usage in self._usage.items():
+            sizes[self._group_of(holder)] += usage.size
+        largest = max(sizes, key=sizes.__getitem__)
+        return next(holder for holder in self._usage if self._group_of(holder) == largest)
 
     def forget(self, holder: Holder) -> None:
         """Stop tracking a holder that has disconnected or is now trusted."""
-        before = self._held.pop(holder, None)
-        if before is not None:
-            self.total -= before.size
+        previous = self._usage.pop(holder, None)
+        if previous is not None:
+            self.total -= previous.size
 
     def overdue(self, now: float) -> list[Holder]:
         """Return the holders whose partial frame has timed out."""
         oldest = now - self._timeout_s
-        return [holder for holder, held in self._held.items() if held.since < oldest]
+        return [holder for holder, usage in self._usage.items() if usage.since < oldest]

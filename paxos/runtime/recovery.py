@@ -40,12 +40,12 @@ class Recovery(NamedTuple):
 
     Attributes:
         recovered: The state to start the replica from.
-        findings: One readable line for each corrupt region that will be repaired from peers.
+        diagnostics: One readable line for each corrupt region that will be repaired from peers.
         finish: Makes the writes that were deferred. Blocking.
     """
 
     recovered: Recovered
-    findings: tuple[str, ...]
+    diagnostics: tuple[str, ...]
     finish: Callable[[], None]
 
 
@@ -77,11 +77,11 @@ def recover(storage: Storage, identity: Identity, *, defer_writes: bool = False)
         else:
             loaded = storage.load()
     except DataDamaged as error:
-        raise DataDamaged(f"{error}; {_replacement(identity.node)}") from error
+        raise DataDamaged(f"{error}; {_replacement_hint(identity.node)}") from error
     damage = loaded.damage
     if damage is not None and damage.hides_promise:
-        raise DataDamaged(_damage_text(identity.node, damage))
-    findings = () if damage is None else damage.findings
+        raise DataDamaged(_corruption_text(identity.node, damage))
+    diagnostics = () if damage is None else damage.findings
     unknown = () if damage is None else damage.unknown
     snapshot: tuple[SnapshotName, Snapshot] | None = None
     if loaded.snapshot is not None:
@@ -93,16 +93,16 @@ def recover(storage: Storage, identity: Identity, *, defer_writes: bool = False)
                 f"node {identity.node} cannot read its snapshot {loaded.snapshot}: {error}"
             ) from error
     recovered = replay(loaded.records, snapshot, loaded.compacted_through, unknown)
-    told = recovered.peer_logs.get(Voter(identity.node, identity.incarnation))
-    if told is not None and isinstance(storage, DetectsRollback):
+    reported_end = recovered.peer_logs.get(Voter(identity.node, identity.incarnation))
+    if reported_end is not None and isinstance(storage, DetectsRollback):
         finish()  # only the new segment shows where the previous run ended
-        if storage.lacks(told):
-            raise older_copy(identity.node, told, "a peer reported during its last run")
+        if storage.lacks(reported_end):
+            raise rollback_error(identity.node, reported_end, "a peer reported during its last run")
     if isinstance(storage, DetectsRollback):
         writes.append(partial(_mark_start, storage, identity.node))
     if not defer_writes:
         finish()
-    return Recovery(recovered, findings, finish)
+    return Recovery(recovered, diagnostics, finish)
 
 
 def _mark_start(storage: Storage, node: NodeId) -> None:
@@ -122,25 +122,26 @@ def _mark_start(storage: Storage, node: NodeId) -> None:
         pass  # the batch stays staged: the node serves reads, and writes it with its first vote
 
 
-def older_copy(node: NodeId, end: LogEnd, source: str) -> WentBack:
+def rollback_error(node: NodeId, end: LogEnd, source: str) -> WentBack:
     """Return the error that stops a node whose data directory was rolled back."""
     return WentBack(
         f"the data directory of node {node} went back: its log once held batch {end.batch}, as"
         f" {source}, and lacks it now. It was restored from an older copy, or its disk lost"
-        f" fsynced writes. Its data is kept; {_replacement(node)}"
+        f" fsynced writes. Its data is kept; {_replacement_hint(node)}"
     )
 
 
-def _damage_text(node: NodeId, damage: Damage) -> str:
-    doubt = ", ".join(f"{first} to {last}" for first, last in damage.unknown) or "none"
+def _corruption_text(node: NodeId, damage: Damage) -> str:
+    unknown_text = ", ".join(f"{first} to {last}" for first, last in damage.unknown) or "none"
     head = (
-        f"the log of node {node} is damaged (slots in doubt: {doubt}; a promise may be lost);"
-        f" {_replacement(node)}"
+        f"the log of node {node} is damaged (slots in doubt: {unknown_text}; a promise may be"
+        " lost);"
+        f" {_replacement_hint(node)}"
     )
     return "\n  ".join([head, *damage.findings])
 
 
-def _replacement(node: NodeId) -> str:
+def _replacement_hint(node: NodeId) -> str:
     return (
         f"node {node} cannot run, and must never vote again, because it may have lost earlier"
         " votes. Examine it with 'paxos inspect', and replace it with a new node:"

@@ -21,12 +21,13 @@ def redacted_status(status: Mapping[str, Any]) -> dict[str, Any]:
     redacted = dict(status)
     if status.get("differences"):
         redacted["differences"] = {
-            node: found | {key: HIDDEN for key in ("command", "here", "there") if found[key]}
-            for node, found in status["differences"].items()
+            node: difference
+            | {key: HIDDEN for key in ("command", "here", "there") if difference[key]}
+            for node, difference in status["differences"].items()
         }
-    trouble = status.get("snapshot_trouble", "")
-    if trouble.startswith(SNAPSHOT_FAILED):
-        kind = trouble.removeprefix(SNAPSHOT_FAILED).partition(":")[0]
+    error = status.get("snapshot_trouble", "")
+    if error.startswith(SNAPSHOT_FAILED):
+        kind = error.removeprefix(SNAPSHOT_FAILED).partition(":")[0]
         redacted["snapshot_trouble"] = f"{SNAPSHOT_FAILED}{kind}: {HIDDEN}"
     if status.get("machines"):
         redacted["machines"] = {

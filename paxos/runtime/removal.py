@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import trio
 
-from paxos.codec.configuration_json import governing_from
+from paxos.codec.configuration_json import configuration_from_fields
 from paxos.core.config import Governing
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.ids import Slot, Voter
@@ -26,20 +26,20 @@ if TYPE_CHECKING:
     from paxos.core.ids import NodeId
     from paxos.core.replica import ReplicaStatus
 
-CHECK_TIMEOUTS = 2
+CHECK_INTERVAL_FACTOR = 2
 """Interval between checks, in election timeouts."""
 
 LEADERLESS_CHECKS = 5
 """After this many consecutive checks without a leader, the node starts polling members."""
 
-ASK_PAUSE_MAX_S = 30.0
+POLL_BACKOFF_MAX_S = 30.0
 """Maximum backoff between rounds of polling, which keeps a long outage cheap."""
 
 URLS_MAX = 200
 """Maximum number of nodes polled in one round."""
 
 Status = Mapping[str, Any]
-Ask = Callable[[str], Awaitable[Status | None]]
+FetchStatus = Callable[[str], Awaitable[Status | None]]
 """Requests the status of the node at a URL. Returns None if there is no response."""
 
 
@@ -68,7 +68,7 @@ class RemovalWatcher:
         election_timeout_s: See ``Timing``.
         status: Returns the replica's status.
         urls: Returns the URLs of the known members.
-        ask: Requests the status of one member.
+        fetch_status: Requests the status of one member.
     """
 
     def __init__(
@@ -77,13 +77,13 @@ class RemovalWatcher:
         election_timeout_s: float,
         status: Callable[[], ReplicaStatus],
         urls: Callable[[], Iterable[str]],
-        ask: Ask,
+        fetch_status: FetchStatus,
     ) -> None:
         self._me = me
-        self._interval_s = CHECK_TIMEOUTS * election_timeout_s
+        self._interval_s = CHECK_INTERVAL_FACTOR * election_timeout_s
         self._status = status
         self._urls = urls
-        self._ask = ask
+        self._fetch_status = fetch_status
         self._log = logger(node=me.node)
         self._leaderless = 0  # consecutive checks without a leader
         self._released = trio.Event()
@@ -102,46 +102,46 @@ class RemovalWatcher:
         while not self._released.is_set():
             await trio.sleep(pause_s)
             pause_s = self._interval_s
-            self.look()
+            self.check()
             if self.removal is not None or self._leaderless > LEADERLESS_CHECKS:
-                await self._ask_around()
+                await self._poll_members()
             if self.removal is None and self._leaderless > LEADERLESS_CHECKS:
                 pause_s = min(
-                    self._interval_s * (self._leaderless - LEADERLESS_CHECKS), ASK_PAUSE_MAX_S
+                    self._interval_s * (self._leaderless - LEADERLESS_CHECKS), POLL_BACKOFF_MAX_S
                 )
 
-    def look(self) -> None:
+    def check(self) -> None:
         """Check the local replica's status for a removal."""
         status = self._status()
         self._leaderless = 0 if status.leader else self._leaderless + 1
         # A removed leader must first settle the change and transfer leadership.
         if status.removed and status.role != "leader" and status.governing:
-            self._note(Removal(status.governing[0].configuration.version, False))
+            self._record(Removal(status.governing[0].configuration.version, False))
 
-    async def _ask_around(self) -> None:
+    async def _poll_members(self) -> None:
         """Poll the members, and the members that they list, until a leader releases this node."""
         waiting = list(self._urls())
-        asked: set[str] = set()
-        while waiting and len(asked) < URLS_MAX and not self._released.is_set():
+        visited: set[str] = set()
+        while waiting and len(visited) < URLS_MAX and not self._released.is_set():
             url = waiting.pop(0)
-            if url in asked or not url:
+            if url in visited or not url:
                 continue
-            asked.add(url)
-            told = await self._ask(url)
-            if told is None:
+            visited.add(url)
+            status = await self._fetch_status(url)
+            if status is None:
                 continue
             try:
-                governing = governing_from(told["configuration"])
-                removal = removal_in(self._me, governing, told)
+                latest = configuration_from_fields(status["configuration"])
+                removal = removal_from_status(self._me, latest, status)
             except (LookupError, TypeError, ValueError, ConfigurationInvalid):
                 continue  # another release, with an incompatible status format
-            waiting += [member.url for member in governing.configuration.members]
+            waiting += [member.url for member in latest.configuration.members]
             if removal is not None and self._status().role != "leader":
-                self._note(removal)
+                self._record(removal)
 
-    def _note(self, removal: Removal) -> None:
-        known = self.removal
-        if known is not None and (known.settled or not removal.settled):
+    def _record(self, removal: Removal) -> None:
+        previous = self.removal
+        if previous is not None and (previous.settled or not removal.settled):
             return
         self.removal = removal
         self._log.warning(str(removal), configuration=removal.version)
@@ -149,22 +149,22 @@ class RemovalWatcher:
             self._released.set()
 
 
-def removal_in(me: Voter, governing: Governing, told: Status) -> Removal | None:
+def removal_from_status(me: Voter, latest: Governing, status: Status) -> Removal | None:
     """Return this node's removal according to another node's status, or None.
 
     Args:
         me: This node.
-        governing: The latest configuration in the other node's status.
-        told: The other node's status.
+        latest: The latest configuration in the other node's status.
+        status: The other node's status.
     """
-    configuration = governing.configuration
+    configuration = latest.configuration
     node: NodeId = me.node
-    decided_through: Slot = int(told.get("decided_through", 0))
+    decided_through: Slot = int(status.get("decided_through", 0))
     if node >= configuration.next_node or configuration.member(node) is not None:
         return None
-    if governing.first > decided_through + 1:
+    if latest.first > decided_through + 1:
         return None  # an older configuration still covers a slot, and may need this node's vote
     # Only a leader knows whether a change is settled. A settled change stays settled, so a deposed
     # leader's report is valid too.
-    settled = told.get("role") == "leader" and told.get("settled") is True
+    settled = status.get("role") == "leader" and status.get("settled") is True
     return Removal(configuration.version, settled)

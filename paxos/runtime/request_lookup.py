@@ -31,63 +31,69 @@ def find_request(replica: Replica, request: RequestName, now: Instant) -> dict[s
     ``waiting`` describes what the request's slot is waiting for. It has the same format as the
     ``waiting`` field of a node's status.
     """
-    found = {"stage": "unknown", "slot": None, "failed": None, "waiting": None}
-    session, is_past = replica.executor.session(request.session)
+    base = {"stage": "unknown", "slot": None, "failed": None, "waiting": None}
+    session, was_assigned = replica.executor.session(request.session)
     result = None if session is None else session.results.get(request.number)
     if result is not None:
         failed = result.status == Status.FAILED
-        return found | {"stage": "applied", "slot": result.slot, "failed": failed}
+        return base | {"stage": "applied", "slot": result.slot, "failed": failed}
     slot = _slot_of(replica, request)
     if slot is not None and slot <= replica.learner.decided_through:
-        return found | {"stage": "applied", "slot": slot}
+        return base | {"stage": "applied", "slot": slot}
     if slot is not None:
-        return found | {"stage": "proposed", "slot": slot, "waiting": _waiting(replica, now, slot)}
+        return base | {"stage": "proposed", "slot": slot, "waiting": _waiting(replica, now, slot)}
     if _is_queued(replica, request):
-        return found | {"stage": "queued", "waiting": _waiting(replica, now)}
+        return base | {"stage": "queued", "waiting": _waiting(replica, now)}
     if session is not None and request.number <= session.acked_through:
-        return found | {"stage": "ended"}
-    return found | {"stage": "expired"} if session is None and is_past else found
+        return base | {"stage": "ended"}
+    return base | {"stage": "expired"} if session is None and was_assigned else base
 
 
 def _slot_of(replica: Replica, request: RequestName) -> Slot | None:
     """Return the first slot in memory in which the request is or would be applied."""
     acceptor = replica.acceptor
-    mark = request.session.to_bytes(8, "big")
-    ahead: list[bytes] = []  # earlier batches that contain later requests of the session
+    session_bytes = request.session.to_bytes(8, "big")
+    earlier_batches: list[bytes] = []  # earlier batches that contain later requests of the session
     for slot in acceptor.slots_above(acceptor.compacted_through):
-        held = acceptor.held(slot)
-        assert held is not None
-        commands = held.value.commands
-        firsts = codec.first_requests(mark, commands)
-        if firsts and _holds(commands, firsts, request):
-            submits = [each for batch in ahead for each in codec.submits_of(request.session, batch)]
+        entry = acceptor.held(slot)
+        assert entry is not None
+        commands = entry.value.commands
+        first_numbers = codec.first_requests(session_bytes, commands)
+        if first_numbers and _contains_request(commands, first_numbers, request):
+            submits = [
+                each
+                for batch in earlier_batches
+                for each in codec.session_submits(request.session, batch)
+            ]
             # A request that its client has already acknowledged is not applied.
             return None if any(each.acked_through >= request.number for each in submits) else slot
-        if firsts and max(firsts) > request.number:
-            ahead.append(commands)
+        if first_numbers and max(first_numbers) > request.number:
+            earlier_batches.append(commands)
     return None
 
 
 def _is_queued(replica: Replica, request: RequestName) -> bool:
-    mark = request.session.to_bytes(8, "big")
+    session_bytes = request.session.to_bytes(8, "big")
     return any(
-        _holds(submission, codec.first_requests(mark, submission), request)
+        _contains_request(submission, codec.first_requests(session_bytes, submission), request)
         for submission in replica.proposer.pending
     )
 
 
-def _holds(commands: bytes, firsts: list[RequestNumber], request: RequestName) -> bool:
+def _contains_request(
+    commands: bytes, first_numbers: list[RequestNumber], request: RequestName
+) -> bool:
     """Return whether a batch contains a request.
 
-    ``firsts`` holds the first request number of each of the session's ``Submit`` messages in the
-    batch. It comes from a byte search, so it may include false positives.
+    ``first_numbers`` holds the first request number of each of the session's ``Submit`` messages in
+    the batch. It comes from a byte search, so it may include false positives.
     """
     number = request.number
     # Each command takes at least one byte, so a batch has at most ``len(commands)`` requests. This
     # check avoids decoding most batches.
-    if not any(first <= number < first + len(commands) for first in firsts):
+    if not any(first <= number < first + len(commands) for first in first_numbers):
         return False
-    for submit in codec.submits_of(request.session, commands):
+    for submit in codec.session_submits(request.session, commands):
         if submit.acked_through >= number:
             return False
         if submit.first <= number < submit.first + len(submit.commands):

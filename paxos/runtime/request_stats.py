@@ -76,12 +76,12 @@ class RequestStats:
         self._timing: dict[ClientId, tuple[SessionId, RequestNumber, float]] = {}
         self._intervals = deque([_Interval(-INTERVALS_KEPT - 1)], maxlen=INTERVALS_KEPT + 1)
 
-    def submitted(self, submission: Submission, now: float) -> None:
+    def on_submission(self, submission: Submission, now: float) -> None:
         """Start timing a submission's first command, unless its connection is being timed."""
         if submission.first and submission.client not in self._timing:
             self._timing[submission.client] = (submission.session, submission.first, now)
 
-    def answered(self, client: ClientId, message: Message, now: float) -> None:
+    def on_response(self, client: ClientId, message: Message, now: float) -> None:
         """Count a response."""
         if type(message) is Results:
             self._count_results(client, message, now)

@@ -35,7 +35,7 @@ class StartupProgress:
             self._report("restoring the snapshot", done, size)
             yield part
 
-    def replayed(self, slot: Slot) -> None:
+    def on_replayed(self, slot: Slot) -> None:
         """Record that a slot of the log was applied."""
         self._report("replaying the log", slot - self._first, self._last - self._first)
 

@@ -19,7 +19,7 @@ from paxos.core.messages import SnapshotName
 from paxos.release import version
 from paxos.runtime.command_errors import difference_fields
 from paxos.runtime.request_stats import RequestTotals
-from paxos.security.credentials import day, listening, warning
+from paxos.security.credentials import expiry_warning, format_date, listening
 
 if TYPE_CHECKING:
     from paxos.core.replica import ReplicaStatus
@@ -42,17 +42,18 @@ class RuntimeStatus:
         sync_s: Their total duration in seconds.
         dropped: Counts of dropped frames and connections, by reason.
         incarnation: The incarnation of the data directory.
-        part: The member role that this node was started with.
-        governing: The latest decided configuration, and the first slot to which it applies.
+        initial_role: The member role that this node was started with.
+        latest_configuration: The latest decided configuration, and the first slot to which it
+            applies.
         snapshot: The latest durable snapshot.
         unknown: Slot ranges whose accepted values were lost to corruption.
-        damage: Corruption that was found at startup and is not yet repaired.
+        corruption: Corruption that was found at startup and is not yet repaired.
         saving: Progress of the snapshot being saved, if any.
         fetching: Progress of the snapshot being downloaded, if any.
-        helper: The peer that the snapshot is downloaded from.
-        trouble: Why the last snapshot save or download failed, or empty.
+        snapshot_source: The peer that the snapshot is downloaded from.
+        snapshot_error: Why the last snapshot save or download failed, or empty.
         served_bytes: Snapshot bytes sent to peers and clients since the node started.
-        troubles: For each node, why the last attempt to connect to it failed.
+        peer_errors: For each node, why the last attempt to connect to it failed.
         removal: This node's removal, if it was removed.
         quotas: The usage and limits of each state machine that has a quota.
         requests: The counters of responses, and the commit latency.
@@ -71,17 +72,17 @@ class RuntimeStatus:
     sync_s: float
     dropped: Mapping[str, int]
     incarnation: int
-    part: Part
-    governing: Governing
+    initial_role: Part
+    latest_configuration: Governing
     snapshot: SnapshotName | None
     unknown: tuple[tuple[Slot, Slot], ...]
-    damage: tuple[str, ...]
+    corruption: tuple[str, ...]
     saving: Progress | None
     fetching: Progress | None
-    helper: NodeId
-    trouble: str
+    snapshot_source: NodeId
+    snapshot_error: str
     served_bytes: int
-    troubles: Mapping[NodeId, str]
+    peer_errors: Mapping[NodeId, str]
     removal: Removal | None = None
     quotas: Mapping[str, Usage] = field(default_factory=dict)
     requests: RequestTotals = field(default_factory=RequestTotals, kw_only=True)
@@ -91,12 +92,12 @@ class RuntimeStatus:
     timer_errors: Mapping[str, str] = field(default_factory=dict)
 
 
-def status_fields(replica: ReplicaStatus, digest: bytes, shell: RuntimeStatus) -> dict[str, Any]:
+def status_fields(replica: ReplicaStatus, digest: bytes, runtime: RuntimeStatus) -> dict[str, Any]:
     """Return a node's status. An empty ``digest`` means that the state is too large to hash."""
     return {
-        "cluster_id": shell.cluster,
+        "cluster_id": runtime.cluster,
         "node": replica.node,
-        "url": shell.url,
+        "url": runtime.url,
         "role": replica.role,
         "ballot": str(replica.ballot),
         "leader": replica.leader,
@@ -106,28 +107,28 @@ def status_fields(replica: ReplicaStatus, digest: bytes, shell: RuntimeStatus) -
         "digest": digest.hex(),
         "sessions": replica.sessions,
         "pending_bytes": replica.pending_bytes,
-        "connections": shell.connections,
-        "peers": list(shell.peers),
-        "disk_bytes": shell.disk_bytes,
+        "connections": runtime.connections,
+        "peers": list(runtime.peers),
+        "disk_bytes": runtime.disk_bytes,
         "disk_full": replica.disk_full,
         "waiting": None if replica.waiting is None else asdict(replica.waiting),
-        "syncs": shell.syncs,
-        "sync_s": shell.sync_s,
-        "dropped": _sum(replica.dropped, shell.dropped),
+        "syncs": runtime.syncs,
+        "sync_s": runtime.sync_s,
+        "dropped": _sum(replica.dropped, runtime.dropped),
         "differs": {str(node): slot for node, slot in sorted(replica.differs.items())},
         "differences": {
-            str(node): difference_fields(found)
-            for node, found in sorted(replica.differences.items())
+            str(node): difference_fields(difference)
+            for node, difference in sorted(replica.differences.items())
         },
-        **_membership_fields(replica, shell),
-        **_snapshot_fields(replica, shell),
-        "quotas": {name: usage._asdict() for name, usage in shell.quotas.items()},
+        **_membership_fields(replica, runtime),
+        **_snapshot_fields(replica, runtime),
+        "quotas": {name: usage._asdict() for name, usage in runtime.quotas.items()},
         "machines": {name: each._asdict() for name, each in replica.machines.items()},
-        "timer_errors": dict(shell.timer_errors),
-        "writes": shell.writes,
-        "is_edge": shell.is_edge,
-        "edge": shell.edge,
-        "certificate": _certificate_fields(shell.url),
+        "timer_errors": dict(runtime.timer_errors),
+        "writes": runtime.writes,
+        "is_edge": runtime.is_edge,
+        "edge": runtime.edge,
+        "certificate": _certificate_fields(runtime.url),
         "cpu_s": time.process_time(),
         "clock": time.time(),
         "python": platform.python_version(),
@@ -140,39 +141,47 @@ def _certificate_fields(url: str) -> dict[str, Any] | None:
     credentials = listening.get(url)
     if credentials is None:
         return None
-    own = credentials.own
-    return {"name": str(own), "ends": day(own.ends), "warning": warning(own, time.time())}
-
-
-def _membership_fields(replica: ReplicaStatus, shell: RuntimeStatus) -> dict[str, Any]:
-    governing, leads, removal = shell.governing, replica.role == "leader", shell.removal
-    member = governing.configuration.member(replica.node)
-    is_member = member is not None and member.incarnation == shell.incarnation
+    identity = credentials.own
     return {
-        "incarnation": shell.incarnation,
+        "name": str(identity),
+        "ends": format_date(identity.ends),
+        "warning": expiry_warning(identity, time.time()),
+    }
+
+
+def _membership_fields(replica: ReplicaStatus, runtime: RuntimeStatus) -> dict[str, Any]:
+    latest, is_leader, removal = (
+        runtime.latest_configuration,
+        replica.role == "leader",
+        runtime.removal,
+    )
+    member = latest.configuration.member(replica.node)
+    is_member = member is not None and member.incarnation == runtime.incarnation
+    return {
+        "incarnation": runtime.incarnation,
         "feature_known": FEATURE,
         "part": member.part.name.lower() if member is not None and is_member else "none",
-        "started_as": shell.part.name.lower(),
+        "started_as": runtime.initial_role.name.lower(),
         "removed": replica.removed or removal is not None,
         "removed_by": None if removal is None else removal.version,
         "may_be_deleted": removal is not None and removal.settled,
-        "configuration": configuration_fields(governing),
-        "settled": replica.settled if leads else None,
+        "configuration": configuration_fields(latest),
+        "settled": replica.settled if is_leader else None,
         "change": replica.change,
-        "troubles": {str(node): why for node, why in sorted(shell.troubles.items())},
+        "troubles": {str(node): reason for node, reason in sorted(runtime.peer_errors.items())},
         "lags": {str(node): lag for node, lag in sorted(replica.lags.items())},
     }
 
 
-def _snapshot_fields(replica: ReplicaStatus, shell: RuntimeStatus) -> dict[str, Any]:
-    name, fetching, saving = shell.snapshot, shell.fetching, shell.saving
+def _snapshot_fields(replica: ReplicaStatus, runtime: RuntimeStatus) -> dict[str, Any]:
+    name, fetching, saving = runtime.snapshot, runtime.fetching, runtime.saving
     return {
         "snapshot": None
         if name is None
         else {"through": name.through, "size": name.size, "digest": name.digest.hex()},
         "compacted_through": replica.compacted_through,
-        "unknown": [list(slots) for slots in shell.unknown],
-        "damage": list(shell.damage),
+        "unknown": [list(slots) for slots in runtime.unknown],
+        "damage": list(runtime.corruption),
         "saving": None
         if saving is None
         else {"through": saving.through, "bytes": saving.bytes_done},
@@ -180,12 +189,12 @@ def _snapshot_fields(replica: ReplicaStatus, shell: RuntimeStatus) -> dict[str, 
         if fetching is None
         else {
             "through": fetching.through,
-            "size": fetching.bytes_all,
+            "size": fetching.bytes_total,
             "offset": fetching.bytes_done,
-            "from": shell.helper,
+            "from": runtime.snapshot_source,
         },
-        "snapshot_trouble": shell.trouble,
-        "snapshot_served_bytes": shell.served_bytes,
+        "snapshot_trouble": runtime.snapshot_error,
+        "snapshot_served_bytes": runtime.served_bytes,
     }
 
 

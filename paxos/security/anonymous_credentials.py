@@ -16,7 +16,7 @@ from paxos.net.peer_identity import Identity, Role
 from paxos.security.chain import validate
 
 if TYPE_CHECKING:
-    from paxos.security.credentials import Expelled
+    from paxos.security.credentials import RevocableChannel
 
 NO_CERTIFICATES = (
     "no certificate is configured, so only a proxy with a publicly trusted certificate can be"
@@ -41,8 +41,8 @@ class AnonymousCredentials:
     def identify(self, certificate: Mapping[str, Any]) -> Identity:
         """Return the server's identity, as a proxy. TLS has already verified the host name."""
         names = [str(name) for _, name in certificate.get("subjectAltName", ())]
-        ends = ssl.cert_time_to_seconds(certificate["notAfter"])
-        return validate(Identity(Role.PROXY, ", ".join(names), ends), certificate, {}, None)
+        expires_at = ssl.cert_time_to_seconds(certificate["notAfter"])
+        return validate(Identity(Role.PROXY, ", ".join(names), expires_at), certificate, {}, None)
 
     def shown_token(self, _frame: bytes) -> Mapping[str, Any]:
         """Return an empty mapping, because only listeners receive tokens."""
@@ -50,11 +50,11 @@ class AnonymousCredentials:
 
     def impostor(self, frame: bytes, who: Identity) -> str:
         """Return why a connection's first frame does not match ``who``, or "" if it does."""
-        return handshake.impostor(frame, who)
+        return handshake.identity_mismatch(frame, who)
 
     def refusal(self, why: str) -> bytes:
         """Return the frame that refuses a connection with the reason ``why``."""
         return handshake.encode(handshake.Rejected(why))
 
-    def watch(self, channel: Expelled) -> None:
+    def watch(self, channel: RevocableChannel) -> None:
         """Do nothing, because these credentials have no revocation list."""

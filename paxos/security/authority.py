@@ -22,10 +22,10 @@ from paxos.core.errors import PaxosError
 from paxos.input.text import read_text
 from paxos.net.peer_identity import ANY, Role, check_name
 from paxos.security import certificates
-from paxos.security.credentials import day
+from paxos.security.credentials import format_date
 from paxos.security.revocation import read_revoked
 from paxos.security.settings import NODE, TlsSettings
-from paxos.storage.disk import rename_durably, sync_written
+from paxos.storage.disk import flush_and_fsync, rename_durably
 
 DIRECTORY = "tls"
 ADMINISTRATOR = "admin"
@@ -47,21 +47,21 @@ class AuthorityRefused(PaxosError):
 
 
 @dataclass(frozen=True, slots=True)
-class Issued:
+class IssuedCertificate:
     """An issued certificate.
 
     Attributes:
         role: The role of its identity.
         name: The name of its identity.
         serial: Its serial number, in hex.
-        ends: When it expires, in seconds since the Unix epoch.
+        expires_at: When it expires, in seconds since the Unix epoch.
         revoked: Whether it was revoked.
     """
 
     role: Role
     name: str
     serial: str
-    ends: float
+    expires_at: float
     revoked: bool
 
     def __str__(self) -> str:
@@ -87,11 +87,11 @@ def _file_name(role: Role, name: str) -> str:
     return f"{role.value}-{name}.pem"
 
 
-FIRST_SETTINGS = settings_for(Role.ADMINISTRATOR, ADMINISTRATOR)
+INITIAL_SETTINGS = settings_for(Role.ADMINISTRATOR, ADMINISTRATOR)
 """The ``[tls]`` table of a new cluster."""
 
 
-UPGRADE_SETTINGS = replace(FIRST_SETTINGS, plain=True)
+UPGRADE_SETTINGS = replace(INITIAL_SETTINGS, plain=True)
 """The ``[tls]`` table of a running plaintext cluster that is migrating to TLS."""
 
 
@@ -107,17 +107,17 @@ class Authority:
         self.directory = directory / DIRECTORY
         self._cluster = cluster
 
-    def found(self, nodes: Iterable[int | str]) -> None:
+    def create(self, nodes: Iterable[int | str]) -> None:
         """Create the CA, and issue certificates for each node and the first administrator.
 
         Raises:
             MakingUnavailable: The ``cryptography`` package is not installed.
             OSError: A file could not be written. Files written before it remain.
         """
-        made = certificates.make_authority(self._cluster)
+        pair = certificates.make_authority(self._cluster)
         self.directory.mkdir(parents=True)
-        _write(self.directory / _AUTHORITY_KEY, made.key)
-        _write(self.directory / _AUTHORITY, made.certificate)
+        _write(self.directory / _AUTHORITY_KEY, pair.key)
+        _write(self.directory / _AUTHORITY, pair.certificate)
         _write(
             self.directory / _REVOKED,
             b"# Revoked certificates, added by `paxos cert revoke`. Every node reads its own"
@@ -161,9 +161,9 @@ class Authority:
             AuthorityRefused: The CA's private key is missing, or its certificate has expired.
         """
         self.require_key()
-        if (ends := self.expiry()) <= time.time():
+        if (expires_at := self.expiry()) <= time.time():
             raise AuthorityRefused(
-                f"{self.certificate}: the CA's certificate expired on {day(ends)}",
+                f"{self.certificate}: the CA's certificate expired on {format_date(expires_at)}",
                 "Run `paxos cert renew` first, which also renews the CA.",
             )
 
@@ -180,7 +180,8 @@ class Authority:
             renewed = certificates.extend_authority(self.certificate.read_bytes(), key.read_bytes())
         except ValueError as error:
             raise AuthorityRefused(
-                f"{self.certificate} expires on {day(self.expiry())}, and cannot be renewed:"
+                f"{self.certificate} expires on {format_date(self.expiry())}, and cannot be"
+                " renewed:"
                 f" {error}",
                 f"Restore the matching {key}, or ask the CA's issuer for a new certificate.",
             ) from error
@@ -205,7 +206,7 @@ class Authority:
         days: float = certificates.DAYS,
         directory: Path | None = None,
         hosts: Sequence[str] = (),
-    ) -> Issued:
+    ) -> IssuedCertificate:
         """Issue a certificate and key, replacing any existing file for the same identity.
 
         Args:
@@ -231,16 +232,16 @@ class Authority:
             hosts = certificates.LOOPBACK_HOSTS
             if path.exists():
                 hosts = certificates.hosts_in(path.read_bytes())
-        made = certificates.issue(authority, key, self._cluster, role, name, days, hosts)
-        ends = time.strftime(_TIME, time.gmtime(made.ends))
+        pair = certificates.issue(authority, key, self._cluster, role, name, days, hosts)
+        expires_at = time.strftime(_TIME, time.gmtime(pair.expires_at))
         # Write the register first, because only registered certificates can be revoked.
-        _append(self.directory / _ISSUED, f"{made.serial} {ends} {role.value} {name}\n")
+        _append(self.directory / _ISSUED, f"{pair.serial} {expires_at} {role.value} {name}\n")
         _update_trust(path.with_name(_AUTHORITY), authority)
         is_bundle = self._cluster == ANY or (role, name) == (Role.NODE, ANY)
-        _write(path, made.certificate + made.key + (authority if is_bundle else b""))
-        return Issued(role, name, made.serial, made.ends, revoked=False)
+        _write(path, pair.certificate + pair.key + (authority if is_bundle else b""))
+        return IssuedCertificate(role, name, pair.serial, pair.expires_at, revoked=False)
 
-    def issued(self) -> list[Issued]:
+    def list_issued(self) -> list[IssuedCertificate]:
         """Return all certificates that this CA has issued, oldest first.
 
         Raises:
@@ -256,14 +257,16 @@ class Authority:
                 "Run this where `paxos init --secure` ran.",
             ) from error
         revoked = read_revoked(self.revoked)
-        found = []
+        records = []
         for line in lines:
-            serial, ends, role, name = line.split(" ")
-            moment = calendar.timegm(time.strptime(ends, _TIME))
-            found.append(Issued(Role(role), name, serial, moment, serial in revoked))
-        return found
+            serial, expires_at, role, name = line.split(" ")
+            timestamp = calendar.timegm(time.strptime(expires_at, _TIME))
+            records.append(
+                IssuedCertificate(Role(role), name, serial, timestamp, serial in revoked)
+            )
+        return records
 
-    def revoke(self, role: Role, name: str) -> list[Issued]:
+    def revoke(self, role: Role, name: str) -> list[IssuedCertificate]:
         """Revoke all valid certificates of an identity, and return them.
 
         Raises:
@@ -271,37 +274,37 @@ class Authority:
             OSError: A file could not be read or written.
         """
         now = time.time()
-        found = [
+        matches = [
             each
-            for each in self.issued()
-            if (each.role, each.name) == (role, name) and not each.revoked and each.ends > now
+            for each in self.list_issued()
+            if (each.role, each.name) == (role, name) and not each.revoked and each.expires_at > now
         ]
-        text = "".join(f"{each.serial} {each}\n" for each in found)
+        text = "".join(f"{each.serial} {each}\n" for each in matches)
         if text:
-            self._make_plain()
+            self._normalize_revocation_list()
             _append(self.revoked, text)
-        return found
+        return matches
 
-    def _make_plain(self) -> None:
+    def _normalize_revocation_list(self) -> None:
         """Convert the revocation list to UTF-8 with a final newline, so lines can be appended."""
-        plain = (read_text(self.revoked).removesuffix("\n") + "\n").encode()
-        _update(self.revoked, plain)
+        normalized = (read_text(self.revoked).removesuffix("\n") + "\n").encode()
+        _update(self.revoked, normalized)
 
-    def equip(self, settings: TlsSettings, directory: Path) -> None:
+    def copy_trust_files(self, settings: TlsSettings, directory: Path) -> None:
         """Copy the CA certificate and the revocation list to another cluster file's directory.
 
         Raises:
             OSError: A file could not be read or written.
         """
-        for each in _named(settings):
+        for each in _trust_files(settings):
             target = directory / each
             target.parent.mkdir(parents=True, exist_ok=True)
             shutil.copyfile(self.directory.parent / each, target)
 
 
-def unequip(settings: TlsSettings, directory: Path) -> None:
-    """Delete the files that ``equip`` copied to a directory."""
-    for each in _named(settings):
+def remove_trust_files(settings: TlsSettings, directory: Path) -> None:
+    """Delete the files that ``copy_trust_files`` copied to a directory."""
+    for each in _trust_files(settings):
         first = directory / each.parts[0]
         if first.is_dir():
             shutil.rmtree(first, ignore_errors=True)
@@ -309,22 +312,24 @@ def unequip(settings: TlsSettings, directory: Path) -> None:
             first.unlink(missing_ok=True)
 
 
-def _named(settings: TlsSettings) -> list[Path]:
+def _trust_files(settings: TlsSettings) -> list[Path]:
     """Return the paths of the CA certificate and the revocation list.
 
     Paths outside the cluster file's directory are omitted.
     """
-    named = (Path(each) for each in (settings.authority, settings.revoked) if each)
-    return [each for each in named if not each.is_absolute() and ".." not in each.parts]
+    paths = (Path(each) for each in (settings.authority, settings.revoked) if each)
+    return [each for each in paths if not each.is_absolute() and ".." not in each.parts]
 
 
-def joining(settings: TlsSettings, node: int) -> TlsSettings:
+def joining_node_settings(settings: TlsSettings, node: int) -> TlsSettings:
     """Return the ``[tls]`` table for the cluster file of a joining node.
 
     Commands on that machine use the node's certificate, so the administrator's is not copied.
     """
-    own = settings.node_certificate.replace(NODE, str(node))
-    return replace(settings, certificate=own, key=settings.node_key.replace(NODE, str(node)))
+    node_certificate = settings.node_certificate.replace(NODE, str(node))
+    return replace(
+        settings, certificate=node_certificate, key=settings.node_key.replace(NODE, str(node))
+    )
 
 
 def _update_trust(path: Path, authority: bytes) -> None:
@@ -343,15 +348,15 @@ def _update(path: Path, data: bytes) -> None:
 
 def _write(path: Path, data: bytes) -> None:
     """Write a file atomically and durably, readable only by its owner."""
-    beside = path.with_name(f".{path.name}.tmp")
-    beside.unlink(missing_ok=True)
-    with open(os.open(beside, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+    temporary = path.with_name(f".{path.name}.tmp")
+    temporary.unlink(missing_ok=True)
+    with open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
         file.write(data)
-        sync_written(file)
-    rename_durably(beside, path)
+        flush_and_fsync(file)
+    rename_durably(temporary, path)
 
 
 def _append(path: Path, text: str) -> None:
     with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600), "ab") as file:
         file.write(text.encode())
-        sync_written(file)
+        flush_and_fsync(file)

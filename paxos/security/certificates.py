@@ -27,7 +27,7 @@ _DNS_NAME = re.compile(r"(\*\.)?([a-z0-9_-]{1,63}\.)*[a-z0-9_-]{1,63}", re.ASCII
 
 _PEM_BLOCK = re.compile(rb"-----BEGIN CERTIFICATE-----[^-]*-----END CERTIFICATE-----")
 
-_CLOCKS_DIFFER = datetime.timedelta(hours=1)
+_CLOCK_SKEW = datetime.timedelta(hours=1)
 """Certificates are backdated by this much to tolerate clock skew."""
 
 
@@ -35,35 +35,35 @@ class MakingUnavailable(ConfigurationInvalid):
     """The ``cryptography`` package is not installed. The message explains how to install it."""
 
 
-class Made(NamedTuple):
+class CertificateAndKey(NamedTuple):
     """A new certificate and its key.
 
     Attributes:
         certificate: The certificate, in PEM format.
         key: The unencrypted private key, in PEM format.
         serial: The serial number, in hex.
-        ends: When it expires, in seconds since the Unix epoch.
+        expires_at: When it expires, in seconds since the Unix epoch.
     """
 
     certificate: bytes
     key: bytes
     serial: str
-    ends: float
+    expires_at: float
 
 
-def make_authority(cluster: str, days: float = AUTHORITY_DAYS) -> Made:
+def make_authority(cluster: str, days: float = AUTHORITY_DAYS) -> CertificateAndKey:
     """Create a self-signed CA for the nodes and clients of one cluster."""
-    c = _cryptography()
-    key = c.ec.generate_private_key(c.ec.SECP256R1())
+    crypto = _cryptography()
+    key = crypto.ec.generate_private_key(crypto.ec.SECP256R1())
     # Shared CAs must differ in their names too, or a peer would look up the wrong one.
-    name = _name(c, f"paxos cluster {cluster if cluster != ANY else secrets.token_hex(16)}")
-    only_sign = dict.fromkeys(_USES, False) | {"key_cert_sign": True, "crl_sign": True}
+    name = _name(crypto, f"paxos cluster {cluster if cluster != ANY else secrets.token_hex(16)}")
+    key_usage = dict.fromkeys(_KEY_USAGES, False) | {"key_cert_sign": True, "crl_sign": True}
     builder = (
-        _builder(c, name, name, key.public_key(), days)
-        .add_extension(c.x509.BasicConstraints(ca=True, path_length=0), critical=True)
-        .add_extension(c.x509.KeyUsage(**only_sign), critical=True)
+        _builder(crypto, name, name, key.public_key(), days)
+        .add_extension(crypto.x509.BasicConstraints(ca=True, path_length=0), critical=True)
+        .add_extension(crypto.x509.KeyUsage(**key_usage), critical=True)
     )
-    return _sign(c, builder, key, key)
+    return _sign(crypto, builder, key, key)
 
 
 def expiry_of(certificate: bytes) -> float:
@@ -81,31 +81,31 @@ def extend_authority(authority: bytes, authority_key: bytes) -> bytes:
     Raises:
         ValueError: The CA is not self-signed with this key.
     """
-    c = _cryptography()
-    old = c.x509.load_pem_x509_certificate(authority)
-    key = c.serialization.load_pem_private_key(authority_key, None)
+    crypto = _cryptography()
+    old = crypto.x509.load_pem_x509_certificate(authority)
+    key = crypto.serialization.load_pem_private_key(authority_key, None)
     if old.issuer != old.subject or old.public_key() != key.public_key():
         raise ValueError("the CA's certificate is not self-signed with the CA's private key")
-    builder = _builder(c, old.subject, old.subject, key.public_key(), AUTHORITY_DAYS)
+    builder = _builder(crypto, old.subject, old.subject, key.public_key(), AUTHORITY_DAYS)
     for each in old.extensions:
-        if not isinstance(each.value, c.x509.SubjectKeyIdentifier):
+        if not isinstance(each.value, crypto.x509.SubjectKeyIdentifier):
             builder = builder.add_extension(each.value, each.critical)
-    return _sign(c, builder, key, key).certificate
+    return _sign(crypto, builder, key, key).certificate
 
 
 def with_authority(trusted: bytes, authority: bytes) -> bytes:
     """Return a CA file in which ``authority`` replaces older certificates of the same CA."""
-    c = _cryptography()
-    new = c.x509.load_pem_x509_certificate(authority)
+    crypto = _cryptography()
+    new = crypto.x509.load_pem_x509_certificate(authority)
 
-    def replaced(block: re.Match[bytes]) -> bytes:
-        old = c.x509.load_pem_x509_certificate(block[0])
+    def replace_block(block: re.Match[bytes]) -> bytes:
+        old = crypto.x509.load_pem_x509_certificate(block[0])
         is_same = (old.subject, old.public_key()) == (new.subject, new.public_key())
         if is_same and old.not_valid_after_utc < new.not_valid_after_utc:
-            return bytes(new.public_bytes(c.serialization.Encoding.PEM)).strip()
+            return bytes(new.public_bytes(crypto.serialization.Encoding.PEM)).strip()
         return block[0]
 
-    return _PEM_BLOCK.sub(replaced, trusted)
+    return _PEM_BLOCK.sub(replace_block, trusted)
 
 
 def issue(
@@ -116,7 +116,7 @@ def issue(
     name: str,
     days: float = DAYS,
     hosts: Iterable[str] = (),
-) -> Made:
+) -> CertificateAndKey:
     """Generate a key and issue a certificate for ``name``.
 
     Args:
@@ -131,31 +131,33 @@ def issue(
     Raises:
         ValueError: A host is invalid.
     """
-    c = _cryptography()
-    above = c.x509.load_pem_x509_certificate(authority)
-    signing = c.serialization.load_pem_private_key(authority_key, None)
-    key = c.ec.generate_private_key(c.ec.SECP256R1())
-    sign = dict.fromkeys(_USES, False) | {"digital_signature": True}
+    crypto = _cryptography()
+    issuer = crypto.x509.load_pem_x509_certificate(authority)
+    signing_key = crypto.serialization.load_pem_private_key(authority_key, None)
+    key = crypto.ec.generate_private_key(crypto.ec.SECP256R1())
+    key_usage = dict.fromkeys(_KEY_USAGES, False) | {"digital_signature": True}
     # A client's certificate is not valid for a TLS server, so that a client cannot pose as one.
-    uses = [c.oid.ExtendedKeyUsageOID.CLIENT_AUTH]
+    usages = [crypto.oid.ExtendedKeyUsageOID.CLIENT_AUTH]
     if role in (Role.NODE, Role.PROXY, Role.GATEWAY):
-        uses.append(c.oid.ExtendedKeyUsageOID.SERVER_AUTH)
-    identity = c.x509.UniformResourceIdentifier(uri(cluster, role, name))
-    names = [identity, *(_host_name(c, check_host(each)) for each in hosts)]
-    subject = _name(c, f"{role.value} {name}")
+        usages.append(crypto.oid.ExtendedKeyUsageOID.SERVER_AUTH)
+    identity = crypto.x509.UniformResourceIdentifier(uri(cluster, role, name))
+    names = [identity, *(_host_name(crypto, check_host(each)) for each in hosts)]
+    subject = _name(crypto, f"{role.value} {name}")
     builder = (
         # A certificate never outlives the CA, so its expiry warning also covers the CA's expiry.
-        _builder(c, subject, above.subject, key.public_key(), days, above.not_valid_after_utc)
-        .add_extension(c.x509.BasicConstraints(ca=False, path_length=None), critical=True)
-        .add_extension(c.x509.KeyUsage(**sign), critical=True)
-        .add_extension(c.x509.ExtendedKeyUsage(uses), critical=False)
-        .add_extension(c.x509.SubjectAlternativeName(names), critical=False)
+        _builder(
+            crypto, subject, issuer.subject, key.public_key(), days, issuer.not_valid_after_utc
+        )
+        .add_extension(crypto.x509.BasicConstraints(ca=False, path_length=None), critical=True)
+        .add_extension(crypto.x509.KeyUsage(**key_usage), critical=True)
+        .add_extension(crypto.x509.ExtendedKeyUsage(usages), critical=False)
+        .add_extension(crypto.x509.SubjectAlternativeName(names), critical=False)
         .add_extension(
-            c.x509.AuthorityKeyIdentifier.from_issuer_public_key(signing.public_key()),
+            crypto.x509.AuthorityKeyIdentifier.from_issuer_public_key(signing_key.public_key()),
             critical=False,
         )
     )
-    return _sign(c, builder, key, signing)
+    return _sign(crypto, builder, key, signing_key)
 
 
 def check_host(host: str) -> str:
@@ -186,12 +188,12 @@ def _address(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
         return None
 
 
-def _host_name(c: Any, host: str) -> Any:
+def _host_name(crypto: Any, host: str) -> Any:
     address = _address(host)
-    return c.x509.DNSName(host) if address is None else c.x509.IPAddress(address)
+    return crypto.x509.DNSName(host) if address is None else crypto.x509.IPAddress(address)
 
 
-_USES = (
+_KEY_USAGES = (
     "digital_signature",
     "content_commitment",
     "key_encipherment",
@@ -205,36 +207,38 @@ _USES = (
 
 
 def _builder(
-    c: Any, subject: Any, issuer: Any, public_key: Any, days: float, ends_max: Any = None
+    crypto: Any, subject: Any, issuer: Any, public_key: Any, days: float, expires_at_max: Any = None
 ) -> Any:
     now = datetime.datetime.now(datetime.UTC)
-    ends = now + datetime.timedelta(days=days)
-    if ends_max is not None:
-        ends = min(ends, ends_max)
+    expires_at = now + datetime.timedelta(days=days)
+    if expires_at_max is not None:
+        expires_at = min(expires_at, expires_at_max)
     return (
-        c.x509.CertificateBuilder()
+        crypto.x509.CertificateBuilder()
         .subject_name(subject)
         .issuer_name(issuer)
         .public_key(public_key)
-        .serial_number(c.x509.random_serial_number())
-        .not_valid_before(min(now, ends) - _CLOCKS_DIFFER)
-        .not_valid_after(ends)
-        .add_extension(c.x509.SubjectKeyIdentifier.from_public_key(public_key), critical=False)
+        .serial_number(crypto.x509.random_serial_number())
+        .not_valid_before(min(now, expires_at) - _CLOCK_SKEW)
+        .not_valid_after(expires_at)
+        .add_extension(crypto.x509.SubjectKeyIdentifier.from_public_key(public_key), critical=False)
     )
 
 
-def _sign(c: Any, builder: Any, key: Any, signing: Any) -> Made:
-    made = builder.sign(signing, c.hashes.SHA256())
-    pem = c.serialization.Encoding.PEM
+def _sign(crypto: Any, builder: Any, key: Any, signing_key: Any) -> CertificateAndKey:
+    certificate = builder.sign(signing_key, crypto.hashes.SHA256())
+    pem = crypto.serialization.Encoding.PEM
     private = key.private_bytes(
-        pem, c.serialization.PrivateFormat.PKCS8, c.serialization.NoEncryption()
+        pem, crypto.serialization.PrivateFormat.PKCS8, crypto.serialization.NoEncryption()
     )
-    ends = made.not_valid_after_utc.timestamp()
-    return Made(made.public_bytes(pem), private, f"{made.serial_number:x}", ends)
+    expires_at = certificate.not_valid_after_utc.timestamp()
+    return CertificateAndKey(
+        certificate.public_bytes(pem), private, f"{certificate.serial_number:x}", expires_at
+    )
 
 
-def _name(c: Any, text: str) -> Any:
-    return c.x509.Name([c.x509.NameAttribute(c.oid.NameOID.COMMON_NAME, text[:64])])
+def _name(crypto: Any, text: str) -> Any:
+    return crypto.x509.Name([crypto.x509.NameAttribute(crypto.oid.NameOID.COMMON_NAME, text[:64])])
 
 
 class _Cryptography(NamedTuple):

@@ -43,29 +43,33 @@ def certificates_in(pem: bytes) -> tuple[bytes, ...]:
 
 
 def validate(
-    who: Identity,
+    identity: Identity,
     certificate: Mapping[str, Any],
     revoked: Revocations,
     trusted: Iterable[bytes] | None,
 ) -> Identity:
-    """Return ``who`` with the expiry time of its whole chain, and a fault if the chain is invalid.
+    """Return ``identity`` with the expiry time of its whole chain, and a fault if that is invalid.
 
     Args:
-        who: The identity that the certificate names.
+        identity: The identity that the certificate names.
         certificate: The result of ``peer_certificate``.
         revoked: The current revocation list.
         trusted: The current CA certificates in DER, or None for the system's CAs.
     """
     issuers = certificate.get(_ISSUERS, ())
     for issuer in issuers:
-        ends = ssl.cert_time_to_seconds(issuer["notAfter"])
-        if ends <= who.ends:
-            who = replace(who, ends=ends, expiring_ca=_name(issuer))
-    fault = _revocation(certificate, revoked) or _expiry(who) or _distrust(certificate, trusted)
-    return replace(who, fault=fault) if fault else who
+        expires_at = ssl.cert_time_to_seconds(issuer["notAfter"])
+        if expires_at <= identity.ends:
+            identity = replace(identity, ends=expires_at, expiring_ca=_name(issuer))
+    fault = (
+        _revocation_error(certificate, revoked)
+        or _expiry_error(identity)
+        or _trust_error(certificate, trusted)
+    )
+    return replace(identity, fault=fault) if fault else identity
 
 
-def _revocation(certificate: Mapping[str, Any], revoked: Revocations) -> str:
+def _revocation_error(certificate: Mapping[str, Any], revoked: Revocations) -> str:
     if is_revoked(revoked, certificate, is_ca=False):
         return "its certificate was revoked"
     for issuer in certificate.get(_ISSUERS, ()):
@@ -74,15 +78,15 @@ def _revocation(certificate: Mapping[str, Any], revoked: Revocations) -> str:
     return ""
 
 
-def _expiry(who: Identity) -> str:
-    if time.time() <= who.ends:
+def _expiry_error(identity: Identity) -> str:
+    if time.time() <= identity.ends:
         return ""
-    if who.expiring_ca:
-        return f"the certificate of its CA {who.expiring_ca!r} has expired"
+    if identity.expiring_ca:
+        return f"the certificate of its CA {identity.expiring_ca!r} has expired"
     return "its certificate has expired"
 
 
-def _distrust(certificate: Mapping[str, Any], trusted: Iterable[bytes] | None) -> str:
+def _trust_error(certificate: Mapping[str, Any], trusted: Iterable[bytes] | None) -> str:
     # A TRUSTED CERTIFICATE block has trust settings after the certificate.
     if trusted is None or any(each.startswith(certificate[_ANCHOR]) for each in trusted):
         return ""

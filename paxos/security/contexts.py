@@ -28,10 +28,10 @@ class Trust(NamedTuple):
 class Contexts(NamedTuple):
     """The TLS contexts of a process, and its certificate as peers see it."""
 
-    listening: ssl.SSLContext
-    dialling: ssl.SSLContext
+    server: ssl.SSLContext
+    client: ssl.SSLContext
     trusted: tuple[bytes, ...]
-    own: Mapping[str, Any]
+    certificate: Mapping[str, Any]
 
 
 def load_contexts(files: CredentialFiles) -> Contexts:
@@ -40,21 +40,21 @@ def load_contexts(files: CredentialFiles) -> Contexts:
     Raises:
         CredentialsInvalid: A file is missing or invalid, or peers would reject the certificate.
     """
-    listening = load_trust(files, ssl.PROTOCOL_TLS_SERVER).context
+    server = load_trust(files, ssl.PROTOCOL_TLS_SERVER).context
     # Send no session tickets. TLS sessions are never resumed, and a ticket sent to a client that
     # has already closed its socket causes a connection reset.
-    listening.num_tickets = 0
-    dialling, trusted = load_trust(files, ssl.PROTOCOL_TLS_CLIENT)
+    server.num_tickets = 0
+    client, trusted = load_trust(files, ssl.PROTOCOL_TLS_CLIENT)
     # A client's certificate need not be valid for a server, so the first test does not check that.
-    unverifying = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    unverifying.check_hostname = False
-    unverifying.verify_mode = ssl.CERT_NONE
-    for context in (listening, dialling, unverifying):
+    unverified = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    unverified.check_hostname = False
+    unverified.verify_mode = ssl.CERT_NONE
+    for context in (server, client, unverified):
         _load_certificate(context, files)
-    own = _self_test(files, unverifying, listening, "clientAuth")
+    certificate = _self_test(files, unverified, server, "clientAuth")
     if files.listens:
-        _self_test(files, dialling, listening, "serverAuth")
-    return Contexts(listening, dialling, trusted, own)
+        _self_test(files, client, server, "serverAuth")
+    return Contexts(server, client, trusted, certificate)
 
 
 def load_trust(files: CredentialFiles, protocol: int) -> Trust:
@@ -80,7 +80,7 @@ def load_trust(files: CredentialFiles, protocol: int) -> Trust:
             context.load_verify_locations(files.authority)
         return Trust(context, trusted)
     except (OSError, ValueError) as error:
-        raise _not_pem(files.authority, "CA certificates", error) from error
+        raise _pem_error(files.authority, "CA certificates", error) from error
 
 
 def _load_certificate(context: ssl.SSLContext, files: CredentialFiles) -> None:
@@ -101,12 +101,12 @@ def _diagnose(files: CredentialFiles, error: OSError) -> CredentialsInvalid:
             " must come before any intermediate certificates"
         )
     if key == files.certificate:
-        return _not_pem(key, "a certificate and its key", error)
+        return _pem_error(key, "a certificate and its key", error)
     try:
         ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(files.certificate)
     except OSError:
-        return _not_pem(files.certificate, "a certificate", error)
-    return _not_pem(key, "a private key", error)
+        return _pem_error(files.certificate, "a certificate", error)
+    return _pem_error(key, "a private key", error)
 
 
 def _read(path: Path) -> bytes:
@@ -119,9 +119,9 @@ def _read(path: Path) -> bytes:
         ) from error
 
 
-def _not_pem(path: Path, wanted: str, error: Exception) -> CredentialsInvalid:
+def _pem_error(path: Path, expected: str, error: Exception) -> CredentialsInvalid:
     reason = getattr(error, "reason", None) or error
-    return CredentialsInvalid(f"{path}: does not contain {wanted} in PEM format ({reason})")
+    return CredentialsInvalid(f"{path}: does not contain {expected} in PEM format ({reason})")
 
 
 def _refuse_password() -> str:
@@ -144,10 +144,13 @@ def _self_test(
     files: CredentialFiles, client: ssl.SSLContext, server: ssl.SSLContext, usage: str
 ) -> Mapping[str, Any]:
     """Run a handshake in memory, and return the client's certificate as the server sees it."""
-    there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
-    near, far = client.wrap_bio(back, there), server.wrap_bio(there, back, server_side=True)
+    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+    client_side, server_side = (
+        client.wrap_bio(to_client, to_server),
+        server.wrap_bio(to_server, to_client, server_side=True),
+    )
     try:
-        for side in (near, far, near, far):
+        for side in (client_side, server_side, client_side, server_side):
             try:
                 side.do_handshake()
             except ssl.SSLWantReadError:
@@ -166,4 +169,4 @@ def _self_test(
         raise CredentialsInvalid(
             f"{files.certificate}: a TLS 1.3 handshake with this certificate fails: {error.reason}"
         ) from error
-    return peer_certificate(far)
+    return peer_certificate(server_side)

@@ -27,20 +27,20 @@ from paxos.net.peer_identity import Identity, Role, identify
 from paxos.security import impersonation
 from paxos.security.chain import validate
 from paxos.security.contexts import load_contexts
-from paxos.security.reloading import Reloading
+from paxos.security.reloading import ReloadableValue
 from paxos.security.revocation import read_revoked
 from paxos.security.settings import CredentialFiles
-from paxos.security.tokens import shown_in
+from paxos.security.tokens import parse_token_hash
 
-LOOK_INTERVAL_S = 1.0
+RELOAD_INTERVAL_S = 1.0
 """Minimum interval between checks of the files for changes."""
 
 
-ENDS_SOON_S = 30 * 86_400.0
+EXPIRY_WARNING_S = 30 * 86_400.0
 """Expiry warnings start this long before a certificate expires."""
 
 
-_SHOWN = "paxos token"
+_TOKEN_HASH = "paxos token"  # noqa: S105 - not a secret
 """The key that holds the token's hash in the stand-in certificate from ``shown_token``."""
 
 
@@ -53,17 +53,17 @@ class Revocable(Protocol):
 
     @property
     def who(self) -> Identity:
-        """See ``paxos.transport.Proven``."""
+        """See ``paxos.transport.Authenticated``."""
 
     @property
     def closed(self) -> bool:
         """See ``paxos.transport.Channel``."""
 
-    def expel(self, why: str) -> None:
+    def revoke(self, reason: str) -> None:
         """Close the connection and wake its reader."""
 
 
-class Expelled(Revocable, Protocol):
+class RevocableChannel(Revocable, Protocol):
     """A channel that can be closed when its peer's credentials become invalid."""
 
     def send_nowait(self, frames: Iterable[bytes]) -> None:
@@ -88,12 +88,12 @@ class Credentials:
 
     def __init__(self, files: CredentialFiles) -> None:
         self._files = files
-        self._looked = time.monotonic()
+        self._checked_at = time.monotonic()
         paths = (files.certificate, files.key, files.authority)
-        self._tls = Reloading(paths, partial(load_contexts, files))
-        self._revoked = Reloading([files.revoked], partial(read_revoked, files.revoked))
+        self._tls = ReloadableValue(paths, partial(load_contexts, files))
+        self._revoked = ReloadableValue([files.revoked], partial(read_revoked, files.revoked))
         self._channels: WeakSet[Revocable] = WeakSet()
-        self._checked = self._revoked.value, self._trusted, self.tokens
+        self._validated_against = self._revoked.value, self._trusted, self.tokens
         """The revocation list, CAs and tokens against which all channels were last checked."""
         self._next_expiry = math.inf
         """When the first certificate of a channel expires, in seconds since the Unix epoch."""
@@ -109,11 +109,11 @@ class Credentials:
         self._refresh()
         loaded = self._tls.value
         if not listening:
-            return loaded.dialling
+            return loaded.client
         # A client certificate is optional only if the cluster has tokens.
-        wanted = ssl.CERT_OPTIONAL if self.tokens else ssl.CERT_REQUIRED
-        loaded.listening.verify_mode = wanted
-        return loaded.listening
+        verify_mode = ssl.CERT_OPTIONAL if self.tokens else ssl.CERT_REQUIRED
+        loaded.server.verify_mode = verify_mode
+        return loaded.server
 
     def identify(self, certificate: Mapping[str, Any]) -> Identity:
         """Return the peer's identity, validated against the current time, files and tokens.
@@ -122,20 +122,20 @@ class Credentials:
         """
         if not certificate:
             return Identity(None, "unknown client", math.inf, "peer presented no certificate")
-        if _SHOWN in certificate:
-            token = certificate[_SHOWN]
+        if _TOKEN_HASH in certificate:
+            token = certificate[_TOKEN_HASH]
             name = self.tokens.get(token)
             if name is None:
-                why = "invalid token: it was revoked or never issued"
-                return Identity(None, "unknown client", math.inf, why)
+                reason = "invalid token: it was revoked or never issued"
+                return Identity(None, "unknown client", math.inf, reason)
             return Identity(Role.CLIENT, name, math.inf, token=token)
         self._refresh()
-        return impersonation.impersonated(self._peer(certificate), certificate)
+        return impersonation.effective_identity(self._peer(certificate), certificate)
 
     def shown_token(self, frame: bytes) -> Mapping[str, Any]:
         """Return a stand-in certificate if a connection's first frame is a token, else ``{}``."""
-        token = shown_in(frame)
-        return {_SHOWN: token} if token else {}
+        token = parse_token_hash(frame)
+        return {_TOKEN_HASH: token} if token else {}
 
     def impostor(self, frame: bytes, who: Identity) -> str:
         """Return why a connection must be refused, or "" if it is acceptable.
@@ -143,16 +143,16 @@ class Credentials:
         It is refused if the identity ``who`` is invalid, or does not match the connection's first
         frame. See ``paxos.net.handshake.impostor``.
         """
-        return (who.fault and f"{who}: {who.fault}") or handshake.impostor(frame, who)
+        return (who.fault and f"{who}: {who.fault}") or handshake.identity_mismatch(frame, who)
 
     def refusal(self, why: str) -> bytes:
         """Return the frame that refuses a connection with the reason ``why``."""
         return handshake.encode(handshake.Rejected(why))
 
-    def watch(self, channel: Expelled) -> None:
+    def watch(self, channel: RevocableChannel) -> None:
         """Track a new channel or, if these credentials are from ``acting_for``, name the caller."""
         if self._caller:
-            channel.send_nowait([impersonation.frame_of(self._caller)])
+            channel.send_nowait([impersonation.caller_frame(self._caller)])
         else:
             self.track(channel)
 
@@ -164,22 +164,22 @@ class Credentials:
     def end_revoked(self) -> None:
         """Close the channels whose peer's certificate chain or token is no longer valid."""
         self._refresh()
-        present = self._revoked.value, self._trusted, self.tokens
-        if present == self._checked and time.time() <= self._next_expiry:
+        current = self._revoked.value, self._trusted, self.tokens
+        if current == self._validated_against and time.time() <= self._next_expiry:
             return
-        self._checked, self._next_expiry = present, math.inf
+        self._validated_against, self._next_expiry = current, math.inf
         for channel in [each for each in self._channels if not each.closed]:
-            who = channel.who
-            if who.fault:
-                channel.expel(f"{who}: {who.fault}")
+            identity = channel.who
+            if identity.fault:
+                channel.revoke(f"{identity}: {identity.fault}")
             else:
-                self._next_expiry = min(self._next_expiry, who.ends)
+                self._next_expiry = min(self._next_expiry, identity.ends)
 
     @property
     def own(self) -> Identity:
         """The identity of this process's certificate."""
         self._refresh()
-        return self._identity(self._tls.value.own)
+        return self._identity(self._tls.value.certificate)
 
     @property
     def files(self) -> CredentialFiles:
@@ -197,11 +197,11 @@ class Credentials:
         return self.own.role is not Role.NODE
 
     def _is_due(self) -> bool:
-        """Whether to check the files now: at most once in ``LOOK_INTERVAL_S``."""
+        """Whether to check the files now: at most once in ``RELOAD_INTERVAL_S``."""
         now = time.monotonic()
-        if now < self._looked + LOOK_INTERVAL_S:
+        if now < self._checked_at + RELOAD_INTERVAL_S:
             return False
-        self._looked = now
+        self._checked_at = now
         return True
 
     def _refresh(self) -> None:
@@ -211,39 +211,39 @@ class Credentials:
         if any([self._tls.refresh(), self._revoked.refresh()]):
             from paxos.logging.setup import logger  # lazy, for faster client startup
 
-            own = self._identity(self._tls.value.own)
-            logger().info("certificates read again", own=str(own), ends=day(own.ends))
+            own = self._identity(self._tls.value.certificate)
+            logger().info("certificates read again", own=str(own), ends=format_date(own.ends))
 
     @property
     def _trusted(self) -> tuple[bytes, ...]:
         return self._tls.value.trusted
 
     def _identity(self, certificate: Mapping[str, Any]) -> Identity:
-        who = identify(certificate, self._files.cluster, self._files.names)
-        return validate(who, certificate, self._revoked.value, self._trusted)
+        identity = identify(certificate, self._files.cluster, self._files.names)
+        return validate(identity, certificate, self._revoked.value, self._trusted)
 
     def _peer(self, certificate: Mapping[str, Any]) -> Identity:
         """Return a peer's identity. A peer with an invalid chain has no role, and so no rights."""
-        who = self._identity(certificate)
-        return replace(who, role=None, name=str(who)) if who.fault else who
+        identity = self._identity(certificate)
+        return replace(identity, role=None, name=str(identity)) if identity.fault else identity
 
 
-def day(moment: float) -> str:
+def format_date(timestamp: float) -> str:
     """Format an expiry time, in seconds since the Unix epoch, as a UTC date."""
-    if moment == math.inf:
+    if timestamp == math.inf:
         return "it is revoked"  # tokens do not expire, so callers print "until it is revoked"
-    return time.strftime("%Y-%m-%d", time.gmtime(moment))
+    return time.strftime("%Y-%m-%d", time.gmtime(timestamp))
 
 
-def warning(identity: Identity, now: float) -> str:
+def expiry_warning(identity: Identity, now: float) -> str:
     """Return a warning if a certificate has expired or expires soon, else an empty string."""
-    left_s = identity.ends - now
-    if left_s > ENDS_SOON_S:
+    remaining_s = identity.ends - now
+    if remaining_s > EXPIRY_WARNING_S:
         return ""
-    when = f"{'expires' if left_s > 0 else 'expired'} on {day(identity.ends)}"
+    expiry = f"{'expires' if remaining_s > 0 else 'expired'} on {format_date(identity.ends)}"
     ca = identity.expiring_ca
     holder = f"CA {ca!r}, which {identity} depends on," if ca else identity
-    return f"the certificate of {holder} {when}: renew it"
+    return f"the certificate of {holder} {expiry}: renew it"
 
 
 def __getattr__(name: str) -> Any:

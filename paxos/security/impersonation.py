@@ -14,7 +14,7 @@ from typing import Any
 
 from paxos.net.peer_identity import Identity, Role, is_client_name
 
-_MARK = b"paxos caller "
+_FRAME_PREFIX = b"paxos caller "
 _CALLER = "paxos caller"
 """The key that ``with_caller`` adds to a certificate."""
 
@@ -22,9 +22,9 @@ NAMES_BYTES_MAX = 1_000
 """The limit for the names of the caller and the gateway together. Both are one text in the log."""
 
 
-def frame_of(caller: str) -> bytes:
+def caller_frame(caller: str) -> bytes:
     """Return the frame that names a caller."""
-    return _MARK + caller.encode()
+    return _FRAME_PREFIX + caller.encode()
 
 
 def with_caller(certificate: Mapping[str, Any], frame: bytes) -> Mapping[str, Any]:
@@ -33,12 +33,16 @@ def with_caller(certificate: Mapping[str, Any], frame: bytes) -> Mapping[str, An
     Return ``{}`` if the frame is of another kind, or if the peer has no certificate or has already
     named a caller.
     """
-    if not frame.startswith(_MARK) or _CALLER in certificate or "notAfter" not in certificate:
+    if (
+        not frame.startswith(_FRAME_PREFIX)
+        or _CALLER in certificate
+        or "notAfter" not in certificate
+    ):
         return {}
-    return {**certificate, _CALLER: frame[len(_MARK) :].decode(errors="replace")}
+    return {**certificate, _CALLER: frame[len(_FRAME_PREFIX) :].decode(errors="replace")}
 
 
-def impersonated(peer: Identity, certificate: Mapping[str, Any]) -> Identity:
+def effective_identity(peer: Identity, certificate: Mapping[str, Any]) -> Identity:
     """Return the caller that ``peer`` has named, or ``peer`` itself if it has named none."""
     caller = certificate.get(_CALLER)
     if caller is None or peer.fault:

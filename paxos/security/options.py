@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import TypedDict
 
 from paxos.security.settings import CredentialsInvalid, TlsSettings, read_settings
-from paxos.security.tokens import ENVIRONMENT as TOKEN_VARIABLE
+from paxos.security.tokens import TOKEN_ENV_VAR as TOKEN_VARIABLE
 
 _Path = str | os.PathLike[str] | None
 
@@ -48,7 +48,7 @@ def read_options(options: TlsOptions) -> TlsSettings | None:
         for name in ("tls_cert", "tls_key", "tls_ca", "tls_revoked")
     )
     names = options.get("tls_names")
-    names = _variable("tls_names") if names is None else names
+    names = _getenv("tls_names") if names is None else names
     if not (cert or key or ca or revoked or names):
         return None
     if not cert and not (ca and _has_token()):
@@ -75,7 +75,7 @@ def _certificate_count(path: Path) -> int:
     return path.read_bytes().count(b"BEGIN CERTIFICATE") if path.is_file() else 0
 
 
-def _variable(name: str) -> str:
+def _getenv(name: str) -> str:
     return os.environ.get(f"PAXOS_{name.upper()}", "").strip()
 
 
@@ -83,8 +83,8 @@ def _has_token() -> bool:
     return bool(os.environ.get(TOKEN_VARIABLE, "").strip())
 
 
-def _path(name: str, given: _Path) -> str:
-    path = _variable(name) if given is None else os.fspath(given)
+def _path(name: str, value: _Path) -> str:
+    path = _getenv(name) if value is None else os.fspath(value)
     # Symbolic links stay, because Kubernetes renews a mounted certificate by replacing one.
     return path and str(Path(path).absolute())
 

@@ -16,7 +16,7 @@ from paxos.security.settings import CredentialsInvalid
 T = TypeVar("T")
 
 
-class Reloading(Generic[T]):
+class ReloadableValue(Generic[T]):
     """The latest value that was successfully loaded from a set of files.
 
     Args:
@@ -57,8 +57,8 @@ class Reloading(Generic[T]):
 
 def _version(path: Path) -> tuple[int, int, int] | None:
     try:
-        found = path.stat()
+        stat = path.stat()
     except OSError:
         return None
     # Use the change time, because `cp -p` and rsync preserve the modification time.
-    return found.st_ino, found.st_size, found.st_ctime_ns
+    return stat.st_ino, stat.st_size, stat.st_ctime_ns

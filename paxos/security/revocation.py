@@ -34,7 +34,7 @@ UNIQUE_SERIAL_DIGITS = 14
 _ANY_ISSUER: Issuer = frozenset()
 _COMMAND = "`openssl x509 -noout -issuer -serial -in FILE`"
 _LINE = re.compile(r"(?:serial=|0x)?([0-9a-f]+(?::[0-9a-f]{2})*)(?:\s.*)?", re.I).fullmatch
-_IN_PAIRS = re.compile(r"[0-9a-f]{2}(?: [0-9a-f]{2}){3,}(?=\s|$)", re.I)  # the format on Windows
+_HEX_PAIRS = re.compile(r"[0-9a-f]{2}(?: [0-9a-f]{2}){3,}(?=\s|$)", re.I)  # the format on Windows
 _DECIMAL = re.compile(r"(?:serial number:\s*)?([0-9]{1,60})\s+\(0x([0-9a-f]+)\)", re.I)
 _ATTRIBUTE = re.compile(r"(?:^\s*/?|(?<!\\)[,/+])\s*[a-z0-9.]+\s*=", re.I)
 _QUOTED = re.compile(r'(?<==)\s*"((?:[^"\\]|\\.)*)"')
@@ -60,30 +60,30 @@ def read_revoked(path: Path | None) -> Revocations:
         issuer = _ANY_ISSUER
         if line.lower().startswith("issuer="):
             issuer = _issuer(line.partition("=")[2])
-            following = next(lines, (0, ""))
-            if not issuer or not following[1].lower().startswith("serial="):
+            next_line = next(lines, (0, ""))
+            if not issuer or not next_line[1].lower().startswith("serial="):
                 raise CredentialsInvalid(
                     f"{path}: line {number} must name an issuer, like issuer=CN=Example CA, and be"
                     f" followed by a serial= line, as {_COMMAND} prints them"
                 )
-            number, line = following
+            number, line = next_line
         serial = _serial(line)
         if serial is None:
             raise CredentialsInvalid(
                 f"{path}: line {number} does not begin with a serial number in hex, as `openssl"
                 " x509 -noout -serial -in FILE` prints it; start comments with #"
             )
-        revoked.setdefault(_normalized(serial), set()).add(issuer)
+        revoked.setdefault(_normalize_serial(serial), set()).add(issuer)
     return revoked
 
 
 def is_revoked(revoked: Revocations, certificate: Mapping[str, Any], *, is_ca: bool) -> bool:
     """Return whether a certificate, in the format of ``getpeercert``, is on the list."""
-    serial = _normalized(certificate["serialNumber"])
+    serial = _normalize_serial(certificate["serialNumber"])
     issuers = revoked.get(serial)
     if not issuers:
         return False
-    name = {_folded(value) for part in certificate.get("issuer", ()) for _, value in part}
+    name = {_casefold(value) for part in certificate.get("issuer", ()) for _, value in part}
     if any(issuer and issuer <= name for issuer in issuers):
         return True
     if _ANY_ISSUER not in issuers:
@@ -98,41 +98,41 @@ def is_revoked(revoked: Revocations, certificate: Mapping[str, Any], *, is_ca: b
 
 
 @lru_cache(maxsize=256)  # warns once per serial number
-def _warn_unrevoked(serial: str, why: str) -> None:
+def _warn_unrevoked(serial: str, reason: str) -> None:
     from paxos.logging.setup import logger  # lazy, for faster client startup
 
     logger().warning(
         "certificate with a revoked serial number stays valid",
         serial=serial,
-        why=why,
+        why=reason,
         advice=f"to revoke it, add the output of {_COMMAND} to the revocation list",
     )
 
 
 def _serial(line: str) -> str | None:
-    if (both := _DECIMAL.match(line)) and int(both[1]) == int(both[2], 16):
-        return both[2]  # "4096 (0x1000)", from `openssl x509 -text`
-    if pairs := _IN_PAIRS.match(line):
+    if (decimal := _DECIMAL.match(line)) and int(decimal[1]) == int(decimal[2], 16):
+        return decimal[2]  # "4096 (0x1000)", from `openssl x509 -text`
+    if pairs := _HEX_PAIRS.match(line):
         return pairs[0].replace(" ", "")
-    found = _LINE(line)
-    return found[1] if found else None
+    match = _LINE(line)
+    return match[1] if match else None
 
 
-def _normalized(serial: str) -> str:
+def _normalize_serial(serial: str) -> str:
     return serial.replace(":", "").lower().lstrip("0")
 
 
 def _issuer(name: str) -> Issuer:
     """Parse a distinguished name in any format of ``openssl x509 -issuer``."""
-    unquoted = _QUOTED.sub(lambda found: re.sub("([,/+])", r"\\\1", found[1]), name)
-    before, *values = _ATTRIBUTE.split(unquoted)
-    return frozenset() if before else frozenset(map(_attribute_value, values))
+    unquoted = _QUOTED.sub(lambda match: re.sub("([,/+])", r"\\\1", match[1]), name)
+    prefix, *values = _ATTRIBUTE.split(unquoted)
+    return frozenset() if prefix else frozenset(map(_attribute_value, values))
 
 
 def _attribute_value(text: str) -> str:
-    raw = _ESCAPE.sub(lambda found: found[2] or bytes([int(found[1], 16)]), text.encode())
-    return _folded(raw.decode(errors="replace"))
+    raw = _ESCAPE.sub(lambda match: match[2] or bytes([int(match[1], 16)]), text.encode())
+    return _casefold(raw.decode(errors="replace"))
 
 
-def _folded(value: str) -> str:
+def _casefold(value: str) -> str:
     return " ".join(unicodedata.normalize("NFKC", value).casefold().split())

@@ -85,18 +85,18 @@ class TlsSettings:
             CredentialsInvalid: The required certificate is not configured.
         """
 
-        def found(name: str) -> Path | None:
+        def resolve(name: str) -> Path | None:
             return path.parent / name.replace(NODE, str(node)) if name else None
 
-        which = "certificate" if node is None else "node_certificate"
-        certificate = found(getattr(self, which))
+        setting = "certificate" if node is None else "node_certificate"
+        certificate = resolve(getattr(self, setting))
         if certificate is None and not shows_token:
-            raise CredentialsInvalid(f"{path}: [tls]: key {which!r} is missing: name a file")
+            raise CredentialsInvalid(f"{path}: [tls]: key {setting!r} is missing: name a file")
         return CredentialFiles(
             certificate or path,
             path.parent / self.authority,
-            found(self.key if node is None else self.node_key),
-            found(self.revoked),
+            resolve(self.key if node is None else self.node_key),
+            resolve(self.revoked),
             cluster,
             self.names,
             self.plain,
@@ -122,19 +122,19 @@ def read_settings(values: Mapping[str, Any]) -> TlsSettings:
     names = values.get("names", {})
     if not isinstance(names, dict):
         raise ValueError("key 'names' must be a table: write [tls.names] on a line of its own")
-    for name, meaning in names.items():
+    for name, identity in names.items():
         if name.count("*") > 1 or not name.strip("*"):
             raise ValueError(
                 f"name {name!r}: it may have at most one *, and needs other characters"
             )
         try:
-            parse_identity(meaning if isinstance(meaning, str) else "")
+            parse_identity(identity if isinstance(identity, str) else "")
         except ValueError as error:
-            raise ValueError(f"name {name!r} is {meaning!r}; {error}") from error
+            raise ValueError(f"name {name!r} is {identity!r}; {error}") from error
     return TlsSettings(**values)
 
 
-def said(settings: TlsSettings) -> dict[str, Any]:
+def to_table(settings: TlsSettings) -> dict[str, Any]:
     """Return the keys that are set, with the ``names`` table last."""
-    found = {each.name: getattr(settings, each.name) for each in fields(settings)}
-    return {key: value for key, value in found.items() if value}
+    values = {each.name: getattr(settings, each.name) for each in fields(settings)}
+    return {key: value for key, value in values.items() if value}

@@ -17,11 +17,11 @@ from typing import Any
 from paxos.core.errors import ensure
 from paxos.net.peer_identity import Identity, Role
 from paxos.security.contexts import load_trust
-from paxos.security.credentials import Credentials, Expelled
-from paxos.security.reloading import Reloading
+from paxos.security.credentials import Credentials, RevocableChannel
+from paxos.security.reloading import ReloadableValue
 from paxos.security.revocation import read_revoked
 from paxos.security.settings import CredentialFiles
-from paxos.security.tokens import frame_of
+from paxos.security.tokens import token_frame
 
 
 class TokenCredentials(Credentials):
@@ -38,10 +38,10 @@ class TokenCredentials(Credentials):
     def __init__(self, files: CredentialFiles, token: str) -> None:
         self._files = files
         self._token = token
-        self._looked = time.monotonic()
+        self._checked_at = time.monotonic()
         trust = partial(load_trust, files, ssl.PROTOCOL_TLS_CLIENT)
-        self._trust = Reloading([files.authority], trust)
-        self._revoked = Reloading([files.revoked], partial(read_revoked, files.revoked))
+        self._trust = ReloadableValue([files.authority], trust)
+        self._revoked = ReloadableValue([files.revoked], partial(read_revoked, files.revoked))
 
     def with_token(self, token: str) -> TokenCredentials:
         """Return credentials that present another token. They share these files."""
@@ -60,9 +60,9 @@ class TokenCredentials(Credentials):
         self._refresh()
         return self._peer(certificate)
 
-    def watch(self, channel: Expelled) -> None:
+    def watch(self, channel: RevocableChannel) -> None:
         """Send the token on a new channel whose peer has authenticated."""
-        channel.send_nowait([frame_of(self._token)])
+        channel.send_nowait([token_frame(self._token)])
 
     @property
     def own(self) -> Identity:

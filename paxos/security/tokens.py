@@ -10,11 +10,11 @@ from __future__ import annotations
 import secrets
 from hashlib import sha256
 
-ENVIRONMENT = "PAXOS_TOKEN"
+TOKEN_ENV_VAR = "PAXOS_TOKEN"  # noqa: S105 - not a secret
 """If this environment variable is set, clients present its token instead of a certificate."""
 
 _BYTES = 32
-_MARK = b"paxos token "
+_FRAME_PREFIX = b"paxos token "
 
 
 def new_token() -> str:
@@ -27,11 +27,13 @@ def hash_of(token: str) -> str:
     return sha256(token.encode()).hexdigest()
 
 
-def frame_of(token: str) -> bytes:
+def token_frame(token: str) -> bytes:
     """Return the frame that presents a token."""
-    return _MARK + token.encode()
+    return _FRAME_PREFIX + token.encode()
 
 
-def shown_in(frame: bytes) -> str:
+def parse_token_hash(frame: bytes) -> str:
     """Return the hash of the token in a frame, or an empty string if it is not a token frame."""
-    return sha256(frame[len(_MARK) :]).hexdigest() if frame.startswith(_MARK) else ""
+    return (
+        sha256(frame[len(_FRAME_PREFIX) :]).hexdigest() if frame.startswith(_FRAME_PREFIX) else ""
+    )

@@ -1,7 +1,8 @@
 """The body of a batch: a sequence of records, each wrapped in a msgpack ``bin``.
 
-All on-disk back ends share this encoding. The module also defines ``Tally``, the log's high-water
-marks. Every batch header repeats them, so they survive even if the batch that set them is lost.
+All on-disk back ends share this encoding. The module also defines ``HighWaterMarks``, the log's
+high-water marks. Every batch header repeats them, so they survive even if the batch that set them
+is lost.
 """
 
 from __future__ import annotations
@@ -40,16 +41,18 @@ def read_records(body: bytes | memoryview) -> tuple[list[Record], bytes]:
     unpacker = Unpacker(None, max_buffer_size=0)
     unpacker.feed(body)
     records: list[Record] = []
-    read = 0
+    consumed = 0
     try:
         for framed in unpacker:
             if type(framed) is not bytes:
                 raise ProtocolError(f"expected a record as bytes, found {type(framed).__name__}")
             records.append(decode_record(framed))
-            read = unpacker.tell()  # after the loop, this would include part of a partial record
+            consumed = (
+                unpacker.tell()
+            )  # after the loop, this would include part of a partial record
     except (ValueError, UnpackException) as error:
         raise ProtocolError(f"the batch is not a sequence of records: {error}") from error
-    return records, bytes(body[read:])
+    return records, bytes(body[consumed:])
 
 
 def uncompacted(records: Iterable[Record], through: Slot) -> list[Record]:
@@ -67,25 +70,25 @@ def uncompacted(records: Iterable[Record], through: Slot) -> list[Record]:
     return [PromisedRecord(promised), *kept] if promised > BALLOT_ZERO else kept
 
 
-def summarised(records: Iterable[Record], through: Slot) -> list[Record]:
+def retained_records(records: Iterable[Record], through: Slot) -> list[Record]:
     """Return the records that must remain after compaction through slot ``through``.
 
     These are the accepted and decided records above that slot, the watermarks that may apply to
     them, the highest promised and issued ballots, and the latest known log end of each peer.
     """
-    tally = Tally()
+    high_water = HighWaterMarks()
     kept: list[Record] = []
     peers: dict[Voter, Record] = {}
     for record in records:
-        slot = tally.note(record)
+        slot = high_water.update(record)
         if isinstance(record, PeerLogRecord):
             peers[record.peer] = record
         elif slot > through or (isinstance(record, WatermarkRecord) and record.through > through):
             kept.append(record)
-    return [*tally.records(), *peers.values(), *kept]
+    return [*high_water.records(), *peers.values(), *kept]
 
 
-class Tally:
+class HighWaterMarks:
     """The high-water marks of all records ever appended to a log.
 
     Attributes:
@@ -105,14 +108,14 @@ class Tally:
 
     def records(self) -> list[Record]:
         """Return the promised and issued ballots as records."""
-        noted: list[Record] = []
+        ballots: list[Record] = []
         if self.promised > BALLOT_ZERO:
-            noted.append(PromisedRecord(self.promised))
+            ballots.append(PromisedRecord(self.promised))
         if self.issued > BALLOT_ZERO:
-            noted.append(IssuedRecord(self.issued))
-        return noted
+            ballots.append(IssuedRecord(self.issued))
+        return ballots
 
-    def note(self, record: Record) -> Slot:
+    def update(self, record: Record) -> Slot:
         """Update the marks from a record. Return the slot whose value it carries, or 0."""
         if isinstance(record, AcceptedRecord):
             self.promised = max(self.promised, record.ballot)
@@ -126,3 +129,7 @@ class Tally:
             return 0
         self.highest = max(self.highest, record.slot)
         return record.slot
+
+
+# Names from earlier releases.
+summarised = retained_records

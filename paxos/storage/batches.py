@@ -1,7 +1,7 @@
 """Staged and encoded batches of the segment log, and the calculation of remaining capacity.
 
 This module does no I/O. ``room_bytes`` relies on one invariant: a group of records no larger than
-the result of ``room`` can be written without allocating another segment.
+the result of ``usable_bytes`` can be written without allocating another segment.
 """
 
 from __future__ import annotations
@@ -10,12 +10,12 @@ from typing import NamedTuple
 
 from paxos.core.ballot import BALLOT_ZERO
 from paxos.core.ids import Slot, Voter
-from paxos.storage.batch_body import Tally, read_records
+from paxos.storage.batch_body import HighWaterMarks, read_records
 from paxos.storage.recovery import Batch
 from paxos.storage.segment_format import BLOCK, SECTOR
 
 
-class Staged:
+class StagedBatch:
     """The records staged for one batch, and the header fields derived from them."""
 
     __slots__ = ("flags", "highest", "issued", "parts", "peers", "promised", "size", "slots")
@@ -31,19 +31,19 @@ class Staged:
         self.promised = BALLOT_ZERO
         self.issued = BALLOT_ZERO
 
-    def add(self, framed: bytes, slot: Slot, tally: Tally) -> None:
+    def add(self, framed: bytes, slot: Slot, high_water: HighWaterMarks) -> None:
         """Append a record, or a fragment of one."""
         self.parts.append(framed)
         self.size += len(framed)
         if slot:
             lowest, highest = self.slots
             self.slots = (min(lowest, slot) if lowest else slot, max(highest, slot))
-        self.highest = tally.highest
-        self.promised = tally.promised
-        self.issued = tally.issued
+        self.highest = high_water.highest
+        self.promised = high_water.promised
+        self.issued = high_water.issued
 
 
-class Encoded(NamedTuple):
+class EncodedBatch(NamedTuple):
     """A batch ready to be written, and the compaction point that its header records."""
 
     buffers: list[bytes]
@@ -53,22 +53,24 @@ class Encoded(NamedTuple):
     oldest_segment: int
 
 
-def room(left: int, ahead: int, capacity: int) -> int:
+def usable_bytes(remaining: int, reserved: int, capacity: int) -> int:
     """Return how many bytes of records are guaranteed to fit, in one batch or several.
 
     Args:
-        left: Bytes left in the current segment.
-        ahead: Bytes in the reserved segment, or 0.
+        remaining: Bytes left in the current segment.
+        reserved: Bytes in the reserved segment, or 0.
         capacity: Maximum body size of one batch.
     """
-    one = min(capacity, max(left, ahead) - SECTOR)
+    single_batch = min(capacity, max(remaining, reserved) - SECTOR)
     # Any two consecutive batches together hold more than `capacity` bytes, so n bytes need at most
     # `2 * n / capacity + 2` batches. A batch never spans segments, so the end of the current
     # segment may stay unused.
     padding = SECTOR + BLOCK
-    unused = capacity + padding if ahead else 0
-    many = (left + ahead - unused - 2 * padding) * capacity // (capacity + 2 * padding)
-    return max(0, one, many)
+    unused = capacity + padding if reserved else 0
+    multi_batch = (
+        (remaining + reserved - unused - 2 * padding) * capacity // (capacity + 2 * padding)
+    )
+    return max(0, single_batch, multi_batch)
 
 
 def slots_of(batch: Batch) -> tuple[Slot, Slot]:
@@ -79,6 +81,6 @@ def slots_of(batch: Batch) -> tuple[Slot, Slot]:
     records, rest = read_records(batch.body)
     if rest:
         return whole_range
-    tally = Tally()
-    slots = [slot for slot in map(tally.note, records) if slot]
+    high_water = HighWaterMarks()
+    slots = [slot for slot in map(high_water.update, records) if slot]
     return (min(slots), max(slots)) if slots else (0, 0)

@@ -16,16 +16,16 @@ from pathlib import Path
 
 from paxos.core.records import Record
 from paxos.storage.base import Identity, StorageFull
-from paxos.storage.directory import take_directory
+from paxos.storage.directory import lock_directory
 from paxos.storage.disk import Disk, Lock, RealDisk
-from paxos.storage.recovery import Verdict
+from paxos.storage.recovery import LogScan
 from paxos.storage.segments import SEGMENT_BYTES, SegmentStorage
 
 
 def open_deferrable(directory: Path, expected: Identity) -> DeferrableStorage:
     """Open a log and lock its directory; see ``open_segments``."""
     disk = RealDisk()
-    lock, identity = take_directory(disk, directory, expected)
+    lock, identity = lock_directory(disk, directory, expected)
     return DeferrableStorage(disk, directory, identity, lock)
 
 
@@ -35,14 +35,14 @@ class DeferrableStorage(SegmentStorage):
     def __init__(self, disk: Disk, directory: Path, identity: Identity, lock: Lock) -> None:
         super().__init__(disk, directory, identity, lock, SEGMENT_BYTES)
         self._guard = threading.Lock()  # ``reserve`` runs in another thread
-        self._unstarted: Verdict | None = None  # set until this run's first segment exists
+        self._pending_start: LogScan | None = None  # set until this run's first segment exists
         self._deferred: list[Record] = []
         self._is_deferring = True
 
     @property
     def is_waiting_for_space(self) -> bool:
         """Whether the disk has been full ever since the log was loaded."""
-        return self._unstarted is not None
+        return self._pending_start is not None
 
     def stop_deferring(self) -> None:
         """Report no more records as durable unless they are. Call this before serving clients."""
@@ -51,20 +51,20 @@ class DeferrableStorage(SegmentStorage):
     @property
     def room_bytes(self) -> int:
         """See ``SegmentStorage.room_bytes``."""
-        if self._unstarted is None:
+        if self._pending_start is None:
             return super().room_bytes
         return SEGMENT_BYTES if self._is_deferring else 0
 
-    def _rewrite_last_batch(self, verdict: Verdict) -> None:
+    def _rewrite_last_batch(self, scan: LogScan) -> None:
         try:
-            super()._rewrite_last_batch(verdict)
+            super()._rewrite_last_batch(scan)
         except StorageFull:
-            self._unstarted = verdict
+            self._pending_start = scan
 
     def append(self, records: Sequence[Record]) -> None:
         """See ``SegmentStorage.append``."""
         with self._guard:
-            if self._unstarted is None:
+            if self._pending_start is None:
                 super().append(records)
             else:
                 self._deferred += records
@@ -72,18 +72,18 @@ class DeferrableStorage(SegmentStorage):
     def sync(self) -> None:
         """See ``SegmentStorage.sync``."""
         with self._guard:
-            is_started = self._unstarted is None
+            is_started = self._pending_start is None
         if is_started:
             super().sync()
         elif not self._is_deferring:
-            raise self._full(SEGMENT_BYTES)
+            raise self._full_error(SEGMENT_BYTES)
 
     def reserve(self) -> None:
         """Start this run's first segment if that was deferred; see ``SegmentStorage.reserve``."""
         with self._guard:
-            if self._unstarted is not None:
+            if self._pending_start is not None:
                 self._require_usable()
-                super()._rewrite_last_batch(self._unstarted)
+                super()._rewrite_last_batch(self._pending_start)
                 super().append(self._deferred)
-                self._unstarted, self._deferred = None, []
+                self._pending_start, self._deferred = None, []
         super().reserve()

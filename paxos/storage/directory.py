@@ -46,21 +46,21 @@ def decode_identity(data: bytes, source: Path) -> Identity:
         DataDamaged: The checksum does not match.
         StorageError: A later version wrote the file.
     """
-    whole = _CHECKSUM.fullmatch(data)
-    if whole is None or int(whole[2], 16) != zlib.crc32(whole[1]):
+    checksum_match = _CHECKSUM.fullmatch(data)
+    if checksum_match is None or int(checksum_match[2], 16) != zlib.crc32(checksum_match[1]):
         raise DataDamaged(
             f"{source}: the identity file is corrupt, so the owner of this directory is unknown;"
             " replace the node with one that has a new ID"
         )
-    found = _IDENTITY.fullmatch(whole[1])
-    if found is None:
-        written = _FORMAT.match(whole[1])
-        number = "unknown" if written is None else written[1].decode()
+    match = _IDENTITY.fullmatch(checksum_match[1])
+    if match is None:
+        format_match = _FORMAT.match(checksum_match[1])
+        number = "unknown" if format_match is None else format_match[1].decode()
         raise StorageError(
             f"{source}: identity format {number} is not supported; this version reads format"
             f" {IDENTITY_FORMAT}. Run the version that wrote it"
         )
-    return Identity(found[1].decode(), int(found[2]), int(found[3]))
+    return Identity(match[1].decode(), int(match[2]), int(match[3]))
 
 
 def read_identity(disk: ReadableDisk, directory: Path) -> Identity:
@@ -85,26 +85,27 @@ def read_identity(disk: ReadableDisk, directory: Path) -> Identity:
     return decode_identity(data, path)
 
 
-def check_identity(directory: Path, found: Identity, expected: Identity | None) -> None:
+def check_identity(directory: Path, actual: Identity, expected: Identity | None) -> None:
     """Check that a directory has the expected identity, if one is given.
 
     Raises:
         WrongIdentity: The identities differ. The message lists the differing fields.
     """
-    if expected is None or found == expected:
+    if expected is None or actual == expected:
         return
-    wrong = [
+    mismatches = [
         f"{name} {have} instead of {want}"
-        for name, have, want in zip(Identity._fields, found, expected, strict=True)
+        for name, have, want in zip(Identity._fields, actual, expected, strict=True)
         if have != want
     ]
     raise WrongIdentity(
-        f"{directory}: belongs to another node: {', '.join(wrong)}; correct the data directory or"
+        f"{directory}: belongs to another node: {', '.join(mismatches)}; correct the data"
+        " directory or"
         " the node ID in the cluster file"
     )
 
 
-def take_directory(disk: Disk, directory: Path, expected: Identity | None) -> tuple[Lock, Identity]:
+def lock_directory(disk: Disk, directory: Path, expected: Identity | None) -> tuple[Lock, Identity]:
     """Lock an existing data directory for this process.
 
     The identity is checked first, so that nothing is written to another node's directory.
@@ -116,10 +117,10 @@ def take_directory(disk: Disk, directory: Path, expected: Identity | None) -> tu
     """
     identity = read_identity(disk, directory)
     check_identity(directory, identity, expected)
-    return _locked(disk, directory), identity
+    return _acquire_lock(disk, directory), identity
 
 
-def start_directory(disk: Disk, directory: Path) -> Lock:
+def create_directory(disk: Disk, directory: Path) -> Lock:
     """Create a directory, or use an existing empty one, and lock it.
 
     Raises:
@@ -129,16 +130,17 @@ def start_directory(disk: Disk, directory: Path) -> Lock:
         disk.make_directory(directory)
     except OSError as error:
         raise StorageError(f"{directory}: cannot be created: {error.strerror or error}") from error
-    found = [name for name in disk.names(directory) if name != LOCK_NAME]
-    if found:
+    existing = [name for name in disk.names(directory) if name != LOCK_NAME]
+    if existing:
         raise StorageError(
-            f"{directory}: is not empty (it contains {', '.join(found[:3])}); a data directory can"
+            f"{directory}: is not empty (it contains {', '.join(existing[:3])}); a data"
+            " directory can"
             " only be created in an empty directory"
         )
-    return _locked(disk, directory)
+    return _acquire_lock(disk, directory)
 
 
-def _locked(disk: Disk, directory: Path) -> Lock:
+def _acquire_lock(disk: Disk, directory: Path) -> Lock:
     try:
         return disk.lock(directory)
     except OSError as error:
@@ -148,14 +150,14 @@ def _locked(disk: Disk, directory: Path) -> Lock:
 def write_identity(disk: Disk, directory: Path, identity: Identity) -> None:
     """Write the identity file durably. This is the last step of creating a data directory."""
     path = directory / IDENTITY_NAME
-    beside = path.with_suffix(TEMPORARY_SUFFIX)
-    file = disk.create(beside)
+    temporary = path.with_suffix(TEMPORARY_SUFFIX)
+    file = disk.create(temporary)
     try:
         data = encode_identity(identity)
         if file.write((data,), 0) != len(data):
-            raise StorageError(f"{beside}: could not be written in full")
+            raise StorageError(f"{temporary}: could not be written in full")
         file.sync()
     finally:
         file.close()
-    disk.rename(beside, path)
+    disk.rename(temporary, path)
     disk.sync_directory(directory)

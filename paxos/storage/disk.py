@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import IO, Any, BinaryIO, Protocol
 
 from paxos.storage.base import StorageError
-from paxos.storage.lock import LOCK_NAME, Lock, hold, holder
+from paxos.storage.lock import LOCK_NAME, Lock, acquire_lock, holder
 
 __all__ = [
     "LOCK_NAME",
@@ -27,10 +27,10 @@ __all__ = [
     "Lock",
     "ReadableDisk",
     "RealDisk",
+    "flush_and_fsync",
+    "fsync_directory",
+    "full_fsync",
     "rename_durably",
-    "sync_names",
-    "sync_whole",
-    "sync_written",
 ]
 
 _LONG = struct.calcsize("l")
@@ -39,7 +39,7 @@ _SET_FLAGS = 0x40006602 | _LONG << 16
 _NO_COPY_ON_WRITE = 0x00800000
 """Linux's ``FS_IOC_GETFLAGS``, ``FS_IOC_SETFLAGS`` and ``FS_NOCOW_FL``, as in ``chattr +C``."""
 
-_NO_SUCH_FLAG = frozenset({errno.EOPNOTSUPP, errno.ENOTSUP, errno.ENOSYS})
+_UNSUPPORTED_ERRNOS = frozenset({errno.EOPNOTSUPP, errno.ENOTSUP, errno.ENOSYS})
 
 
 class File(Protocol):
@@ -116,7 +116,7 @@ class Disk(ReadableDisk, Protocol):
         """
 
 
-def refuse_platform(platform: str) -> None:
+def check_platform(platform: str) -> None:
     """Reject a platform on which the log cannot guarantee durability.
 
     Raises:
@@ -138,13 +138,13 @@ class RealDisk:
     """
 
     def __init__(self) -> None:
-        refuse_platform(sys.platform)
+        check_platform(sys.platform)
         self.flags: int | None = getattr(os, "RWF_DSYNC", None)
 
     @property
     def sync_method(self) -> str:
         """The system calls that make a batch durable on this machine."""
-        return "pwritev(RWF_DSYNC)" if self.flags is not None else f"pwritev + {_full_sync_name()}"
+        return "pwritev(RWF_DSYNC)" if self.flags is not None else f"pwritev + {_data_sync_name()}"
 
     def random_bytes(self, size: int) -> bytes:
         """See ``Disk``."""
@@ -206,7 +206,7 @@ class RealDisk:
 
     def sync_directory(self, directory: Path) -> None:
         """Fsync the directory."""
-        sync_names(directory)
+        fsync_directory(directory)
 
     def free_bytes(self, directory: Path) -> int:
         """Return the free space available to unprivileged users."""
@@ -214,8 +214,8 @@ class RealDisk:
 
     def lock(self, directory: Path) -> Lock:
         """Lock the directory against all machines, and disable copy-on-write for new files."""
-        lock = hold(directory)
-        write_in_place(directory)
+        lock = acquire_lock(directory)
+        disable_copy_on_write(directory)
         return lock
 
     def holder(self, directory: Path) -> int | None:
@@ -239,7 +239,7 @@ class _RealFile:
             try:
                 return os.pwritev(self._descriptor, buffers, offset, flags)
             except OSError as error:
-                if error.errno not in _NO_SUCH_FLAG:
+                if error.errno not in _UNSUPPORTED_ERRNOS:
                     raise
                 # The kernel or file system does not support the flag and wrote nothing. Fall back
                 # to a write followed by an fsync.
@@ -249,27 +249,27 @@ class _RealFile:
         return written
 
     def sync(self) -> None:
-        _full_sync(self._descriptor)
+        _data_sync(self._descriptor)
 
     def close(self) -> None:
         os.close(self._descriptor)
 
 
-def _full_sync_name() -> str:
+def _data_sync_name() -> str:
     if sys.platform == "darwin":
         return "F_FULLFSYNC"
     return "fdatasync" if hasattr(os, "fdatasync") else "fsync"
 
 
-def _full_sync(descriptor: int) -> None:
+def _data_sync(descriptor: int) -> None:
     """Flush a file's data so that it survives power loss."""
     if sys.platform != "darwin" and hasattr(os, "fdatasync"):
         os.fdatasync(descriptor)
     else:
-        sync_whole(descriptor)
+        full_fsync(descriptor)
 
 
-def sync_whole(descriptor: int) -> None:
+def full_fsync(descriptor: int) -> None:
     """Flush a file's data and metadata, or a directory's entries, to survive power loss.
 
     On macOS this uses ``F_FULLFSYNC``, because ``fsync`` leaves data in the drive's cache.
@@ -283,11 +283,11 @@ def sync_whole(descriptor: int) -> None:
         os.fsync(descriptor)
 
 
-def sync_names(directory: Path) -> None:
+def fsync_directory(directory: Path) -> None:
     """Fsync a directory so that its entries survive power loss."""
     descriptor = os.open(directory, os.O_RDONLY | os.O_CLOEXEC)
     try:
-        sync_whole(descriptor)
+        full_fsync(descriptor)
     finally:
         os.close(descriptor)
 
@@ -297,19 +297,19 @@ def create_private(path: Path) -> BinaryIO:
     return open(path, "xb", opener=partial(os.open, mode=0o600))
 
 
-def sync_written(file: IO[Any]) -> None:
+def flush_and_fsync(file: IO[Any]) -> None:
     """Flush and fsync a file object so that its contents survive power loss."""
     file.flush()
-    sync_whole(file.fileno())
+    full_fsync(file.fileno())
 
 
-def rename_durably(beside: Path, path: Path) -> None:
-    """Atomically and durably replace ``path`` with ``beside``, which must already be synced."""
-    beside.replace(path)
-    sync_names(path.parent)
+def rename_durably(temporary: Path, path: Path) -> None:
+    """Atomically and durably replace ``path`` with ``temporary``, which must already be synced."""
+    temporary.replace(path)
+    fsync_directory(path.parent)
 
 
-def write_in_place(directory: Path) -> None:
+def disable_copy_on_write(directory: Path) -> None:
     """Disable copy-on-write for new files in a directory, where possible.
 
     By default, btrfs writes each modified block to a new location, which needs unreserved space.
@@ -324,8 +324,8 @@ def write_in_place(directory: Path) -> None:
     try:
         flags = bytearray(_LONG)
         fcntl.ioctl(descriptor, _GET_FLAGS, flags)
-        wanted = int.from_bytes(flags, sys.byteorder) | _NO_COPY_ON_WRITE
-        fcntl.ioctl(descriptor, _SET_FLAGS, wanted.to_bytes(_LONG, sys.byteorder))
+        new_flags = int.from_bytes(flags, sys.byteorder) | _NO_COPY_ON_WRITE
+        fcntl.ioctl(descriptor, _SET_FLAGS, new_flags.to_bytes(_LONG, sys.byteorder))
     except OSError:
         pass  # the flag is unsupported or not permitted; the log works without it
     finally:

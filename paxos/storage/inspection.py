@@ -84,7 +84,7 @@ class Inspection:
     oldest_segment: int = 1
 
     @property
-    def sound(self) -> bool:
+    def is_intact(self) -> bool:
         """Whether all durable data is intact."""
         return self.damage is None
 
@@ -100,12 +100,12 @@ def inspect(directory: Path, *, disk: Disk | None = None) -> Inspection:
     stored = read_directory(directory, disk=RealDisk() if disk is None else disk)
     loaded = stored.loaded
     recovered = replay(loaded.records)
-    held = recovered.held
-    decided = sum(each.decided for each in held.values())
+    entries = recovered.held
+    decided = sum(each.decided for each in entries.values())
     through = loaded.compacted_through
     if loaded.snapshot is not None:
         through = max(through, loaded.snapshot.through)
-    while through + 1 in held and held[through + 1].decided:
+    while through + 1 in entries and entries[through + 1].decided:
         through += 1
     kinds = Counter(
         type(record).__name__.removesuffix("Record").lower() for record in loaded.records
@@ -121,7 +121,7 @@ def inspect(directory: Path, *, disk: Disk | None = None) -> Inspection:
         ),
         batches=stored.batches,
         records=dict(sorted(kinds.items())),
-        slots=(min(held), max(held)) if held else None,
+        slots=(min(entries), max(entries)) if entries else None,
         decided=decided,
         decided_through=through,
         promised=recovered.promised,

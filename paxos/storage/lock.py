@@ -26,7 +26,7 @@ LOCK_NAME = "lock"
 _FLOCK = struct.Struct("hhqqi0q")
 """``struct flock``: type, whence, start, length (0 means to the end), process ID (0)."""
 
-_HELD = frozenset({errno.EAGAIN, errno.EACCES})
+_LOCKED_ERRNOS = frozenset({errno.EAGAIN, errno.EACCES})
 
 
 class Lock(Protocol):
@@ -36,7 +36,7 @@ class Lock(Protocol):
         """Release the lock."""
 
 
-def hold(directory: Path) -> Lock:
+def acquire_lock(directory: Path) -> Lock:
     """Lock a directory until the lock is released or this process exits.
 
     Raises:
@@ -51,15 +51,15 @@ def hold(directory: Path) -> Lock:
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except OSError as error:
-            raise _refusal(directory, error) from None
-        file = _hold_file(directory)
+            raise _lock_error(directory, error) from None
+        file = _acquire_lock_file(directory)
     except BaseException:
         os.close(descriptor)
         raise
-    return _HeldDirectory(descriptor, file, directory / LOCK_NAME)
+    return _DirectoryLock(descriptor, file, directory / LOCK_NAME)
 
 
-def _hold_file(directory: Path) -> int:
+def _acquire_lock_file(directory: Path) -> int:
     """Create and lock the lock file. Return its descriptor."""
     import fcntl
 
@@ -71,8 +71,8 @@ def _hold_file(directory: Path) -> int:
             try:
                 _lock_file(file, fcntl.F_WRLCK)
             except OSError as error:
-                raise _refusal(directory, error) from None
-            if _is_named(file, path):
+                raise _lock_error(directory, error) from None
+            if _is_same_file(file, path):
                 os.ftruncate(file, 0)
                 _write_holder(file)
                 return file
@@ -91,11 +91,11 @@ def _write_holder(file: int) -> None:
             raise
 
 
-def _is_named(file: int, path: Path) -> bool:
+def _is_same_file(file: int, path: Path) -> bool:
     # Use open rather than stat: open always contacts the file server, while stat may be cached.
     try:
-        with path.open("rb") as named:
-            return os.path.sameopenfile(file, named.fileno())
+        with path.open("rb") as current:
+            return os.path.sameopenfile(file, current.fileno())
     except FileNotFoundError:
         return False
 
@@ -112,17 +112,18 @@ def holder(directory: Path) -> int | None:
     return process
 
 
-def _refusal(directory: Path, error: OSError) -> StorageError:
-    if error.errno not in _HELD:
+def _lock_error(directory: Path, error: OSError) -> StorageError:
+    if error.errno not in _LOCKED_ERRNOS:
         return StorageError(
             f"{directory}: cannot be locked against other machines: {error.strerror}; use a local"
             " disk, or enable locking on the file server"
         )
     process = holder(directory)
-    named = "another process" if process is None else f"process {process}"
-    where = " on this machine or another" if process is None else ""
+    owner = "another process" if process is None else f"process {process}"
+    location = " on this machine or another" if process is None else ""
     return DirectoryInUse(
-        f"{directory}: {named} is using this data directory{where}; stop it first, or use another"
+        f"{directory}: {owner} is using this data directory{location}; stop it first, or use"
+        " another"
         " directory"
     )
 
@@ -145,7 +146,7 @@ def _lock_file(descriptor: int, kind: int) -> None:
     )
 
 
-class _HeldDirectory:
+class _DirectoryLock:
     __slots__ = ("_directory", "_file", "_path")
 
     def __init__(self, directory: int, file: int, path: Path) -> None:

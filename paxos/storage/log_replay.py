@@ -22,7 +22,7 @@ from paxos.storage.batch_body import read_records
 from paxos.storage.segment_format import CONTINUES, BatchHeader
 
 
-class Contents:
+class LogContents:
     """The records of a log, collected in order as its batches are read.
 
     Args:
@@ -34,18 +34,18 @@ class Contents:
             or compacted batches are included as records.
     """
 
-    __slots__ = ("_after", "_keep", "_losses", "_node", "_unfinished", "records")
+    __slots__ = ("_keep", "_losses", "_node", "_partial_record", "_slots_after_loss", "records")
 
     def __init__(self, node: NodeId, *, keep: bool = True) -> None:
         self.records: list[Record] = []
         self._node = node
         self._keep = keep
-        self._unfinished = b""  # start of a record that continues in the next batch
+        self._partial_record = b""  # start of a record that continues in the next batch
         # For each loss: the length of _after at that point, and the lowest and highest lost slot.
         self._losses: list[tuple[int, Slot, Slot]] = []
-        self._after: list[Slot] = []  # slots accepted or decided after the first loss
+        self._slots_after_loss: list[Slot] = []  # slots accepted or decided after the first loss
 
-    def take(self, header: BatchHeader, body: memoryview) -> set[Voter]:
+    def add_batch(self, header: BatchHeader, body: memoryview) -> set[Voter]:
         """Add the next valid batch.
 
         Returns:
@@ -55,27 +55,27 @@ class Contents:
             ProtocolError: A record cannot be decoded.
         """
         if header.flags & CONTINUES:
-            if not self._unfinished:
+            if not self._partial_record:
                 return set()  # the record's start is lost, so its slot is already unknown
-            whole, self._unfinished = read_records(self._unfinished + body)
+            records, self._partial_record = read_records(self._partial_record + body)
         else:
-            whole, self._unfinished = read_records(body)
+            records, self._partial_record = read_records(body)
         if self._keep:
-            self.records += whole
+            self.records += records
         if self._losses:
-            self._after += [
+            self._slots_after_loss += [
                 record.slot
-                for record in whole
+                for record in records
                 if isinstance(record, AcceptedRecord | DecidedRecord)
             ]
-        return {record.peer for record in whole if type(record) is PeerLogRecord}
+        return {record.peer for record in records if type(record) is PeerLogRecord}
 
-    def lose(self, lowest: Slot, highest: Slot) -> None:
+    def mark_lost(self, lowest: Slot, highest: Slot) -> None:
         """Note that records for this slot range were lost at the current position."""
-        self._losses.append((len(self._after), lowest, highest))
-        self._unfinished = b""
+        self._losses.append((len(self._slots_after_loss), lowest, highest))
+        self._partial_record = b""
 
-    def restate(self, header: BatchHeader) -> None:
+    def add_header_ballots(self, header: BatchHeader) -> None:
         """Add the promised and issued ballots from a batch header as records."""
         if header.promised > BALLOT_ZERO:
             self.records.append(PromisedRecord(header.promised))
@@ -91,20 +91,20 @@ class Contents:
         parts = [
             part
             for position, lowest, highest in self._losses
-            for part in _still_unknown(
-                self._after[position:], max(lowest, covered_through + 1), highest
+            for part in _unrestored_ranges(
+                self._slots_after_loss[position:], max(lowest, covered_through + 1), highest
             )
         ]
         return _merge(parts)
 
 
-def _still_unknown(
-    after: Sequence[Slot], lowest: Slot, highest: Slot
+def _unrestored_ranges(
+    restored: Sequence[Slot], lowest: Slot, highest: Slot
 ) -> Iterator[tuple[Slot, Slot]]:
     """Yield the parts of a range that no record after the loss restores."""
     if not highest:
         return
-    for slot in sorted({slot for slot in after if lowest <= slot <= highest}):
+    for slot in sorted({slot for slot in restored if lowest <= slot <= highest}):
         if lowest < slot:
             yield lowest, slot - 1
         lowest = slot + 1

@@ -25,8 +25,8 @@ from paxos.storage.base import (
     StorageFull,
     WrongIdentity,
 )
-from paxos.storage.batch_body import summarised
-from paxos.storage.rollback_detection import Past, Place
+from paxos.storage.batch_body import retained_records
+from paxos.storage.rollback_detection import Location, LocationHistory
 
 CAPACITY = 2**40
 """The default capacity in bytes, effectively unlimited."""
@@ -46,10 +46,10 @@ class _Medium:
         self.unsynced: list[Record] = []
         self.compacted_through = 0
         self.snapshots: dict[SnapshotName, bytes] = {}  # oldest first
-        self.spoilt: set[SnapshotName] = set()
+        self.corrupt: set[SnapshotName] = set()
         self.user: MemoryStorage | None = None
         self.batches = 0  # number of durable batches
-        self.past = Past()
+        self.history = LocationHistory()
 
 
 class MemoryStorage:
@@ -69,7 +69,7 @@ class MemoryStorage:
         self.fails_next_sync = False
         self._staged: list[Record] = []
         self._compacting: Slot = 0  # requested, but not yet durable
-        self._refusal: StorageError | None = StorageError("load the log before appending to it")
+        self._write_error: StorageError | None = StorageError("load the log before appending to it")
         self._medium = _Medium(identity, capacity)
         self._medium.user = self
 
@@ -95,28 +95,28 @@ class MemoryStorage:
     @property
     def room_bytes(self) -> int:
         """The remaining capacity in bytes."""
-        if self._refusal is not None:
+        if self._write_error is not None:
             return 0
         return max(0, self._medium.capacity - self.disk_bytes)
 
     @property
     def reserve_due(self) -> bool:
         """Whether the log is full, in which case ``reserve`` raises ``StorageFull``."""
-        return self._refusal is None and self.room_bytes == 0
+        return self._write_error is None and self.room_bytes == 0
 
     @property
     def snapshots(self) -> tuple[SnapshotName, ...]:
         """The finished snapshots that are not corrupt, oldest first."""
-        return tuple(name for name in self._medium.snapshots if name not in self._medium.spoilt)
+        return tuple(name for name in self._medium.snapshots if name not in self._medium.corrupt)
 
     @property
     def log_end(self) -> LogEnd:
         """The last durable batch, and the random ID of the run that wrote it."""
-        return self._medium.past.end(self._medium.batches)
+        return self._medium.history.end(self._medium.batches)
 
     def lacks(self, end: LogEnd) -> bool:
         """Return whether a batch that was once durable in this log is missing."""
-        return self._medium.past.lacks(end)
+        return self._medium.history.lacks(end)
 
     def load(self) -> Loaded:
         """Return all records. Records that were written but not synced become durable."""
@@ -124,14 +124,14 @@ class MemoryStorage:
             self._require_usable()
         medium = self._medium
         medium.batches += bool(medium.unsynced)
-        medium.past.enter(Place(medium.batches + 1, os.urandom(_ID_BYTES)))
+        medium.history.add(Location(medium.batches + 1, os.urandom(_ID_BYTES)))
         medium.durable += medium.unsynced
         medium.unsynced.clear()
-        self._refusal = None
+        self._write_error = None
         self._compacting = medium.compacted_through
         damage = None
-        if medium.spoilt:
-            lines = [f"snapshot {name}: corrupt" for name in sorted(medium.spoilt)]
+        if medium.corrupt:
+            lines = [f"snapshot {name}: corrupt" for name in sorted(medium.corrupt)]
             damage = Damage((), False, tuple(lines))
         # A snapshot older than the compaction point is unusable: the records after it are gone.
         usable = [each for each in self.snapshots if each.through >= medium.compacted_through]
@@ -164,7 +164,9 @@ class MemoryStorage:
         batches = medium.batches + bool(medium.unsynced)
         if self.fails_next_sync:
             # As on a real disk, the records stay readable but may not be durable.
-            self._refusal = StorageFailed("the sync of the memory log failed; the node must stop")
+            self._write_error = StorageFailed(
+                "the sync of the memory log failed; the node must stop"
+            )
             self._require_usable()
         medium.durable += medium.unsynced
         medium.unsynced.clear()
@@ -175,7 +177,7 @@ class MemoryStorage:
     def _compact(self) -> None:
         medium = self._medium
         medium.compacted_through = self._compacting
-        medium.durable = summarised(medium.durable, self._compacting)
+        medium.durable = retained_records(medium.durable, self._compacting)
         medium.used = sum(map(_size, medium.durable))
 
     def reserve(self) -> None:
@@ -191,7 +193,7 @@ class MemoryStorage:
     def begin_snapshot(self, through: Slot) -> MemorySnapshot:
         """Start a snapshot. It becomes visible and durable when it is finished."""
         self._require_usable()
-        return MemorySnapshot(through, self._room_left, self._keep)
+        return MemorySnapshot(through, self._available_bytes, self._publish)
 
     def read_snapshot(self, name: SnapshotName, offset: int, length: int) -> bytes:
         """Read part of a finished snapshot.
@@ -203,13 +205,13 @@ class MemoryStorage:
         data = self._medium.snapshots.get(name)
         if data is None:
             raise LookupError(f"the memory log has no snapshot {name}")
-        if name in self._medium.spoilt:
+        if name in self._medium.corrupt:
             raise DataDamaged(f"snapshot {name} of the memory log is corrupt")
         return data[offset : offset + length]
 
     def spoil_snapshot(self, name: SnapshotName) -> None:
         """Mark a snapshot as corrupt, to simulate a faulty disk."""
-        self._medium.spoilt.add(name)
+        self._medium.corrupt.add(name)
 
     def compact(self, through: Slot) -> None:
         """Make the next ``sync`` discard the records of slots at or below ``through``."""
@@ -240,34 +242,34 @@ class MemoryStorage:
             raise WrongIdentity(f"the memory log belongs to {self.identity}, not to {expected}")
         if self._medium.user is not None:
             raise DirectoryInUse("the memory log is in use; close it first")
-        again = MemoryStorage(self.identity)
-        again._medium = self._medium
-        again._medium.user = again
-        return again
+        reopened = MemoryStorage(self.identity)
+        reopened._medium = self._medium
+        reopened._medium.user = reopened
+        return reopened
 
     def _end(self, text: str) -> None:
         self._staged.clear()
-        self._refusal = StorageError(text)
+        self._write_error = StorageError(text)
         if self._medium.user is self:
             self._medium.user = None
 
-    def _room_left(self) -> int:
+    def _available_bytes(self) -> int:
         self._require_usable()
         return self.room_bytes
 
-    def _keep(self, name: SnapshotName, data: bytes) -> None:
+    def _publish(self, name: SnapshotName, data: bytes) -> None:
         self._require_usable()
         medium = self._medium
         others = [each for each in self.snapshots if each != name]
-        at = sum(each.through <= name.through for each in others)
-        others.insert(at, name)
-        held = {**medium.snapshots, name: data}
-        medium.snapshots = {each: held[each] for each in others[-SNAPSHOTS_KEPT:]}
-        medium.spoilt.clear()
+        index = sum(each.through <= name.through for each in others)
+        others.insert(index, name)
+        contents = {**medium.snapshots, name: data}
+        medium.snapshots = {each: contents[each] for each in others[-SNAPSHOTS_KEPT:]}
+        medium.corrupt.clear()
 
     def _require_usable(self) -> None:
-        if self._refusal is not None:
-            raise type(self._refusal)(str(self._refusal))
+        if self._write_error is not None:
+            raise type(self._write_error)(str(self._write_error))
 
 
 class MemorySnapshot:
@@ -276,12 +278,12 @@ class MemorySnapshot:
     def __init__(
         self,
         through: Slot,
-        room: Callable[[], int],
-        keep: Callable[[SnapshotName, bytes], None],
+        available_bytes: Callable[[], int],
+        publish: Callable[[SnapshotName, bytes], None],
     ) -> None:
         self._through = through
-        self._room = room
-        self._keep = keep
+        self._available_bytes = available_bytes
+        self._publish = publish
         self._data: bytearray | None = bytearray()
         self._size = 0
 
@@ -293,7 +295,7 @@ class MemorySnapshot:
     @property
     def digest(self) -> bytes:
         """The 16-byte BLAKE2b digest of the data written so far."""
-        return hashlib.blake2b(self._taken(), digest_size=16).digest()
+        return hashlib.blake2b(self._buffer(), digest_size=16).digest()
 
     def write(self, data: bytes) -> None:
         """Append data to the snapshot.
@@ -301,17 +303,17 @@ class MemorySnapshot:
         Raises:
             StorageFull: The data does not fit.
         """
-        taken = self._taken()
-        if len(taken) + len(data) > self._room():
+        buffer = self._buffer()
+        if len(buffer) + len(data) > self._available_bytes():
             raise StorageFull("the memory log is full; raise its capacity")
-        taken += data
-        self._size = len(taken)
+        buffer += data
+        self._size = len(buffer)
 
     def finish(self) -> SnapshotName:
         """Publish the snapshot."""
-        data = bytes(self._taken())
+        data = bytes(self._buffer())
         name = SnapshotName(self._through, len(data), self.digest)
-        self._keep(name, data)
+        self._publish(name, data)
         self._data = None
         return name
 
@@ -319,7 +321,7 @@ class MemorySnapshot:
         """Discard the unfinished snapshot."""
         self._data = None
 
-    def _taken(self) -> bytearray:
+    def _buffer(self) -> bytearray:
         if self._data is None:
             raise ValueError("this snapshot is finished or abandoned")
         return self._data

@@ -20,24 +20,24 @@ from paxos.core.snapshot import Snapshot
 from paxos.storage.base import SLOT_UNBOUNDED, Damage, Identity, Loaded, StorageError
 from paxos.storage.directory import read_identity
 from paxos.storage.disk import ReadableDisk, RealDisk
-from paxos.storage.recovery import SegmentVerdict, Verdict, judge
+from paxos.storage.recovery import LogScan, SegmentScan, scan_log
 from paxos.storage.segment_file import find_segments
 from paxos.storage.segment_format import owner_digest
-from paxos.storage.snapshot_choice import loaded, resume
+from paxos.storage.snapshot_choice import choose_snapshot, load_result
 from paxos.storage.snapshots import find_snapshots, read_pieces, snapshot_name
 
 DATABASE_NAME = "log.sqlite3"
 LOG_NAME = DATABASE_NAME + "-wal"
 """SQLite's write-ahead log, which holds the transactions that are not yet checkpointed."""
 
-TRIES = 8
+ATTEMPTS_MAX = 8
 """Maximum number of read attempts when a running node deletes a file during the read."""
 
 _T = TypeVar("_T")
 
 
 @dataclass(frozen=True, slots=True)
-class Stored:
+class DirectoryContents:
     """The contents of a data directory.
 
     Attributes:
@@ -57,7 +57,7 @@ class Stored:
     storage: str
     identity: Identity
     loaded: Loaded
-    segments: tuple[SegmentVerdict, ...]
+    segments: tuple[SegmentScan, ...]
     batches: int
     torn: tuple[str, ...]
     oldest_segment: int
@@ -68,7 +68,7 @@ class Stored:
 
 def read_directory(
     directory: Path, *, disk: ReadableDisk | None = None, keep: bool = True
-) -> Stored:
+) -> DirectoryContents:
     """Read a segment or SQLite data directory as startup would, without modifying it.
 
     Args:
@@ -125,12 +125,12 @@ def open_snapshot(directory: Path, name: SnapshotName) -> Snapshot:
 
 def snapshot_names(disk: ReadableDisk, directory: Path) -> list[SnapshotName]:
     """Return the names of all snapshots in a directory, oldest first, including corrupt ones."""
-    found = map(snapshot_name, disk.names(directory))
-    return sorted(name for name in found if name is not None)
+    names = map(snapshot_name, disk.names(directory))
+    return sorted(name for name in names if name is not None)
 
 
 def _retry_on_deletion(read: Callable[[], _T]) -> _T:
-    for _ in range(TRIES - 1):
+    for _ in range(ATTEMPTS_MAX - 1):
         try:
             return read()
         except FileNotFoundError:
@@ -138,51 +138,55 @@ def _retry_on_deletion(read: Callable[[], _T]) -> _T:
     return read()
 
 
-def _read_segments(disk: ReadableDisk, directory: Path, identity: Identity, keep: bool) -> Stored:
+def _read_segments(
+    disk: ReadableDisk, directory: Path, identity: Identity, keep: bool
+) -> DirectoryContents:
     # Read the snapshots before the log. If the node compacts in between, the worst case is that
     # these snapshots are too old for the log.
     owner = owner_digest(identity)
     found_snapshots = find_snapshots(disk, directory, owner, verify=keep)
-    snapshots = tuple(each.name for each in found_snapshots.sound)
-    spoilt = found_snapshots.findings
+    snapshots = tuple(each.name for each in found_snapshots.valid)
+    snapshot_errors = found_snapshots.findings
     segments = find_segments(disk, directory)
-    verdict = judge(segments, identity, keep=keep)
-    found = _loaded(verdict, snapshots, spoilt, directory)
-    return Stored(
+    scan = scan_log(segments, identity, keep=keep)
+    result = _load_from_scan(scan, snapshots, snapshot_errors, directory)
+    return DirectoryContents(
         storage="segments",
         identity=identity,
-        loaded=found,
-        segments=tuple(verdict.segments),
-        batches=verdict.batches,
-        torn=tuple(verdict.torn),
-        oldest_segment=verdict.oldest_segment,
+        loaded=result,
+        segments=tuple(scan.segments),
+        batches=scan.batches,
+        torn=tuple(scan.torn),
+        oldest_segment=scan.oldest_segment,
         log_bytes=sum(segment.size for segment in segments),
         snapshots=snapshots,
         in_use_by=disk.holder(directory),
     )
 
 
-def _loaded(
-    verdict: Verdict, snapshots: tuple[SnapshotName, ...], spoilt: list[str], directory: Path
+def _load_from_scan(
+    scan: LogScan, snapshots: tuple[SnapshotName, ...], snapshot_errors: list[str], directory: Path
 ) -> Loaded:
-    if not verdict.batches:
-        findings = tuple(verdict.findings) or (f"{directory}: there are no segments",)
-        return Loaded((), Damage(((1, SLOT_UNBOUNDED),), True, (*findings, *spoilt)))
-    records = verdict.contents.records
-    snapshot, compacted_through = resume(
-        records, snapshots, spoilt, verdict.compacted_through, verdict.complete_above
+    if not scan.batches:
+        findings = tuple(scan.findings) or (f"{directory}: there are no segments",)
+        return Loaded((), Damage(((1, SLOT_UNBOUNDED),), True, (*findings, *snapshot_errors)))
+    records = scan.contents.records
+    snapshot, compacted_through = choose_snapshot(
+        records, snapshots, snapshot_errors, scan.compacted_through, scan.complete_above
     )
-    return loaded(
+    return load_result(
         records,
         snapshot,
         compacted_through,
-        (*verdict.findings, *spoilt),
-        verdict.contents.unknown,
-        verdict.end_lost,
+        (*scan.findings, *snapshot_errors),
+        scan.contents.unknown,
+        scan.end_lost,
     )
 
 
-def _read_sqlite(disk: ReadableDisk, directory: Path, identity: Identity, keep: bool) -> Stored:
+def _read_sqlite(
+    disk: ReadableDisk, directory: Path, identity: Identity, keep: bool
+) -> DirectoryContents:
     from paxos.storage.sqlite import SqliteStorage
 
     # SQLite modifies its files even when only reading, so work on copies.
@@ -195,7 +199,7 @@ def _read_sqlite(disk: ReadableDisk, directory: Path, identity: Identity, keep: 
             size += (Path(copies) / name).stat().st_size
         log = SqliteStorage(Path(copies), identity, None, snapshots=directory)
         try:
-            found = log.load()
+            result = log.load()
             batches, snapshots = log.batches, log.snapshots
         except StorageError as error:
             # Report the original path instead of the temporary copy.
@@ -203,11 +207,11 @@ def _read_sqlite(disk: ReadableDisk, directory: Path, identity: Identity, keep: 
         finally:
             log.close()
     if not keep:
-        found = Loaded((), found.damage, found.snapshot, found.compacted_through)
-    return Stored(
+        result = Loaded((), result.damage, result.snapshot, result.compacted_through)
+    return DirectoryContents(
         storage="sqlite",
         identity=identity,
-        loaded=found,
+        loaded=result,
         segments=(),
         batches=batches,
         torn=(),

@@ -27,8 +27,8 @@ from typing import NamedTuple
 from paxos.codec import ProtocolError
 from paxos.core.ids import Slot, Voter
 from paxos.storage.base import SLOT_UNBOUNDED, Identity, StorageError
-from paxos.storage.log_replay import Contents
-from paxos.storage.rollback_detection import Past, Place
+from paxos.storage.log_replay import LogContents
+from paxos.storage.rollback_detection import Location, LocationHistory
 from paxos.storage.segment_format import (
     BLOCK,
     SECTOR,
@@ -73,13 +73,13 @@ class Batch(NamedTuple):
     body: memoryview
 
 
-class Bad(NamedTuple):
+class InvalidBatch(NamedTuple):
     """A location where a valid batch was expected but not found.
 
     Attributes:
         segment: The file name.
         offset: The offset in the file.
-        what: A description of the problem.
+        problem: A description of the problem.
         header: The batch header, if it is valid.
         torn: Whether an interrupted write explains the problem.
         blocks: The number of blocks up to the next valid data, or 0 if unknown.
@@ -87,17 +87,17 @@ class Bad(NamedTuple):
 
     segment: str
     offset: int
-    what: str
+    problem: str
     header: BatchHeader | None
     torn: bool
     blocks: int = 0
 
     def __str__(self) -> str:
-        return f"{self.segment}: offset {self.offset}: {self.what}"
+        return f"{self.segment}: offset {self.offset}: {self.problem}"
 
 
 @dataclass(slots=True)
-class SegmentVerdict:
+class SegmentScan:
     """The result of scanning one segment.
 
     Attributes:
@@ -122,13 +122,13 @@ class SegmentVerdict:
 
 
 @dataclass(slots=True)
-class Verdict:
+class LogScan:
     """The result of scanning a log.
 
     Attributes:
         contents: The records and the lost slots.
         segments: The retained segments, in order.
-        left_over: Compacted segments that still exist and can be deleted.
+        obsolete: Compacted segments that still exist and can be deleted.
         batches: The number of valid batches.
         last: The last valid batch, at the location of its latest copy. That copy may be corrupt.
         last_header: The header of the newest segment, if it is valid.
@@ -138,13 +138,13 @@ class Verdict:
         oldest_segment: Segments before this one may have been deleted.
         compacted_through: The compaction point recorded in the last header.
         complete_above: No record of a slot above this one has been deleted.
-        past: The batch locations, for rollback detection. Empty if the log is corrupt.
+        history: The batch locations, for rollback detection. Empty if the log is corrupt.
         headers: The segment headers by number. Empty if the log is corrupt.
     """
 
-    contents: Contents
-    segments: list[SegmentVerdict] = field(default_factory=list)
-    left_over: list[Segment] = field(default_factory=list)
+    contents: LogContents
+    segments: list[SegmentScan] = field(default_factory=list)
+    obsolete: list[Segment] = field(default_factory=list)
     batches: int = 0
     last: Batch | None = None
     last_header: SegmentHeader | None = None
@@ -154,11 +154,11 @@ class Verdict:
     oldest_segment: int = 1
     compacted_through: Slot = 0
     complete_above: Slot = 0
-    past: Past = field(default_factory=Past)
+    history: LocationHistory = field(default_factory=LocationHistory)
     headers: dict[int, SegmentHeader] = field(default_factory=dict)
 
 
-def judge(segments: Sequence[Segment], identity: Identity, *, keep: bool = True) -> Verdict:
+def scan_log(segments: Sequence[Segment], identity: Identity, *, keep: bool = True) -> LogScan:
     """Scan and validate every block of a log.
 
     Args:
@@ -169,71 +169,73 @@ def judge(segments: Sequence[Segment], identity: Identity, *, keep: bool = True)
     Raises:
         StorageError: The log is in the format of another version.
     """
-    verdict = Verdict(Contents(identity.node, keep=keep))
-    headers, damaged = _headers(segments, owner_digest(identity))
-    _read_compaction_point(segments, headers, verdict)
-    oldest = verdict.oldest_segment
-    verdict.left_over = [segment for segment in segments if segment.number < oldest]
-    chain = _Chain(verdict)
+    scan = LogScan(LogContents(identity.node, keep=keep))
+    headers, corrupt = _headers(segments, owner_digest(identity))
+    _read_compaction_point(segments, headers, scan)
+    oldest = scan.oldest_segment
+    scan.obsolete = [segment for segment in segments if segment.number < oldest]
+    chain = _Chain(scan)
     expected = oldest
     for index, segment in enumerate(segments):
         header = headers[index]
         if segment.number < oldest:
             continue
-        if segment.number != expected and not _repeats(segment, header, expected):
-            verdict.findings.append(f"{segment.name}: the previous segment is missing")
-            chain.lose_start()
+        if segment.number != expected and not _repeats_predecessor(segment, header, expected):
+            scan.findings.append(f"{segment.name}: the previous segment is missing")
+            chain.mark_segment_missing()
         expected = segment.number + 1
-        following = headers[index + 1] if index + 1 < len(segments) else None
+        next_header = headers[index + 1] if index + 1 < len(segments) else None
         is_last = index == len(segments) - 1
         chain.enter(segment)
-        if segment.name in damaged and header is not None:
+        if segment.name in corrupt and header is not None:
             if is_last and not chain.continues(segment, header):
                 header = headers[-1] = None
             else:
-                what = "the segment's header is corrupt"
-                verdict.findings.append(f"{segment.name}: offset 0: {what}")
+                problem = "the segment's header is corrupt"
+                scan.findings.append(f"{segment.name}: offset 0: {problem}")
         if header is None:
-            what = "the segment's header is corrupt, or belongs to another log"
-            chain.miss(Bad(segment.name, 0, what, None, torn=False))
+            problem = "the segment's header is corrupt, or belongs to another log"
+            chain.add_invalid(InvalidBatch(segment.name, 0, problem, None, torn=False))
             continue
-        end = _named_end(segment, header, following)
-        _follow(chain, segment, header, end, is_last)
+        end = _recorded_end(segment, header, next_header)
+        _add_segment(chain, segment, header, end, is_last)
         if is_last and segment.size != header.size:
-            what = (
+            problem = (
                 f"the file ends here instead of at {header.size}: it is truncated, or the next"
                 " segment is missing"
             )
-            chain.miss(Bad(segment.name, segment.size, what, None, torn=False))
+            chain.add_invalid(InvalidBatch(segment.name, segment.size, problem, None, torn=False))
     if headers:
-        verdict.last_header = headers[-1]
+        scan.last_header = headers[-1]
     chain.finish()
-    if not verdict.findings:
-        verdict.headers = {header.number: header for header in headers if header is not None}
-        verdict.past = Past(
-            place_of(verdict.headers[each.number], each.first_sequence, verdict.headers)
-            for each in verdict.segments
+    if not scan.findings:
+        scan.headers = {header.number: header for header in headers if header is not None}
+        scan.history = LocationHistory(
+            segment_location(scan.headers[each.number], each.first_sequence, scan.headers)
+            for each in scan.segments
             if each.first_sequence
         )
-    return verdict
+    return scan
 
 
-def place_of(header: SegmentHeader, first: int, older: Mapping[int, SegmentHeader]) -> Place:
-    """Return the ``Place`` of a segment whose first batch has sequence number ``first``.
+def segment_location(
+    header: SegmentHeader, first: int, older: Mapping[int, SegmentHeader]
+) -> Location:
+    """Return the ``Location`` of a segment whose first batch has sequence number ``first``.
 
     Each run of the process starts by rewriting the previous run's last batch, so a segment's first
     batch may also have been stored in the previous segment. If that segment held no other batch,
     the batch may also have been stored in the segment before it, and so on.
     """
-    also = {header.previous_id}
-    before = header
-    while before.previous_end == BLOCK:
-        found = older.get(before.previous_number)
-        if found is None:
-            return Place(first, header.id, None)
-        before = found
-        also.add(before.previous_id)
-    return Place(first, header.id, frozenset(also))
+    previous_ids = {header.previous_id}
+    previous = header
+    while previous.previous_end == BLOCK:
+        predecessor = older.get(previous.previous_number)
+        if predecessor is None:
+            return Location(first, header.id, None)
+        previous = predecessor
+        previous_ids.add(previous.previous_id)
+    return Location(first, header.id, frozenset(previous_ids))
 
 
 def _headers(
@@ -247,32 +249,32 @@ def _headers(
     caller checks that the newest segment continues the log.
     """
     headers: list[SegmentHeader | None] = []
-    damaged: set[str] = set()
+    corrupt: set[str] = set()
     for segment in segments:
         try:
             header = decode_segment_header(segment.head)
         except FormatUnknown as error:
             raise StorageError(f"{segment.name}: {error}") from None
         if header is None:
-            damaged.add(segment.name)
+            corrupt.add(segment.name)
         elif header.number != segment.number or header.owner != owner:
             header = None
         headers.append(header)
-    if len(segments) > 1 and segments[-1].name in damaged:
-        newest, before = segments[-1], headers[-2]
-        if before is not None and before.size == newest.size:
+    if len(segments) > 1 and segments[-1].name in corrupt:
+        newest, previous = segments[-1], headers[-2]
+        if previous is not None and previous.size == newest.size:
             headers[-1] = _header_by_first_batch(newest, owner)
-    for index, following in enumerate(headers[1:]):
+    for index, next_header in enumerate(headers[1:]):
         segment = segments[index]
         if (
-            segment.name in damaged
-            and following is not None
-            and following.previous_number == segment.number
+            segment.name in corrupt
+            and next_header is not None
+            and next_header.previous_number == segment.number
         ):
             headers[index] = SegmentHeader(
-                segment.number, following.previous_id, segment.size, 0, b"", 0, owner
+                segment.number, next_header.previous_id, segment.size, 0, b"", 0, owner
             )
-    return headers, damaged
+    return headers, corrupt
 
 
 def _header_by_first_batch(segment: Segment, owner: bytes) -> SegmentHeader | None:
@@ -286,39 +288,39 @@ def _header_by_first_batch(segment: Segment, owner: bytes) -> SegmentHeader | No
 
 
 def _read_compaction_point(
-    segments: Sequence[Segment], headers: Sequence[SegmentHeader | None], verdict: Verdict
+    segments: Sequence[Segment], headers: Sequence[SegmentHeader | None], scan: LogScan
 ) -> None:
     """Read the compaction point and oldest segment from the last valid batch header."""
     for index in range(len(segments) - 1, -1, -1):
         segment, header = segments[index], headers[index]
         if header is None:
             continue
-        following = headers[index + 1] if index + 1 < len(segments) else None
+        next_header = headers[index + 1] if index + 1 < len(segments) else None
         last: BatchHeader | None = None
-        for found in _scan(segment, header, _named_end(segment, header, following)):
-            if isinstance(found, Batch) or not found.torn:
-                last = found.header or last
+        for item in _scan_segment(segment, header, _recorded_end(segment, header, next_header)):
+            if isinstance(item, Batch) or not item.torn:
+                last = item.header or last
         if last is not None:
-            verdict.oldest_segment = min(last.oldest_segment, segment.number)
-            verdict.compacted_through = last.compacted_through
+            scan.oldest_segment = min(last.oldest_segment, segment.number)
+            scan.compacted_through = last.compacted_through
             return
 
 
-def _follow(
+def _add_segment(
     chain: _Chain, segment: Segment, header: SegmentHeader, end: int | None, is_last: bool
 ) -> None:
     if end is None and not is_last and segment.size <= BLOCK:
         return  # the next segment repeats this one's only batch, but cannot record that
-    for found in _scan(segment, header, end):
-        if isinstance(found, Batch):
-            chain.take(found)
+    for item in _scan_segment(segment, header, end):
+        if isinstance(item, Batch):
+            chain.add_batch(item)
         else:
             # The first batch cannot be torn: a segment is published only once it is durable.
-            torn = found.torn and found.offset != BLOCK
-            chain.miss(found._replace(torn=torn))
+            torn = item.torn and item.offset != BLOCK
+            chain.add_invalid(item._replace(torn=torn))
 
 
-def _repeats(segment: Segment, header: SegmentHeader | None, missing: int) -> bool:
+def _repeats_predecessor(segment: Segment, header: SegmentHeader | None, missing: int) -> bool:
     """Return whether a segment starts with the only batch of a missing predecessor.
 
     The predecessor can go missing if a directory fsync failed, so that its file name never became
@@ -330,20 +332,22 @@ def _repeats(segment: Segment, header: SegmentHeader | None, missing: int) -> bo
     return header.previous_number == missing and header.previous_end == BLOCK
 
 
-def _named_end(
-    segment: Segment, header: SegmentHeader, following: SegmentHeader | None
+def _recorded_end(
+    segment: Segment, header: SegmentHeader, next_header: SegmentHeader | None
 ) -> int | None:
     """Return the segment's end offset as recorded by the next segment, if there is one."""
-    if following is None or following.previous_number != segment.number:
+    if next_header is None or next_header.previous_number != segment.number:
         return None
-    return following.previous_end if following.previous_id == header.id else None
+    return next_header.previous_end if next_header.previous_id == header.id else None
 
 
-def _scan(segment: Segment, header: SegmentHeader, end: int | None) -> Iterator[Batch | Bad]:
+def _scan_segment(
+    segment: Segment, header: SegmentHeader, end: int | None
+) -> Iterator[Batch | InvalidBatch]:
     """Yield the valid batches and invalid locations of a segment, up to its end."""
     data = segment.read()
     # Every segment has at least one batch.
-    stop = max(_used(data), BLOCK + 1) if end is None else end
+    stop = max(_used_bytes(data), BLOCK + 1) if end is None else end
     view = memoryview(data)[:end]
     offset = BLOCK
     while offset < stop:
@@ -351,10 +355,10 @@ def _scan(segment: Segment, header: SegmentHeader, end: int | None) -> Iterator[
         batch = _batch_header(sector, header.id, segment.name, offset)
         if batch is None:
             blank = is_zero(sector)
-            what = "the batch's header is missing" if blank else "the batch's header is corrupt"
+            problem = "the batch's header is missing" if blank else "the batch's header is corrupt"
             next_ = _next_header(view, offset + BLOCK, header.id, segment.name) or stop
             blocks = -(-(next_ - offset) // BLOCK)
-            yield Bad(segment.name, offset, what, None, blank, blocks)
+            yield InvalidBatch(segment.name, offset, problem, None, blank, blocks)
             offset = next_
             continue
         body = view[offset + SECTOR : offset + SECTOR + batch.length]
@@ -362,12 +366,14 @@ def _scan(segment: Segment, header: SegmentHeader, end: int | None) -> Iterator[
             yield Batch(segment.name, segment.number, offset, batch, body)
         else:
             lost = lost_sectors(batch, bytes(body).ljust(batch.length, b"\0"))
-            what = f"sector {lost[0]} of the batch is missing" if lost else "the batch is corrupt"
-            yield Bad(segment.name, offset, what, batch, torn=bool(lost))
+            problem = (
+                f"sector {lost[0]} of the batch is missing" if lost else "the batch is corrupt"
+            )
+            yield InvalidBatch(segment.name, offset, problem, batch, torn=bool(lost))
         offset += batch.span
 
 
-def _used(data: bytes) -> int:
+def _used_bytes(data: bytes) -> int:
     """Return the offset where a segment's trailing zeros start, give or take one block."""
     end = len(data)
     while end and data.endswith(ZEROS[: min(end, BLOCK)], 0, end):
@@ -394,163 +400,181 @@ def _next_header(view: memoryview, start: int, segment_id: bytes, name: str) -> 
 class _Chain:
     """Follows the chain of batch sequence numbers and checksums, and records every break."""
 
-    def __init__(self, verdict: Verdict) -> None:
-        self._verdict = verdict
+    def __init__(self, scan: LogScan) -> None:
+        self._result = scan
         # The sequence number after the last valid header, even if its body is invalid. None until
         # the first header of a compacted log is found.
-        self._next_sequence = 1 if verdict.oldest_segment == 1 else None
+        self._next_sequence = 1 if scan.oldest_segment == 1 else None
         self._start_lost = False  # whether the oldest retained segment is missing
         self._checksum = 0  # of the last valid header
-        self._bad: list[Bad] = []  # problems since the last valid header, including its body
-        self._unsure: list[SegmentVerdict] = []  # their highest slot comes from the next header
-        self._least = SLOT_UNBOUNDED  # compaction point when the oldest segment was set
+        self._invalid: list[
+            InvalidBatch
+        ] = []  # problems since the last valid header, including its body
+        self._unbounded_segments: list[
+            SegmentScan
+        ] = []  # their highest slot comes from the next header
+        self._min_compacted = SLOT_UNBOUNDED  # compaction point when the oldest segment was set
 
     def enter(self, segment: Segment) -> None:
         """Start processing the next segment."""
-        of = SegmentVerdict(segment.name, segment.number, segment.size)
-        self._verdict.segments.append(of)
-        self._unsure.append(of)
+        segment_scan = SegmentScan(segment.name, segment.number, segment.size)
+        self._result.segments.append(segment_scan)
+        self._unbounded_segments.append(segment_scan)
 
-    def lose_start(self) -> None:
+    def mark_segment_missing(self) -> None:
         """Note that a segment is missing."""
         self._start_lost = True
 
     def continues(self, segment: Segment, header: SegmentHeader) -> bool:
         """Return whether a segment's first batch continues the chain."""
-        first = next(_scan(segment, header, None))
+        first = next(_scan_segment(segment, header, None))
         if not isinstance(first, Batch):
             return False
-        follows = (
+        is_next = (
             first.header.sequence == self._next_sequence
             and first.header.previous_checksum == self._checksum
         )
-        return follows or self._is_rewrite(first.header, first.offset)
+        return is_next or self._is_rewrite(first.header, first.offset)
 
-    def _is_rewrite(self, mine: BatchHeader, offset: int) -> bool:
+    def _is_rewrite(self, header: BatchHeader, offset: int) -> bool:
         """Return whether this batch is a new run's copy of the previous batch."""
-        last = self._verdict.last
+        last = self._result.last
         if last is None or offset != BLOCK:
             return False
-        before = last.header
-        return (mine.sequence, mine.length, mine.body_checksum, mine.previous_checksum) == (
-            before.sequence,
-            before.length,
-            before.body_checksum,
-            before.previous_checksum,
+        previous = last.header
+        return (header.sequence, header.length, header.body_checksum, header.previous_checksum) == (
+            previous.sequence,
+            previous.length,
+            previous.body_checksum,
+            previous.previous_checksum,
         )
 
-    def take(self, batch: Batch) -> None:
+    def add_batch(self, batch: Batch) -> None:
         """Process the next valid batch."""
-        verdict = self._verdict
+        scan = self._result
         if self._is_rewrite(batch.header, batch.offset):
-            self._take_rewrite(batch)
+            self._add_rewrite(batch)
             return
-        if not self._header_found(batch.header, batch.segment, batch.offset):
+        if not self._accept_header(batch.header, batch.segment, batch.offset):
             return
-        of = verdict.segments[-1]
+        segment_scan = scan.segments[-1]
         try:
-            of.peers |= verdict.contents.take(batch.header, batch.body)
+            segment_scan.peers |= scan.contents.add_batch(batch.header, batch.body)
         except ProtocolError as error:
             raise StorageError(
                 f"{batch.segment}: offset {batch.offset}: {error}; run the version that wrote it"
             ) from None
-        verdict.batches += 1
-        verdict.last = batch
-        of.batches += 1
-        of.first_sequence = of.first_sequence or batch.header.sequence
-        of.last_sequence = batch.header.sequence
+        scan.batches += 1
+        scan.last = batch
+        segment_scan.batches += 1
+        segment_scan.first_sequence = segment_scan.first_sequence or batch.header.sequence
+        segment_scan.last_sequence = batch.header.sequence
 
-    def _take_rewrite(self, batch: Batch) -> None:
+    def _add_rewrite(self, batch: Batch) -> None:
         # Earlier problems are irrelevant: they are in the abandoned tail of the previous segment,
         # where the original of this batch was stored.
-        self._bad.clear()
+        self._invalid.clear()
         self._next_sequence = batch.header.sequence + 1
         self._checksum = batch.header.checksum
-        self._verdict.last = batch
-        of = self._verdict.segments[-1]
-        of.first_sequence = of.last_sequence = batch.header.sequence
+        self._result.last = batch
+        segment_scan = self._result.segments[-1]
+        segment_scan.first_sequence = segment_scan.last_sequence = batch.header.sequence
 
-    def miss(self, bad: Bad) -> None:
+    def add_invalid(self, invalid: InvalidBatch) -> None:
         """Process a location where a valid batch was expected."""
-        last, of = self._verdict.last, self._verdict.segments[-1]
-        if last is not None and bad.header is not None and self._is_rewrite(bad.header, bad.offset):
-            self._verdict.findings.append(str(bad))
-            self._take_rewrite(Batch(of.name, of.number, bad.offset, bad.header, last.body))
+        last, segment_scan = self._result.last, self._result.segments[-1]
+        if (
+            last is not None
+            and invalid.header is not None
+            and self._is_rewrite(invalid.header, invalid.offset)
+        ):
+            self._result.findings.append(str(invalid))
+            self._add_rewrite(
+                Batch(
+                    segment_scan.name,
+                    segment_scan.number,
+                    invalid.offset,
+                    invalid.header,
+                    last.body,
+                )
+            )
             return
-        if bad.header is not None and not self._header_found(bad.header, bad.segment, bad.offset):
+        if invalid.header is not None and not self._accept_header(
+            invalid.header, invalid.segment, invalid.offset
+        ):
             return
-        self._bad.append(bad)
-        of.highest = SLOT_UNBOUNDED if bad.header is None else bad.header.highest
-        if bad.header is None and of not in self._unsure:
-            self._unsure.append(of)
+        self._invalid.append(invalid)
+        segment_scan.highest = SLOT_UNBOUNDED if invalid.header is None else invalid.header.highest
+        if invalid.header is None and segment_scan not in self._unbounded_segments:
+            self._unbounded_segments.append(segment_scan)
 
     def finish(self) -> None:
         """Finish the scan, and classify an invalid end of the log as torn or corrupt."""
-        bad, verdict = self._bad, self._verdict
-        if len(bad) == 1 and bad[0].torn:
-            verdict.torn.append(f"{bad[0]}: torn write, discarded")
-        elif bad:
-            verdict.findings += map(str, bad)
-            verdict.end_lost = True
-            header = bad[-1].header
+        invalid, scan = self._invalid, self._result
+        if len(invalid) == 1 and invalid[0].torn:
+            scan.torn.append(f"{invalid[0]}: torn write, discarded")
+        elif invalid:
+            scan.findings += map(str, invalid)
+            scan.end_lost = True
+            header = invalid[-1].header
             # The lost batch cannot contain a slot above its header's highest slot.
-            verdict.contents.lose(1, SLOT_UNBOUNDED if header is None else header.highest)
-        elif verdict.last is not None and verdict.last.number != verdict.segments[-1].number:
+            scan.contents.mark_lost(1, SLOT_UNBOUNDED if header is None else header.highest)
+        elif scan.last is not None and scan.last.number != scan.segments[-1].number:
             # The newest segment does not continue the log. That finding is already recorded.
-            verdict.end_lost = True
-            verdict.contents.lose(1, SLOT_UNBOUNDED)
-        if verdict.oldest_segment > 1:
-            verdict.complete_above = min(self._least, verdict.compacted_through)
+            scan.end_lost = True
+            scan.contents.mark_lost(1, SLOT_UNBOUNDED)
+        if scan.oldest_segment > 1:
+            scan.complete_above = min(self._min_compacted, scan.compacted_through)
 
-    def _header_found(self, header: BatchHeader, segment: str, offset: int) -> bool:
+    def _accept_header(self, header: BatchHeader, segment: str, offset: int) -> bool:
         """Record any gap before a valid header. Return False if the header must be ignored."""
-        verdict = self._verdict
-        place = f"{segment}: offset {offset}"
+        scan = self._result
+        location = f"{segment}: offset {offset}"
         if self._next_sequence is None:
             self._begin(header)
         else:
-            absent = header.sequence - self._next_sequence
-            if absent < 0:
-                verdict.findings.append(f"{place}: batch {header.sequence} is a duplicate")
-                self._gap(header, 1, header.highest)
+            missing = header.sequence - self._next_sequence
+            if missing < 0:
+                scan.findings.append(f"{location}: batch {header.sequence} is a duplicate")
+                self._record_gap(header, 1, header.highest)
                 return False
-            self._check_gap(header, absent, place)
-        verdict.findings += map(str, self._bad)
-        self._bad.clear()
-        for of in self._unsure:
-            of.highest = header.highest
-        self._unsure.clear()
-        verdict.segments[-1].highest = header.highest
-        if header.oldest_segment == verdict.oldest_segment:
-            self._least = min(self._least, header.compacted_through)
+            self._check_gap(header, missing, location)
+        scan.findings += map(str, self._invalid)
+        self._invalid.clear()
+        for segment_scan in self._unbounded_segments:
+            segment_scan.highest = header.highest
+        self._unbounded_segments.clear()
+        scan.segments[-1].highest = header.highest
+        if header.oldest_segment == scan.oldest_segment:
+            self._min_compacted = min(self._min_compacted, header.compacted_through)
         self._next_sequence = header.sequence + 1
         self._checksum = header.checksum
         return True
 
     def _begin(self, header: BatchHeader) -> None:
         """Process the first valid header of a compacted log, whose sequence number is arbitrary."""
-        self._verdict.contents.restate(header)
-        bad = self._bad
-        if len(bad) == 1 and bad[0].blocks == 1 and not self._start_lost:
-            self._gap(header, header.previous_lowest, header.previous_highest)
-        elif bad or self._start_lost:
-            self._gap(header, 1, header.highest)
+        self._result.contents.add_header_ballots(header)
+        invalid = self._invalid
+        if len(invalid) == 1 and invalid[0].blocks == 1 and not self._start_lost:
+            self._record_gap(header, header.previous_lowest, header.previous_highest)
+        elif invalid or self._start_lost:
+            self._record_gap(header, 1, header.highest)
 
-    def _check_gap(self, header: BatchHeader, absent: int, place: str) -> None:
-        verdict = self._verdict
-        lost = absent + sum(bad.header is not None for bad in self._bad)
-        broken = absent == 0 and header.previous_checksum != self._checksum
+    def _check_gap(self, header: BatchHeader, missing: int, location: str) -> None:
+        scan = self._result
+        lost = missing + sum(invalid.header is not None for invalid in self._invalid)
+        broken = missing == 0 and header.previous_checksum != self._checksum
         if lost == 1 and not broken:
-            self._gap(header, header.previous_lowest, header.previous_highest)
+            self._record_gap(header, header.previous_lowest, header.previous_highest)
         elif lost or broken:
-            self._gap(header, 1, header.highest)
-        if absent and not self._bad:
-            verdict.findings.append(f"{place}: {absent} batches are missing before this one")
+            self._record_gap(header, 1, header.highest)
+        if missing and not self._invalid:
+            scan.findings.append(f"{location}: {missing} batches are missing before this one")
         if broken:
-            verdict.findings.append(
-                f"{place}: the checksum chain from the previous batch is broken"
+            scan.findings.append(
+                f"{location}: the checksum chain from the previous batch is broken"
             )
 
-    def _gap(self, header: BatchHeader, lowest: Slot, highest: Slot) -> None:
-        self._verdict.contents.restate(header)
-        self._verdict.contents.lose(lowest, highest)
+    def _record_gap(self, header: BatchHeader, lowest: Slot, highest: Slot) -> None:
+        self._result.contents.add_header_ballots(header)
+        self._result.contents.mark_lost(lowest, highest)

@@ -13,7 +13,7 @@ from typing import NamedTuple, Protocol, runtime_checkable
 from paxos.core.messages import NO_LOG_END, LogEnd
 from paxos.storage.base import DataDamaged
 
-PLACES_MAX = 10_000
+LOCATIONS_MAX = 10_000
 """Maximum number of locations remembered. This covers 160 GB of default-size segments."""
 
 
@@ -37,60 +37,60 @@ class DetectsRollback(Protocol):
         """
 
 
-class Place(NamedTuple):
+class Location(NamedTuple):
     """A location that stores consecutive batches, up to the first batch of the next location.
 
     Attributes:
         first: The sequence number of its first batch.
         id: A random ID, generated when the location was created.
-        also: IDs of earlier locations that also stored the first batch, since a run may start by
-            rewriting it. None if they can no longer be determined.
+        previous_ids: IDs of earlier locations that also stored the first batch, since a run may
+            start by rewriting it. None if they can no longer be determined.
     """
 
     first: int
     id: bytes
-    also: frozenset[bytes] | None = frozenset()
+    previous_ids: frozenset[bytes] | None = frozenset()
 
 
-class Past:
+class LocationHistory:
     """The locations of a log's batches, oldest first. The last one is being written.
 
     One thread may modify it while others read it.
     """
 
-    __slots__ = ("places",)
+    __slots__ = ("locations",)
 
-    def __init__(self, places: Iterable[Place] = ()) -> None:
-        self.places = tuple(places)
+    def __init__(self, locations: Iterable[Location] = ()) -> None:
+        self.locations = tuple(locations)
 
-    def enter(self, place: Place) -> None:
+    def add(self, location: Location) -> None:
         """Record that new batches are written to this location.
 
         Compacted locations are remembered until the process exits, so a restored copy is detected
         even after it has written many new batches.
         """
-        older = [each for each in self.places if each.first < place.first]
-        self.places = (*older[1 - PLACES_MAX :], place)
+        older = [each for each in self.locations if each.first < location.first]
+        self.locations = (*older[1 - LOCATIONS_MAX :], location)
 
     def end(self, batch: int) -> LogEnd:
         """Return the end of a log whose last batch is ``batch``."""
-        place = _place_of(self.places, batch)
-        return NO_LOG_END if place is None or not batch else LogEnd(batch, place.id)
+        location = _location_of(self.locations, batch)
+        return NO_LOG_END if location is None or not batch else LogEnd(batch, location.id)
 
     def lacks(self, end: LogEnd) -> bool:
         """See ``DetectsRollback``."""
-        place = _place_of(self.places, end.batch)
-        if place is None or end.place == place.id:
+        location = _location_of(self.locations, end.batch)
+        if location is None or end.place == location.id:
             return False
-        if end.batch > place.first:
+        if end.batch > location.first:
             return True
-        return place.also is not None and end.place not in place.also
+        return location.previous_ids is not None and end.place not in location.previous_ids
 
 
-def _place_of(places: tuple[Place, ...], batch: int) -> Place | None:
-    if places and places[-1].first <= batch:
-        return places[-1]  # fast path: called for every write
-    return next((place for place in reversed(places) if place.first <= batch), None)
+def _location_of(locations: tuple[Location, ...], batch: int) -> Location | None:
+    if locations and locations[-1].first <= batch:
+        return locations[-1]  # fast path: called for every write
+    return next((location for location in reversed(locations) if location.first <= batch), None)
 
 
 KnowsItsPast = DetectsRollback

@@ -20,9 +20,9 @@ from paxos.storage.directory import read_identity
 from paxos.storage.disk import ReadableDisk, RealDisk
 from paxos.storage.read_only import read_directory, snapshot_names
 from paxos.storage.segment_format import owner_digest
-from paxos.storage.snapshots import SnapshotSpoilt, read_pieces
+from paxos.storage.snapshots import SnapshotCorrupt, read_pieces
 
-READ_AGAIN = 3
+READ_ATTEMPTS = 3
 """How many times a directory in use is read before corruption is reported."""
 
 Progress = Callable[[int, int], None]
@@ -40,7 +40,7 @@ class ScrubReport:
         bytes_read: The number of bytes read.
         batches: The number of valid batches in the log.
         snapshots: The intact snapshots, oldest first. Each was fully verified.
-        spoilt: The corrupt snapshots.
+        corrupt: The corrupt snapshots.
         compacted_through: Records at or below this slot may have been discarded.
         damage: The lost data, including slots and promises, or None.
         torn: One line per incomplete last batch. A torn batch is not corruption.
@@ -53,14 +53,14 @@ class ScrubReport:
     bytes_read: int
     batches: int
     snapshots: tuple[SnapshotName, ...]
-    spoilt: tuple[SnapshotName, ...]
+    corrupt: tuple[SnapshotName, ...]
     compacted_through: Slot
     damage: Damage | None
     torn: tuple[str, ...]
     in_use_by: int | None
 
     @property
-    def sound(self) -> bool:
+    def is_intact(self) -> bool:
         """Whether all durable data is intact."""
         return self.damage is None
 
@@ -70,8 +70,8 @@ class ScrubReport:
         return () if self.damage is None else self.damage.findings
 
     def __bool__(self) -> bool:
-        """Return ``sound``."""
-        return self.sound
+        """Return ``is_intact``."""
+        return self.is_intact
 
 
 def scrub(
@@ -91,46 +91,46 @@ def scrub(
     """
     disk = RealDisk() if disk is None else disk
     report = _scrub_once(disk, directory, progress)
-    for _ in range(READ_AGAIN - 1):
-        if report.sound or report.in_use_by is None:
+    for _ in range(READ_ATTEMPTS - 1):
+        if report.is_intact or report.in_use_by is None:
             break
         report = _scrub_once(disk, directory, progress)
     return report
 
 
 def _scrub_once(disk: ReadableDisk, directory: Path, progress: Progress | None) -> ScrubReport:
-    watched = _WatchedDisk(disk, directory, progress)
-    identity = read_identity(watched, directory)
-    stored = read_directory(directory, disk=watched, keep=False)
+    metered = _MeteredDisk(disk, directory, progress)
+    identity = read_identity(metered, directory)
+    stored = read_directory(directory, disk=metered, keep=False)
     findings: list[str] = []
-    sound: list[SnapshotName] = []
-    spoilt: list[SnapshotName] = []
+    intact: list[SnapshotName] = []
+    corrupt: list[SnapshotName] = []
     for name in snapshot_names(disk, directory):
         try:
-            for _ in read_pieces(watched, directory, name, owner_digest(identity)):
+            for _ in read_pieces(metered, directory, name, owner_digest(identity)):
                 pass
-        except SnapshotSpoilt as error:
+        except SnapshotCorrupt as error:
             findings.append(str(error))
-            spoilt.append(name)
+            corrupt.append(name)
         except FileNotFoundError:
             continue  # the node has since replaced this snapshot
         else:
-            sound.append(name)
+            intact.append(name)
     damage = stored.loaded.damage
-    known = () if damage is None else damage.findings
-    if new := [finding for finding in findings if finding not in known]:
-        before = Damage((), False, ()) if damage is None else damage
-        damage = Damage(before.unknown, before.hides_promise, (*before.findings, *new))
+    reported = () if damage is None else damage.findings
+    if new := [finding for finding in findings if finding not in reported]:
+        previous = Damage((), False, ()) if damage is None else damage
+        damage = Damage(previous.unknown, previous.hides_promise, (*previous.findings, *new))
     if stored.storage == "sqlite":
-        watched.count(stored.log_bytes)
+        metered.count(stored.log_bytes)
     return ScrubReport(
         identity=identity,
         storage=stored.storage,
-        files=len(watched.files),
-        bytes_read=watched.bytes_read,
+        files=len(metered.files),
+        bytes_read=metered.bytes_read,
         batches=stored.batches,
-        snapshots=tuple(sound),
-        spoilt=tuple(spoilt),
+        snapshots=tuple(intact),
+        corrupt=tuple(corrupt),
         compacted_through=stored.loaded.compacted_through,
         damage=damage,
         torn=stored.torn,
@@ -138,38 +138,38 @@ def _scrub_once(disk: ReadableDisk, directory: Path, progress: Progress | None) 
     )
 
 
-class _WatchedDisk:
+class _MeteredDisk:
     """A disk wrapper that bypasses the page cache and reports progress."""
 
-    def __init__(self, below: ReadableDisk, directory: Path, progress: Progress | None) -> None:
-        self._below = below
+    def __init__(self, inner: ReadableDisk, directory: Path, progress: Progress | None) -> None:
+        self._inner = inner
         self._progress = progress
-        self._total = _total_bytes(below, directory)
+        self._total = _total_bytes(inner, directory)
         self.bytes_read = 0
         self.files: set[Path] = set()
 
     def names(self, directory: Path) -> list[str]:
         """See ``ReadableDisk``."""
-        return self._below.names(directory)
+        return self._inner.names(directory)
 
     def size(self, path: Path) -> int:
         """See ``ReadableDisk``."""
-        return self._below.size(path)
+        return self._inner.size(path)
 
     def holder(self, directory: Path) -> int | None:
         """See ``ReadableDisk``."""
-        return self._below.holder(directory)
+        return self._inner.holder(directory)
 
     def uncache(self, path: Path) -> None:
         """See ``ReadableDisk``."""
-        self._below.uncache(path)
+        self._inner.uncache(path)
 
     def read(self, path: Path, offset: int = 0, length: int | None = None) -> bytes:
         """See ``ReadableDisk``."""
         if path not in self.files:
-            self._below.uncache(path)
+            self._inner.uncache(path)
             self.files.add(path)
-        data = self._below.read(path, offset, length)
+        data = self._inner.read(path, offset, length)
         self.count(len(data))
         return data
 

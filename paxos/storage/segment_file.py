@@ -19,8 +19,8 @@ from paxos.storage.disk import Disk, ReadableDisk
 from paxos.storage.recovery import Segment
 from paxos.storage.segment_format import BLOCK, ID_BYTES, SECTOR
 
-_PIECE = 1024 * 1024
-_ZERO_PIECE = bytes(_PIECE)
+_CHUNK_BYTES = 1024 * 1024
+_ZERO_CHUNK = bytes(_CHUNK_BYTES)
 _ZERO_SECTOR = bytes(SECTOR)
 _LISTINGS_MAX = 100
 _NAME = re.compile(r"segment-(\d{10})\.log")
@@ -56,8 +56,8 @@ def find_segments(disk: ReadableDisk, directory: Path) -> list[Segment]:
 
 
 def _segment_names(disk: ReadableDisk, directory: Path) -> list[tuple[str, int]]:
-    found = [(name, _NAME.fullmatch(name)) for name in disk.names(directory)]
-    return [(name, int(match[1])) for name, match in found if match is not None]
+    matches = [(name, _NAME.fullmatch(name)) for name in disk.names(directory)]
+    return [(name, int(match[1])) for name, match in matches if match is not None]
 
 
 class SegmentFile:
@@ -67,10 +67,19 @@ class SegmentFile:
         number: The segment number.
         id: A random ID that every batch in the segment repeats.
         size: The preallocated size in bytes.
-        is_named: Whether the file has its final name, which may not be durable yet.
+        is_published: Whether the file has its final name, which may not be durable yet.
     """
 
-    __slots__ = ("_directory", "_disk", "_file", "_temporary", "id", "is_named", "number", "size")
+    __slots__ = (
+        "_directory",
+        "_disk",
+        "_file",
+        "_temporary",
+        "id",
+        "is_published",
+        "number",
+        "size",
+    )
 
     def __init__(self, disk: Disk, directory: Path, number: int, size: int) -> None:
         """Create a zero-filled file under a temporary name. On failure, delete it."""
@@ -80,7 +89,7 @@ class SegmentFile:
         self._disk = disk
         self._directory = directory
         self._temporary = directory / f"segment-{number:010d}{TEMPORARY_SUFFIX}"
-        self.is_named = False
+        self.is_published = False
         try:
             self._file = disk.create(self._temporary)
         except FileExistsError:  # left over from a failed deletion while the disk was full
@@ -97,13 +106,13 @@ class SegmentFile:
         # Write in chunks, so that a concurrent batch sync does not wait for the whole file.
         offset = 0
         while offset < self.size:
-            piece = _ZERO_PIECE[: self.size - offset]
+            piece = _ZERO_CHUNK[: self.size - offset]
             offset += self._file.write((piece,), offset)
 
     def publish(self) -> None:
         """Durably rename the file to its final name. Its contents must already be durable."""
         self._disk.rename(self._temporary, self._directory / segment_name(self.number))
-        self.is_named = True
+        self.is_published = True
         self._disk.sync_directory(self._directory)
 
     def put(self, buffers: Sequence[bytes], length: int, offset: int) -> None:
@@ -127,16 +136,16 @@ class SegmentFile:
     def _complete(self, data: bytes, offset: int, written: int) -> None:
         try:
             while written < len(data):
-                taken = self._file.write_durably((data[written:],), offset + written)
-                if taken == 0:
+                count = self._file.write_durably((data[written:],), offset + written)
+                if count == 0:
                     raise OSError(errno.EIO, "the write made no progress")
-                written += taken
+                written += count
             self._file.sync()
         except OSError:
-            self._blank(offset + written)
+            self._zero_sector(offset + written)
             raise
 
-    def _blank(self, end: int) -> None:
+    def _zero_sector(self, end: int) -> None:
         """Zero the sector in which a failed write ended."""
         if end % SECTOR:
             try:

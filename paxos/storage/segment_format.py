@@ -161,9 +161,10 @@ def unseal(magic: bytes, formats: tuple[int, ...], block: bytes) -> int | None:
         return None
     (number,) = _FORMAT.unpack_from(sector, PREFIX)
     if number not in formats:
-        known = " and ".join(map(str, formats))
+        supported = " and ".join(map(str, formats))
         raise FormatUnknown(
-            f"written in format {number}, but this version reads format {known}; run the version"
+            f"written in format {number}, but this version reads format {supported}; run the"
+            " version"
             " that wrote it"
         )
     return int(checksum)

@@ -49,18 +49,18 @@ from paxos.storage.base import (
     StorageFailed,
     StorageFull,
 )
-from paxos.storage.batch_body import Tally, frame_record
-from paxos.storage.batches import Encoded, Staged, room, slots_of
+from paxos.storage.batch_body import HighWaterMarks, frame_record
+from paxos.storage.batches import EncodedBatch, StagedBatch, slots_of, usable_bytes
 from paxos.storage.directory import (
     TEMPORARY_SUFFIX,
-    start_directory,
-    take_directory,
+    create_directory,
+    lock_directory,
     write_identity,
 )
 from paxos.storage.disk import Disk, Lock, RealDisk
 from paxos.storage.inspection import Inspection, SegmentReport, inspect
-from paxos.storage.recovery import Batch, Verdict, judge, place_of
-from paxos.storage.rollback_detection import Past
+from paxos.storage.recovery import Batch, LogScan, scan_log, segment_location
+from paxos.storage.rollback_detection import LocationHistory
 from paxos.storage.segment_file import SegmentFile, find_segments, segment_name
 from paxos.storage.segment_format import (
     BLOCK,
@@ -75,7 +75,7 @@ from paxos.storage.segment_format import (
     encode_segment_header,
     owner_digest,
 )
-from paxos.storage.snapshot_choice import loaded, resume
+from paxos.storage.snapshot_choice import choose_snapshot, load_result
 from paxos.storage.snapshots import DISK_FULL_ERRNOS, SnapshotFiles, SnapshotFilesMixin
 
 __all__ = [
@@ -117,7 +117,7 @@ def create(directory: Path, identity: Identity, *, disk: Disk | None = None) -> 
         StorageError: The directory is not empty or could not be created.
     """
     disk = RealDisk() if disk is None else disk
-    lock = start_directory(disk, directory)
+    lock = create_directory(disk, directory)
     log = SegmentStorage(disk, directory, identity, lock, _FIRST_SEGMENT_BYTES)
     try:
         log.begin()
@@ -154,11 +154,11 @@ def open_segments(
             f"segment_bytes must be a multiple of {BLOCK} and at least {SEGMENT_BYTES_MIN}"
         )
     disk = RealDisk() if disk is None else disk
-    lock, identity = take_directory(disk, directory, expected)
+    lock, identity = lock_directory(disk, directory, expected)
     return SegmentStorage(disk, directory, identity, lock, segment_bytes)
 
 
-class _Closed(NamedTuple):
+class _ClosedSegment(NamedTuple):
     """A closed segment. ``highest`` is an upper bound on the slots in it and all earlier ones."""
 
     number: int
@@ -166,7 +166,7 @@ class _Closed(NamedTuple):
     highest: Slot
 
 
-class _Previous(NamedTuple):
+class _PreviousSegment(NamedTuple):
     """The reference to the previous segment that a segment header stores."""
 
     number: int
@@ -197,32 +197,32 @@ class SegmentStorage(SnapshotFilesMixin):
         # Maximum body size of a batch, which never spans two segments.
         self._capacity = min(BODY_BYTES_MAX, segment_bytes - BLOCK - SECTOR)
         # The error that writes raise, or None while the log is writable.
-        self._refusal: StorageError | None = StorageError("load the log before appending to it")
-        self._reserving = threading.Lock()  # guards the next two fields
+        self._write_error: StorageError | None = StorageError("load the log before appending to it")
+        self._reserve_lock = threading.Lock()  # guards the next two fields
         self._reserved: SegmentFile | None = None
         self._number = 0  # of the newest published segment
         self._segment: SegmentFile | None = None  # the current segment
         self._offset = BLOCK  # of the next batch in the current segment
-        self._ended = False  # whether a write to the current segment hit a full disk
+        self._must_roll = False  # whether a write to the current segment hit a full disk
         self._spare_bytes = 0  # free space that must remain after reserving a segment
         # Earlier segments, oldest first. A segment moves to _removable once a durable batch has
         # recorded its compaction, and reserve() then deletes it.
-        self._closed: deque[_Closed] = deque()
-        self._removable: deque[_Closed] = deque()
+        self._closed: deque[_ClosedSegment] = deque()
+        self._removable: deque[_ClosedSegment] = deque()
         self._compacted: Slot = 0  # the requested compaction point
         self._compacted_durably: Slot = 0
         self._oldest = 1  # oldest retained segment, according to the last durable batch
         self._snapshots = SnapshotFiles(disk, directory, owner_digest(identity), self._fail)
-        self._tally = Tally()  # includes the staged records
-        self._staged: deque[Staged] = deque()
+        self._high_water = HighWaterMarks()  # includes the staged records
+        self._staged: deque[StagedBatch] = deque()
         # Fields of the last durable batch that the next header repeats.
         self._sequence = 0
         self._checksum = 0
         self._slots: tuple[Slot, Slot] = (0, 0)
         self._highest: Slot = 0
-        self._past = Past()
+        self._history = LocationHistory()
         self._headers: Mapping[int, SegmentHeader] = {}  # of the segments found at startup
-        self._peers_in: dict[Voter, int] = {}  # segment of each peer's latest PeerLogRecord
+        self._peer_segments: dict[Voter, int] = {}  # segment of each peer's latest PeerLogRecord
 
     @property
     def sync_method(self) -> str:
@@ -232,10 +232,10 @@ class SegmentStorage(SnapshotFilesMixin):
     @property
     def disk_bytes(self) -> int:
         """The total size of all segments, including the reserved one, and all snapshots."""
-        ahead = (self._segment, self._reserved)
+        active = (self._segment, self._reserved)
         older = (*self._removable.copy(), *self._closed.copy())
         return (
-            sum(each.size for each in ahead if each is not None)
+            sum(each.size for each in active if each is not None)
             + sum(each.bytes for each in older)
             + self._snapshots.disk_bytes
         )
@@ -244,26 +244,26 @@ class SegmentStorage(SnapshotFilesMixin):
     def room_bytes(self) -> int:
         """Bytes of records that are guaranteed to fit in one sync without a new allocation."""
         current, reserved = self._segment, self._reserved
-        if current is None or self._refusal is not None:
+        if current is None or self._write_error is not None:
             return 0
-        left = 0 if self._ended else current.size - self._offset
+        remaining = 0 if self._must_roll else current.size - self._offset
         if reserved is None:
-            return room(left, 0, self._capacity)
-        return room(left, reserved.size - BLOCK, self._capacity)
+            return usable_bytes(remaining, 0, self._capacity)
+        return usable_bytes(remaining, reserved.size - BLOCK, self._capacity)
 
     @property
     def reserve_due(self) -> bool:
         """Whether ``reserve`` has a segment to preallocate or delete."""
-        return self._refusal is None and (self._reserved is None or bool(self._removable))
+        return self._write_error is None and (self._reserved is None or bool(self._removable))
 
     @property
     def log_end(self) -> LogEnd:
         """The last durable batch, and the random ID of its segment."""
-        return self._past.end(self._sequence)
+        return self._history.end(self._sequence)
 
     def lacks(self, end: LogEnd) -> bool:
         """Return whether a batch that was once durable in this log is missing."""
-        return self._past.lacks(end)
+        return self._history.lacks(end)
 
     def load(self) -> Loaded:
         """Validate the snapshots and the log, discard a torn last batch, and start a new segment.
@@ -276,79 +276,79 @@ class SegmentStorage(SnapshotFilesMixin):
             StorageFailed: The new segment could not be written.
             StorageError: The log is unreadable, or in the format of another version.
         """
-        found, finish = self.start_load()
+        result, finish = self.start_load()
         finish()
-        return found
+        return result
 
     def start_load(self) -> tuple[Loaded, Callable[[], None]]:
         """Do the reading of ``load``. Return its result, and a function that does its writing."""
         if self._sequence:
             raise StorageError(f"{self._directory}: load was already called")
-        verdict, spoilt = self._read()
-        records = verdict.contents.records
-        snapshot, compacted_through = resume(
+        scan, snapshot_errors = self._read()
+        records = scan.contents.records
+        snapshot, compacted_through = choose_snapshot(
             records,
             self.snapshots,
-            spoilt,
-            verdict.compacted_through,
-            verdict.complete_above,
+            snapshot_errors,
+            scan.compacted_through,
+            scan.complete_above,
         )
-        found = loaded(
+        result = load_result(
             records,
             snapshot,
             compacted_through,
-            (*verdict.findings, *spoilt),
-            verdict.contents.unknown,
-            verdict.end_lost,
+            (*scan.findings, *snapshot_errors),
+            scan.contents.unknown,
+            scan.end_lost,
         )
-        self._compacted = found.compacted_through
-        self.torn = tuple(verdict.torn)
-        return found, partial(self._finish_load, verdict)
+        self._compacted = result.compacted_through
+        self.torn = tuple(scan.torn)
+        return result, partial(self._finish_load, scan)
 
-    def _finish_load(self, verdict: Verdict) -> None:
+    def _finish_load(self, scan: LogScan) -> None:
         try:
             for name in self._disk.names(self._directory):
                 if name.endswith(TEMPORARY_SUFFIX):
                     self._disk.remove(self._directory / name)
         except OSError as error:
             raise StorageError(f"{self._directory}: cannot be read: {error}") from error
-        if verdict.end_lost:
-            self._refusal = DataDamaged(
+        if scan.end_lost:
+            self._write_error = DataDamaged(
                 f"{self._directory}: the end of the log is corrupt, so a promise may be lost; this"
                 " node must never vote again. Replace it with a node that has a new ID"
             )
         else:
-            self._rewrite_last_batch(verdict)
+            self._rewrite_last_batch(scan)
 
     def begin(self) -> None:
         """Write batch 1 to segment 1. Called only by ``create``."""
-        self._refusal = None
-        self._roll(Staged(), _Previous(0, bytes(ID_BYTES), 0))
+        self._write_error = None
+        self._roll(StagedBatch(), _PreviousSegment(0, bytes(ID_BYTES), 0))
 
     def append(self, records: Sequence[Record]) -> None:
         """Stage records for the next ``sync``. Nothing is written yet."""
         self._require_usable()
-        staged, tally, capacity = self._staged, self._tally, self._capacity
+        staged, high_water, capacity = self._staged, self._high_water, self._capacity
         batch = staged[-1] if staged else None
         for record in records:
             framed = frame_record(record)
-            slot = tally.note(record)
+            slot = high_water.update(record)
             if batch is None or batch.flags or batch.size + len(framed) > capacity:
                 if len(framed) > capacity:
                     self._stage_pieces(framed, slot)
                     batch = None
                     continue
-                batch = Staged()
+                batch = StagedBatch()
                 staged.append(batch)
-            batch.add(framed, slot, tally)
+            batch.add(framed, slot, high_water)
             if type(record) is PeerLogRecord:
                 batch.peers.add(record.peer)
 
     def _stage_pieces(self, framed: bytes, slot: Slot) -> None:
         """Split a record that exceeds the batch capacity across dedicated batches."""
         for start in range(0, len(framed), self._capacity):
-            piece = Staged(CONTINUES if start else 0)
-            piece.add(framed[start : start + self._capacity], slot, self._tally)
+            piece = StagedBatch(CONTINUES if start else 0)
+            piece.add(framed[start : start + self._capacity], slot, self._high_water)
             self._staged.append(piece)
 
     def sync(self) -> None:
@@ -361,16 +361,20 @@ class SegmentStorage(SnapshotFilesMixin):
         self._require_usable()
         staged = self._staged
         if not staged and self._compacted > self._compacted_durably:
-            staged.append(self._empty())
+            staged.append(self._empty_batch())
         while staged:
             self._write(staged[0])
             staged.popleft()
 
-    def _empty(self) -> Staged:
+    def _empty_batch(self) -> StagedBatch:
         """Return a batch without records, whose only purpose is to write a header."""
-        batch = Staged()
-        tally = self._tally
-        batch.highest, batch.promised, batch.issued = tally.highest, tally.promised, tally.issued
+        batch = StagedBatch()
+        high_water = self._high_water
+        batch.highest, batch.promised, batch.issued = (
+            high_water.highest,
+            high_water.promised,
+            high_water.issued,
+        )
         return batch
 
     def reserve(self) -> None:
@@ -380,7 +384,7 @@ class SegmentStorage(SnapshotFilesMixin):
             StorageFull: The disk is full. Nothing was lost; call again later.
             StorageFailed: The disk failed. Fatal.
         """
-        with self._reserving:
+        with self._reserve_lock:
             self._require_usable()
             self._remove()
             if self._reserved is None:
@@ -408,8 +412,8 @@ class SegmentStorage(SnapshotFilesMixin):
 
     def close(self) -> None:
         """Unlock the directory. A reserved segment is deleted at the next startup."""
-        with self._reserving:
-            self._refusal = StorageError(f"{self._directory}: this log is closed")
+        with self._reserve_lock:
+            self._write_error = StorageError(f"{self._directory}: this log is closed")
             for segment in (self._segment, self._reserved):
                 if segment is not None:
                     segment.close()
@@ -418,65 +422,66 @@ class SegmentStorage(SnapshotFilesMixin):
                 self._lock.release()
                 self._lock = None
 
-    def _fail(self, doing: str, error: OSError) -> NoReturn:
+    def _fail(self, operation: str, error: OSError) -> NoReturn:
         text = (
-            f"{self._directory}: {doing} failed: {error.strerror or error}; this process must exit"
+            f"{self._directory}: {operation} failed: {error.strerror or error}; this process"
+            " must exit"
             " because the state of the disk is unknown. Check the disk, then restart the node"
         )
-        self._refusal = StorageFailed(text)
+        self._write_error = StorageFailed(text)
         raise StorageFailed(text) from error
 
     # --- recovery -------------------------------------------------------------------------------
 
-    def _read(self) -> tuple[Verdict, list[str]]:
+    def _read(self) -> tuple[LogScan, list[str]]:
         try:
-            spoilt = self._snapshots.find()
+            snapshot_errors = self._snapshots.find()
             segments = find_segments(self._disk, self._directory)
-            verdict = judge(segments, self.identity)
+            scan = scan_log(segments, self.identity)
         except OSError as error:
             raise StorageError(f"{self._directory}: cannot be read: {error}") from error
-        if not verdict.batches:
+        if not scan.batches:
             raise DataDamaged(
                 f"{self._directory}: the log has no valid batch"
-                f" ({'; '.join(verdict.findings) or 'there are no segments'}); replace the node"
+                f" ({'; '.join(scan.findings) or 'there are no segments'}); replace the node"
                 " with one that has a new ID"
             )
         self._number = segments[-1].number
-        self._oldest = verdict.oldest_segment
-        self._removable.extend(_Closed(each.number, each.size, 0) for each in verdict.left_over)
+        self._oldest = scan.oldest_segment
+        self._removable.extend(_ClosedSegment(each.number, each.size, 0) for each in scan.obsolete)
         self._closed.extend(
-            _Closed(each.number, each.bytes, each.highest) for each in verdict.segments
+            _ClosedSegment(each.number, each.bytes, each.highest) for each in scan.segments
         )
-        self._past, self._headers = verdict.past, verdict.headers
-        for segment in verdict.segments:
-            self._peers_in |= dict.fromkeys(segment.peers, segment.number)
-        return verdict, spoilt
+        self._history, self._headers = scan.history, scan.headers
+        for segment in scan.segments:
+            self._peer_segments |= dict.fromkeys(segment.peers, segment.number)
+        return scan, snapshot_errors
 
-    def _rewrite_last_batch(self, verdict: Verdict) -> None:
+    def _rewrite_last_batch(self, scan: LogScan) -> None:
         """Start this run's first segment with a copy of the last valid batch."""
-        last, written = verdict.last, verdict.last_header
+        last, segment_header = scan.last, scan.last_header
         # The newest segment's first batch is valid; otherwise end_lost would be set.
-        ensure(last is not None and written is not None, "the log has no last batch")
+        ensure(last is not None and segment_header is not None, "the log has no last batch")
         assert last is not None
-        assert written is not None
-        ensure(written.number == last.number, "the last batch is not in the last segment")
+        assert segment_header is not None
+        ensure(segment_header.number == last.number, "the last batch is not in the last segment")
         header = last.header
-        again = Staged(header.flags)
-        again.parts.append(bytes(last.body))
-        again.size = header.length
-        again.slots = slots_of(last)
-        again.highest = header.highest
-        again.promised = header.promised
-        again.issued = Ballot(header.issued_round, self.identity.node)
-        self._tally = Tally(again.promised, again.issued, again.highest)
+        rewrite = StagedBatch(header.flags)
+        rewrite.parts.append(bytes(last.body))
+        rewrite.size = header.length
+        rewrite.slots = slots_of(last)
+        rewrite.highest = header.highest
+        rewrite.promised = header.promised
+        rewrite.issued = Ballot(header.issued_round, self.identity.node)
+        self._high_water = HighWaterMarks(rewrite.promised, rewrite.issued, rewrite.highest)
         self._sequence = header.sequence - 1
         self._checksum = header.previous_checksum
         self._slots = (header.previous_lowest, header.previous_highest)
         # The last batch may exceed the currently configured segment size.
         size = max(self._segment_bytes, BLOCK + header.span)
-        self._refusal = None
+        self._write_error = None
         self._reserved = self._preallocate(size)
-        self._roll(again, _Previous(written.number, written.id, last.offset))
+        self._roll(rewrite, _PreviousSegment(segment_header.number, segment_header.id, last.offset))
         self._truncate_previous(last)
 
     def _truncate_previous(self, last: Batch) -> None:
@@ -505,39 +510,39 @@ class SegmentStorage(SnapshotFilesMixin):
         except OSError as error:
             if error.errno not in DISK_FULL_ERRNOS:
                 self._fail("reserving a segment", error)
-            raise self._full(size) from error
+            raise self._full_error(size) from error
 
-    def _full(self, size: int) -> StorageFull:
+    def _full_error(self, size: int) -> StorageFull:
         spare = (f" plus {self._spare_bytes} spare bytes") if self._spare_bytes else ""
         return StorageFull(
             f"{self._directory}: not enough disk space for a segment of {size} bytes{spare}; free"
             " up space on this disk"
         )
 
-    def _write(self, batch: Staged) -> None:
+    def _write(self, batch: StagedBatch) -> None:
         segment, offset = self._segment, self._offset
         assert segment is not None  # the log is loaded
-        if not self._ended and offset + batch_span(batch.size) <= segment.size:
+        if not self._must_roll and offset + batch_span(batch.size) <= segment.size:
             encoded = self._encode(batch, segment)
             try:
                 segment.put(encoded.buffers, encoded.length, offset)
             except OSError as error:
                 if error.errno not in DISK_FULL_ERRNOS:
                     self._fail(f"writing a batch to {segment_name(segment.number)}", error)
-                self._ended, self._spare_bytes = True, SPARE_BYTES
+                self._must_roll, self._spare_bytes = True, SPARE_BYTES
             else:
                 self._advance(batch, encoded)
                 return
-        self._roll(batch, _Previous(segment.number, segment.id, offset))
+        self._roll(batch, _PreviousSegment(segment.number, segment.id, offset))
 
-    def _encode(self, batch: Staged, segment: SegmentFile) -> Encoded:
+    def _encode(self, batch: StagedBatch, segment: SegmentFile) -> EncodedBatch:
         compacted = self._compacted
         oldest = self._oldest
         if compacted:
             # The oldest closed segment that may still be needed, or else the current one.
             needed = (each.number for each in self._closed if each.highest > compacted)
             current = segment if self._segment is None else self._segment
-            oldest = min([next(needed, current.number), *self._peers_in.values()])
+            oldest = min([next(needed, current.number), *self._peer_segments.values()])
         body = b"".join(batch.parts)
         header, checksum = encode_batch_header(
             body,
@@ -554,9 +559,9 @@ class SegmentStorage(SnapshotFilesMixin):
         )
         length = batch_span(len(body))
         buffers = [header, body, ZEROS[: length - SECTOR - len(body)]]
-        return Encoded(buffers, length, checksum, compacted, oldest)
+        return EncodedBatch(buffers, length, checksum, compacted, oldest)
 
-    def _advance(self, batch: Staged, encoded: Encoded) -> None:
+    def _advance(self, batch: StagedBatch, encoded: EncodedBatch) -> None:
         """Update the log's state after a batch has become durable."""
         self._offset += encoded.length
         self._sequence += 1
@@ -567,11 +572,11 @@ class SegmentStorage(SnapshotFilesMixin):
         self._oldest = encoded.oldest_segment
         if batch.peers:
             assert self._segment is not None  # the batch was just written to it
-            self._peers_in |= dict.fromkeys(batch.peers, self._segment.number)
+            self._peer_segments |= dict.fromkeys(batch.peers, self._segment.number)
         while self._closed and self._closed[0].number < encoded.oldest_segment:
             self._removable.append(self._closed.popleft())
 
-    def _roll(self, batch: Staged, previous: _Previous) -> None:
+    def _roll(self, batch: StagedBatch, previous: _PreviousSegment) -> None:
         """Roll over to a new segment that starts with ``batch``."""
         segment = self._take_reserved()
         header = SegmentHeader(
@@ -584,48 +589,50 @@ class SegmentStorage(SnapshotFilesMixin):
             # Publish last: recovery treats a named segment without a first batch as corrupt.
             segment.publish()
         except OSError as error:
-            if error.errno in DISK_FULL_ERRNOS and not segment.is_named:
+            if error.errno in DISK_FULL_ERRNOS and not segment.is_published:
                 self._discard_unpublished(segment)
-                raise self._full(segment.size) from error
+                raise self._full_error(segment.size) from error
             segment.close()
             self._fail(f"starting {segment_name(segment.number)}", error)
         if self._segment is not None:
-            done = self._segment
-            self._closed.append(_Closed(done.number, self._mark_end(done), self._highest))
-            done.close()
+            old_segment = self._segment
+            self._closed.append(
+                _ClosedSegment(old_segment.number, self._mark_end(old_segment), self._highest)
+            )
+            old_segment.close()
         self._segment = segment
         self._offset = BLOCK
-        self._ended = False
-        self._past.enter(place_of(header, self._sequence + 1, self._headers))
+        self._must_roll = False
+        self._history.add(segment_location(header, self._sequence + 1, self._headers))
         self._advance(batch, encoded)
 
     def _discard_unpublished(self, segment: SegmentFile) -> None:
         """Delete a segment whose first write hit a full disk, and any segment reserved after it."""
         self._spare_bytes = SPARE_BYTES
-        with self._reserving:
+        with self._reserve_lock:
             segment.discard()
             if self._reserved is not None:
                 self._reserved.discard()
                 self._reserved = None
             self._number = segment.number - 1
 
-    def _mark_end(self, done: SegmentFile) -> int:
+    def _mark_end(self, old_segment: SegmentFile) -> int:
         """Mark a segment as closed by changing its size. Return the new size.
 
         The next segment is already published. If that file is ever lost, the changed size shows
         recovery that this segment is not the end of the log.
         """
-        size = self._offset if self._offset < done.size else done.size + 1
+        size = self._offset if self._offset < old_segment.size else old_segment.size + 1
         try:
-            self._disk.truncate(self._directory / segment_name(done.number), size)
+            self._disk.truncate(self._directory / segment_name(old_segment.number), size)
         except OSError as error:
             if error.errno in DISK_FULL_ERRNOS:
-                return done.size  # only the detection of a lost next segment is affected
-            self._fail(f"closing {segment_name(done.number)}", error)
+                return old_segment.size  # only the detection of a lost next segment is affected
+            self._fail(f"closing {segment_name(old_segment.number)}", error)
         return size
 
     def _take_reserved(self) -> SegmentFile:
-        with self._reserving:
+        with self._reserve_lock:
             segment = self._preallocate() if self._reserved is None else self._reserved
             self._reserved = None
             self._number = segment.number

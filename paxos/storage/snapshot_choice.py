@@ -16,10 +16,10 @@ from paxos.storage.base import Damage, Loaded
 from paxos.storage.batch_body import uncompacted
 
 
-def resume(
+def choose_snapshot(
     records: Sequence[Record],
     snapshots: Sequence[SnapshotName],
-    spoilt: Sequence[str],
+    snapshot_errors: Sequence[str],
     compacted_through: Slot,
     complete_above: Slot,
 ) -> tuple[SnapshotName | None, Slot]:
@@ -33,25 +33,25 @@ def resume(
     Args:
         records: All records that remain in the log.
         snapshots: The valid snapshots, oldest first.
-        spoilt: Descriptions of the corrupt snapshots.
+        snapshot_errors: Descriptions of the corrupt snapshots.
         compacted_through: The log's recorded compaction point.
         complete_above: No record of a slot above this one has been deleted yet.
     """
     if snapshots and snapshots[-1].through >= compacted_through:
         return snapshots[-1], compacted_through
-    if spoilt:
-        held = replay(records).held
+    if snapshot_errors:
+        entries = replay(records).held
         for snapshot in (*reversed(snapshots), None):
             through = 0 if snapshot is None else snapshot.through
             missing = range(through + 1, compacted_through + 1)
             if through >= complete_above and all(
-                slot in held and held[slot].decided for slot in missing
+                slot in entries and entries[slot].decided for slot in missing
             ):
                 return snapshot, through
     return None, compacted_through
 
 
-def loaded(
+def load_result(
     records: Sequence[Record],
     snapshot: SnapshotName | None,
     compacted_through: Slot,
@@ -67,8 +67,8 @@ def loaded(
 
     Args:
         records: All records that remain in the log.
-        snapshot: The snapshot chosen by ``resume``.
-        compacted_through: The compaction point chosen by ``resume``.
+        snapshot: The snapshot chosen by ``choose_snapshot``.
+        compacted_through: The compaction point chosen by ``choose_snapshot``.
         findings: Descriptions of any corruption.
         unknown: Returns the ranges of lost slots above a given slot.
         hides_promise: Whether a promise may be lost.

@@ -54,11 +54,11 @@ _NUMBER = struct.Struct(">Q")
 _NAME = re.compile(r"snapshot-(\d{19})-(\d{1,19})-([0-9a-f]{32})\.snap")
 
 
-class SnapshotSpoilt(Exception):
+class SnapshotCorrupt(Exception):
     """A snapshot file is corrupt. The message gives the location."""
 
 
-class FoundSnapshot(NamedTuple):
+class StoredSnapshot(NamedTuple):
     """A snapshot file with a valid header."""
 
     name: SnapshotName
@@ -72,10 +72,10 @@ def snapshot_file_name(name: SnapshotName) -> str:
 
 def snapshot_name(file_name: str) -> SnapshotName | None:
     """Parse a snapshot file name. Return None for any other name."""
-    found = _NAME.fullmatch(file_name)
-    if found is None:
+    match = _NAME.fullmatch(file_name)
+    if match is None:
         return None
-    return SnapshotName(int(found[1]), int(found[2]), bytes.fromhex(found[3]))
+    return SnapshotName(int(match[1]), int(match[2]), bytes.fromhex(match[3]))
 
 
 def file_bytes(size: int) -> int:
@@ -91,7 +91,7 @@ def read_header(disk: ReadableDisk, directory: Path, name: SnapshotName, owner: 
     """Validate a snapshot file's header and length, and return its random ID.
 
     Raises:
-        SnapshotSpoilt: The header or the length is wrong.
+        SnapshotCorrupt: The header or the length is wrong.
         StorageError: The file is in the format of another version.
         FileNotFoundError: The file does not exist.
     """
@@ -99,19 +99,19 @@ def read_header(disk: ReadableDisk, directory: Path, name: SnapshotName, owner: 
     path = directory / file_name
     head = disk.read(path, 0, BLOCK)
     try:
-        sound = unseal(_MAGIC, (_FORMAT,), head)
+        checksum = unseal(_MAGIC, (_FORMAT,), head)
     except FormatUnknown as error:
         raise StorageError(f"{file_name}: {error}") from None
-    if sound is None:
-        raise SnapshotSpoilt(f"{file_name}: the snapshot's header is corrupt")
-    _, id_, *said, of = _HEADER.unpack_from(head, PREFIX)
-    if of != owner:
-        raise SnapshotSpoilt(f"{file_name}: the snapshot belongs to another directory")
-    if SnapshotName(*said) != name:
-        raise SnapshotSpoilt(f"{file_name}: the header does not match the file name")
-    size, wanted = disk.size(path), file_bytes(name.size)
-    if size != wanted:
-        raise SnapshotSpoilt(f"{file_name}: the file has {size} bytes, not {wanted}")
+    if checksum is None:
+        raise SnapshotCorrupt(f"{file_name}: the snapshot's header is corrupt")
+    _, id_, *name_fields, file_owner = _HEADER.unpack_from(head, PREFIX)
+    if file_owner != owner:
+        raise SnapshotCorrupt(f"{file_name}: the snapshot belongs to another directory")
+    if SnapshotName(*name_fields) != name:
+        raise SnapshotCorrupt(f"{file_name}: the header does not match the file name")
+    size, expected = disk.size(path), file_bytes(name.size)
+    if size != expected:
+        raise SnapshotCorrupt(f"{file_name}: the file has {size} bytes, not {expected}")
     return bytes(id_)
 
 
@@ -121,7 +121,7 @@ def read_range(
     """Read part of a snapshot, verifying every block that it overlaps.
 
     Raises:
-        SnapshotSpoilt: A block is corrupt.
+        SnapshotCorrupt: A block is corrupt.
         FileNotFoundError: The file does not exist.
     """
     end = min(offset + length, name.size)
@@ -136,12 +136,12 @@ def read_range(
     for number in range(first, last):
         start = number * PAYLOAD_BYTES
         length = min(PAYLOAD_BYTES, name.size - start)
-        at = (number - first) * SNAPSHOT_BLOCK
-        payload = view[at + 4 : at + 4 + length]
-        if len(payload) < length or _CHECKSUM.unpack_from(stored, at)[0] != _checksum(
+        position = (number - first) * SNAPSHOT_BLOCK
+        payload = view[position + 4 : position + 4 + length]
+        if len(payload) < length or _CHECKSUM.unpack_from(stored, position)[0] != _checksum(
             id_, number, payload
         ):
-            raise SnapshotSpoilt(
+            raise SnapshotCorrupt(
                 f"{file_name}: offset {BLOCK + number * SNAPSHOT_BLOCK}: bytes {start} to"
                 f" {start + length} of the snapshot are corrupt"
             )
@@ -155,7 +155,7 @@ def read_pieces(
     """Yield a snapshot's data in verified chunks, then verify its overall digest.
 
     Raises:
-        SnapshotSpoilt: The snapshot is corrupt.
+        SnapshotCorrupt: The snapshot is corrupt.
         StorageError: The file is in the format of another version.
         FileNotFoundError: The file does not exist.
     """
@@ -166,31 +166,31 @@ def read_pieces(
         digest.update(piece)
         yield piece
     if digest.digest() != name.digest:
-        raise SnapshotSpoilt(
+        raise SnapshotCorrupt(
             f"{snapshot_file_name(name)}: every block is valid, but the overall digest does not"
             " match"
         )
 
 
-class FoundSnapshots(NamedTuple):
+class SnapshotScan(NamedTuple):
     """The snapshot files of a directory.
 
     Attributes:
-        sound: The valid snapshots to keep, oldest first.
-        useless: The names of corrupt or obsolete files.
+        valid: The valid snapshots to keep, oldest first.
+        obsolete: The names of corrupt or obsolete files.
         findings: One line per corrupt file.
         bytes: The total size of all files.
     """
 
-    sound: list[FoundSnapshot]
-    useless: set[str]
+    valid: list[StoredSnapshot]
+    obsolete: set[str]
     findings: list[str]
     bytes: int
 
 
 def find_snapshots(
     disk: ReadableDisk, directory: Path, owner: bytes, *, verify: bool = True
-) -> FoundSnapshots:
+) -> SnapshotScan:
     """Find and validate the snapshot files of a directory.
 
     The latest snapshot is fully verified. An older one is fully verified only if all newer ones are
@@ -205,27 +205,27 @@ def find_snapshots(
     Raises:
         StorageError: A file is in the format of another version.
     """
-    found: list[FoundSnapshot] = []
-    useless: set[str] = set()
+    valid: list[StoredSnapshot] = []
+    obsolete: set[str] = set()
     findings: list[str] = []
     size = 0
-    named = [(name, each) for each in disk.names(directory) if (name := snapshot_name(each))]
-    for name, file_name in sorted(named, reverse=True):
+    files = [(name, each) for each in disk.names(directory) if (name := snapshot_name(each))]
+    for name, file_name in sorted(files, reverse=True):
         size += disk.size(directory / file_name)
-        if len(found) == SNAPSHOTS_KEPT:
-            useless.add(file_name)
+        if len(valid) == SNAPSHOTS_KEPT:
+            obsolete.add(file_name)
             continue
         try:
             id_ = read_header(disk, directory, name, owner)
-            if verify and not found:
+            if verify and not valid:
                 for offset in range(0, name.size, PIECE_BYTES):
                     read_range(disk, directory, name, id_, offset, PIECE_BYTES)
-        except SnapshotSpoilt as error:
+        except SnapshotCorrupt as error:
             findings.append(str(error))
-            useless.add(file_name)
+            obsolete.add(file_name)
             continue
-        found.insert(0, FoundSnapshot(name, id_))
-    return FoundSnapshots(found, useless, findings, size)
+        valid.insert(0, StoredSnapshot(name, id_))
+    return SnapshotScan(valid, obsolete, findings, size)
 
 
 class SnapshotFiles:
@@ -252,16 +252,16 @@ class SnapshotFiles:
         self._owner = owner
         self._fail = fail
         self._lock = threading.Lock()  # guards the fields below
-        self._sound: list[FoundSnapshot] = []  # oldest first
-        self._useless: set[str] = set()  # names of corrupt or obsolete files
-        self._begun = 0
+        self._valid: list[StoredSnapshot] = []  # oldest first
+        self._obsolete: set[str] = set()  # names of corrupt or obsolete files
+        self._temporary_count = 0
         self._bytes = 0  # total size, including unfinished files
 
     @property
     def names(self) -> tuple[SnapshotName, ...]:
         """The durable snapshots that are not known to be corrupt, oldest first."""
         with self._lock:
-            return tuple(each.name for each in self._sound)
+            return tuple(each.name for each in self._valid)
 
     @property
     def disk_bytes(self) -> int:
@@ -274,11 +274,11 @@ class SnapshotFiles:
         Raises:
             StorageError: A file is in the format of another version.
         """
-        found = find_snapshots(self._disk, self._directory, self._owner)
-        self._sound = found.sound
-        self._useless = found.useless
-        self._bytes = found.bytes
-        return found.findings
+        scan = find_snapshots(self._disk, self._directory, self._owner)
+        self._valid = scan.valid
+        self._obsolete = scan.obsolete
+        self._bytes = scan.bytes
+        return scan.findings
 
     def read(self, name: SnapshotName, offset: int, length: int) -> bytes:
         """Read part of a durable snapshot. If it is corrupt, drop it from ``names``.
@@ -288,25 +288,25 @@ class SnapshotFiles:
             DataDamaged: The requested bytes are corrupt.
         """
         with self._lock:
-            found = next((each for each in self._sound if each.name == name), None)
-        if found is None:
+            stored = next((each for each in self._valid if each.name == name), None)
+        if stored is None:
             raise LookupError(f"{self._directory}: there is no snapshot {name}")
         try:
-            return read_range(self._disk, self._directory, name, found.id, offset, length)
+            return read_range(self._disk, self._directory, name, stored.id, offset, length)
         except FileNotFoundError:
             raise LookupError(f"{self._directory}: snapshot {name} has been deleted") from None
-        except SnapshotSpoilt as error:
-            self.spoil(name)
+        except SnapshotCorrupt as error:
+            self.mark_corrupt(name)
             raise DataDamaged(
                 f"{self._directory / str(error)}; a new snapshot will replace it"
             ) from None
 
-    def spoil(self, name: SnapshotName) -> None:
+    def mark_corrupt(self, name: SnapshotName) -> None:
         """Mark a snapshot as corrupt. Its file is deleted when the next snapshot is published."""
         with self._lock:
-            if any(each.name == name for each in self._sound):
-                self._sound = [each for each in self._sound if each.name != name]
-                self._useless.add(snapshot_file_name(name))
+            if any(each.name == name for each in self._valid):
+                self._valid = [each for each in self._valid if each.name != name]
+                self._obsolete.add(snapshot_file_name(name))
 
     def begin(self, through: Slot) -> SnapshotFile:
         """Start writing a snapshot.
@@ -318,35 +318,35 @@ class SnapshotFiles:
         if through < 1:
             raise ValueError(f"a snapshot's slot must be at least 1, not {through}")
         with self._lock:
-            self._begun += 1
-            label = f"snapshot-{through:019d}-{self._begun}{TEMPORARY_SUFFIX}"
-        beside = self._directory / label
+            self._temporary_count += 1
+            label = f"snapshot-{through:019d}-{self._temporary_count}{TEMPORARY_SUFFIX}"
+        temporary = self._directory / label
         try:
-            file = self._disk.create(beside)
+            file = self._disk.create(temporary)
         except OSError as error:
             self.raise_for("starting a snapshot", error)
-        return SnapshotFile(self, file, beside, through)
+        return SnapshotFile(self, file, temporary, through)
 
-    def raise_for(self, doing: str, error: OSError) -> NoReturn:
+    def raise_for(self, operation: str, error: OSError) -> NoReturn:
         """Raise the storage error that corresponds to an ``OSError`` from writing a snapshot."""
         if error.errno in DISK_FULL_ERRNOS:
             raise StorageFull(
                 f"{self._directory}: not enough disk space for a snapshot; free up space on this"
                 " disk"
             ) from error
-        self._fail(doing, error)
+        self._fail(operation, error)
 
     # --- used by SnapshotFile -------------------------------------------------------------------
 
-    def grown(self, by: int) -> None:
+    def adjust_size(self, delta: int) -> None:
         """Adjust the total size when an unfinished file grows or is deleted."""
         with self._lock:
-            self._bytes += by
+            self._bytes += delta
 
-    def remove_temporary(self, beside: Path) -> None:
+    def remove_temporary(self, temporary: Path) -> None:
         """Delete an unfinished file. If that fails, it is deleted at the next startup."""
         try:
-            self._disk.remove(beside)
+            self._disk.remove(temporary)
         except OSError:
             pass  # harmless: a temporary file is ignored
 
@@ -354,26 +354,28 @@ class SnapshotFiles:
         """Return the first block of a file."""
         return seal(_MAGIC, _HEADER.pack(_FORMAT, id_, *name, self._owner))
 
-    def publish(self, beside: Path, name: SnapshotName, id_: bytes) -> None:
+    def publish(self, temporary: Path, name: SnapshotName, id_: bytes) -> None:
         """Durably rename a synced file to its final name, then delete obsolete snapshots."""
         path = self._directory / snapshot_file_name(name)
         with self._lock:
-            known = path.name in self._useless or any(each.name == name for each in self._sound)
-            replaced = self._disk.size(path) if known else 0
-            self._disk.rename(beside, path)
+            exists = path.name in self._obsolete or any(each.name == name for each in self._valid)
+            replaced = self._disk.size(path) if exists else 0
+            self._disk.rename(temporary, path)
             self._disk.sync_directory(self._directory)
             self._bytes -= replaced
-            others = [each for each in self._sound if each.name != name]
-            at = sum(each.name.through <= name.through for each in others)
-            others.insert(at, FoundSnapshot(name, id_))
-            self._sound = others[-SNAPSHOTS_KEPT:]
-            self._useless.discard(path.name)
-            self._useless.update(snapshot_file_name(each.name) for each in others[:-SNAPSHOTS_KEPT])
-            for file_name in sorted(self._useless):
+            others = [each for each in self._valid if each.name != name]
+            index = sum(each.name.through <= name.through for each in others)
+            others.insert(index, StoredSnapshot(name, id_))
+            self._valid = others[-SNAPSHOTS_KEPT:]
+            self._obsolete.discard(path.name)
+            self._obsolete.update(
+                snapshot_file_name(each.name) for each in others[:-SNAPSHOTS_KEPT]
+            )
+            for file_name in sorted(self._obsolete):
                 self._remove(self._directory / file_name)
-            if self._useless:
+            if self._obsolete:
                 self._disk.sync_directory(self._directory)
-            self._useless.clear()
+            self._obsolete.clear()
 
     def _remove(self, path: Path) -> None:
         try:
@@ -387,15 +389,15 @@ class SnapshotFiles:
 class SnapshotFile:
     """A snapshot that is being written. Used by one thread at a time."""
 
-    def __init__(self, files: SnapshotFiles, file: File, beside: Path, through: Slot) -> None:
+    def __init__(self, files: SnapshotFiles, file: File, temporary: Path, through: Slot) -> None:
         self._files = files
         self._file: File | None = file
-        self._temporary = beside
+        self._temporary = temporary
         self._through = through
         self._id = files.random_bytes(ID_BYTES)
         self._digest = hashlib.blake2b(digest_size=16)
         self._size = 0
-        self._waiting = bytearray()  # buffered data that is not yet written
+        self._buffer = bytearray()  # buffered data that is not yet written
         self._blocks = 0  # number of blocks written
         self._offset = BLOCK  # of the next block
         self._unsynced = 0
@@ -420,9 +422,9 @@ class SnapshotFile:
         file = self._open_file()
         self._digest.update(data)
         self._size += len(data)
-        self._waiting += data
+        self._buffer += data
         try:
-            while len(self._waiting) >= PIECE_BYTES:
+            while len(self._buffer) >= PIECE_BYTES:
                 self._write_blocks(file, PIECE_BYTES)
                 if self._unsynced >= SYNC_BYTES:
                     file.sync()
@@ -440,9 +442,9 @@ class SnapshotFile:
         file = self._open_file()
         name = SnapshotName(self._through, self._size, self.digest)
         try:
-            self._write_blocks(file, len(self._waiting))
+            self._write_blocks(file, len(self._buffer))
             self._put(file, [self._files.header(name, self._id)], 0)
-            self._files.grown(BLOCK)
+            self._files.adjust_size(BLOCK)
             file.sync()
             self._files.publish(self._temporary, name, self._id)
         except OSError as error:
@@ -457,7 +459,7 @@ class SnapshotFile:
             self._file.close()
             self._file = None
             self._files.remove_temporary(self._temporary)
-            self._files.grown(BLOCK - self._offset)
+            self._files.adjust_size(BLOCK - self._offset)
 
     def _open_file(self) -> File:
         if self._file is None:
@@ -465,19 +467,19 @@ class SnapshotFile:
         return self._file
 
     def _write_blocks(self, file: File, length: int) -> None:
-        view = memoryview(self._waiting)
+        view = memoryview(self._buffer)
         buffers: list[bytes] = []
         for start in range(0, length, PAYLOAD_BYTES):
             payload = bytes(view[start : min(start + PAYLOAD_BYTES, length)])
             buffers += [_CHECKSUM.pack(_checksum(self._id, self._blocks, payload)), payload]
             self._blocks += 1
         view.release()
-        del self._waiting[:length]
+        del self._buffer[:length]
         if buffers:
             written = self._put(file, buffers, self._offset)
             self._offset += written
             self._unsynced += written
-            self._files.grown(written)
+            self._files.adjust_size(written)
 
     @staticmethod
     def _put(file: File, buffers: list[bytes], offset: int) -> int:
@@ -486,22 +488,22 @@ class SnapshotFile:
         if written < length:
             rest = b"".join(buffers)
             while written < length:
-                taken = file.write((rest[written:],), offset + written)
-                if taken == 0:
+                count = file.write((rest[written:],), offset + written)
+                if count == 0:
                     raise OSError(errno.EIO, "the write made no progress")
-                written += taken
+                written += count
         return length
 
 
 class SnapshotFilesMixin:
     """The snapshot methods of ``Storage``, for back ends that keep snapshots in ``SnapshotFiles``.
 
-    The back end sets ``_snapshots``, and keeps ``_refusal`` set to the error that writes must
+    The back end sets ``_snapshots``, and keeps ``_write_error`` set to the error that writes must
     raise, or to None while the log is writable.
     """
 
     _snapshots: SnapshotFiles
-    _refusal: StorageError | None
+    _write_error: StorageError | None
 
     @property
     def snapshots(self) -> tuple[SnapshotName, ...]:
@@ -529,6 +531,6 @@ class SnapshotFilesMixin:
         return self._snapshots.read(name, offset, length)
 
     def _require_usable(self) -> None:
-        refusal = self._refusal
-        if refusal is not None:
-            raise type(refusal)(str(refusal))
+        error = self._write_error
+        if error is not None:
+            raise type(error)(str(error))

@@ -13,9 +13,9 @@ silently drops it and everything after it. Until a checkpoint moves a batch into
 batch is therefore safe from crashes and power loss, but not from bit rot. Checkpoints run at
 startup, at close, and every few thousand pages.
 
-From feature level ``FEATURE_COPIES`` on, a missing write-ahead log (deleted, or omitted from a
-copy) is detected. The database's format number is ``FORMAT_RUNNING`` from startup until a clean
-shutdown, and ``FORMAT_ENDED`` afterwards.
+From feature level ``FEATURE_ROLLBACK_DETECTION`` on, a missing write-ahead log (deleted, or omitted
+from a copy) is detected. The database's format number is ``FORMAT_RUNNING`` from startup until a
+clean shutdown, and ``FORMAT_CLOSED`` afterwards.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from typing import NamedTuple, NoReturn
 
 from paxos.codec import ProtocolError
 from paxos.core.ballot import BALLOT_ZERO, Ballot
-from paxos.core.config import FEATURE_COPIES, FEATURE_FIRST
+from paxos.core.config import FEATURE_FIRST, FEATURE_ROLLBACK_DETECTION
 from paxos.core.ids import Slot, Voter
 from paxos.core.messages import LogEnd
 from paxos.core.records import AcceptedRecord, DecidedRecord, PeerLogRecord, Record
@@ -47,17 +47,17 @@ from paxos.storage.base import (
     StorageFailed,
     StorageFull,
 )
-from paxos.storage.batch_body import Tally, frame_record, read_records
+from paxos.storage.batch_body import HighWaterMarks, frame_record, read_records
 from paxos.storage.directory import (
     TEMPORARY_SUFFIX,
-    start_directory,
-    take_directory,
+    create_directory,
+    lock_directory,
     write_identity,
 )
 from paxos.storage.disk import Disk, Lock, RealDisk
 from paxos.storage.read_only import DATABASE_NAME, LOG_NAME
 from paxos.storage.segment_format import owner_digest
-from paxos.storage.snapshot_choice import loaded, resume
+from paxos.storage.snapshot_choice import choose_snapshot, load_result
 from paxos.storage.snapshots import SnapshotFiles, SnapshotFilesMixin
 
 __all__ = ["DATABASE_NAME", "SPARE_BYTES", "SqliteStorage", "create", "open_sqlite"]
@@ -65,20 +65,20 @@ __all__ = ["DATABASE_NAME", "SPARE_BYTES", "SqliteStorage", "create", "open_sqli
 FORMAT = 1
 """The initial format, stored in ``user_version``. Used until the log needs a newer feature."""
 
-FORMAT_REMOVED = 2
+FORMAT_COMPACTED = 2
 """Adds the ``removed`` table and records that contain membership changes."""
 
-FORMAT_ENDED = 4
+FORMAT_CLOSED = 4
 """The format of a database that was shut down cleanly, so no write-ahead log file is expected.
 
-The tables are the same as in ``FORMAT_REMOVED``. The number 3 is skipped, because tests use it as
+The tables are the same as in ``FORMAT_COMPACTED``. The number 3 is skipped, because tests use it as
 an example of an unsupported format.
 """
 
 FORMAT_RUNNING = 5
 """The format of a database that is in use or was not shut down cleanly.
 
-The tables are the same as in ``FORMAT_ENDED``, but SQLite's write-ahead log file must exist.
+The tables are the same as in ``FORMAT_CLOSED``, but SQLite's write-ahead log file must exist.
 """
 
 REMOVED_ROWS_MAX = 256
@@ -90,12 +90,12 @@ SPARE_BYTES = 64 * 1024 * 1024
 SQLite cannot preallocate space, and needs some for checkpoints.
 """
 
-_FORMATS = (FORMAT, FORMAT_REMOVED, FORMAT_ENDED, FORMAT_RUNNING)
+_FORMATS = (FORMAT, FORMAT_COMPACTED, FORMAT_CLOSED, FORMAT_RUNNING)
 _APPLICATION_ID = 0x4D50584C
 _CHECKPOINT_PAGES = 4000
-_PLACE_BYTES = 4
-_LINK = struct.Struct(">QI")
-_REMOVED = struct.Struct(">QIQQQQQQ")
+_LOCATION_ID_BYTES = 4
+_CHAIN_PREFIX = struct.Struct(">QI")
+_SUMMARY = struct.Struct(">QIQQQQQQ")
 
 
 class _Row(NamedTuple):
@@ -125,7 +125,7 @@ def create(directory: Path, identity: Identity, *, feature: int = FEATURE_FIRST)
         StorageError: The directory is not empty or could not be created.
     """
     disk = RealDisk()
-    lock = start_directory(disk, directory)
+    lock = create_directory(disk, directory)
     log = SqliteStorage(directory, identity, lock)
     try:
         (directory / DATABASE_NAME).touch(0o600)  # SQLite gives its other files the same mode
@@ -158,7 +158,7 @@ def open_sqlite(
         DirectoryInUse: Another process has locked the directory.
         DataDamaged: The identity file is corrupt, or the database is missing.
     """
-    lock, identity = take_directory(RealDisk(), directory, expected)
+    lock, identity = lock_directory(RealDisk(), directory, expected)
     if not (directory / DATABASE_NAME).exists():
         lock.release()
         raise DataDamaged(
@@ -179,9 +179,9 @@ def _is_full(error: Exception) -> bool:
 def _format_of(record: Record) -> int:
     """Return the lowest format that can store a record."""
     if isinstance(record, PeerLogRecord):
-        return FORMAT_ENDED
+        return FORMAT_CLOSED
     if isinstance(record, AcceptedRecord | DecidedRecord) and record.value.change:
-        return FORMAT_REMOVED
+        return FORMAT_COMPACTED
     return FORMAT
 
 
@@ -210,20 +210,20 @@ class SqliteStorage(SnapshotFilesMixin):
         self._log_path = directory / LOG_NAME
         self._lock = lock
         self._free_bytes = _free_bytes if free_bytes is None else free_bytes
-        self._refusal: StorageError | None = StorageError("load the log before appending to it")
+        self._write_error: StorageError | None = StorageError("load the log before appending to it")
         self._connection: sqlite3.Connection | None = None
         self._staged: list[bytes] = []
-        self._peers_in: dict[Voter, int] = {}  # batch of each peer's latest PeerLogRecord
+        self._peer_batches: dict[Voter, int] = {}  # batch of each peer's latest PeerLogRecord
         self._sequence = 0  # of the last durable batch
         self._checksum = 0
-        self._room = 0
-        self._tally = Tally()  # includes the staged records
+        self._available_bytes = 0
+        self._high_water = HighWaterMarks()  # includes the staged records
         self._rows: deque[_Row] = deque()  # the stored batches, oldest first
         self._removed = _Row(0, 0, BALLOT_ZERO, BALLOT_ZERO, 0)  # the last deleted batch
         self._compacted: Slot = 0  # the requested compaction point
         self._compacted_durably: Slot = 0
         self._format = FORMAT  # FORMAT_ENDED also represents FORMAT_RUNNING here
-        self._format_due = FORMAT  # the format that the staged records need
+        self._required_format = FORMAT  # the format that the staged records need
         self._marked_running = False  # whether user_version is FORMAT_RUNNING
         self._disk = RealDisk() if disk is None else disk
         self._snapshots = SnapshotFiles(
@@ -253,15 +253,15 @@ class SqliteStorage(SnapshotFilesMixin):
     @property
     def log_end(self) -> LogEnd:
         """The last durable batch and its checksum, which is chained over all earlier batches."""
-        return LogEnd(self._sequence, self._checksum.to_bytes(_PLACE_BYTES, "big"))
+        return LogEnd(self._sequence, self._checksum.to_bytes(_LOCATION_ID_BYTES, "big"))
 
     def lacks(self, end: LogEnd) -> bool:
         """Return whether a batch that was once durable is missing or has been replaced."""
         rows = self._rows.copy()  # another thread may be writing
-        place = end.batch - rows[0].sequence
-        if place < 0:
+        index = end.batch - rows[0].sequence
+        if index < 0:
             return False
-        return place >= len(rows) or rows[place].checksum != int.from_bytes(end.place, "big")
+        return index >= len(rows) or rows[index].checksum != int.from_bytes(end.place, "big")
 
     @property
     def room_bytes(self) -> int:
@@ -270,12 +270,12 @@ class SqliteStorage(SnapshotFilesMixin):
         SQLite reserves no space, so other processes may use it up. ``sync`` then raises
         ``StorageFull`` if SQLite reports a full disk; any other write error is fatal.
         """
-        return max(0, self._room) if self._refusal is None else 0
+        return max(0, self._available_bytes) if self._write_error is None else 0
 
     @property
     def reserve_due(self) -> bool:
         """Whether ``reserve`` should check the free space again."""
-        return self._refusal is None and self._room < SPARE_BYTES
+        return self._write_error is None and self._available_bytes < SPARE_BYTES
 
     def load(self) -> Loaded:
         """Read all batches, and make durable any that a killed process left unsynced.
@@ -288,58 +288,58 @@ class SqliteStorage(SnapshotFilesMixin):
             raise StorageError(f"{self._directory}: load was already called")
         has_log = self._has_log()  # check first, because connecting creates the file
         try:
-            spoilt = self._find_snapshots()
+            snapshot_errors = self._find_snapshots()
             connection = self._connect()
             number = self._check_format(connection)
             if number == FORMAT_RUNNING and not has_log:
-                self._damaged(
+                self._raise_corrupt(
                     f"its write-ahead log, {self._log_path.name}, is missing or empty, so the"
                     " latest writes and votes are lost"
                 )
             self._marked_running = number == FORMAT_RUNNING
-            self._format = self._format_due = min(number, FORMAT_ENDED)
+            self._format = self._required_format = min(number, FORMAT_CLOSED)
             (check,) = connection.execute("PRAGMA quick_check(1)").fetchone()
             if check != "ok":
-                self._damaged(check)
+                self._raise_corrupt(check)
             finding = self._read_removed(connection) if self._format > FORMAT else None
             rows = connection.execute("SELECT sequence, body, checksum FROM batches ORDER BY 1")
             records, finding = self._read(rows) if finding is None else ([], finding)
             rows.close()
             if not self._rows and not finding:
-                self._damaged("the database contains no batch")
+                self._raise_corrupt("the database contains no batch")
             if not self._sequence:
-                self._damaged(finding or "the database contains no batch")
+                self._raise_corrupt(finding or "the database contains no batch")
             # SQLite recovers its write-ahead log (WAL) from the page cache without syncing it, so
             # force a checkpoint. After that, the database file holds all data, and the WAL file is
             # not needed until this process starts writing.
             if self._marked_running:
-                self._set_format(connection, FORMAT_ENDED)
+                self._set_format(connection, FORMAT_CLOSED)
             (busy, _, _) = connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()
-            if self._format == FORMAT_ENDED and finding is None and not busy:
+            if self._format == FORMAT_CLOSED and finding is None and not busy:
                 self._set_format(connection, FORMAT_RUNNING)
                 self._checkpoint(connection)
         except (sqlite3.Error, OverflowError) as error:
             if _is_full(error):
-                raise self._full() from error
-            self._damaged(str(error))
+                raise self._full_error() from error
+            self._raise_corrupt(str(error))
         if busy:
             raise StorageError(f"{self._path}: another process is using this database")
         if finding is not None:
-            self._refusal = DataDamaged(
+            self._write_error = DataDamaged(
                 f"{self._path}: {finding}; a promise may be lost, so this node must never vote"
                 " again. Replace it with a node that has a new ID"
             )
-            findings = (f"{DATABASE_NAME}: {finding}", *spoilt)
-            return loaded(records, None, 0, findings, lambda _: ((1, SLOT_UNBOUNDED),), True)
-        self._refusal = None
+            findings = (f"{DATABASE_NAME}: {finding}", *snapshot_errors)
+            return load_result(records, None, 0, findings, lambda _: ((1, SLOT_UNBOUNDED),), True)
+        self._write_error = None
         # Make the WAL file's directory entry durable. SQLite's own directory sync may not survive
         # power loss, and a missing WAL file is treated as corruption at the next startup.
         self._disk.sync_directory(self._directory)
         self._check_free_space()
-        snapshot, self._compacted = resume(
-            records, self.snapshots, spoilt, self._compacted_durably, self._removed.highest
+        snapshot, self._compacted = choose_snapshot(
+            records, self.snapshots, snapshot_errors, self._compacted_durably, self._removed.highest
         )
-        return loaded(records, snapshot, self._compacted, spoilt, lambda _: (), False)
+        return load_result(records, snapshot, self._compacted, snapshot_errors, lambda _: (), False)
 
     def _find_snapshots(self) -> list[str]:
         disk = self._disk
@@ -347,12 +347,12 @@ class SqliteStorage(SnapshotFilesMixin):
             for name in disk.names(self._directory):
                 if name.endswith(TEMPORARY_SUFFIX):
                     disk.remove(self._directory / name)
-            spoilt = self._snapshots.find()
+            snapshot_errors = self._snapshots.find()
             # A killed process may have renamed a snapshot without syncing the directory.
             disk.sync_directory(self._directory)
         except OSError as error:
             raise StorageError(f"{self._directory}: cannot be read: {error}") from error
-        return spoilt
+        return snapshot_errors
 
     def begin(self, feature: int) -> None:
         """Create the table and write batch 1. Called only by ``create``."""
@@ -363,10 +363,10 @@ class SqliteStorage(SnapshotFilesMixin):
             "CREATE TABLE batches (sequence INTEGER PRIMARY KEY, body BLOB NOT NULL,"
             " checksum INTEGER NOT NULL)"
         )
-        self._refusal = None
+        self._write_error = None
         self._write(b"")
-        if feature >= FEATURE_COPIES:
-            self._format_due = FORMAT_ENDED
+        if feature >= FEATURE_ROLLBACK_DETECTION:
+            self._required_format = FORMAT_CLOSED
             self.sync()
 
     def append(self, records: Sequence[Record]) -> None:
@@ -374,8 +374,8 @@ class SqliteStorage(SnapshotFilesMixin):
         self._require_usable()
         for record in records:
             self._staged.append(frame_record(record))
-            self._note(record, self._sequence + 1)
-            self._format_due = max(self._format_due, _format_of(record))
+            self._track_record(record, self._sequence + 1)
+            self._required_format = max(self._required_format, _format_of(record))
 
     def sync(self) -> None:
         """Make the staged records durable as one row, and delete some compacted rows.
@@ -386,7 +386,7 @@ class SqliteStorage(SnapshotFilesMixin):
         """
         self._require_usable()
         last = self._removable()
-        is_new = self._format_due > self._format
+        is_new = self._required_format > self._format
         if is_new or last is not None or self._compacted > self._compacted_durably:
             self._write_and_remove(self._removed if last is None else last)
         elif self._staged:
@@ -399,7 +399,7 @@ class SqliteStorage(SnapshotFilesMixin):
         The newest row is always kept, as is each peer's latest ``PeerLogRecord``.
         """
         last = None
-        needed = min(self._peers_in.values(), default=self._sequence + 1)
+        needed = min(self._peer_batches.values(), default=self._sequence + 1)
         for row in islice(self._rows, min(REMOVED_ROWS_MAX, len(self._rows) - 1)):
             if row.highest > self._compacted or row.sequence >= needed:
                 break
@@ -408,14 +408,14 @@ class SqliteStorage(SnapshotFilesMixin):
 
     def _write_and_remove(self, last: _Row) -> None:
         """In one transaction: delete rows through ``last``, summarize them, and write the batch."""
-        connection = self._connected()
+        connection = self._require_connection()
         compacted = self._compacted
-        said = _REMOVED.pack(
+        summary = _SUMMARY.pack(
             last.sequence, last.checksum, *last.promised, *last.issued, last.highest, compacted
         )
         body = b"".join(self._staged)
-        format_ = max(self._format_due, FORMAT_REMOVED)
-        number = FORMAT_RUNNING if format_ == FORMAT_ENDED else format_
+        format_ = max(self._required_format, FORMAT_COMPACTED)
+        number = FORMAT_RUNNING if format_ == FORMAT_CLOSED else format_
         try:
             connection.execute("BEGIN IMMEDIATE")
             connection.execute(f"PRAGMA user_version={number}")
@@ -424,7 +424,7 @@ class SqliteStorage(SnapshotFilesMixin):
                 " (one INTEGER PRIMARY KEY, said BLOB NOT NULL, checksum INTEGER NOT NULL)"
             )
             connection.execute(
-                "INSERT OR REPLACE INTO removed VALUES (1, ?, ?)", (said, zlib.crc32(said))
+                "INSERT OR REPLACE INTO removed VALUES (1, ?, ?)", (summary, zlib.crc32(summary))
             )
             connection.execute("DELETE FROM batches WHERE sequence <= ?", (last.sequence,))
             if body:
@@ -438,7 +438,7 @@ class SqliteStorage(SnapshotFilesMixin):
         if number == FORMAT_RUNNING and not self._marked_running:
             self._marked_running = True
             self._checkpoint(connection)
-        self._format = self._format_due = format_
+        self._format = self._required_format = format_
         self._compacted_durably = compacted
         while self._rows[0].sequence <= last.sequence:
             self._rows.popleft()
@@ -459,7 +459,7 @@ class SqliteStorage(SnapshotFilesMixin):
         """
         self._require_usable()
         self._check_free_space()
-        if self._room <= 0:
+        if self._available_bytes <= 0:
             raise StorageFull(
                 f"{self._directory}: less than {SPARE_BYTES} bytes are free; free up space on this"
                 " disk"
@@ -467,13 +467,13 @@ class SqliteStorage(SnapshotFilesMixin):
 
     def close(self) -> None:
         """Close the database and unlock the directory. Staged records are discarded."""
-        is_well = self._refusal is None
-        self._refusal = StorageError(f"{self._directory}: this log is closed")
+        is_healthy = self._write_error is None
+        self._write_error = StorageError(f"{self._directory}: this log is closed")
         connection, self._connection = self._connection, None
         if connection is not None:
-            if is_well and self._marked_running:
+            if is_healthy and self._marked_running:
                 with suppress(sqlite3.Error):  # on failure, this looks like a crash
-                    self._set_format(connection, FORMAT_ENDED)
+                    self._set_format(connection, FORMAT_CLOSED)
             if self._marked_running:
                 self._close_and_keep_log(connection)
             else:
@@ -488,15 +488,15 @@ class SqliteStorage(SnapshotFilesMixin):
         SQLite deletes the file after its final checkpoint. No data is lost, but the next startup
         could not distinguish this deletion from the loss of the file.
         """
-        kept = self._log_path.with_suffix(self._log_path.suffix + "-kept")
+        backup = self._log_path.with_suffix(self._log_path.suffix + "-kept")
         with suppress(OSError):
-            kept.hardlink_to(self._log_path)
+            backup.hardlink_to(self._log_path)
         connection.close()
         with suppress(OSError):
             if self._log_path.exists():
-                kept.unlink()
+                backup.unlink()
             else:
-                kept.rename(self._log_path)
+                backup.rename(self._log_path)
 
     def _has_log(self) -> bool:
         try:
@@ -536,7 +536,7 @@ class SqliteStorage(SnapshotFilesMixin):
             connection.execute("PRAGMA checkpoint_fullfsync=1")
         return connection
 
-    def _connected(self) -> sqlite3.Connection:
+    def _require_connection(self) -> sqlite3.Connection:
         assert self._connection is not None  # the log is loaded
         return self._connection
 
@@ -544,53 +544,53 @@ class SqliteStorage(SnapshotFilesMixin):
         (application,) = connection.execute("PRAGMA application_id").fetchone()
         (number,) = connection.execute("PRAGMA user_version").fetchone()
         if application != _APPLICATION_ID:
-            self._damaged("the database is not a paxos log")
+            self._raise_corrupt("the database is not a paxos log")
         if number not in _FORMATS:
-            known = ", ".join(map(str, _FORMATS))
+            supported = ", ".join(map(str, _FORMATS))
             raise StorageError(
                 f"{self._path}: format {number} is not supported; this version reads formats"
-                f" {known}. Run the version that wrote it"
+                f" {supported}. Run the version that wrote it"
             )
         return int(number)
 
     def _read_removed(self, connection: sqlite3.Connection) -> str | None:
         """Load the summary of the deleted batches. Return a finding if it is missing or corrupt."""
         row = connection.execute("SELECT said, checksum FROM removed").fetchone()
-        if row is None or not isinstance(row[0], bytes) or len(row[0]) != _REMOVED.size:
+        if row is None or not isinstance(row[0], bytes) or len(row[0]) != _SUMMARY.size:
             return "the summary of compacted batches is missing"
         if zlib.crc32(row[0]) != row[1]:
             return "the summary of compacted batches is corrupt"
-        sequence, checksum, *ballots, highest, compacted = _REMOVED.unpack(row[0])
+        sequence, checksum, *ballots, highest, compacted = _SUMMARY.unpack(row[0])
         promised, issued = Ballot(*ballots[:2]), Ballot(*ballots[2:])
         self._removed = _Row(sequence, checksum, promised, issued, highest)
         self._compacted_durably = compacted
         self._sequence, self._checksum = sequence, checksum
-        self._tally = Tally(promised, issued, highest)
+        self._high_water = HighWaterMarks(promised, issued, highest)
         return None
 
     def _read(self, rows: sqlite3.Cursor) -> tuple[list[Record], str | None]:
         """Return the records before the first corrupt row, and the finding for that row, if any."""
-        records: list[Record] = self._tally.records()
+        records: list[Record] = self._high_water.records()
         for sequence, body, checksum in rows:
             if sequence != self._sequence + 1:
                 return records, f"batch {self._sequence + 1} is missing"
-            if not isinstance(body, bytes) or checksum != self._link(body):
+            if not isinstance(body, bytes) or checksum != self._chained_checksum(body):
                 return records, f"batch {sequence} is corrupt"
             try:
-                whole, rest = read_records(body)
+                batch_records, rest = read_records(body)
             except ProtocolError as error:
                 raise StorageError(f"{self._path}: batch {sequence}: {error}") from None
             if rest:
                 return records, f"batch {sequence} is truncated"
-            records += whole
-            for record in whole:
-                self._note(record, sequence)
+            records += batch_records
+            for record in batch_records:
+                self._track_record(record, sequence)
             self._sequence, self._checksum = sequence, checksum
-            self._note_row()
+            self._track_row()
         return records, None
 
-    def _link(self, body: bytes) -> int:
-        return zlib.crc32(body, zlib.crc32(_LINK.pack(self._sequence + 1, self._checksum)))
+    def _chained_checksum(self, body: bytes) -> int:
+        return zlib.crc32(body, zlib.crc32(_CHAIN_PREFIX.pack(self._sequence + 1, self._checksum)))
 
     def _write(self, body: bytes) -> None:
         """Make one row durable."""
@@ -601,56 +601,64 @@ class SqliteStorage(SnapshotFilesMixin):
         self._advance(body)
 
     def _insert(self, body: bytes) -> None:
-        self._connected().execute(
-            "INSERT INTO batches VALUES (?, ?, ?)", (self._sequence + 1, body, self._link(body))
+        self._require_connection().execute(
+            "INSERT INTO batches VALUES (?, ?, ?)",
+            (self._sequence + 1, body, self._chained_checksum(body)),
         )
 
     def _advance(self, body: bytes) -> None:
         """Update the log's state after a row has become durable."""
-        self._checksum = self._link(body)
+        self._checksum = self._chained_checksum(body)
         self._sequence += 1
-        self._room -= len(body)
-        self._note_row()
+        self._available_bytes -= len(body)
+        self._track_row()
 
-    def _note(self, record: Record, sequence: int) -> None:
+    def _track_record(self, record: Record, sequence: int) -> None:
         """Update the tally and the peer index from a stored or staged record."""
-        self._tally.note(record)
+        self._high_water.update(record)
         if type(record) is PeerLogRecord:
-            self._peers_in[record.peer] = sequence
+            self._peer_batches[record.peer] = sequence
 
-    def _note_row(self) -> None:
-        tally = self._tally
+    def _track_row(self) -> None:
+        high_water = self._high_water
         self._rows.append(
-            _Row(self._sequence, self._checksum, tally.promised, tally.issued, tally.highest)
+            _Row(
+                self._sequence,
+                self._checksum,
+                high_water.promised,
+                high_water.issued,
+                high_water.highest,
+            )
         )
 
-    def _full(self) -> StorageFull:
-        self._room = 0
+    def _full_error(self) -> StorageFull:
+        self._available_bytes = 0
         return StorageFull(
             f"{self._directory}: not enough disk space for a batch; free up space on this disk"
         )
 
-    def _fail(self, doing: str, error: Exception) -> NoReturn:
+    def _fail(self, operation: str, error: Exception) -> NoReturn:
         """Raise ``StorageFailed`` for a failed write, or ``StorageFull`` if the disk is full.
 
         ``SQLITE_FULL`` is not fatal, because SQLite rolls the statement back before any fsync. A
         failed fsync has a different error code, whatever its cause.
         """
         if _is_full(error):
-            connection = self._connected()
+            connection = self._require_connection()
             if connection.in_transaction:
                 connection.execute("ROLLBACK")
-            raise self._full() from error
+            raise self._full_error() from error
         text = (
-            f"{self._path}: {doing} failed: {error}; this process must exit because the state of"
+            f"{self._path}: {operation} failed: {error}; this process must exit because the"
+            " state of"
             " the disk is unknown. Check the disk, then restart the node"
         )
-        self._refusal = StorageFailed(text)
+        self._write_error = StorageFailed(text)
         raise StorageFailed(text) from error
 
     def _check_free_space(self) -> None:
         # Each batch is written twice: to the write-ahead log, and again at a checkpoint.
-        self._room = (self._free_bytes(self._directory) - SPARE_BYTES) // 2
+        self._available_bytes = (self._free_bytes(self._directory) - SPARE_BYTES) // 2
 
-    def _damaged(self, what: str) -> NoReturn:
-        raise DataDamaged(f"{self._path}: {what}; replace the node with one that has a new ID")
+    def _raise_corrupt(self, problem: str) -> NoReturn:
+        raise DataDamaged(f"{self._path}: {problem}; replace the node with one that has a new ID")

@@ -18,7 +18,7 @@ from paxos.core.state_machine import CommandFailed
 from paxos.errors import RequestRefused
 from paxos.tasks.functions import TaskFunction, check_task
 from paxos.tasks.handlers import Source
-from paxos.tasks.options import Duration, millionths
+from paxos.tasks.options import Duration, to_micro_units
 from paxos.tasks.schedule import Schedule, recurrence_of
 from paxos.tasks.worker import EmbeddedWorker, WorkerOptions
 from statemachines.common.client import MachineClient
@@ -82,7 +82,7 @@ class TaskHandle(Generic[R]):
         """
         tasks, log = self._tasks, self._tasks.log
         if timeout is not None:
-            log = TaskLogClient(_TimeLimited(tasks._client, self.id, timeout), tasks._machine)
+            log = TaskLogClient(_DeadlineClient(tasks._client, self.id, timeout), tasks._machine)
         if on_progress is None:
             data = await wait_result(log, self.id)
         else:
@@ -115,7 +115,7 @@ class TaskHandle(Generic[R]):
         return True
 
 
-class _TimeLimited:
+class _DeadlineClient:
     """A connection whose watches end at one deadline."""
 
     def __init__(self, client: Any, task_id: str, timeout: Duration) -> None:
@@ -123,12 +123,12 @@ class _TimeLimited:
         self._client = client
         self._task_id = task_id
         self._now = trio.current_time if in_trio() else time.monotonic
-        self._deadline = self._now() + millionths(timeout, "timeout") / MICRO
+        self._deadline = self._now() + to_micro_units(timeout, "timeout") / MICRO
 
     async def watch_once(self, machine: str, query: bytes) -> Any:
         try:
-            if (left := self._deadline - self._now()) > 0:
-                return await self._client.watch_once(machine, query, timeout=left)
+            if (remaining := self._deadline - self._now()) > 0:
+                return await self._client.watch_once(machine, query, timeout=remaining)
         except RequestRefused:
             if self._now() < self._deadline:
                 raise
@@ -228,5 +228,5 @@ class TaskQueue:
         Async functions run in the caller's event loop, and others in threads. Leaving the block
         waits for the running tasks. An exception abandons them, as a crash would.
         """
-        in_client = getattr(self._client, "_in_client", lambda run: run(self._client))
-        return EmbeddedWorker(self._machine, functions, options).running(in_client)
+        run_in_client = getattr(self._client, "_run_with_client", lambda run: run(self._client))
+        return EmbeddedWorker(self._machine, functions, options).running(run_in_client)

@@ -22,9 +22,9 @@ from typing import (
     overload,
 )
 
-from paxos.tasks.options import TaskOptions, spec_of
+from paxos.tasks.options import TaskOptions, build_spec
 from statemachines.task_log.format import TaskSpec
-from statemachines.typed.serialization import Form, Mismatch, form_of, from_bytes, to_bytes
+from statemachines.typed.serialization import Mismatch, Serializer, form_of, from_bytes, to_bytes
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -51,8 +51,8 @@ class TaskFunction(Generic[P, R_co]):
         self.is_async = any(map(inspect.iscoroutinefunction, (function, inspect.unwrap(function))))
         self._function = function
         self._signature = inspect.signature(function)
-        self._forms = _forms(function, self._signature)
-        spec_of("-", self.kind, b"", options)  # fail on import, not on the first submission
+        self._serializers = _serializers(function, self._signature)
+        build_spec("-", self.kind, b"", options)  # fail on import, not on the first submission
 
     def __repr__(self) -> str:
         return f"<task {self.kind}>"
@@ -63,57 +63,64 @@ class TaskFunction(Generic[P, R_co]):
 
     def options(self, **options: Unpack[TaskOptions]) -> Self:
         """Return a copy with other options, such as ``resize.options(priority=10)``."""
-        changed = copy.copy(self)
-        changed.settings = self.settings | options
-        return changed
+        clone = copy.copy(self)
+        clone.settings = self.settings | options
+        return clone
 
     def _spec(self, task_id: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskSpec:
-        given = self._bind(args, kwargs)
-        payload = to_bytes({name: self._pack(name, value) for name, value in given.items()})
-        return spec_of(task_id, self.kind, payload, self.settings)
+        arguments = self._bind(args, kwargs)
+        payload = to_bytes({name: self._pack(name, value) for name, value in arguments.items()})
+        return build_spec(task_id, self.kind, payload, self.settings)
 
     def _bind(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Mapping[str, Any]:
         try:
             return self._signature.bind(*args, **kwargs).arguments
         except TypeError as error:
-            stray = [n for n in kwargs if n in TaskOptions.__annotations__ and n not in self._forms]
-            hint = f"; set an option with .options({stray[0]}=...)" if stray else ""
+            misplaced = [
+                n for n in kwargs if n in TaskOptions.__annotations__ and n not in self._serializers
+            ]
+            hint = f"; set an option with .options({misplaced[0]}=...)" if misplaced else ""
             raise TypeError(f"task {self.kind}: {error}{hint}") from None
 
     def _pack(self, name: str, value: Any) -> Any:
         try:
-            return self._forms[name].pack(value)
+            return self._serializers[name].pack(value)
         except Mismatch as error:
-            raise TypeError(f"{_place(self.kind, name)}: {error}") from None
+            raise TypeError(f"{_describe_parameter(self.kind, name)}: {error}") from None
 
     def _decode_arguments(self, payload: bytes) -> dict[str, Any]:
-        plain = from_bytes(payload) if payload else {}
-        if type(plain) is not dict:
+        decoded = from_bytes(payload) if payload else {}
+        if type(decoded) is not dict:
             raise TypeError("they are not a map")
-        given = self._signature.bind(**plain).arguments
-        return {name: self._forms[name].unpack(value) for name, value in given.items()}
+        arguments = self._signature.bind(**decoded).arguments
+        return {name: self._serializers[name].unpack(value) for name, value in arguments.items()}
 
     def _encode_result(self, value: Any) -> bytes:
         return to_bytes(self._pack("return", value))
 
     def _decode_result(self, data: bytes) -> Any:
         try:
-            return self._forms["return"].unpack(from_bytes(data))
+            return self._serializers["return"].unpack(from_bytes(data))
         except Mismatch as error:
-            raise TypeError(f"{_place(self.kind, 'return')} has another type: {error}") from None
+            raise TypeError(
+                f"{_describe_parameter(self.kind, 'return')} has another type: {error}"
+            ) from None
 
 
-def _place(kind: str, name: str) -> str:
+def _describe_parameter(kind: str, name: str) -> str:
     return f"the result of task {kind}" if name == "return" else f"parameter {name} of task {kind}"
 
 
-def _forms(function: Callable[..., Any], signature: inspect.Signature) -> dict[str, Form]:
+def _serializers(
+    function: Callable[..., Any], signature: inspect.Signature
+) -> dict[str, Serializer]:
     """Return the serializer of each parameter, and of the result under the name "return"."""
     kind = function.__name__
     for each in signature.parameters.values():
         if each.kind not in (each.POSITIONAL_OR_KEYWORD, each.KEYWORD_ONLY):
             raise TypeError(
-                f"{_place(kind, each.name)} is {each.kind.description}, but arguments are stored by"
+                f"{_describe_parameter(kind, each.name)} is {each.kind.description}, but"
+                " arguments are stored by"
                 " name: use an ordinary parameter, which may be a list or dict"
             )
     try:
@@ -122,16 +129,18 @@ def _forms(function: Callable[..., Any], signature: inspect.Signature) -> dict[s
         raise TypeError(
             f"task {kind}: {error}; define it at module level, above the task"
         ) from None
-    forms = {}
+    serializers = {}
     for name in (*signature.parameters, "return"):
         if name not in hints:
             example = "-> None" if name == "return" else f"{name}: str"
-            raise TypeError(f"{_place(kind, name)} needs a type annotation, such as `{example}`")
+            raise TypeError(
+                f"{_describe_parameter(kind, name)} needs a type annotation, such as `{example}`"
+            )
         try:
-            forms[name] = form_of(hints[name])
+            serializers[name] = form_of(hints[name])
         except TypeError as error:
-            raise TypeError(f"{_place(kind, name)}: {error}") from None
-    return forms
+            raise TypeError(f"{_describe_parameter(kind, name)}: {error}") from None
+    return serializers
 
 
 def check_task(function: object) -> None:

@@ -36,7 +36,7 @@ from statemachines.worker.handlers import (
 Source = TaskFunction[..., Any] | ModuleType
 """A task function, or a module that stands for all task functions in it."""
 
-PROGRESS_APART_S = 0.1
+PROGRESS_INTERVAL_S = 0.1
 """The minimum time between a task's progress reports, because each is a replicated write."""
 
 logger = logging.getLogger("paxos.tasks")
@@ -72,7 +72,7 @@ class RunningTask:
         while True:
             await self._changed.wait()
             await self._work.progress(self._latest)
-            await trio.sleep(PROGRESS_APART_S)
+            await trio.sleep(PROGRESS_INTERVAL_S)
 
 
 def current_task() -> RunningTask:
@@ -93,7 +93,7 @@ def collect(sources: Iterable[Source]) -> list[TaskFunction[..., Any]]:
     Raises:
         ValueError: There are none, or two have the same kind.
     """
-    found: dict[str, TaskFunction[..., Any]] = {}
+    by_kind: dict[str, TaskFunction[..., Any]] = {}
     for source in sources:
         if isinstance(source, ModuleType):
             functions = [each for each in vars(source).values() if isinstance(each, TaskFunction)]
@@ -103,16 +103,16 @@ def collect(sources: Iterable[Source]) -> list[TaskFunction[..., Any]]:
             check_task(source)
             functions = [source]
         for each in functions:
-            if found.setdefault(each.kind, each)._function is not each._function:
+            if by_kind.setdefault(each.kind, each)._function is not each._function:
                 raise ValueError(
                     f"two tasks are named {each.kind}; rename one with @task(kind=...)"
                 )
-    if not found:
+    if not by_kind:
         raise ValueError("a worker needs at least one task function or module")
-    return list(found.values())
+    return list(by_kind.values())
 
 
-def handler_of(
+def make_handler(
     function: TaskFunction[..., Any], loop: asyncio.AbstractEventLoop | None, slots: int
 ) -> Handler:
     """Return a function's handler. An async function runs in ``loop``, or else in trio."""
@@ -143,27 +143,27 @@ def handler_of(
 
 def _call(function: TaskFunction[..., Any], work: Work) -> bytes:
     with _attempt(function, work) as call:
-        return _encoded(function, call())
+        return _encode_result(function, call())
 
 
 async def _await(function: TaskFunction[..., Any], work: Work) -> bytes:
     with _attempt(function, work) as call:
-        return _encoded(function, await call())
+        return _encode_result(function, await call())
 
 
 async def _await_in_asyncio(
     function: TaskFunction[..., Any], loop: asyncio.AbstractEventLoop, work: Work
 ) -> bytes:
-    async def guarded() -> bytes:
+    async def run_guarded() -> bytes:
         try:
             return await _await(function, work)
         except (SystemExit, asyncio.CancelledError) as error:
-            if (own := asyncio.current_task()) is not None and own.cancelling():
+            if (task := asyncio.current_task()) is not None and task.cancelling():
                 raise
             # The function's own exit or cancellation must end neither the loop nor the worker.
             raise TaskFailed(describe(error)) from error
 
-    return await wait_future(asyncio.run_coroutine_threadsafe(guarded(), loop))
+    return await wait_future(asyncio.run_coroutine_threadsafe(run_guarded(), loop))
 
 
 @contextmanager
@@ -186,7 +186,7 @@ def _attempt(function: TaskFunction[..., Any], work: Work) -> Iterator[Callable[
         raise
 
 
-def _encoded(function: TaskFunction[..., Any], result: object) -> bytes:
+def _encode_result(function: TaskFunction[..., Any], result: object) -> bytes:
     try:
         return function._encode_result(result)
     except TypeError as error:

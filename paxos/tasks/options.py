@@ -52,7 +52,7 @@ class TaskOptions(TypedDict, total=False):
     policy: Policy
 
 
-def millionths(value: object, name: str) -> int:
+def to_micro_units(value: object, name: str) -> int:
     """Convert a duration to microseconds, or an amount to micro-units."""
     number = value.total_seconds() if isinstance(value, timedelta) else value
     if isinstance(number, bool) or not isinstance(number, int | float):
@@ -62,16 +62,16 @@ def millionths(value: object, name: str) -> int:
     return round(number * MICRO)
 
 
-def check_options(given: Mapping[str, object], known: Collection[str]) -> None:
+def check_options(options: Mapping[str, object], allowed: Collection[str]) -> None:
     """Raise ``TypeError`` for an unknown option, or for labels that are not a mapping."""
-    for name in given:
-        if name not in known:
-            raise TypeError(f"unknown option {name!r}; the options are {', '.join(known)}")
-    if not isinstance(labels := given.get("labels", {}), Mapping):
+    for name in options:
+        if name not in allowed:
+            raise TypeError(f"unknown option {name!r}; the options are {', '.join(allowed)}")
+    if not isinstance(labels := options.get("labels", {}), Mapping):
         raise TypeError(f"labels must be a dict such as {{'gpu': 'yes'}}, not {labels!r}")
 
 
-def spec_of(task_id: str, kind: str, payload: bytes, options: TaskOptions) -> TaskSpec:
+def build_spec(task_id: str, kind: str, payload: bytes, options: TaskOptions) -> TaskSpec:
     """Build and validate a task. The caller handles the options ``id`` and ``wait_for_node``."""
     check_options(options, TaskOptions.__annotations__)
     fields: dict[str, Any] = {}
@@ -80,13 +80,13 @@ def spec_of(task_id: str, kind: str, payload: bytes, options: TaskOptions) -> Ta
             case "not_before" | "deadline" if isinstance(value, datetime):
                 if value.utcoffset() is None:
                     raise RequestInvalid(f"{name} has no time zone: {value}; use .astimezone()")
-                fields[name] = millionths(value.timestamp(), name)
+                fields[name] = to_micro_units(value.timestamp(), name)
             case "not_before" | "deadline":
-                fields[f"{name}_in"] = millionths(value, name)
+                fields[f"{name}_in"] = to_micro_units(value, name)
             case "backoff" | "demand":
-                fields[name] = millionths(value, name)
+                fields[name] = to_micro_units(value, name)
             case "estimate":
-                fields["size"] = millionths(value, name)
+                fields["size"] = to_micro_units(value, name)
             case "after":
                 if not isinstance(value, Sequence) or not all(type(v) is str for v in value):
                     raise TypeError(f"after takes task IDs, such as [handle.id], not {value!r}")

@@ -10,7 +10,7 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from cronsim import CronSim, CronSimError
 
-from paxos.tasks.options import Duration, millionths
+from paxos.tasks.options import Duration, to_micro_units
 from statemachines.task_log.format import Missed, Overlap
 from statemachines.task_log.recurrence import (
     CYCLE_DAYS,
@@ -62,7 +62,7 @@ def recurrence_of(schedule: Schedule) -> Recurrence:
         return _compile(str(schedule.cron), str(schedule.zone))
     if str(schedule.zone) != "UTC":
         raise RequestInvalid("an interval has no time zone; use cron= for local times")
-    return millionths(schedule.every, "every")
+    return to_micro_units(schedule.every, "every")
 
 
 @lru_cache(maxsize=64)
@@ -84,8 +84,8 @@ def _compile(cron: str, zone: str) -> Timetable:
 
 def _bitmap(fields: list[str], unit: timedelta, count: int) -> bytes:
     bits = 0
-    for moment in CronSim(" ".join(fields), _EPOCH - timedelta(seconds=1)):
-        if (position := (moment - _EPOCH) // unit) >= count:
+    for occurrence in CronSim(" ".join(fields), _EPOCH - timedelta(seconds=1)):
+        if (position := (occurrence - _EPOCH) // unit) >= count:
             break
         bits |= 1 << position
     if not bits:
@@ -103,9 +103,9 @@ def _offsets(name: str) -> bytes:
         ) from None
 
     def offset(minute: int) -> int:
-        found = datetime.fromtimestamp(60 * minute, zone).utcoffset()
-        assert found is not None
-        return found // timedelta(minutes=1)
+        utc_offset = datetime.fromtimestamp(60 * minute, zone).utcoffset()
+        assert utc_offset is not None
+        return utc_offset // timedelta(minutes=1)
 
     spans = [(0, offset(_FIRST_MINUTE))]
     for probe in range(_FIRST_MINUTE, END // MINUTE, _PROBE_MINUTES):

@@ -18,9 +18,9 @@ from typing import Any, Literal, TypedDict
 
 import trio
 
-from paxos.exception_groups import plain_errors
-from paxos.tasks.handlers import Source, background_loop, collect, handler_of, logger
-from paxos.tasks.options import Duration, check_options, millionths
+from paxos.exception_groups import unwrap_groups
+from paxos.tasks.handlers import Source, background_loop, collect, logger, make_handler
+from paxos.tasks.options import Duration, check_options, to_micro_units
 from statemachines.common.client import MachineClient
 from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.format import MICRO
@@ -29,7 +29,7 @@ from statemachines.worker.events import WorkerEvent
 from statemachines.worker.handlers import in_trio, wait_future
 from statemachines.worker.worker import TaskWorker
 
-InClient = Callable[[Callable[[Any], Awaitable[None]]], Any]
+ClientRunner = Callable[[Callable[[Any], Awaitable[None]]], Any]
 """Runs a function with the trio client, in that client's loop. It is async or blocking."""
 
 
@@ -74,71 +74,73 @@ class EmbeddedWorker:
         self._node = node_spec(
             options.get("name") or unique_node_name(),
             options.get("node_kind", "cloud"),
-            lease=millionths(options.get("lease", 15), "lease"),
+            lease=to_micro_units(options.get("lease", 15), "lease"),
             capacity=self._slots * MICRO,
             labels=options.get("labels"),
-            speed=millionths(options.get("speed", 1), "speed"),
-            price=millionths(options.get("price", 0), "price"),
+            speed=to_micro_units(options.get("speed", 1), "speed"),
+            price=to_micro_units(options.get("price", 0), "price"),
         )
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._started: Future[None] = _signal()
-        self._drains: Future[bool] = _signal()  # set on exit: whether to finish the running tasks
+        self._started: Future[None] = _uncancellable_future()
+        self._should_drain: Future[bool] = (
+            _uncancellable_future()
+        )  # set on exit: whether to finish the running tasks
 
     async def _run(self, client: MachineClient) -> None:
         handlers = {
-            each.kind: handler_of(each, self._loop, self._slots) for each in self._functions
+            each.kind: make_handler(each, self._loop, self._slots) for each in self._functions
         }
         log = TaskLogClient(client, self._machine)
-        worker = TaskWorker(log, self._node, handlers, slots=self._slots, observe=self._observe)
+        worker = TaskWorker(log, self._node, handlers, slots=self._slots, observe=self._on_event)
 
         async def stop() -> None:
-            if not await wait_future(self._drains):
+            if not await wait_future(self._should_drain):
                 nursery.cancel_scope.cancel()
             worker.stop()
 
-        with plain_errors():
+        with unwrap_groups():
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(stop)
                 await worker.run()
 
-    def _observe(self, event: WorkerEvent) -> None:
+    def _on_event(self, event: WorkerEvent) -> None:
         if not self._started.done():
             self._started.set_result(None)
         if event.what in ("cut off", "unable", "refused"):
             logger.warning("worker %s: %s: %s", self._node.name, event.what, event.detail)
 
     @asynccontextmanager
-    async def running(self, in_client: InClient) -> AsyncIterator[None]:
+    async def running(self, run_in_client: ClientRunner) -> AsyncIterator[None]:
         """Run beside the body. If the worker fails, cancel the body and raise the error."""
-        with plain_errors():
+        with unwrap_groups():
             if in_trio():
                 async with trio.open_nursery() as nursery:
-                    nursery.start_soon(in_client, self._run)
+                    nursery.start_soon(run_in_client, self._run)
                     await wait_future(self._started)
                     yield
-                    self._drains.set_result(True)
+                    self._should_drain.set_result(True)
             else:
                 self._loop = asyncio.get_running_loop()
                 async with asyncio.TaskGroup() as group:
-                    group.create_task(in_client(self._run))
+                    group.create_task(run_in_client(self._run))
                     await asyncio.wrap_future(self._started)
                     yield
-                    self._drains.set_result(True)
+                    self._should_drain.set_result(True)
 
     @contextmanager
-    def running_in_thread(self, in_client: InClient) -> Iterator[None]:
+    def running_in_thread(self, run_in_client: ClientRunner) -> Iterator[None]:
         """Run beside the body. If the worker fails, log the error, and raise it on exit."""
-        ended: Future[None] = Future()
+        outcome: Future[None] = Future()
 
         def run() -> None:
             try:
-                ended.set_result(in_client(self._run))
+                outcome.set_result(run_in_client(self._run))
             except Exception as error:  # noqa: BLE001 - re-raised in the caller's thread
                 if not self._started.done():
                     self._started.set_exception(error)
-                elif not self._drains.done():
+                elif not self._should_drain.done():
                     logger.error("worker %s has stopped: %s", self._node.name, error)
-                ended.set_exception(error)
+                outcome.set_exception(error)
 
         with background_loop() as self._loop:
             threading.Thread(target=run, name="paxos worker", daemon=True).start()
@@ -146,14 +148,14 @@ class EmbeddedWorker:
                 self._started.result()
                 yield
             except BaseException:
-                self._drains.set_result(False)
-                ended.exception()
+                self._should_drain.set_result(False)
+                outcome.exception()
                 raise
-            self._drains.set_result(True)
-            ended.result()
+            self._should_drain.set_result(True)
+            outcome.result()
 
 
-def _signal() -> Future[Any]:
+def _uncancellable_future() -> Future[Any]:
     """Return a future that a cancelled waiter cannot cancel."""
     future: Future[Any] = Future()
     future.set_running_or_notify_cancel()

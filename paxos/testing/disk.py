@@ -50,41 +50,41 @@ class _Inode:
         self.durable = bytearray()
         self.dirty: set[int] = set()
 
-    def dirty_range(self, start: int, stop: int) -> None:
+    def mark_dirty(self, start: int, stop: int) -> None:
         for sector in range(start // SECTOR, -(-stop // SECTOR)):
-            where = slice(sector * SECTOR, (sector + 1) * SECTOR)
+            span = slice(sector * SECTOR, (sector + 1) * SECTOR)
             # A sector rewritten with identical contents cannot be lost.
-            if self.cached[where] != self.durable[where]:
+            if self.cached[span] != self.durable[span]:
                 self.dirty.add(sector)
 
     def flush(self, sectors: Collection[int]) -> None:
         """Make the given dirty sectors durable, extending the durable length as needed."""
         if len(self.cached) == len(self.durable):
             for sector in sectors:
-                where = slice(sector * SECTOR, (sector + 1) * SECTOR)
-                self.durable[where] = self.cached[where]
+                span = slice(sector * SECTOR, (sector + 1) * SECTOR)
+                self.durable[span] = self.cached[span]
         elif self.dirty and self.dirty.issubset(sectors):
             self.durable = bytearray(self.cached)
         else:
-            self.durable = self._merged(sectors)
+            self.durable = self._merge_sectors(sectors)
         self.dirty.difference_update(sectors)
 
-    def lose_all_but(self, kept: Collection[int]) -> None:
+    def power_cut(self, kept: Collection[int]) -> None:
         """Apply a power cut, keeping only durable data and the sectors in ``kept``."""
-        self.durable = self._merged(kept)
+        self.durable = self._merge_sectors(kept)
         self.cached = bytearray(self.durable)
         self.dirty.clear()
 
-    def _merged(self, kept: Collection[int]) -> bytearray:
+    def _merge_sectors(self, kept: Collection[int]) -> bytearray:
         size = max(len(self.cached), len(self.durable))
         merged = bytearray(size)
         end = len(self.durable)
         for sector in range(-(-size // SECTOR)):
-            where = slice(sector * SECTOR, min((sector + 1) * SECTOR, size))
+            span = slice(sector * SECTOR, min((sector + 1) * SECTOR, size))
             source = self.cached if sector in kept else self.durable
-            merged[where] = source[where].ljust(where.stop - where.start, b"\0")
+            merged[span] = source[span].ljust(span.stop - span.start, b"\0")
             if sector in kept:
-                end = max(end, min(where.stop, len(self.cached)))
+                end = max(end, min(span.stop, len(self.cached)))
         if len(self.cached) < len(self.durable) and kept:
             end = len(self.cached)
         return merged[:end]
@@ -104,19 +104,19 @@ class _Change(NamedTuple):
             names[self.new] = self.inode
 
 
-class _Machine:
+class _DiskState:
     """The contents and pending faults shared by the disk, its files and its locks."""
 
     def __init__(self, capacity: int | None) -> None:
         self.capacity = capacity
         self.copies_on_write = False
         self.steps = 0
-        self.life = 0  # incremented by each kill, which invalidates open files and locks
+        self.generation = 0  # incremented by each kill, which invalidates open files and locks
         self.crash_at: int | None = None
         self.dead = False
-        self.syncs_to_fail: int | None = None
+        self.syncs_until_failure: int | None = None
         self.sync_error = errno.EIO
-        self.scripted: deque[int] = deque()
+        self.write_limits: deque[int] = deque()
         self.locks: set[str] = set()
         self.inodes: dict[int, _Inode] = {}
         self.cached: dict[str, dict[str, int]] = {}  # names by directory
@@ -131,14 +131,14 @@ class _Machine:
         self.steps += 1
 
     def sync_fails(self) -> bool:
-        if self.syncs_to_fail is not None:
-            self.syncs_to_fail -= 1
-            if self.syncs_to_fail == 0:
-                self.syncs_to_fail = None
+        if self.syncs_until_failure is not None:
+            self.syncs_until_failure -= 1
+            if self.syncs_until_failure == 0:
+                self.syncs_until_failure = None
                 return True
         return False
 
-    def room_for(self, growth: int) -> int:
+    def grantable_bytes(self, growth: int) -> int:
         if self.capacity is None:
             return growth
         linked = {inode for names in self.cached.values() for inode in names.values()}
@@ -146,25 +146,25 @@ class _Machine:
         return min(growth, max(0, self.capacity - used))
 
     def write(self, inode: _Inode, data: bytes, offset: int) -> int:
-        if self.scripted:
-            taken = self.scripted.popleft()
-            if taken < 0:
-                raise OSError(-taken, os.strerror(-taken))
-            data = data[:taken]
+        if self.write_limits:
+            limit = self.write_limits.popleft()
+            if limit < 0:
+                raise OSError(-limit, os.strerror(-limit))
+            data = data[:limit]
         if self.copies_on_write:
             # The old blocks are freed only after the new ones are durable.
-            data = data[: self.room_for(len(data))]
+            data = data[: self.grantable_bytes(len(data))]
             if not data:
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         growth = offset + len(data) - len(inode.cached)
         if growth > 0:
-            data = data[: len(data) - growth + self.room_for(growth)]
+            data = data[: len(data) - growth + self.grantable_bytes(growth)]
             if not data:
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
             end = max(len(inode.cached), offset + len(data))
             inode.cached.extend(bytes(end - len(inode.cached)))
         inode.cached[offset : offset + len(data)] = data
-        inode.dirty_range(offset, offset + len(data))
+        inode.mark_dirty(offset, offset + len(data))
         return len(data)
 
     def sync(self, inode: _Inode, sectors: Collection[int] | None = None) -> None:
@@ -191,65 +191,65 @@ class ModelDisk:
     def __init__(self, capacity: int | None = None) -> None:
         self.process = 4242
         self.random_bytes: Callable[[int], bytes] = os.urandom
-        self._machine = _Machine(capacity)
+        self._state = _DiskState(capacity)
         self._changes: list[_Change] = []  # unsynced changes to directory entries
-        self._changed = 0
+        self._change_count = 0
 
     @property
     def capacity(self) -> int | None:
         """The capacity in bytes, or None. May be changed at any time."""
-        return self._machine.capacity
+        return self._state.capacity
 
     @capacity.setter
     def capacity(self, capacity: int | None) -> None:
-        self._machine.capacity = capacity
+        self._state.capacity = capacity
 
     @property
     def copies_on_write(self) -> bool:
         """Whether the disk is copy-on-write, so that even an overwrite needs free space."""
-        return self._machine.copies_on_write
+        return self._state.copies_on_write
 
     @copies_on_write.setter
     def copies_on_write(self, copies: bool) -> None:
-        self._machine.copies_on_write = copies
+        self._state.copies_on_write = copies
 
     @property
     def steps(self) -> int:
         """The number of possible crash points passed so far."""
-        return self._machine.steps
+        return self._state.steps
 
     # --- faults ---------------------------------------------------------------------------------
 
     def crash_at(self, step: int) -> None:
         """Raise ``Crashed`` when ``steps`` reaches ``step``."""
-        self._machine.crash_at = step
+        self._state.crash_at = step
 
     def fail_sync(self, nth: int = 1, error: int = errno.EIO) -> None:
         """Make the ``nth`` upcoming fsync of a file or directory fail. Later ones succeed."""
-        self._machine.syncs_to_fail = nth
-        self._machine.sync_error = error
+        self._state.syncs_until_failure = nth
+        self._state.sync_error = error
 
     def script_writes(self, taken: Iterable[int]) -> None:
         """Limit the next writes to the given byte counts, one count per write.
 
         A negative count makes that write fail: ``-errno.EIO``, for example, raises EIO.
         """
-        self._machine.scripted = deque(taken)
+        self._state.write_limits = deque(taken)
 
     def kill(self) -> None:
         """Simulate SIGKILL. Unsynced writes stay readable but do not become durable."""
-        self._machine.life += 1
-        self._machine.locks.clear()
-        self._machine.crash_at = None
-        self._machine.dead = False
-        self._machine.syncs_to_fail = None
-        self._machine.scripted.clear()
+        self._state.generation += 1
+        self._state.locks.clear()
+        self._state.crash_at = None
+        self._state.dead = False
+        self._state.syncs_until_failure = None
+        self._state.write_limits.clear()
 
     def unsynced(self) -> list[Unsynced]:
         """Return every change that a power cut could lose now."""
         sectors = [
             Unsynced("sector", inode.label, sector)
-            for inode in self._machine.inodes.values()
+            for inode in self._state.inodes.values()
             for sector in sorted(inode.dirty)
         ]
         return sectors + [Unsynced("name", each.directory, each.number) for each in self._changes]
@@ -257,21 +257,19 @@ class ModelDisk:
     def power_cut(self, kept: Collection[Unsynced] = ()) -> None:
         """Simulate power loss. Of the unsynced changes, only those in ``kept`` survive."""
         self.kill()
-        for inode in self._machine.inodes.values():
-            inode.lose_all_but(
-                {each for each in inode.dirty if ("sector", inode.label, each) in kept}
-            )
+        for inode in self._state.inodes.values():
+            inode.power_cut({each for each in inode.dirty if ("sector", inode.label, each) in kept})
         for change in self._changes:
             if ("name", change.directory, change.number) in kept:
-                change.apply(self._machine.durable[change.directory])
+                change.apply(self._state.durable[change.directory])
         self._changes.clear()
-        self._machine.cached = copy.deepcopy(self._machine.durable)
+        self._state.cached = copy.deepcopy(self._state.durable)
 
     def copy(self) -> ModelDisk:
         """Return an independent copy of the disk, with no open files or locks."""
-        twin = copy.deepcopy(self)
-        twin.kill()
-        return twin
+        clone = copy.deepcopy(self)
+        clone.kill()
+        return clone
 
     def flip(self, path: Path, offset: int, bit: int = 0) -> None:
         """Flip one bit of a file, durably."""
@@ -289,13 +287,13 @@ class ModelDisk:
 
     def make_directory(self, path: Path) -> None:
         """Create a directory, which is durable immediately."""
-        self._machine.step()
-        self._machine.cached.setdefault(str(path), {})
-        self._machine.durable.setdefault(str(path), {})
+        self._state.step()
+        self._state.cached.setdefault(str(path), {})
+        self._state.durable.setdefault(str(path), {})
 
     def names(self, directory: Path) -> list[str]:
         """Return a directory's entries, including unsynced ones."""
-        return sorted(self._machine.cached[str(directory)])
+        return sorted(self._state.cached[str(directory)])
 
     def read(self, path: Path, offset: int = 0, length: int | None = None) -> bytes:
         """Read a file, including unsynced data."""
@@ -311,112 +309,112 @@ class ModelDisk:
 
     def create(self, path: Path) -> File:
         """Create a file; its name is not durable until the directory is synced."""
-        self._machine.step()
+        self._state.step()
         directory, name = str(path.parent), path.name
-        if name in self._machine.cached[directory]:
+        if name in self._state.cached[directory]:
             raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), str(path))
-        number = len(self._machine.inodes)
-        self._machine.inodes[number] = _Inode(f"{path}#{number}")
-        self._change(directory, None, name, number)
-        return _ModelFile(self._machine, self._machine.inodes[number])
+        number = len(self._state.inodes)
+        self._state.inodes[number] = _Inode(f"{path}#{number}")
+        self._record_change(directory, None, name, number)
+        return _ModelFile(self._state, self._state.inodes[number])
 
     def rename(self, old: Path, new: Path) -> None:
         """Rename a file atomically."""
-        self._machine.step()
-        self._change(str(old.parent), old.name, new.name, self._number(old))
+        self._state.step()
+        self._record_change(str(old.parent), old.name, new.name, self._inode_number(old))
 
     def remove(self, path: Path) -> None:
         """Remove a directory entry."""
-        self._machine.step()
-        self._change(str(path.parent), path.name, None, self._number(path))
+        self._state.step()
+        self._record_change(str(path.parent), path.name, None, self._inode_number(path))
 
     def truncate(self, path: Path, size: int) -> None:
         """Change a file's size. Truncated data may reappear after a power cut."""
-        self._machine.step()
+        self._state.step()
         inode = self._inode(path)
-        before = len(inode.cached)
+        old_size = len(inode.cached)
         del inode.cached[size:]
         inode.cached.extend(bytes(size - len(inode.cached)))
-        inode.dirty_range(min(size, before), max(size, before))
+        inode.mark_dirty(min(size, old_size), max(size, old_size))
 
     def sync_directory(self, directory: Path) -> None:
         """Make all changes to a directory's entries durable."""
-        self._machine.step()
+        self._state.step()
         changes = [each for each in self._changes if each.directory == str(directory)]
         self._changes = [each for each in self._changes if each.directory != str(directory)]
-        if self._machine.sync_fails():
-            error = self._machine.sync_error
+        if self._state.sync_fails():
+            error = self._state.sync_error
             raise OSError(error, os.strerror(error))
         for change in changes:
-            change.apply(self._machine.durable[change.directory])
+            change.apply(self._state.durable[change.directory])
 
     def free_bytes(self, directory: Path) -> int:
         """Return the unused part of ``capacity``, or a very large number if it is None."""
-        return self._machine.room_for(2**62)
+        return self._state.grantable_bytes(2**62)
 
     def lock(self, directory: Path) -> Lock:
         """Lock a directory until the lock is released or the process is killed."""
-        if str(directory) in self._machine.locks:
+        if str(directory) in self._state.locks:
             raise DirectoryInUse(f"{directory}: process {self.process} is using it")
-        self._machine.locks.add(str(directory))
-        return _ModelLock(self._machine, str(directory))
+        self._state.locks.add(str(directory))
+        return _ModelLock(self._state, str(directory))
 
     def holder(self, directory: Path) -> int | None:
         """Return ``process`` if the directory is locked, otherwise None."""
-        return self.process if str(directory) in self._machine.locks else None
+        return self.process if str(directory) in self._state.locks else None
 
-    def _number(self, path: Path) -> int:
+    def _inode_number(self, path: Path) -> int:
         try:
-            return self._machine.cached[str(path.parent)][path.name]
+            return self._state.cached[str(path.parent)][path.name]
         except KeyError:
             raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), str(path)) from None
 
     def _inode(self, path: Path) -> _Inode:
-        return self._machine.inodes[self._number(path)]
+        return self._state.inodes[self._inode_number(path)]
 
-    def _change(self, directory: str, old: str | None, new: str | None, inode: int) -> None:
-        self._changed += 1
-        change = _Change(self._changed, directory, old, new, inode)
+    def _record_change(self, directory: str, old: str | None, new: str | None, inode: int) -> None:
+        self._change_count += 1
+        change = _Change(self._change_count, directory, old, new, inode)
         self._changes.append(change)
-        change.apply(self._machine.cached[directory])
+        change.apply(self._state.cached[directory])
 
 
 class _ModelFile:
-    def __init__(self, machine: _Machine, inode: _Inode) -> None:
-        self._machine = machine
+    def __init__(self, state: _DiskState, inode: _Inode) -> None:
+        self._state = state
         self._inode = inode
-        self._life = machine.life
+        self._generation = state.generation
 
     def write(self, buffers: Sequence[bytes], offset: int) -> int:
         self._step()
-        return self._machine.write(self._inode, b"".join(buffers), offset)
+        return self._state.write(self._inode, b"".join(buffers), offset)
 
     def write_durably(self, buffers: Sequence[bytes], offset: int) -> int:
         self._step()
-        taken = self._machine.write(self._inode, b"".join(buffers), offset)
+        written = self._state.write(self._inode, b"".join(buffers), offset)
         self._step()
-        self._machine.sync(self._inode, range(offset // SECTOR, -(-(offset + taken) // SECTOR)))
-        return taken
+        self._state.sync(self._inode, range(offset // SECTOR, -(-(offset + written) // SECTOR)))
+        return written
 
     def sync(self) -> None:
         self._step()
-        self._machine.sync(self._inode)
+        self._state.sync(self._inode)
 
     def close(self) -> None:
         pass
 
     def _step(self) -> None:
-        if self._life != self._machine.life:
+        if self._generation != self._state.generation:
             raise Crashed
-        self._machine.step()
+        self._state.step()
 
 
 class _ModelLock:
-    def __init__(self, machine: _Machine, directory: str) -> None:
-        self._machine = machine
+    def __init__(self, state: _DiskState, directory: str) -> None:
+        self._state = state
         self._directory = directory
-        self._life = machine.life
+        self._generation = state.generation
 
     def release(self) -> None:
-        if self._life == self._machine.life:
-            self._machine.locks.discard(self._directory)
+        if self._generation == self._state.generation:
+            self._state.locks.discard(self._directory)

@@ -12,20 +12,20 @@ from contextlib import suppress
 from typing import Any
 
 from paxos.core.state_machine import StateMachine
-from paxos.testing.typed_requests import decoded, decoded_result
+from paxos.testing.typed_requests import decode_request, decode_result
 from statemachines import typed
 
-WHOLE_BYTES_MAX = 4096
+VALUE_BYTES_MAX = 4096
 """Longer values are truncated."""
-BESIDE_BYTES_MAX = 200
+CONTEXT_BYTES_MAX = 200
 """The number of bytes shown around the first difference between two snapshots."""
 
 
-def shown(data: bytes) -> str:
-    """Return the ``repr`` of ``data``, truncated after ``WHOLE_BYTES_MAX`` bytes."""
-    if len(data) <= WHOLE_BYTES_MAX:
+def format_bytes(data: bytes) -> str:
+    """Return the ``repr`` of ``data``, truncated after ``VALUE_BYTES_MAX`` bytes."""
+    if len(data) <= VALUE_BYTES_MAX:
         return repr(data)
-    return f"{data[:WHOLE_BYTES_MAX]!r}... ({len(data)} bytes)"
+    return f"{data[:VALUE_BYTES_MAX]!r}... ({len(data)} bytes)"
 
 
 class Display:
@@ -33,11 +33,11 @@ class Display:
 
     def request(self, data: bytes) -> str:
         """Format a command, query or watch."""
-        return shown(data)
+        return format_bytes(data)
 
     def result(self, request: bytes, data: bytes) -> str:
         """Format the result of a request."""
-        return shown(data)
+        return format_bytes(data)
 
     def outcome(self, request: bytes, tagged: bytes) -> str:
         """Format a result that the conformance suite tagged as done, failed or raised."""
@@ -48,18 +48,20 @@ class Display:
 
     def state(self, snapshot: bytes) -> str:
         """Format a whole snapshot."""
-        return shown(snapshot)
+        return format_bytes(snapshot)
 
     def difference(self, snapshot: bytes, other: bytes) -> str:
         """Format the part of ``snapshot`` in which it first differs from ``other``."""
-        if max(len(snapshot), len(other)) <= BESIDE_BYTES_MAX:
-            return shown(snapshot)
+        if max(len(snapshot), len(other)) <= CONTEXT_BYTES_MAX:
+            return format_bytes(snapshot)
         pairs = enumerate(zip(snapshot, other, strict=False))
-        shorter = min(len(snapshot), len(other))
-        same = next((at for at, (one, two) in pairs if one != two), shorter)
-        start = max(0, same - BESIDE_BYTES_MAX // 10)
-        part = snapshot[start : start + BESIDE_BYTES_MAX]
-        return f"{part!r} (from byte {start} of {len(snapshot)})"
+        min_length = min(len(snapshot), len(other))
+        first_diff = next(
+            (index for index, (first, second) in pairs if first != second), min_length
+        )
+        start = max(0, first_diff - CONTEXT_BYTES_MAX // 10)
+        excerpt = snapshot[start : start + CONTEXT_BYTES_MAX]
+        return f"{excerpt!r} (from byte {start} of {len(snapshot)})"
 
 
 class TypedDisplay(Display):
@@ -78,20 +80,20 @@ class TypedDisplay(Display):
     def request(self, data: bytes) -> str:
         """Format a request as, for example, ``Take(count=1)``."""
         for request in self._requests(data):
-            return _short(request)
+            return _short_repr(request)
         return super().request(data)
 
     def result(self, request: bytes, data: bytes) -> str:
         """Format the result of a request as the value that a client receives."""
         for each in self._requests(request):
             with suppress(Exception):
-                return _short(decoded_result(each, data))
+                return _short_repr(decode_result(each, data))
         return super().result(request, data)
 
     def state(self, snapshot: bytes) -> str:
         """Format a snapshot as the state dataclass."""
         for state in self._states(snapshot):
-            return _short(state)
+            return _short_repr(state)
         return super().state(snapshot)
 
     def difference(self, snapshot: bytes, other: bytes) -> str:
@@ -99,32 +101,34 @@ class TypedDisplay(Display):
         for machine in self._machines:
             with suppress(Exception):
                 path, value = _first_difference(
-                    "", _restored(machine, snapshot), _restored(machine, other)
+                    "", _restore_state(machine, snapshot), _restore_state(machine, other)
                 )
-                return f"{path.removeprefix('.')}={_short(value)}" if path else _short(value)
+                return (
+                    f"{path.removeprefix('.')}={_short_repr(value)}" if path else _short_repr(value)
+                )
         for state in self._states(snapshot):  # the two snapshots have different fields
-            return _short(state)
+            return _short_repr(state)
         return super().difference(snapshot, other)
 
     def _requests(self, data: bytes) -> Iterator[object]:
         for machine in self._machines:
             with suppress(Exception):
-                yield decoded(machine, data)
+                yield decode_request(machine, data)
 
     def _states(self, snapshot: bytes) -> Iterator[object]:
         for machine in self._machines:
             with suppress(Exception):
-                yield _restored(machine, snapshot)
+                yield _restore_state(machine, snapshot)
 
 
-def display_of(*factories: Callable[[], StateMachine]) -> Display:
+def make_display(*factories: Callable[[], StateMachine]) -> Display:
     """Return the display for one or more releases of a state machine, the newest first."""
     machines = [factory() for factory in factories]
-    typed_ones = [machine for machine in machines if isinstance(machine, typed.Machine)]
-    return TypedDisplay(typed_ones) if typed_ones else Display()
+    typed_machines = [machine for machine in machines if isinstance(machine, typed.Machine)]
+    return TypedDisplay(typed_machines) if typed_machines else Display()
 
 
-def _restored(machine: typed.Machine[Any], snapshot: bytes) -> object:
+def _restore_state(machine: typed.Machine[Any], snapshot: bytes) -> object:
     size = typed.CHUNK_BYTES_MAX  # the size of every chunk but the last
     machine.restore(snapshot[start : start + size] for start in range(0, len(snapshot), size))
     return machine.state
@@ -135,20 +139,20 @@ class _Missing:
         return "<missing>"
 
 
-def _first_difference(path: str, one: Any, other: Any) -> tuple[str, object]:
-    """Return the path of the first difference, and the value that ``one`` has there."""
-    if type(one) is not type(other):
-        return path, one
-    mine, theirs = _members(one), _members(other)
+def _first_difference(path: str, first: Any, other: Any) -> tuple[str, object]:
+    """Return the path of the first difference, and the value that ``first`` has there."""
+    if type(first) is not type(other):
+        return path, first
+    members, other_members = _members(first), _members(other)
     # Sorted, so that both sides of a comparison name the same member.
-    for name in sorted(mine.keys() | theirs.keys(), key=lambda name: (len(name), name)):
-        value, their_value = mine.get(name, _Missing()), theirs.get(name, _Missing())
+    for name in sorted(members.keys() | other_members.keys(), key=lambda name: (len(name), name)):
+        value, other_value = members.get(name, _Missing()), other_members.get(name, _Missing())
         # Values that are equal can have different encodings, such as 1 and True.
-        if repr(value) != repr(their_value):
-            return _first_difference(path + name, value, their_value)
-    if isinstance(one, dict):
-        return f"list({path.removeprefix('.')})", list(one)  # only the order of the keys differs
-    return path, one
+        if repr(value) != repr(other_value):
+            return _first_difference(path + name, value, other_value)
+    if isinstance(first, dict):
+        return f"list({path.removeprefix('.')})", list(first)  # only the order of the keys differs
+    return path, first
 
 
 def _members(value: Any) -> dict[str, object]:
@@ -161,6 +165,6 @@ def _members(value: Any) -> dict[str, object]:
     return {}
 
 
-def _short(value: object) -> str:
+def _short_repr(value: object) -> str:
     text = repr(value)
-    return text if len(text) <= WHOLE_BYTES_MAX else f"{text[:WHOLE_BYTES_MAX]}..."
+    return text if len(text) <= VALUE_BYTES_MAX else f"{text[:VALUE_BYTES_MAX]}..."

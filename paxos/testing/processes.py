@@ -24,12 +24,12 @@ import trio
 READY_TIMEOUT_S = 60.0  # generous, for small and heavily loaded machines
 STOP_TIMEOUT_S = 5.0
 LINE_BYTES_MAX = 64 * 1024
-LOG_LINES_SHOWN = 5
+LOG_TAIL_LINES = 5
 
 PORTS = range(20_000, 30_000)
 """The ports for test nodes. They are below the ephemeral range, which outgoing connections use."""
 
-CommandFor = Callable[[int], Sequence[str]]
+CommandFactory = Callable[[int], Sequence[str]]
 """Returns the command line that runs the node with a given ID."""
 
 
@@ -37,14 +37,14 @@ class ReplicaProcessFailed(Exception):
     """A node process exited or did not become ready. The message includes the end of its log."""
 
 
-def serve_command(config_file: Path) -> CommandFor:
+def serve_command(config_file: Path) -> CommandFactory:
     """Return a function that gives the ``paxos serve`` command for a node of ``config_file``."""
 
-    def command_for(node: int) -> Sequence[str]:
+    def make_command(node: int) -> Sequence[str]:
         program = [sys.executable, "-m", "paxos.cli", "serve"]
         return [*program, "--config", str(config_file), "--node", str(node)]
 
-    return command_for
+    return make_command
 
 
 def free_base_port(count: int) -> int:
@@ -80,35 +80,37 @@ class _Child:
     def __init__(self, process: trio.Process) -> None:
         self.process = process
         self.ready = False  # the ready line was read; further lines are responses
-        self._printed = bytearray()
-        self._talking = trio.Lock()
-        self._asked = 0  # number of the last request, which its response repeats
+        self._stdout_buffer = bytearray()
+        self._request_lock = trio.Lock()
+        self._request_id = 0  # number of the last request, which its response repeats
 
     async def read_line(self) -> bytes:
         """Return the next line, or empty bytes if the process closed its output."""
         assert self.process.stdout is not None
-        while (end := self._printed.find(b"\n") + 1) == 0 and len(self._printed) < LINE_BYTES_MAX:
-            more = await self.process.stdout.receive_some(LINE_BYTES_MAX)
-            if not more:
+        while (end := self._stdout_buffer.find(b"\n") + 1) == 0 and len(
+            self._stdout_buffer
+        ) < LINE_BYTES_MAX:
+            chunk = await self.process.stdout.receive_some(LINE_BYTES_MAX)
+            if not chunk:
                 return b""
-            self._printed += more
-        line = bytes(self._printed[:end])
-        del self._printed[:end]
+            self._stdout_buffer += chunk
+        line = bytes(self._stdout_buffer[:end])
+        del self._stdout_buffer[:end]
         return line
 
-    async def ask(self, question: dict[str, Any]) -> dict[str, Any] | None:
+    async def enqueue(self, request: dict[str, Any]) -> dict[str, Any] | None:
         """Send a request line and return its response, or None if the process exits first."""
         assert self.process.stdin is not None
-        async with self._talking:
-            self._asked += 1
-            line = json.dumps({"number": self._asked, **question}).encode() + b"\n"
+        async with self._request_lock:
+            self._request_id += 1
+            line = json.dumps({"number": self._request_id, **request}).encode() + b"\n"
             try:
                 await self.process.stdin.send_all(line)
                 while line := await self.read_line():
-                    answer: dict[str, Any] = json.loads(line)
+                    response: dict[str, Any] = json.loads(line)
                     # Skip late responses to canceled requests.
-                    if answer["number"] == self._asked:
-                        return answer
+                    if response["number"] == self._request_id:
+                        return response
             except (trio.BrokenResourceError, trio.ClosedResourceError):
                 pass  # the process exited
             return None
@@ -123,24 +125,25 @@ class ReplicaProcesses:
     """The node processes of one cluster, by node ID.
 
     Args:
-        command_for: Returns a node's command line. Use ``serve_command`` for a standard node.
+        make_command: Returns a node's command line. Use ``serve_command`` for a standard node.
         logs: The directory for each process's standard error.
-        started: Called with the ID of each new process, before waiting for it to be ready.
-        asked: Whether the program responds to requests on its standard input (see ``ask``).
+        on_start: Called with the ID of each new process, before waiting for it to be ready.
+        accepts_requests: Whether the program responds to requests on its standard input (see
+            ``enqueue``).
     """
 
     def __init__(
         self,
-        command_for: CommandFor,
+        make_command: CommandFactory,
         logs: Path,
         *,
-        started: Callable[[int], None] | None = None,
-        asked: bool = False,
+        on_start: Callable[[int], None] | None = None,
+        accepts_requests: bool = False,
     ) -> None:
-        self._command_for = command_for
+        self._make_command = make_command
         self._logs = logs
-        self._started = started
-        self._asked = asked
+        self._on_start = on_start
+        self._accepts_requests = accepts_requests
         self._running: dict[int, _Child] = {}
 
     @property
@@ -152,7 +155,7 @@ class ReplicaProcesses:
         """Return the process ID of a running node."""
         return self._running[node].process.pid
 
-    def ended(self, node: int) -> int | None:
+    def exit_status(self, node: int) -> int | None:
         """Return the exit status of a node that exited on its own, or None if it is alive."""
         return self._running[node].process.poll()
 
@@ -169,26 +172,26 @@ class ReplicaProcesses:
         """
         if node in self._running:
             raise ReplicaProcessFailed(f"node {node} is already running")
-        with self._log(node).open("ab") as log, trio.CancelScope(shield=True):
+        with self._log_path(node).open("ab") as log, trio.CancelScope(shield=True):
             # Shielded, because cancellation here would leak an untracked process.
             process = await trio.lowlevel.open_process(
-                list(self._command_for(node)),
-                stdin=subprocess.PIPE if self._asked else subprocess.DEVNULL,
+                list(self._make_command(node)),
+                stdin=subprocess.PIPE if self._accepts_requests else subprocess.DEVNULL,
                 stdout=subprocess.PIPE,
                 stderr=log,
                 # Ctrl-C should reach only the parent, which then stops its children cleanly.
                 process_group=0,
             )
             self._running[node] = child = _Child(process)
-        if self._started is not None:
-            self._started(process.pid)
+        if self._on_start is not None:
+            self._on_start(process.pid)
         with trio.move_on_after(READY_TIMEOUT_S):
             line = await child.read_line()
             if line:
                 child.ready = True
                 ready: dict[str, Any] = json.loads(line)
                 return ready
-            status = await self.wait_end(node)
+            status = await self.wait_exit(node)
             raise ReplicaProcessFailed(
                 f"node {node} exited with status {status} before it was"
                 f" ready\n{self.log_tail(node)}"
@@ -221,12 +224,12 @@ class ReplicaProcesses:
         """Send SIGKILL to all the given nodes, then wait until they have exited.
 
         Returns:
-            The exit status of each, as for ``wait_end``. A node that had already exited keeps its
+            The exit status of each, as for ``wait_exit``. A node that had already exited keeps its
                 original status.
         """
         for node in nodes:
             self._running[node].process.send_signal(signal.SIGKILL)
-        return tuple([await self.wait_end(node) for node in nodes])
+        return tuple([await self.wait_exit(node) for node in nodes])
 
     async def pause(self, node: int) -> bool:
         """Pause a node with SIGSTOP, and wait until the kernel confirms it.
@@ -237,12 +240,12 @@ class ReplicaProcesses:
         process = self._running[node].process
         process.send_signal(signal.SIGSTOP)
         # Also return on exit. WNOWAIT leaves the process for wait_end to reap.
-        what = os.WSTOPPED | os.WEXITED | os.WNOWAIT
+        flags = os.WSTOPPED | os.WEXITED | os.WNOWAIT
         try:
-            seen = await trio.to_thread.run_sync(os.waitid, os.P_PID, process.pid, what)
+            result = await trio.to_thread.run_sync(os.waitid, os.P_PID, process.pid, flags)
         except ChildProcessError:  # the process exited and another task reaped it
             return False
-        return seen is not None and seen.si_code == os.CLD_STOPPED
+        return result is not None and result.si_code == os.CLD_STOPPED
 
     def resume(self, node: int) -> None:
         """Resume a paused node. Has no effect on a node that is not paused."""
@@ -253,13 +256,13 @@ class ReplicaProcesses:
         process = self._running[node].process
         process.send_signal(signal.SIGTERM)
         process.send_signal(signal.SIGCONT)
-        with trio.move_on_after(STOP_TIMEOUT_S) as waiting:
+        with trio.move_on_after(STOP_TIMEOUT_S) as scope:
             await process.wait()
-        if waiting.cancelled_caught:
+        if scope.cancelled_caught:
             process.kill()
-        return await self.wait_end(node)
+        return await self.wait_exit(node)
 
-    async def wait_end(self, node: int) -> int:
+    async def wait_exit(self, node: int) -> int:
         """Wait for a node to exit. Return its exit status, as ``Popen`` does."""
         child = self._running[node]
         status = await child.process.wait()
@@ -268,57 +271,59 @@ class ReplicaProcesses:
             await child.close()
         return status
 
-    async def end_all(self) -> None:
+    async def stop_all(self) -> None:
         """Stop all running nodes, shielded from cancellation."""
         with trio.CancelScope(shield=True):
             async with trio.open_nursery() as nursery:
                 for node in self.running:
                     nursery.start_soon(self.stop, node)
 
-    async def ask(self, node: int, question: dict[str, Any]) -> dict[str, Any] | None:
+    async def enqueue(self, node: int, request: dict[str, Any]) -> dict[str, Any] | None:
         """Send a request to a node's program and return the response. Both are JSON lines.
 
-        The request has the keys of ``question`` plus "number", which the response must repeat.
+        The request has the keys of ``request`` plus "number", which the response must repeat.
 
         Returns:
             The response. None if the node is not running, is not ready or exits first, or if
-                ``asked`` is False.
+                ``accepts_requests`` is False.
         """
         child = self._running.get(node)
-        if child is None or not child.ready or not self._asked:
+        if child is None or not child.ready or not self._accepts_requests:
             return None
-        return await child.ask(question)
+        return await child.enqueue(request)
 
     def log_tail(self, node: int) -> str:
         """Return the last lines a node wrote to standard error, indented."""
-        path = self._log(node)
+        path = self._log_path(node)
         if not path.exists():
             return ""
         lines = path.read_text(encoding="utf-8", errors="replace").splitlines()
-        return "\n".join(f"    {line}" for line in lines[-LOG_LINES_SHOWN:])
+        return "\n".join(f"    {line}" for line in lines[-LOG_TAIL_LINES:])
 
-    def _log(self, node: int) -> Path:
+    def _log_path(self, node: int) -> Path:
         return self._logs / f"node-{node}.log"
 
 
 @asynccontextmanager
 async def replica_processes(
-    command_for: CommandFor,
+    make_command: CommandFactory,
     logs: Path,
     *,
-    started: Callable[[int], None] | None = None,
-    asked: bool = False,
+    on_start: Callable[[int], None] | None = None,
+    accepts_requests: bool = False,
 ) -> AsyncIterator[ReplicaProcesses]:
     """Manage node processes, and terminate all of them when the context exits.
 
     Args:
-        command_for: See ``ReplicaProcesses``.
+        make_command: See ``ReplicaProcesses``.
         logs: See ``ReplicaProcesses``.
-        started: See ``ReplicaProcesses``.
-        asked: See ``ReplicaProcesses``.
+        on_start: See ``ReplicaProcesses``.
+        accepts_requests: See ``ReplicaProcesses``.
     """
-    processes = ReplicaProcesses(command_for, logs, started=started, asked=asked)
+    processes = ReplicaProcesses(
+        make_command, logs, on_start=on_start, accepts_requests=accepts_requests
+    )
     try:
         yield processes
     finally:
-        await processes.end_all()
+        await processes.stop_all()

@@ -27,14 +27,14 @@ from paxos.core.value import Value
 from paxos.storage.base import DataDamaged, Loaded, Storage, StorageFull
 from paxos.storage.batch_body import uncompacted
 from paxos.storage.snapshots import PAYLOAD_BYTES, PIECE_BYTES
-from paxos.testing.storage_benches import Act, Bench
+from paxos.testing.storage_benches import StorageFixture, StorageOperation
 from paxos.testing.storage_cases import (
     Check,
-    accepted,
-    broken,
+    accepted_batch,
     expect,
-    expect_raised,
-    flat,
+    expect_raises,
+    fail,
+    flatten,
     record_batches,
     write,
 )
@@ -74,26 +74,26 @@ def compact(storage: Storage, through: Slot) -> None:
     storage.reserve()
 
 
-def _expect_whole(storage: Storage, name: SnapshotName, when: str) -> None:
+def _expect_intact(storage: Storage, name: SnapshotName, context: str) -> None:
     data = snapshot_bytes(name.through, name.size)
-    found = storage.read_snapshot(name, 0, name.size + 1)
-    expect(found == data, f"{when}: snapshot {name} differs from what was written")
+    actual = storage.read_snapshot(name, 0, name.size + 1)
+    expect(actual == data, f"{context}: snapshot {name} differs from what was written")
 
 
-def _expect_gone(storage: Storage, name: SnapshotName, when: str) -> None:
+def _expect_unreadable(storage: Storage, name: SnapshotName, context: str) -> None:
     try:
         storage.read_snapshot(name, 0, 1)
     except LookupError:
         return
-    broken(f"{when}: snapshot {name} can still be read")
+    fail(f"{context}: snapshot {name} can still be read")
 
 
-def check_snapshot_is_read_as_it_was_written(make: Callable[[], Bench]) -> None:
+def check_snapshot_round_trip(factory: Callable[[], StorageFixture]) -> None:
     """Any range of a snapshot reads back correctly after a close, kill or power cut."""
-    bench = make()
+    fixture = factory()
     rng = Random(20)
     for through, size in enumerate(SIZES, 1):
-        storage = bench.open()
+        storage = fixture.open()
         storage.load()
         name = save(storage, through, size)
         data = snapshot_bytes(through, size)
@@ -101,14 +101,15 @@ def check_snapshot_is_read_as_it_was_written(make: Callable[[], Bench]) -> None:
             expect(storage.snapshots[-1] == name, f"{name} is not the latest")
             for _ in range(20):
                 offset, length = rng.randint(0, size + 2), rng.randint(0, size + 2)
-                found = storage.read_snapshot(name, offset, length)
-                wanted = data[offset : offset + length]
+                actual = storage.read_snapshot(name, offset, length)
+                expected = data[offset : offset + length]
                 expect(
-                    found == wanted, f"{name}: bytes {offset}+{length} differ from what was written"
+                    actual == expected,
+                    f"{name}: bytes {offset}+{length} differ from what was written",
                 )
-            _expect_gone(storage, name._replace(digest=bytes(16)), "never written")
-            (bench.kill, bench.power_cut, storage.close)[number]()
-            storage = bench.open()
+            _expect_unreadable(storage, name._replace(digest=bytes(16)), "never written")
+            (fixture.kill, fixture.power_cut, storage.close)[number]()
+            storage = fixture.open()
             loaded = storage.load()
             expect(loaded.damage is None, f"{name}: false report of corruption: {loaded.damage}")
             expect(loaded.snapshot == name, f"load returned {loaded.snapshot} instead of {name}")
@@ -116,10 +117,10 @@ def check_snapshot_is_read_as_it_was_written(make: Callable[[], Bench]) -> None:
         storage.close()
 
 
-def check_latest_two_snapshots_are_kept(make: Callable[[], Bench]) -> None:
+def check_latest_two_snapshots_are_kept(factory: Callable[[], StorageFixture]) -> None:
     """The two snapshots with the highest slots are kept, even if saved out of order or twice."""
-    bench = make()
-    storage = bench.open()
+    fixture = factory()
+    storage = fixture.open()
     storage.load()
     first, second = save(storage, 3), save(storage, 7)
     expect(storage.snapshots == (first, second), f"kept {storage.snapshots}")
@@ -127,25 +128,25 @@ def check_latest_two_snapshots_are_kept(make: Callable[[], Bench]) -> None:
     expect(storage.snapshots == (first, second), f"written again, kept {storage.snapshots}")
     third = save(storage, 9)
     expect(storage.snapshots == (second, third), f"of three, kept {storage.snapshots}")
-    _expect_gone(storage, first, "after two newer snapshots")
+    _expect_unreadable(storage, first, "after two newer snapshots")
     late = save(storage, 8)
     expect(storage.snapshots == (late, third), f"after a late one, kept {storage.snapshots}")
     before = storage.disk_bytes
     for through in range(10, 20):
         save(storage, through)
     expect(storage.disk_bytes <= before, "old snapshots still use disk space")
-    bench.power_cut()
-    storage = bench.open()
+    fixture.power_cut()
+    storage = fixture.open()
     expect(
         storage.load().snapshot == storage.snapshots[-1], "load did not return the latest snapshot"
     )
     expect([each.through for each in storage.snapshots] == [18, 19], f"kept {storage.snapshots}")
 
 
-def check_unfinished_snapshot_leaves_nothing(make: Callable[[], Bench]) -> None:
+def check_unfinished_snapshot_leaves_nothing(factory: Callable[[], StorageFixture]) -> None:
     """An abandoned or interrupted snapshot is not visible, and abandoning frees its space."""
-    bench = make()
-    storage = bench.open()
+    fixture = factory()
+    storage = fixture.open()
     storage.load()
     kept = save(storage, 1)
     before = storage.disk_bytes
@@ -163,11 +164,11 @@ def check_unfinished_snapshot_leaves_nothing(make: Callable[[], Bench]) -> None:
         except ValueError:
             pass
         else:
-            broken("an abandoned snapshot can be finished")
+            fail("an abandoned snapshot can be finished")
     for number in range(3):
         storage.begin_snapshot(2).write(bytes(2 * PIECE_BYTES))
-        (bench.kill, bench.power_cut, storage.close)[number]()
-        storage = bench.open()
+        (fixture.kill, fixture.power_cut, storage.close)[number]()
+        storage = fixture.open()
         loaded = storage.load()
         expect(loaded.snapshot == kept, f"load returned the unfinished {loaded.snapshot}")
         expect(
@@ -188,205 +189,216 @@ class _History:
 
     def batches(self, count: int) -> list[list[Record]]:
         """Return batches whose slots are above those of all earlier batches."""
-        made = record_batches(self.rng, count, 900)
-        for number, batch in enumerate(made):
-            made[number] = [_moved(record, self.highest) for record in batch]
-        self.written += flat(made)
-        slots = [_slot(record) for record in flat(made)]
+        batches = record_batches(self.rng, count, 900)
+        for number, batch in enumerate(batches):
+            batches[number] = [_shift_slot(record, self.highest) for record in batch]
+        self.written += flatten(batches)
+        slots = [_slot(record) for record in flatten(batches)]
         self.highest = max([self.highest, *slots])
-        return made
+        return batches
 
 
 def _slot(record: Record) -> Slot:
     return record.slot if isinstance(record, AcceptedRecord | DecidedRecord) else 0
 
 
-def _moved(record: Record, by: Slot) -> Record:
+def _shift_slot(record: Record, offset: Slot) -> Record:
     match record:
         case AcceptedRecord(ballot, slot, value):
-            return AcceptedRecord(ballot, slot + by, value)
+            return AcceptedRecord(ballot, slot + offset, value)
         case DecidedRecord(slot, value):
-            return DecidedRecord(slot + by, value)
+            return DecidedRecord(slot + offset, value)
         case WatermarkRecord(ballot, through):
-            return WatermarkRecord(ballot, through + by)
+            return WatermarkRecord(ballot, through + offset)
     return record
 
 
-def _slots_of(records: Sequence[Record]) -> list[Record]:
+def _slot_records(records: Sequence[Record]) -> list[Record]:
     return [record for record in records if _slot(record)]
 
 
-def expect_compacted(loaded: Loaded, written: Sequence[Record], when: str) -> None:
+def expect_compacted(loaded: Loaded, written: Sequence[Record], context: str) -> None:
     """Check a loaded log against the records that were durably written.
 
     The log must have exactly the records above ``compacted_through``. Replaying it must give the
     same ballots and slot states as replaying the uncompacted log.
     """
     through = loaded.compacted_through
-    found = _slots_of(loaded.records)
+    actual = _slot_records(loaded.records)
     expect(
-        found == _slots_of(uncompacted(written, through)),
-        f"{when}: wrong records above slot {through}",
+        actual == _slot_records(uncompacted(written, through)),
+        f"{context}: wrong records above slot {through}",
     )
-    whole, left = replay(written), replay(loaded.records)
-    expect(left.promised == whole.promised, f"{when}: promised {left.promised}")
-    expect(left.issued == whole.issued, f"{when}: issued {left.issued}")
-    above = {slot: held for slot, held in whole.held.items() if slot > through}
-    expect(left.held == above, f"{when}: replay differs for the slots above {through}")
+    full, actual_state = replay(written), replay(loaded.records)
+    expect(actual_state.promised == full.promised, f"{context}: promised {actual_state.promised}")
+    expect(actual_state.issued == full.issued, f"{context}: issued {actual_state.issued}")
+    uncovered = {slot: entry for slot, entry in full.held.items() if slot > through}
+    expect(
+        actual_state.held == uncovered, f"{context}: replay differs for the slots above {through}"
+    )
 
 
-def check_compaction_keeps_what_no_snapshot_covers(make: Callable[[], Bench]) -> None:
+def check_compaction_keeps_uncovered_records(factory: Callable[[], StorageFixture]) -> None:
     """Uncompacted records survive random writes, snapshots, compactions and crashes."""
     for seed in range(30, 36):
-        life = _History(Random(seed))
-        bench = make()
+        history = _History(Random(seed))
+        fixture = factory()
         through = 0
         for _ in range(6):
-            storage = bench.open()
+            storage = fixture.open()
             loaded = storage.load()
-            when = f"seed {seed}, {len(life.written)} records"
-            expect(loaded.damage is None, f"{when}: {loaded.damage}")
-            expect(loaded.compacted_through == through, f"{when}: {loaded.compacted_through}")
-            expect_compacted(loaded, life.written, when)
-            write(storage, life.batches(life.rng.randint(1, 8)))
-            if life.rng.random() < 0.7:
-                save(storage, life.highest)
-                through = max(through, life.highest - life.rng.randint(0, 3))
+            context = f"seed {seed}, {len(history.written)} records"
+            expect(loaded.damage is None, f"{context}: {loaded.damage}")
+            expect(loaded.compacted_through == through, f"{context}: {loaded.compacted_through}")
+            expect_compacted(loaded, history.written, context)
+            write(storage, history.batches(history.rng.randint(1, 8)))
+            if history.rng.random() < 0.7:
+                save(storage, history.highest)
+                through = max(through, history.highest - history.rng.randint(0, 3))
                 compact(storage, through)
-            write(storage, life.batches(life.rng.randint(0, 4)))
-            life.rng.choice((bench.kill, bench.power_cut, storage.close))()
+            write(storage, history.batches(history.rng.randint(0, 4)))
+            history.rng.choice((fixture.kill, fixture.power_cut, storage.close))()
 
 
-def check_compaction_gives_space_back(make: Callable[[], Bench]) -> None:
+def check_compaction_frees_space(factory: Callable[[], StorageFixture]) -> None:
     """With regular compaction, disk usage stays bounded across many restarts."""
-    bench = make()
-    life = _History(Random(40))
+    fixture = factory()
+    history = _History(Random(40))
     sizes = []
     for _ in range(12):
-        storage = bench.open()
-        expect(storage.load().compacted_through == life.highest, "the compaction point was lost")
+        storage = fixture.open()
+        expect(storage.load().compacted_through == history.highest, "the compaction point was lost")
         sizes.append(storage.disk_bytes)
-        write(storage, life.batches(30))
-        save(storage, life.highest, 100)
-        compact(storage, life.highest)
+        write(storage, history.batches(30))
+        save(storage, history.highest, 100)
+        compact(storage, history.highest)
         storage.close()
     expect(sizes[-1] <= 2 * max(sizes[1:4]), f"the log grows without limit: {sizes}")
 
 
-def check_log_wholly_below_an_installed_snapshot_goes_on(make: Callable[[], Bench]) -> None:
+def check_log_continues_after_snapshot_install(factory: Callable[[], StorageFixture]) -> None:
     """The log keeps working after installing a snapshot far ahead of all its records."""
-    bench = make()
-    storage = bench.open()
+    fixture = factory()
+    storage = fixture.open()
     storage.load()
-    life = _History(Random(41))
-    write(storage, life.batches(9))
-    far = life.highest + 1000
-    name = save(storage, far)
-    compact(storage, far)
-    write(storage, [[PromisedRecord(Ballot(10**6, 1))], *(accepted(far + n) for n in (2, 1))])
-    for end in (bench.power_cut, bench.kill):
-        end()
-        storage = bench.open()
+    history = _History(Random(41))
+    write(storage, history.batches(9))
+    far_slot = history.highest + 1000
+    name = save(storage, far_slot)
+    compact(storage, far_slot)
+    write(
+        storage,
+        [[PromisedRecord(Ballot(10**6, 1))], *(accepted_batch(far_slot + n) for n in (2, 1))],
+    )
+    for crash in (fixture.power_cut, fixture.kill):
+        crash()
+        storage = fixture.open()
         loaded = storage.load()
         expect(
             loaded.damage is None,
             f"false report of corruption after installing a snapshot: {loaded.damage}",
         )
-        expect((loaded.snapshot, loaded.compacted_through) == (name, far), f"{loaded}")
+        expect((loaded.snapshot, loaded.compacted_through) == (name, far_slot), f"{loaded}")
         slots = [_slot(record) for record in loaded.records if _slot(record)]
-        expect(slots == [far + 2, far + 1], f"above the installed snapshot: {slots}")
+        expect(slots == [far_slot + 2, far_slot + 1], f"above the installed snapshot: {slots}")
         expect(replay(loaded.records).promised == Ballot(10**6, 1), "the promise is lost")
 
 
-def check_new_directory_can_begin_with_a_snapshot(make: Callable[[], Bench]) -> None:
+def check_new_directory_can_begin_with_a_snapshot(factory: Callable[[], StorageFixture]) -> None:
     """An empty log can start from a snapshot, as it does when a backup is restored."""
-    bench = make()
-    storage = bench.open()
+    fixture = factory()
+    storage = fixture.open()
     storage.load()
     name = save(storage, 77)
     storage.compact(77)
     storage.sync()
     storage.close()
-    storage = bench.open()
+    storage = fixture.open()
     loaded = storage.load()
     expect(loaded == Loaded(loaded.records, None, name, 77), f"loaded {loaded}")
-    expect(not _slots_of(loaded.records), "a new log has unexpected records")
+    expect(not _slot_records(loaded.records), "a new log has unexpected records")
 
 
-def check_crash_anywhere_around_a_snapshot_loses_nothing(make: Callable[[], Bench]) -> None:
+def check_crash_during_snapshot_loses_no_data(factory: Callable[[], StorageFixture]) -> None:
     """A crash at any step of a write, snapshot or compaction leaves no gap in the data.
 
     The recovered snapshot must be complete, and the log must continue from it. Everything that
     recovery returns must be durable from then on.
     """
-    life = _History(Random(42))
-    acts: list[Act] = []
-    said: list[tuple[int, Slot, Slot]] = []  # after each act: record count, snapshot, compaction
+    history = _History(Random(42))
+    operations: list[StorageOperation] = []
+    checkpoints: list[
+        tuple[int, Slot, Slot]
+    ] = []  # after each act: record count, snapshot, compaction
     saved = compacted = 0
     for _ in range(2):
-        batch = life.batches(1)
-        acts.append(partial(write, batches=batch))
-        said.append((len(life.written), saved, compacted))
-        saved = life.highest
-        acts.append(partial(_save, through=saved))
-        said.append((len(life.written), saved, compacted))
+        batch = history.batches(1)
+        operations.append(partial(write, batches=batch))
+        checkpoints.append((len(history.written), saved, compacted))
+        saved = history.highest
+        operations.append(partial(_save, through=saved))
+        checkpoints.append((len(history.written), saved, compacted))
         compacted = saved - 1
-        acts.append(partial(compact, through=compacted))
-        said.append((len(life.written), saved, compacted))
-    more = accepted(life.highest + 9)
-    for number, (bench, done) in enumerate(make().crashes(acts)):
-        when = f"crash {number}, after {done} acts"
-        records, saved, compacted = said[done - 1] if done else (0, 0, 0)
-        storage = bench.open()
+        operations.append(partial(compact, through=compacted))
+        checkpoints.append((len(history.written), saved, compacted))
+    extra = accepted_batch(history.highest + 9)
+    for number, (fixture, done) in enumerate(factory().crashes(operations)):
+        context = f"crash {number}, after {done} acts"
+        records, saved, compacted = checkpoints[done - 1] if done else (0, 0, 0)
+        storage = fixture.open()
         loaded = storage.load()
-        expect(loaded.damage is None, f"{when}: false report of corruption: {loaded.damage}")
-        found = 0 if loaded.snapshot is None else loaded.snapshot.through
-        expect(found >= saved, f"{when}: the snapshot of {saved} is lost")
-        expect(compacted <= loaded.compacted_through <= found, f"{when}: {loaded}")
+        expect(loaded.damage is None, f"{context}: false report of corruption: {loaded.damage}")
+        actual = 0 if loaded.snapshot is None else loaded.snapshot.through
+        expect(actual >= saved, f"{context}: the snapshot of {saved} is lost")
+        expect(compacted <= loaded.compacted_through <= actual, f"{context}: {loaded}")
         if loaded.snapshot is not None:
-            _expect_whole(storage, loaded.snapshot, when)
+            _expect_intact(storage, loaded.snapshot, context)
         prefix = next(
             (
                 length
-                for length in range(records, len(life.written) + 1)
-                if _fits(loaded, life.written[:length])
+                for length in range(records, len(history.written) + 1)
+                if _matches_written(loaded, history.written[:length])
             ),
             None,
         )
         expect(
             prefix is not None,
-            f"{when}: records differ from those written: {list(map(str, loaded.records))}",
+            f"{context}: records differ from those written: {list(map(str, loaded.records))}",
         )
-        bench.power_cut()
-        storage = bench.open()
-        expect(storage.load() == loaded, f"{when}: a power cut right after recovery")
-        write(storage, [more])
-        bench.power_cut()
-        storage = bench.open()
-        again = storage.load()
+        fixture.power_cut()
+        storage = fixture.open()
+        expect(storage.load() == loaded, f"{context}: a power cut right after recovery")
+        write(storage, [extra])
+        fixture.power_cut()
+        storage = fixture.open()
+        reloaded = storage.load()
         expect(
-            again.snapshot == loaded.snapshot, f"{when}: the snapshot is lost after a further write"
+            reloaded.snapshot == loaded.snapshot,
+            f"{context}: the snapshot is lost after a further write",
         )
-        expect(_slots_of(again.records)[-1:] == more, f"{when}: a write after recovery is lost")
+        expect(
+            _slot_records(reloaded.records)[-1:] == extra,
+            f"{context}: a write after recovery is lost",
+        )
         storage.close()
 
 
-def _fits(loaded: Loaded, written: Sequence[Record]) -> bool:
-    kept = _slots_of(uncompacted(written, loaded.compacted_through))
-    whole, left = replay(written), replay(loaded.records)
-    same = (left.promised, left.issued) == (whole.promised, whole.issued)
-    return same and _slots_of(loaded.records) == kept
+def _matches_written(loaded: Loaded, written: Sequence[Record]) -> bool:
+    kept = _slot_records(uncompacted(written, loaded.compacted_through))
+    full, actual_state = replay(written), replay(loaded.records)
+    ballots_match = (actual_state.promised, actual_state.issued) == (full.promised, full.issued)
+    return ballots_match and _slot_records(loaded.records) == kept
 
 
-def check_spoilt_snapshot_is_told_and_replaced(make: Callable[[], Bench]) -> None:
+def check_corrupt_snapshot_is_reported_and_replaced(factory: Callable[[], StorageFixture]) -> None:
     """A corrupt snapshot is reported, and a new snapshot replaces it.
 
     Recovery falls back to the older snapshot if the log still has all records after that snapshot.
     Otherwise the state machines' state is lost, but the node's votes are kept.
     """
     for size in (0, 3000, 3 * PAYLOAD_BYTES):
-        bench = make()
-        storage = bench.open()
+        fixture = factory()
+        storage = fixture.open()
         storage.load()
         old = save(storage, 3, size)
         slots = [DecidedRecord(slot, Value(slot, b"decided")) for slot in range(1, 9)]
@@ -394,13 +406,13 @@ def check_spoilt_snapshot_is_told_and_replaced(make: Callable[[], Bench]) -> Non
         write(storage, [[record] for record in written])
         compact(storage, 3)
         latest = save(storage, 8, size)
-        bench.spoil_snapshot(latest)
+        fixture.spoil_snapshot(latest)
         if size:
-            whole = partial(storage.read_snapshot, latest, 0, size)
-            expect_raised(DataDamaged, whole, "corrupt bytes were returned")
+            read_all = partial(storage.read_snapshot, latest, 0, size)
+            expect_raises(DataDamaged, read_all, "corrupt bytes were returned")
             expect(storage.snapshots == (old,), "a snapshot known to be corrupt is still listed")
         storage.close()
-        storage = bench.open()
+        storage = fixture.open()
         loaded = storage.load()
         _expect_reported(loaded, "the log reaches back to the older one")
         expect(loaded.snapshot == old, f"load returned {loaded.snapshot} instead of {old}")
@@ -409,44 +421,46 @@ def check_spoilt_snapshot_is_told_and_replaced(make: Callable[[], Bench]) -> Non
         latest = save(storage, 8, size)
         compact(storage, 7)
         storage.close()
-        storage = bench.open()
+        storage = fixture.open()
         expect(storage.load().damage is None, "a new snapshot did not replace the corrupt one")
-        bench.spoil_snapshot(latest)
+        fixture.spoil_snapshot(latest)
         storage.close()
-        storage = bench.open()
+        storage = fixture.open()
         loaded = storage.load()
         _expect_reported(loaded, "the log does not reach back to the older one")
         expect(loaded.snapshot is None, f"there is a gap from {loaded.snapshot} to slot 8")
         expect(loaded.compacted_through == 7, f"compacted through {loaded.compacted_through}")
-        write(storage, [accepted(20)])
-        written += accepted(20)
+        write(storage, [accepted_batch(20)])
+        written += accepted_batch(20)
         fetched = save(storage, 15, size)
         compact(storage, 15)
-        bench.power_cut()
-        storage = bench.open()
+        fixture.power_cut()
+        storage = fixture.open()
         loaded = storage.load()
         expect(loaded.damage is None, f"a fetched snapshot did not repair the log: {loaded.damage}")
         expect((loaded.snapshot, loaded.compacted_through) == (fetched, 15), f"{loaded}")
         expect_compacted(loaded, written, "from a fetched one")
 
 
-def _expect_reported(loaded: Loaded, when: str) -> None:
+def _expect_reported(loaded: Loaded, context: str) -> None:
     damage = loaded.damage
-    expect(damage is not None, f"{when}: a corrupt snapshot is not reported")
+    expect(damage is not None, f"{context}: a corrupt snapshot is not reported")
     assert damage is not None
-    expect(damage.findings, f"{when}: corruption is reported without a finding")
-    expect(damage.unknown == (), f"{when}: slots are reported lost, but only a snapshot is corrupt")
-    expect(not damage.hides_promise, f"{when}: a corrupt snapshot must not set hides_promise")
+    expect(damage.findings, f"{context}: corruption is reported without a finding")
+    expect(
+        damage.unknown == (), f"{context}: slots are reported lost, but only a snapshot is corrupt"
+    )
+    expect(not damage.hides_promise, f"{context}: a corrupt snapshot must not set hides_promise")
 
 
-def check_full_disk_while_saving_harms_nothing(make: Callable[[], Bench]) -> None:
+def check_full_disk_during_snapshot_is_recoverable(factory: Callable[[], StorageFixture]) -> None:
     """Saving a snapshot to a full disk raises ``StorageFull``. Reserved space stays usable."""
-    bench = make()
-    storage = bench.open()
+    fixture = factory()
+    storage = fixture.open()
     storage.load()
     storage.reserve()
     kept = save(storage, 1)
-    bench.fill(True)
+    fixture.fill(True)
 
     def try_to_save() -> None:
         writer = storage.begin_snapshot(2)
@@ -456,32 +470,35 @@ def check_full_disk_while_saving_harms_nothing(make: Callable[[], Bench]) -> Non
         finally:
             writer.abandon()
 
-    expect_raised(StorageFull, try_to_save, "a snapshot was saved on a full disk")
+    expect_raises(StorageFull, try_to_save, "a snapshot was saved on a full disk")
     if storage.room_bytes:
-        write(storage, [accepted(5)])
-    bench.fill(False)
+        write(storage, [accepted_batch(5)])
+    fixture.fill(False)
     storage.reserve()
-    write(storage, [accepted(6)])
+    write(storage, [accepted_batch(6)])
     expect(storage.snapshots == (kept,), f"kept {storage.snapshots}")
     name = save(storage, 2, 2 * PIECE_BYTES)
-    bench.power_cut()
-    storage = bench.open()
+    fixture.power_cut()
+    storage = fixture.open()
     loaded = storage.load()
     expect((loaded.damage, loaded.snapshot) == (None, name), f"after a full disk: {loaded}")
-    expect(_slots_of(loaded.records)[-1:] == accepted(6), "after a full disk records are missing")
+    expect(
+        _slot_records(loaded.records)[-1:] == accepted_batch(6),
+        "after a full disk records are missing",
+    )
     storage.close()
 
 
 CHECKS: tuple[Check, ...] = (
-    check_snapshot_is_read_as_it_was_written,
+    check_snapshot_round_trip,
     check_latest_two_snapshots_are_kept,
     check_unfinished_snapshot_leaves_nothing,
-    check_compaction_keeps_what_no_snapshot_covers,
-    check_compaction_gives_space_back,
-    check_log_wholly_below_an_installed_snapshot_goes_on,
+    check_compaction_keeps_uncovered_records,
+    check_compaction_frees_space,
+    check_log_continues_after_snapshot_install,
     check_new_directory_can_begin_with_a_snapshot,
-    check_crash_anywhere_around_a_snapshot_loses_nothing,
-    check_spoilt_snapshot_is_told_and_replaced,
-    check_full_disk_while_saving_harms_nothing,
+    check_crash_during_snapshot_loses_no_data,
+    check_corrupt_snapshot_is_reported_and_replaced,
+    check_full_disk_during_snapshot_is_recoverable,
 )
 """All snapshot and compaction checks."""

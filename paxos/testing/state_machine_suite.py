@@ -40,8 +40,8 @@ from paxos.core.state_machine import (
     start_at_newest,
 )
 from paxos.errors import is_crash
-from paxos.testing.display import TypedDisplay, display_of
-from paxos.testing.typed_requests import Request, encoded
+from paxos.testing.display import TypedDisplay, make_display
+from paxos.testing.typed_requests import Request, encode_request
 from statemachines import typed
 
 Factory = Callable[[], StateMachine]
@@ -65,9 +65,9 @@ _ENVIRONMENTS = (
     {"PYTHONHASHSEED": "2", "TZ": "Pacific/Kiritimati", "LC_ALL": "C.UTF-8"},
 )
 _LENGTH_BYTES = 4
-_BATCH = 5
+_BATCH_SIZE = 5
 _CHILD_TIMEOUT_S = 120
-_CUTS_MAX = 8
+_SNAPSHOT_POINTS_MAX = 8
 _TIMERS_MAX = 20
 _NOT_ISOLATED = "a snapshot includes commands applied after snapshot() was called"
 
@@ -99,8 +99,8 @@ def check_state_machine(name: str, exercise: Exercise) -> None:
         StateMachineBroken: A check failed.
     """
     factory = at_newest(load_factory(name))
-    commands = [encoded(command) for command in exercise.commands]
-    queries = [encoded(query) for query in exercise.queries]
+    commands = [encode_request(command) for command in exercise.commands]
+    queries = [encode_request(query) for query in exercise.queries]
     if isinstance(factory(), typed.Machine):
         check_no_crash(factory, commands, queries)
     check_results_equal(factory, commands)
@@ -155,12 +155,12 @@ def run(machine: StateMachine, command: bytes, at: Stamp) -> bytes:
         return _encode_result(error)
 
 
-def _encode_result(given: bytes | Exception) -> bytes:
-    if isinstance(given, CommandFailed):
-        return b"failed " + str(given).encode()
-    if isinstance(given, Exception):
-        return b"raised " + type(given).__qualname__.encode()
-    return b"done " + given
+def _encode_result(result: bytes | Exception) -> bytes:
+    if isinstance(result, CommandFailed):
+        return b"failed " + str(result).encode()
+    if isinstance(result, Exception):
+        return b"raised " + type(result).__qualname__.encode()
+    return b"done " + result
 
 
 def run_all(machine: StateMachine, commands: Iterable[bytes]) -> list[bytes]:
@@ -200,11 +200,11 @@ def check_no_crash(factory: Factory, commands: Sequence[bytes], queries: Sequenc
             if number < len(commands):
                 machine.apply(request, stamp_for(machine, next(at)))
             else:
-                _ask(machine, request)
+                _query_and_watch(machine, request)
         except Exception as error:
             if not is_crash(error):
                 continue
-            text = f"{display_of(factory).request(request)} raised {error!r}"
+            text = f"{make_display(factory).request(request)} raised {error!r}"
             raise StateMachineBroken(text) from error
 
 
@@ -227,8 +227,8 @@ def check_environment_ignored(name: str, commands: Sequence[bytes]) -> None:
     outputs = [_run_in_subprocess(name, commands, environment) for environment in _ENVIRONMENTS]
     lines = zip(*(output.splitlines() for output in outputs), strict=True)
     for number, (first, second) in enumerate(lines):
-        what = f"command {number}" if number < len(commands) else "the state"
-        _expect(first == second, f"{what} differs under another hash seed, locale or time zone")
+        subject = f"command {number}" if number < len(commands) else "the state"
+        _expect(first == second, f"{subject} differs under another hash seed, locale or time zone")
 
 
 def check_snapshot_round_trip(factory: Factory, commands: Sequence[bytes]) -> None:
@@ -247,8 +247,10 @@ def check_snapshot_round_trip(factory: Factory, commands: Sequence[bytes]) -> No
         stamp = next(at)
         first, second = run(original, command, stamp), run(copy, command, stamp)
         if first != second:
-            right, wrong = _outcomes(factory, command, first, second)
-            raise StateMachineBroken(f"command {number} gave {wrong} after a restore, not {right}")
+            expected, actual = _outcomes(factory, command, first, second)
+            raise StateMachineBroken(
+                f"command {number} gave {actual} after a restore, not {expected}"
+            )
     text = "a restored machine diverged from the original"
     _expect_same_state(factory, chunks_of(copy), chunks_of(original), text)
     copy.restore(list(factory().snapshot()))
@@ -260,22 +262,22 @@ def check_snapshot_round_trip(factory: Factory, commands: Sequence[bytes]) -> No
 
 def check_batches_alike(factory: Factory, commands: Sequence[bytes]) -> None:
     """Applying commands in batches is equivalent to applying them one by one."""
-    together = batched(factory())
-    if together is None:
+    batch_machine = batched(factory())
+    if batch_machine is None:
         return
-    single = factory()
-    for slot, first in enumerate(range(0, len(commands), _BATCH), 1):
-        some = commands[first : first + _BATCH]
-        at = stamp_for(together, Stamp(slot, 0, slot))
-        given = together.apply_all(some, at)
-        wanted = [run(single, command, at.moved_to(n)) for n, command in enumerate(some)]
-        found = [_encode_result(each) for each in given]
+    reference = factory()
+    for slot, first in enumerate(range(0, len(commands), _BATCH_SIZE), 1):
+        batch = commands[first : first + _BATCH_SIZE]
+        at = stamp_for(batch_machine, Stamp(slot, 0, slot))
+        results = batch_machine.apply_all(batch, at)
+        expected = [run(reference, command, at.moved_to(n)) for n, command in enumerate(batch)]
+        actual = [_encode_result(each) for each in results]
         _expect(
-            found == wanted,
-            f"the batch starting at command {first} gave {found!r}, but one by one {wanted!r}",
+            actual == expected,
+            f"the batch starting at command {first} gave {actual!r}, but one by one {expected!r}",
         )
         _expect(
-            state_of(together) == state_of(single),
+            state_of(batch_machine) == state_of(reference),
             f"the batch starting at command {first} led to a different state than one by one",
         )
 
@@ -286,17 +288,17 @@ def check_snapshot_stands_still(factory: Factory, commands: Sequence[bytes]) -> 
     While the chunks are being read, the check applies commands, starts, drops and reads other
     snapshots, and restores the state machine.
     """
-    for cut in _cuts(len(commands)):
-        for deal in _SCHEDULES:
-            _check_still(factory, commands[:cut], commands[cut:], deal)
-        _check_still_over_others(factory, commands[:cut], commands[cut:])
-        _check_still_over_restore(factory, commands[:cut])
+    for point in _snapshot_points(len(commands)):
+        for schedule in _SCHEDULES:
+            _check_isolation(factory, commands[:point], commands[point:], schedule)
+        _check_concurrent_snapshots(factory, commands[:point], commands[point:])
+        _check_isolation_from_restore(factory, commands[:point])
 
 
 _SCHEDULES: Sequence[Callable[[int], int]] = (
     lambda _: sys.maxsize,
     lambda _: 1,
-    lambda taken: sys.maxsize if taken else 0,
+    lambda chunks_read: sys.maxsize if chunks_read else 0,
 )
 """Schedules that map the number of chunks read to the number of commands to apply next.
 
@@ -304,74 +306,77 @@ They apply all commands before the first chunk, one before each chunk, or all be
 """
 
 
-def _cuts(commands: int) -> list[int]:
+def _snapshot_points(commands: int) -> list[int]:
     """Return the numbers of commands after which to take a snapshot."""
-    step = max(1, commands // _CUTS_MAX)
+    step = max(1, commands // _SNAPSHOT_POINTS_MAX)
     return [*range(step, commands, step)] or [commands]
 
 
-def _check_still(
-    factory: Factory, before: Sequence[bytes], after: Sequence[bytes], deal: Callable[[int], int]
+def _check_isolation(
+    factory: Factory,
+    before: Sequence[bytes],
+    after: Sequence[bytes],
+    schedule: Callable[[int], int],
 ) -> None:
     machine, at = factory(), stamps()
     for command in before:
         run(machine, command, next(at))
-    right = chunks_of(machine)
+    expected = chunks_of(machine)
     chunks = iter(machine.snapshot())
     rest = iter(after)
-    taken: list[bytes] = []
+    chunks_read: list[bytes] = []
     while True:
-        for command in islice(rest, deal(len(taken))):
+        for command in islice(rest, schedule(len(chunks_read))):
             run(machine, command, next(at))
         chunk = _next_chunk(chunks)
         if chunk is None:
             break
-        taken.append(chunk)
-    _expect(taken == right, _NOT_ISOLATED)
+        chunks_read.append(chunk)
+    _expect(chunks_read == expected, _NOT_ISOLATED)
     for command in rest:
         run(machine, command, next(at))
-    twin = factory()
-    run_all(twin, [*before, *after])
-    _expect(chunks_of(machine) == chunks_of(twin), "reading a snapshot changed the state")
+    reference = factory()
+    run_all(reference, [*before, *after])
+    _expect(chunks_of(machine) == chunks_of(reference), "reading a snapshot changed the state")
 
 
-def _check_still_over_others(
+def _check_concurrent_snapshots(
     factory: Factory, before: Sequence[bytes], after: Sequence[bytes]
 ) -> None:
     machine, at = factory(), stamps()
     for command in before:
         run(machine, command, next(at))
-    right = chunks_of(machine)
+    expected = chunks_of(machine)
     first, dropped = iter(machine.snapshot()), iter(machine.snapshot())
-    taken = [chunk for chunk in (_next_chunk(first),) if chunk is not None]
+    chunks_read = [chunk for chunk in (_next_chunk(first),) if chunk is not None]
     _next_chunk(dropped)
     half = len(after) // 2
     for command in after[:half]:
         run(machine, command, next(at))
     del dropped
-    right_later = chunks_of(machine)
+    expected_later = chunks_of(machine)
     later = machine.snapshot()
     for command in after[half:]:
         run(machine, command, next(at))
-    for text, chunks, whole in (
-        ("a snapshot changes when another one is taken", chain(taken, first), right),
-        ("a snapshot taken while another is being read has the wrong state", later, right_later),
+    for text, chunks, expected_chunks in (
+        ("a snapshot changes when another one is taken", chain(chunks_read, first), expected),
+        ("a snapshot taken while another is being read has the wrong state", later, expected_later),
     ):
-        _expect(_read(chunks) == whole, text)
+        _expect(_read(chunks) == expected_chunks, text)
 
 
-def _check_still_over_restore(factory: Factory, before: Sequence[bytes]) -> None:
+def _check_isolation_from_restore(factory: Factory, before: Sequence[bytes]) -> None:
     machine = factory()
     run_all(machine, before)
-    right = chunks_of(machine)
+    expected = chunks_of(machine)
     chunks = machine.snapshot()
     machine.restore(list(factory().snapshot()))
-    _expect(_read(chunks) == right, "a snapshot that is being read changes with a restore")
+    _expect(_read(chunks) == expected, "a snapshot that is being read changes with a restore")
 
 
 def _read(chunks: Iterable[bytes]) -> list[bytes]:
-    one_by_one = iter(chunks)
-    return list(iter(lambda: _next_chunk(one_by_one), None))
+    iterator = iter(chunks)
+    return list(iter(lambda: _next_chunk(iterator), None))
 
 
 def _next_chunk(chunks: Iterator[bytes]) -> bytes | None:
@@ -390,14 +395,14 @@ def check_arguments_untouched(factory: Factory, commands: Sequence[bytes]) -> No
     machine, copy = factory(), factory()
     at = stamps()
     for number, command in enumerate(commands):
-        given = bytes(bytearray(command))
-        run(machine, given, next(at))
-        _expect(given == command, f"applying command {number} changed the command itself")
+        argument = bytes(bytearray(command))
+        run(machine, argument, next(at))
+        _expect(argument == command, f"applying command {number} changed the command itself")
     chunks = list(machine.snapshot())
-    given_chunks = list(chunks)
-    copy.restore(given_chunks)
-    _expect(given_chunks == chunks, "restore changed the list of chunks it was given")
-    given_chunks.clear()
+    passed_chunks = list(chunks)
+    copy.restore(passed_chunks)
+    _expect(passed_chunks == chunks, "restore changed the list of chunks it was given")
+    passed_chunks.clear()
     _expect(state_of(copy) == state_of(machine), "restore kept the list of chunks it was given")
 
 
@@ -421,16 +426,16 @@ def check_malformed_refused(
     """Malformed input is rejected with ``CommandFailed``."""
     machine = factory()
     run_all(machine, commands)
-    verbs: list[Callable[[bytes], object]] = [
+    methods: list[Callable[[bytes], object]] = [
         lambda data: machine.apply(data, stamp_for(machine, next(stamps())))
     ]
-    verbs.append(machine.query)
+    methods.append(machine.query)
     if isinstance(machine, Watchable):
-        verbs.append(machine.watch)
+        methods.append(machine.watch)
     for data in malformed:
-        for verb in verbs:
+        for method in methods:
             try:
-                verb(data)
+                method(data)
             except CommandFailed:
                 continue
             except Exception as error:
@@ -447,7 +452,7 @@ def check_queries_change_nothing(
     run_all(machine, commands)
     before = state_of(machine)
     for number, query in enumerate(queries):
-        first, second = _ask(machine, query), _ask(machine, query)
+        first, second = _query_and_watch(machine, query), _query_and_watch(machine, query)
         for one, other in zip(first, second, strict=True):
             if one != other:
                 one_text, other_text = _outcomes(factory, query, one, other)
@@ -456,23 +461,23 @@ def check_queries_change_nothing(
         _expect_same_state(factory, [before], [state_of(machine)], text)
 
 
-def _ask(machine: StateMachine, query: bytes) -> list[bytes]:
+def _query_and_watch(machine: StateMachine, query: bytes) -> list[bytes]:
     """Run ``query`` as a query and, if the state machine supports it, as a watch."""
-    answers = []
-    verbs: list[Callable[[bytes], bytes | None]] = [machine.query]
+    responses = []
+    methods: list[Callable[[bytes], bytes | None]] = [machine.query]
     if isinstance(machine, Watchable):
-        verbs.append(machine.watch)
-    for verb in verbs:
+        methods.append(machine.watch)
+    for method in methods:
         try:
-            answer = verb(query)
-            answers.append(b"pending no event" if answer is None else _encode_result(answer))
+            response = method(query)
+            responses.append(b"pending no event" if response is None else _encode_result(response))
         except CommandFailed as failure:
-            answers.append(_encode_result(failure))
-    return answers
+            responses.append(_encode_result(failure))
+    return responses
 
 
 def _outcomes(factory: Factory, request: bytes, *results: bytes) -> list[str]:
-    display = display_of(factory)
+    display = make_display(factory)
     return [display.outcome(request, result) for result in results]
 
 
@@ -480,7 +485,7 @@ def _expect_same_state(factory: Factory, one: list[bytes], other: list[bytes], t
     """Compare two snapshots. For a typed state machine, the error names the field that differs."""
     if one == other:
         return
-    display, first, second = display_of(factory), b"".join(one), b"".join(other)
+    display, first, second = make_display(factory), b"".join(one), b"".join(other)
     if isinstance(display, TypedDisplay):
         text += f": {display.difference(first, second)} and {display.difference(second, first)}"
     raise StateMachineBroken(text)

@@ -12,7 +12,7 @@ import random
 from collections.abc import Callable, Iterable, Mapping
 from typing import NamedTuple
 
-from paxos.codec import encode_submission, name_mark, read_submission, unpack_batch
+from paxos.codec import encode_sender, encode_submission, read_submission, unpack_batch
 from paxos.codec.snapshot import encode, read
 from paxos.core.config import Configuration, Configurations, Part
 from paxos.core.effects import (
@@ -58,7 +58,7 @@ from paxos.core.step_order import StepOrder
 Machines = Mapping[str, StateMachine]
 
 
-class Transit(NamedTuple):
+class InFlightMessage(NamedTuple):
     """A message in flight."""
 
     source: NodeId
@@ -66,19 +66,19 @@ class Transit(NamedTuple):
     message: PeerMessage
 
 
-Wanted = Callable[[Transit], bool]
+MessageFilter = Callable[[InFlightMessage], bool]
 """A predicate that selects messages."""
 
 
 WITNESS_ROLES = frozenset({Role.ACCEPTOR})
 
 
-def everything(_: Transit) -> bool:
+def match_all(_: InFlightMessage) -> bool:
     """Select every message."""
     return True
 
 
-class Stepped:
+class SteppedCluster:
     """A set of nodes, their disks and the messages in flight between them.
 
     Args:
@@ -87,7 +87,7 @@ class Stepped:
         machines: Creates one node's state machines.
         voter_roles: The roles of the voters.
         quorums: The phase-1 and phase-2 quorum sizes. Defaults to majorities.
-        founding: The initial configuration. Overrides ``voters`` and ``quorums``.
+        initial_configuration: The initial configuration. Overrides ``voters`` and ``quorums``.
         alpha: See ``Configurations``.
         limits: See ``Limits``.
         timing: See ``Timing``.
@@ -102,23 +102,23 @@ class Stepped:
         *,
         voter_roles: frozenset[Role] = ALL_ROLES,
         quorums: tuple[int, int] | None = None,
-        founding: Configuration | None = None,
+        initial_configuration: Configuration | None = None,
         alpha: int = 16,
         limits: Limits | None = None,
         timing: Timing | None = None,
         seed: int = 0,
     ) -> None:
-        if founding is None:
-            asked = frozenset(Voter(node, 100 + node) for node in voters)
-            majority = Quorums.majority(asked)
-            system = majority if quorums is None else Quorums(asked, *quorums)
-            founding = Configuration(1, system)
-        self.founding = founding
+        if initial_configuration is None:
+            voter_set = frozenset(Voter(node, 100 + node) for node in voters)
+            majority = Quorums.majority(voter_set)
+            quorum_system = majority if quorums is None else Quorums(voter_set, *quorums)
+            initial_configuration = Configuration(1, quorum_system)
+        self.initial_configuration = initial_configuration
         self.alpha = alpha
-        self.voters = founding.voters
-        self.identity = {voter.node: voter for voter in founding.everyone}
-        self.roles = {member.node: voter_roles for member in founding.members}
-        for member in founding.members:
+        self.voters = initial_configuration.voters
+        self.identity = {voter.node: voter for voter in initial_configuration.everyone}
+        self.roles = {member.node: voter_roles for member in initial_configuration.members}
+        for member in initial_configuration.members:
             if member.part is Part.WITNESS:
                 self.roles[member.node] = WITNESS_ROLES
         for node, roles in (others or {}).items():
@@ -135,10 +135,12 @@ class Stepped:
         # one durable snapshot per node
         self.snapshots: dict[NodeId, tuple[SnapshotName, bytes]] = {}
         self.compacted_through: dict[NodeId, Slot] = {}
-        self.fetching: dict[NodeId, bytes] = {}
-        self.unknown: dict[NodeId, tuple[tuple[Slot, Slot], ...]] = {}  # slots lost to corruption
-        self._later: list[tuple[NodeId, Event]] = []  # pending snapshot completion events
-        self.messages: list[Transit] = []
+        self.partial_snapshots: dict[NodeId, bytes] = {}
+        self.corrupt_slots: dict[
+            NodeId, tuple[tuple[Slot, Slot], ...]
+        ] = {}  # slots lost to corruption
+        self._pending_events: list[tuple[NodeId, Event]] = []  # pending snapshot completion events
+        self.messages: list[InFlightMessage] = []
         self.replies: list[tuple[NodeId, ClientId, ClientAnswer]] = []
         self.replicas: dict[NodeId, Replica] = {}
         self._nodes: dict[NodeId, _Node] = {}  # each node's event loop
@@ -150,17 +152,17 @@ class Stepped:
     def start(self, node: NodeId) -> Replica:
         """Start a node, or restart it from its durable state."""
         self.unsynced[node].clear()
-        self.fetching.pop(node, None)
+        self.partial_snapshots.pop(node, None)
         roles = self.roles[node]
         stored = self.snapshots.get(node)
         self.replicas[node] = Replica(
             self.identity[node],
-            Configurations(self.founding, self.alpha),
+            Configurations(self.initial_configuration, self.alpha),
             replay(
                 self.log[node],
                 None if stored is None else (stored[0], _snapshot(stored[1])),
                 self.compacted_through.get(node, 0),
-                self.unknown.get(node, ()),
+                self.corrupt_slots.get(node, ()),
             ),
             self._machines() if Role.EXECUTOR in roles else {},
             random.Random(self._rng.getrandbits(64)),
@@ -177,7 +179,7 @@ class Stepped:
         """Stop a node, dropping its unsynced writes and the messages in flight to it."""
         del self.replicas[node]
         self.unsynced[node].clear()
-        self.lose(lambda transit: transit.target == node)
+        self.drop(lambda in_flight: in_flight.target == node)
 
     def join(self, node: NodeId, roles: frozenset[Role] = ALL_ROLES) -> Voter:
         """Create and start a node that is not in the initial configuration."""
@@ -191,8 +193,8 @@ class Stepped:
         """Stop a node and erase its disk. Messages that it sent may still be delivered."""
         if node in self.replicas:
             self.stop(node)
-        for kept in (self.log, self.unsynced, self.snapshots, self.compacted_through):
-            kept.pop(node, None)
+        for table in (self.log, self.unsynced, self.snapshots, self.compacted_through):
+            table.pop(node, None)
 
     def configuration(self, node: NodeId) -> Configuration:
         """Return the latest configuration that a node knows to be decided."""
@@ -200,21 +202,21 @@ class Stepped:
         assert latest is not None
         return latest
 
-    def ask(self, node: NodeId, request: AdminMessage, client: ClientId = 77) -> None:
+    def enqueue(self, node: NodeId, request: AdminMessage, client: ClientId = 77) -> None:
         """Deliver an administrative request to a node."""
         self.handle(node, AdminRequested(client, request))
 
-    def admin_answers(self) -> list[AdminAnswer]:
+    def admin_responses(self) -> list[AdminAnswer]:
         """Return all responses to administrative requests so far."""
-        return [answer for _, _, answer in self.replies if isinstance(answer, AdminAnswer)]
+        return [response for _, _, response in self.replies if isinstance(response, AdminAnswer)]
 
     def handle(self, node: NodeId, event: Event) -> None:
         """Run one event loop iteration for an event, then handle any snapshot completions."""
-        self._nodes[node].take(event)
-        while self._later:
-            of, later = self._later.pop(0)
-            if of in self.replicas:
-                self.handle(of, later)
+        self._nodes[node].process(event)
+        while self._pending_events:
+            target, pending = self._pending_events.pop(0)
+            if target in self.replicas:
+                self.handle(target, pending)
 
     def react(self, node: NodeId, event: Event) -> list[Effect]:
         """Pass one event to a replica and return its effects.
@@ -228,16 +230,18 @@ class Stepped:
         """Deliver a client's submission to a node."""
         self.handle(node, Submitted([read_submission(client, encode_submission(message))]))
 
-    def prove(self, node: NodeId, client: ClientId, name: str) -> None:
+    def authenticate(self, node: NodeId, client: ClientId, name: str) -> None:
         """Authenticate a client's connection to a node as ``name``."""
-        self.handle(node, ClientProved(client, name, name_mark(name)))
+        self.handle(node, ClientProved(client, name, encode_sender(name)))
 
     def open_session(self, node: NodeId, client: ClientId) -> SessionId:
         """Open a session through a leader, delivering all messages. Return the session ID."""
         self.submit(node, client, OpenSession(1000 + client))
         self.settle()
-        answers = [answer for _, _, answer in self.replies if isinstance(answer, SessionOpened)]
-        return answers[-1].session
+        responses = [
+            response for _, _, response in self.replies if isinstance(response, SessionOpened)
+        ]
+        return responses[-1].session
 
     # --- disks ---
 
@@ -251,28 +255,28 @@ class Stepped:
         This also cancels ``hold_writes``.
         """
         self.held_writes.discard(node)
-        self._nodes[node].let_all_leave()
+        self._nodes[node].flush_all()
 
     # --- messages ---
 
-    def deliver(self, wanted: Wanted = everything) -> int:
-        """Deliver the queued messages that match ``wanted``, in order. Return the count."""
-        chosen = [entry for entry in self.messages if wanted(entry)]
-        self.messages = [entry for entry in self.messages if not wanted(entry)]
-        for source, target, message in chosen:
+    def deliver(self, predicate: MessageFilter = match_all) -> int:
+        """Deliver the queued messages that match ``predicate``, in order. Return the count."""
+        selected = [entry for entry in self.messages if predicate(entry)]
+        self.messages = [entry for entry in self.messages if not predicate(entry)]
+        for source, target, message in selected:
             if target in self.replicas:
                 self.handle(target, Received(self.identity[source], message))
-        return len(chosen)
+        return len(selected)
 
-    def lose(self, unwanted: Wanted) -> int:
-        """Drop the queued messages that match ``unwanted``. Return the count."""
+    def drop(self, predicate: MessageFilter) -> int:
+        """Drop the queued messages that match ``predicate``. Return the count."""
         before = len(self.messages)
-        self.messages = [entry for entry in self.messages if not unwanted(entry)]
+        self.messages = [entry for entry in self.messages if not predicate(entry)]
         return before - len(self.messages)
 
-    def settle(self, wanted: Wanted = everything) -> None:
-        """Deliver messages until none that match ``wanted`` remain."""
-        while self.deliver(wanted):
+    def settle(self, predicate: MessageFilter = match_all) -> None:
+        """Deliver messages until none that match ``predicate`` remain."""
+        while self.deliver(predicate):
             pass
 
     # --- time ---
@@ -292,14 +296,14 @@ class Stepped:
     def run(
         self,
         seconds: float,
-        wanted: Wanted = everything,
+        predicate: MessageFilter = match_all,
         step: float = 0.01,
     ) -> None:
-        """Advance time in steps, delivering ``wanted`` messages and dropping the rest."""
+        """Advance time in steps, delivering ``predicate`` messages and dropping the rest."""
         end = self.now.monotonic + seconds
         while self.now.monotonic < end:
             self.advance(step)
-            self.settle(wanted)
+            self.settle(predicate)
             self.messages.clear()
 
     def leaders(self) -> list[NodeId]:
@@ -310,7 +314,7 @@ class Stepped:
         wall = 1_000_000 + int(monotonic * 1e6)
         self.now = Instant(monotonic, wall)
 
-    def keep(
+    def apply_snapshot_effect(
         self, node: NodeId, effect: SaveSnapshot | Compact | ServeSnapshot | StoreChunk
     ) -> None:
         """Perform a snapshot or compaction effect. Its writes are durable immediately."""
@@ -318,7 +322,7 @@ class Stepped:
             data = b"".join(encode(effect.snapshot))
             name = SnapshotName(effect.snapshot.head.through, len(data), _digest(data))
             self.snapshots[node] = (name, data)
-            self._later.append((node, SnapshotSaved(name)))
+            self._pending_events.append((node, SnapshotSaved(name)))
         elif isinstance(effect, Compact):
             self.compacted_through[node] = effect.through
             self.log[node] = [
@@ -329,28 +333,28 @@ class Stepped:
             ]
         elif isinstance(effect, ServeSnapshot):
             stored = self.snapshots.get(node)
-            held = stored[1] if stored is not None and stored[0] == effect.name else b""
-            piece = held[effect.offset : effect.offset + self._limits.snapshot_chunk_bytes]
+            buffer = stored[1] if stored is not None and stored[0] == effect.name else b""
+            piece = buffer[effect.offset : effect.offset + self._limits.snapshot_chunk_bytes]
             chunk = SnapshotChunk(effect.name, effect.offset, piece)
-            self.messages.append(Transit(node, effect.to, chunk))
+            self.messages.append(InFlightMessage(node, effect.to, chunk))
         else:
             self._store(node, effect)
 
     def _store(self, node: NodeId, chunk: StoreChunk) -> None:
-        held = self.fetching.get(node, b"") if chunk.offset else b""
-        if chunk.offset != len(held):
+        buffer = self.partial_snapshots.get(node, b"") if chunk.offset else b""
+        if chunk.offset != len(buffer):
             return
-        data = self.fetching[node] = held + chunk.data
+        data = self.partial_snapshots[node] = buffer + chunk.data
         if len(data) < chunk.name.size:
             return
-        del self.fetching[node]
+        del self.partial_snapshots[node]
         if _digest(data) != chunk.name.digest:
-            self._later.append((node, SnapshotSpoilt(chunk.name)))
+            self._pending_events.append((node, SnapshotSpoilt(chunk.name)))
             return
         self.snapshots[node] = (chunk.name, data)
-        self._later.append((node, SnapshotFetched(chunk.name, _snapshot(data))))
+        self._pending_events.append((node, SnapshotFetched(chunk.name, _snapshot(data))))
 
-    def durable(self, node: NodeId, persist: Persist) -> None:
+    def make_durable(self, node: NodeId, persist: Persist) -> None:
         """Add records to a node's durable log, before the messages that await them are sent."""
         self.log[node].extend(persist.records)
 
@@ -358,24 +362,24 @@ class Stepped:
 class _Node(StepOrder):
     """A node from one start to its stop. Each event gets one production event loop iteration."""
 
-    def __init__(self, cluster: Stepped, node: NodeId) -> None:
+    def __init__(self, cluster: SteppedCluster, node: NodeId) -> None:
         super().__init__(cluster.identity[node], cluster.now)
         self._cluster = cluster
         self._node = node
-        self._arrived: list[Event] = []
-        self._leaving: list[Transit] = []
+        self._inbox: list[Event] = []
+        self._outbox: list[InFlightMessage] = []
         self._stage = cluster.unsynced[node].append
 
-    def take(self, event: Event) -> None:
-        self._arrived.append(event)
+    def process(self, event: Event) -> None:
+        self._inbox.append(event)
         if self._run_iteration():
-            self.let_all_leave()
+            self.flush_all()
 
-    def let_all_leave(self) -> None:
+    def flush_all(self) -> None:
         while self._send_and_write():
             pass
 
-    def _react(self, event: Event, now: Instant) -> list[Effect]:
+    def _step_replica(self, event: Event, now: Instant) -> list[Effect]:
         return self._cluster.react(self._node, event)
 
     def _execute(self, now: Instant, early: bool) -> list[Effect]:
@@ -390,37 +394,39 @@ class _Node(StepOrder):
         released: list[Send] = []
         while staged:
             persist = staged.pop(0)
-            cluster.durable(node, persist)
+            cluster.make_durable(node, persist)
             released += persist.then
         return released
 
     def _read_clocks(self) -> Instant:
         return self._cluster.now
 
-    def _take_arrived(self) -> None:
+    def _process_input(self) -> None:
         self._now = self._cluster.now
-        arrived, self._arrived = self._arrived, []
-        for event in arrived:
+        events, self._inbox = self._inbox, []
+        for event in events:
             self._handle(event)
 
-    def _take_deadline(self) -> None:
+    def _process_deadline(self) -> None:
         """Do nothing. The test fires deadlines with ``advance``."""
 
     def _post(self, send: Send) -> None:
         if send.to == self._node:
-            self._to_self.append(send.message)
+            self._loopback.append(send.message)
         else:
-            self._leaving.append(Transit(self._node, send.to, send.message))
+            self._outbox.append(InFlightMessage(self._node, send.to, send.message))
 
     def _answer(self, client: ClientId, message: ClientAnswer) -> None:
         self._cluster.replies.append((self._node, client, message))
 
     def _flush(self) -> None:
-        self._cluster.messages += self._leaving
-        self._leaving.clear()
+        self._cluster.messages += self._outbox
+        self._outbox.clear()
 
-    def _keep(self, effect: SaveSnapshot | Compact | ServeSnapshot | StoreChunk) -> None:
-        self._cluster.keep(self._node, effect)
+    def _run_snapshot_effect(
+        self, effect: SaveSnapshot | Compact | ServeSnapshot | StoreChunk
+    ) -> None:
+        self._cluster.apply_snapshot_effect(self._node, effect)
 
 
 def _digest(data: bytes) -> bytes:

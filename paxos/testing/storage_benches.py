@@ -1,8 +1,8 @@
 """Fault injection fixtures ("benches") for the three storage back ends.
 
 A bench is a data directory that a check can crash, fill and corrupt. It defines the states that a
-crash can leave. To write one for a new back end, follow ``SegmentBench`` if the back end accepts a
-simulated disk, or ``SqliteBench`` if it uses real files.
+crash can leave. To write one for a new back end, follow ``SegmentFixture`` if the back end accepts
+a simulated disk, or ``SqliteFixture`` if it uses real files.
 """
 
 from __future__ import annotations
@@ -33,16 +33,16 @@ from paxos.testing.disk import Crashed, ModelDisk
 IDENTITY = Identity("c0ffee00c0ffee00c0ffee00c0ffee00", 3, 1234567890123)
 """The identity of the directories that these benches create."""
 
-SUBSETS_OF = 7
+EXHAUSTIVE_SUBSETS_MAX = 7
 """The largest number of unsynced changes for which every subset is tested, not just a sample."""
 
 _T = TypeVar("_T")
 
-Act = Callable[[Storage], None]
+StorageOperation = Callable[[Storage], None]
 """An operation on a log. The docstrings in this module call it an "act"."""
 
 
-class Bench(Protocol):
+class StorageFixture(Protocol):
     """A newly created data directory with simulated process crashes and power loss.
 
     At most one log returned by ``open`` is in use at a time. After ``kill`` or ``power_cut``, that
@@ -60,7 +60,7 @@ class Bench(Protocol):
     def power_cut(self) -> None:
         """Simulate power loss, which discards all unsynced data."""
 
-    def crashes(self, acts: Sequence[Act]) -> Iterator[tuple[Bench, int]]:
+    def crashes(self, acts: Sequence[StorageOperation]) -> Iterator[tuple[StorageFixture, int]]:
         """Open and load the log, run the operations in ``acts``, and crash at every point.
 
         Yields:
@@ -78,35 +78,35 @@ class Bench(Protocol):
     def fill(self, full: bool) -> None:
         """Make the disk full, or free its space again."""
 
-    def flips(self) -> Iterator[tuple[str, Bench]]:
+    def flips(self) -> Iterator[tuple[str, StorageFixture]]:
         """Yield a description and a bench for each of several single-bit corruptions."""
 
 
 def subsets(
-    things: Sequence[_T], rng: Random, samples: int = SUBSETS_OF
+    things: Sequence[_T], rng: Random, samples: int = EXHAUSTIVE_SUBSETS_MAX
 ) -> Iterator[tuple[_T, ...]]:
     """Yield all subsets of a short sequence, or a sample of the subsets of a long one.
 
     The sample has the empty set, the full set, single items, their complements, and random subsets.
     """
-    if len(things) <= SUBSETS_OF:
+    if len(things) <= EXHAUSTIVE_SUBSETS_MAX:
         sizes = range(len(things) + 1)
         yield from chain.from_iterable(combinations(things, size) for size in sizes)
         return
     yield ()
     yield tuple(things)
-    for one in rng.sample(things, samples):
-        yield (one,)
-        yield tuple(each for each in things if each != one)
+    for item in rng.sample(things, samples):
+        yield (item,)
+        yield tuple(each for each in things if each != item)
         yield tuple(each for each in things if rng.random() < 0.5)
 
 
-def _middle(name: SnapshotName) -> int:
+def _middle_offset(name: SnapshotName) -> int:
     """Return an offset in the middle of a snapshot's file, or in its header if it is empty."""
     return BLOCK + name.size // 2 if name.size else 100
 
 
-class SegmentBench:
+class SegmentFixture:
     """The segment log on a simulated disk.
 
     Args:
@@ -136,11 +136,11 @@ class SegmentBench:
         """Discard all unsynced data."""
         self.disk.power_cut()
 
-    def on(self, disk: ModelDisk) -> SegmentBench:
+    def on(self, disk: ModelDisk) -> SegmentFixture:
         """Return the same bench on another disk."""
-        return SegmentBench(segment_bytes=self.segment_bytes, disk=disk)
+        return SegmentFixture(segment_bytes=self.segment_bytes, disk=disk)
 
-    def crashes(self, acts: Sequence[Act]) -> Iterator[tuple[Bench, int]]:
+    def crashes(self, acts: Sequence[StorageOperation]) -> Iterator[tuple[StorageFixture, int]]:
         """Crash at each step of the simulated disk, starting with opening the log."""
         rng = Random(4)
         for step in range(self.disk.steps, 2**31):
@@ -150,25 +150,25 @@ class SegmentBench:
             try:
                 storage = self.on(disk).open()
                 storage.load()
-                for number, act in enumerate(acts):
+                for number, operation in enumerate(acts):
                     if number % 2:
                         storage.reserve()
-                    act(storage)
+                    operation(storage)
                     done += 1
             except Crashed:
                 pass
             yield self.on(disk.copy()), done
             for kept in subsets(disk.unsynced(), rng):
-                cut = disk.copy()
-                cut.power_cut(frozenset(kept))
-                yield self.on(cut), done
+                crashed_disk = disk.copy()
+                crashed_disk.power_cut(frozenset(kept))
+                yield self.on(crashed_disk), done
             if done == len(acts):
                 return
 
     def spoil_snapshot(self, name: SnapshotName) -> None:
         """Flip a bit in the middle of the snapshot's file."""
         path = self.directory / snapshot_file_name(name)
-        self.disk.flip(path, _middle(name))
+        self.disk.flip(path, _middle_offset(name))
 
     def break_sync(self) -> None:
         """Make the disk's next fsync fail and mark the pages clean."""
@@ -178,7 +178,7 @@ class SegmentBench:
         """Prevent all files from growing, or allow it again."""
         self.disk.capacity = 0 if full else None
 
-    def flips(self) -> Iterator[tuple[str, Bench]]:
+    def flips(self) -> Iterator[tuple[str, StorageFixture]]:
         """Flip bits at sampled offsets in the headers, the bodies and the identity file."""
         rng = Random(7)
         names = [name for name in self.disk.names(self.directory) if not name.endswith(".tmp")]
@@ -205,7 +205,7 @@ class SegmentBench:
                     yield f"{name}: a bit of byte {offset}", self.on(disk)
 
 
-class MemoryBench:
+class MemoryFixture:
     """The in-memory log."""
 
     def __init__(self) -> None:
@@ -226,19 +226,19 @@ class MemoryBench:
         """Simulate power loss."""
         self._storage.power_cut()
 
-    def crashes(self, acts: Sequence[Act]) -> Iterator[tuple[Bench, int]]:
+    def crashes(self, acts: Sequence[StorageOperation]) -> Iterator[tuple[StorageFixture, int]]:
         """Crash between operations, and before, during and after each one's first sync."""
         for done in range(len(acts) + 1):
-            for moment in _MOMENTS:
-                for end in (MemoryStorage.kill, MemoryStorage.power_cut):
-                    bench = MemoryBench()
-                    storage = bench.open()
+            for crash_point in _CRASH_POINTS:
+                for crash in (MemoryStorage.kill, MemoryStorage.power_cut):
+                    fixture = MemoryFixture()
+                    storage = fixture.open()
                     storage.load()
-                    for act in acts[:done]:
-                        act(storage)
-                    _cut_short(storage, acts[done : done + 1], moment)
-                    end(storage)
-                    yield bench, done
+                    for operation in acts[:done]:
+                        operation(storage)
+                    _crash_during_sync(storage, acts[done : done + 1], crash_point)
+                    crash(storage)
+                    yield fixture, done
 
     def spoil_snapshot(self, name: SnapshotName) -> None:
         """Mark the snapshot as corrupt."""
@@ -252,47 +252,49 @@ class MemoryBench:
         """Set the capacity to zero, or restore it."""
         self._storage.capacity = 0 if full else 2**40
 
-    def flips(self) -> Iterator[tuple[str, Bench]]:
+    def flips(self) -> Iterator[tuple[str, StorageFixture]]:
         """Yield nothing, because the in-memory log has no byte format."""
         yield from ()
 
 
-_MOMENTS = ("before", "unsynced", "synced")
+_CRASH_POINTS = ("before", "unsynced", "synced")
 
 
-def _cut_short(storage: MemoryStorage, acts: Sequence[Act], moment: str) -> None:
+def _crash_during_sync(
+    storage: MemoryStorage, operations: Sequence[StorageOperation], crash_point: str
+) -> None:
     """Run an operation, and crash at the given moment of its first sync."""
 
     def sync() -> None:
-        if moment == "unsynced":
+        if crash_point == "unsynced":
             storage.write()
-        elif moment == "synced":
+        elif crash_point == "synced":
             MemoryStorage.sync(storage)
         raise Crashed
 
     storage.sync = sync  # type: ignore[method-assign]
     try:
-        for act in acts:
-            act(storage)
+        for operation in operations:
+            operation(storage)
     except Crashed:
         pass
 
 
-class _FullableDisk(RealDisk):
+class _FillableDisk(RealDisk):
     """A real disk on which creating a file fails while the ``full`` callback returns True."""
 
     def __init__(self, full: Callable[[], bool]) -> None:
         super().__init__()
-        self._full = full
+        self._is_full = full
 
     def create(self, path: Path) -> File:
         """Create a file, or raise ENOSPC if the disk is marked as full."""
-        if self._full():
+        if self._is_full():
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         return super().create(path)
 
 
-class SqliteBench:
+class SqliteFixture:
     """The SQLite log in a real directory. Crashes are simulated by copying its files.
 
     Args:
@@ -306,7 +308,7 @@ class SqliteBench:
         self.identity = IDENTITY
         self.full = False
         self._directory = directory
-        self._storage: _WatchedSqlite | None = None
+        self._storage: _TrackedSqlite | None = None
         if data is None:
             data = self._new_directory()
             sqlite.create(data, IDENTITY, feature=feature)
@@ -321,9 +323,9 @@ class SqliteBench:
             self.data,
             expected,
             free_bytes=lambda _: 0 if self.full else 2**40,
-            disk=_FullableDisk(lambda: self.full),
+            disk=_FillableDisk(lambda: self.full),
         )
-        self._storage = _WatchedSqlite(opened, self.data)
+        self._storage = _TrackedSqlite(opened, self.data)
         return self._storage
 
     def kill(self) -> None:
@@ -334,7 +336,7 @@ class SqliteBench:
         """Continue with a copy of the files as they were when last made durable."""
         self._crash(_image(self.data) if self._storage is None else self._storage.durable)
 
-    def crashes(self, acts: Sequence[Act]) -> Iterator[tuple[Bench, int]]:
+    def crashes(self, acts: Sequence[StorageOperation]) -> Iterator[tuple[StorageFixture, int]]:
         """Simulate a crash in each operation by mixing old and new database sectors.
 
         Files other than the database are either complete or absent, because they get their final
@@ -343,9 +345,9 @@ class SqliteBench:
         rng = Random(4)
         storage = self.open()
         storage.load()
-        for done, act in enumerate(acts):
+        for done, operation in enumerate(acts):
             before = _image(self.data)
-            act(storage)
+            operation(storage)
             after = _image(self.data)
             changed = [
                 (name, offset)
@@ -355,8 +357,8 @@ class SqliteBench:
                 if data[offset : offset + SECTOR] != before.get(name, b"")[offset : offset + SECTOR]
             ]
             for kept in subsets(changed, rng, samples=3):
-                beside = after if len(kept) == len(changed) else before
-                mixed = {name: bytearray(data) for name, data in beside.items()}
+                other_files = after if len(kept) == len(changed) else before
+                mixed = {name: bytearray(data) for name, data in other_files.items()}
                 mixed |= {
                     name: bytearray(data)
                     for name, data in before.items()
@@ -364,30 +366,30 @@ class SqliteBench:
                 }
                 for name, offset in kept:
                     sector = after[name][offset : offset + SECTOR]
-                    into = mixed.setdefault(name, bytearray())
-                    into.extend(bytes(max(0, offset + len(sector) - len(into))))
-                    into[offset : offset + len(sector)] = sector
-                yield self._with({name: bytes(data) for name, data in mixed.items()}), done
-            yield self._with(after), done + 1
+                    target = mixed.setdefault(name, bytearray())
+                    target.extend(bytes(max(0, offset + len(sector) - len(target))))
+                    target[offset : offset + len(sector)] = sector
+                yield self._from_image({name: bytes(data) for name, data in mixed.items()}), done
+            yield self._from_image(after), done + 1
         storage.close()
 
     def spoil_snapshot(self, name: SnapshotName) -> None:
         """Flip a bit in the middle of the snapshot's file."""
         path = self.data / snapshot_file_name(name)
         data = bytearray(path.read_bytes())
-        data[_middle(name)] ^= 1
+        data[_middle_offset(name)] ^= 1
         path.write_bytes(data)
 
     def break_sync(self) -> None:
         """Make the operating system reject the next write to the database."""
         assert self._storage is not None
-        self._storage.breaks = True
+        self._storage.fail_next_sync = True
 
     def fill(self, full: bool) -> None:
         """Make the log see no free space, or plenty."""
         self.full = full
 
-    def flips(self) -> Iterator[tuple[str, Bench]]:
+    def flips(self) -> Iterator[tuple[str, StorageFixture]]:
         """Flip bits in the identity file and in the database's rows."""
         rng = Random(7)
         image = _image(self.data)
@@ -397,40 +399,43 @@ class SqliteBench:
             data = image[name]
             # Skip the database's first block, which has counters and versions that do not matter.
             used = [
-                at
-                for at, byte in enumerate(data)
-                if byte and (at >= BLOCK or name != sqlite.DATABASE_NAME)
+                index
+                for index, byte in enumerate(data)
+                if byte and (index >= BLOCK or name != sqlite.DATABASE_NAME)
             ]
             for offset in sorted(rng.sample(used, min(len(used), 120))):
                 changed = bytearray(data)
                 changed[offset] ^= 1 << rng.randrange(8)
-                yield f"{name}: a bit of byte {offset}", self._with({**image, name: bytes(changed)})
+                yield (
+                    f"{name}: a bit of byte {offset}",
+                    self._from_image({**image, name: bytes(changed)}),
+                )
 
     def _crash(self, image: dict[str, bytes]) -> None:
-        data = self._with(image).data
+        data = self._from_image(image).data
         if self._storage is not None:
             self._storage.close()
             self._storage = None
         shutil.rmtree(self.data)
         self.data = data
 
-    def _with(self, image: dict[str, bytes]) -> SqliteBench:
+    def _from_image(self, image: dict[str, bytes]) -> SqliteFixture:
         data = self._new_directory()
         for name, contents in image.items():
             (data / name).write_bytes(contents)
-        return SqliteBench(self._directory, data=data)
+        return SqliteFixture(self._directory, data=data)
 
 
 def _image(directory: Path) -> dict[str, bytes]:
     return {file.name: file.read_bytes() for file in directory.iterdir() if file.name != "lock"}
 
 
-class _WatchedSqlite:
+class _TrackedSqlite:
     """A log wrapper that copies the files whenever they become durable, and can fail a sync."""
 
     def __init__(self, inner: sqlite.SqliteStorage, directory: Path) -> None:
         self.identity = inner.identity
-        self.breaks = False
+        self.fail_next_sync = False
         self.durable = _image(directory)
         self._inner = inner
         self._directory = directory
@@ -456,8 +461,8 @@ class _WatchedSqlite:
         self._inner.append(records)
 
     def sync(self) -> None:
-        if self.breaks:
-            self.breaks = False
+        if self.fail_next_sync:
+            self.fail_next_sync = False
             soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
             resource.setrlimit(resource.RLIMIT_FSIZE, (0, hard))
             try:
@@ -476,7 +481,7 @@ class _WatchedSqlite:
         return self._inner.snapshots
 
     def begin_snapshot(self, through: Slot) -> SnapshotWriter:
-        return _WatchedSnapshot(self._inner.begin_snapshot(through), self._note)
+        return _TrackedSnapshotWriter(self._inner.begin_snapshot(through), self._capture_durable)
 
     def read_snapshot(self, name: SnapshotName, offset: int, length: int) -> bytes:
         return self._inner.read_snapshot(name, offset, length)
@@ -484,19 +489,19 @@ class _WatchedSqlite:
     def compact(self, through: Slot) -> None:
         self._inner.compact(through)
 
-    def _note(self) -> None:
+    def _capture_durable(self) -> None:
         self.durable = _image(self._directory)
 
     def close(self) -> None:
         self._inner.close()
 
 
-class _WatchedSnapshot:
+class _TrackedSnapshotWriter:
     """A snapshot writer that calls back once the snapshot is durable."""
 
-    def __init__(self, inner: SnapshotWriter, note: Callable[[], None]) -> None:
+    def __init__(self, inner: SnapshotWriter, on_durable: Callable[[], None]) -> None:
         self._inner = inner
-        self._note = note
+        self._on_durable = on_durable
 
     @property
     def size(self) -> int:
@@ -511,8 +516,16 @@ class _WatchedSnapshot:
 
     def finish(self) -> SnapshotName:
         name = self._inner.finish()
-        self._note()
+        self._on_durable()
         return name
 
     def abandon(self) -> None:
         self._inner.abandon()
+
+
+# Names from earlier releases.
+Bench = StorageFixture
+SegmentBench = SegmentFixture
+MemoryBench = MemoryFixture
+SqliteBench = SqliteFixture
+Act = StorageOperation

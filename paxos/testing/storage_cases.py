@@ -17,16 +17,16 @@ from paxos.core.records import (
 )
 from paxos.core.value import NOOP, Value
 from paxos.storage.base import Storage, StorageError
-from paxos.testing.storage_benches import IDENTITY, Bench
+from paxos.testing.storage_benches import IDENTITY, StorageFixture
 
-Check = Callable[[Callable[[], Bench]], None]
+Check = Callable[[Callable[[], StorageFixture]], None]
 
 
 class StorageBroken(AssertionError):
     """A back end violates the storage contract. The message describes how."""
 
 
-def broken(text: str) -> NoReturn:
+def fail(text: str) -> NoReturn:
     """Raise ``StorageBroken`` with the given message."""
     raise StorageBroken(text)
 
@@ -34,17 +34,17 @@ def broken(text: str) -> NoReturn:
 def expect(condition: object, text: str) -> None:
     """Raise ``StorageBroken`` unless ``condition`` is true."""
     if not condition:
-        broken(text)
+        fail(text)
 
 
-def expect_raised(wanted: type[StorageError], call: Callable[[], object], text: str) -> None:
-    """Raise ``StorageBroken`` unless ``call`` raises ``wanted`` with a non-empty message."""
+def expect_raises(expected: type[StorageError], call: Callable[[], object], text: str) -> None:
+    """Raise ``StorageBroken`` unless ``call`` raises ``expected`` with a non-empty message."""
     try:
         call()
-    except wanted as error:
-        expect(str(error), f"{wanted.__name__} has an empty message")
+    except expected as error:
+        expect(str(error), f"{expected.__name__} has an empty message")
         return
-    broken(text)
+    fail(text)
 
 
 # --- records to store ---------------------------------------------------------------------------
@@ -52,7 +52,7 @@ def expect_raised(wanted: type[StorageError], call: Callable[[], object], text: 
 
 def record_batches(rng: Random, batches: int, value_bytes_max: int = 2000) -> list[list[Record]]:
     """Return random but realistic batches of records, with increasing ballots and slots."""
-    round_, slot, made = 1, 1, []
+    round_, slot, result = 1, 1, []
     for _ in range(batches):
         batch: list[Record] = []
         for _ in range(rng.randint(1, 4)):
@@ -71,8 +71,8 @@ def record_batches(rng: Random, batches: int, value_bytes_max: int = 2000) -> li
                 case _:
                     batch.append(AcceptedRecord(ballot, slot, _value(rng, value_bytes_max)))
                     slot += rng.randint(0, 2)
-        made.append(batch)
-    return made
+        result.append(batch)
+    return result
 
 
 def _value(rng: Random, bytes_max: int) -> Value:
@@ -86,12 +86,12 @@ def _value(rng: Random, bytes_max: int) -> Value:
             return Value(rng.randint(0, 2**50), rng.randbytes(size))
 
 
-def accepted(slot: int, commands: bytes = b"command") -> list[Record]:
+def accepted_batch(slot: int, commands: bytes = b"command") -> list[Record]:
     """Return one accepted record, as a batch."""
     return [AcceptedRecord(Ballot(2, 1), slot, Value(slot, commands))]
 
 
-def flat(batches: Sequence[Sequence[Record]]) -> list[Record]:
+def flatten(batches: Sequence[Sequence[Record]]) -> list[Record]:
     """Return the records of all batches."""
     return [record for batch in batches for record in batch]
 
@@ -103,20 +103,20 @@ def write(storage: Storage, batches: Sequence[Sequence[Record]]) -> None:
         storage.sync()
 
 
-def read(bench: Bench, when: str) -> list[Record]:
+def read(fixture: StorageFixture, context: str) -> list[Record]:
     """Reopen the log, check that it reports no corruption, and return its records."""
-    storage = bench.open()
+    storage = fixture.open()
     loaded = storage.load()
     storage.close()
-    expect(loaded.damage is None, f"{when}: false report of corruption: {loaded.damage}")
+    expect(loaded.damage is None, f"{context}: false report of corruption: {loaded.damage}")
     return list(loaded.records)
 
 
-def expect_found(bench: Bench, wanted: Sequence[Record], when: str) -> None:
+def expect_records(fixture: StorageFixture, expected: Sequence[Record], context: str) -> None:
     """Raise ``StorageBroken`` unless the reopened log has exactly these records."""
-    found = read(bench, when)
+    actual = read(fixture, context)
     expect(
-        found == list(wanted),
-        f"{when}: found {len(found)} records instead of {len(wanted)}:"
-        f" [{'; '.join(map(str, found))}] instead of [{'; '.join(map(str, wanted))}]",
+        actual == list(expected),
+        f"{context}: found {len(actual)} records instead of {len(expected)}:"
+        f" [{'; '.join(map(str, actual))}] instead of [{'; '.join(map(str, expected))}]",
     )

@@ -38,19 +38,24 @@ from paxos.testing.storage_benches import (
     Act,
     Bench,
     MemoryBench,
+    MemoryFixture,
     SegmentBench,
+    SegmentFixture,
     SqliteBench,
+    SqliteFixture,
+    StorageFixture,
+    StorageOperation,
     subsets,
 )
 from paxos.testing.storage_cases import (
     Check,
     StorageBroken,
-    accepted,
-    broken,
+    accepted_batch,
     expect,
-    expect_found,
-    expect_raised,
-    flat,
+    expect_raises,
+    expect_records,
+    fail,
+    flatten,
     read,
     record_batches,
     write,
@@ -59,91 +64,97 @@ from paxos.testing.storage_cases import (
 __all__ = [
     "CHECKS",
     "IDENTITY",
-    "Act",
-    "Bench",
     "Check",
-    "MemoryBench",
-    "SegmentBench",
-    "SqliteBench",
+    "MemoryFixture",
+    "SegmentFixture",
+    "SqliteFixture",
     "StorageBroken",
+    "StorageFixture",
+    "StorageOperation",
     "check_storage",
     "record_batches",
     "subsets",
 ]
+# Names from earlier releases.
+__all__ += ["Act", "Bench", "MemoryBench", "SegmentBench", "SqliteBench"]
 
 
-def check_new_log_is_empty(make: Callable[[], Bench]) -> None:
+def check_new_log_is_empty(make: Callable[[], StorageFixture]) -> None:
     """A new log is empty, no matter how often it is opened."""
-    bench = make()
-    for time in ("first", "second", "third"):
-        expect_found(bench, [], f"opened for the {time} time")
-    bench.power_cut()
-    expect_found(bench, [], "after a power cut")
+    fixture = make()
+    for ordinal in ("first", "second", "third"):
+        expect_records(fixture, [], f"opened for the {ordinal} time")
+    fixture.power_cut()
+    expect_records(fixture, [], "after a power cut")
 
 
-def check_synced_records_are_found_again(make: Callable[[], Bench]) -> None:
+def check_synced_records_are_recovered(make: Callable[[], StorageFixture]) -> None:
     """Synced records are returned in order after a close, kill or power cut."""
-    bench = make()
+    fixture = make()
     rng = Random(1)
     written: list[Record] = []
-    for round_, end in enumerate((Storage.close, None, "power", "power", None, Storage.close)):
-        storage = bench.open()
+    for round_, shutdown in enumerate((Storage.close, None, "power", "power", None, Storage.close)):
+        storage = fixture.open()
         expect(list(storage.load().records) == written, f"round {round_}: records are missing")
         batches = record_batches(rng, 6)
         write(storage, batches)
-        written += flat(batches)
-        if end is None:
-            bench.kill()
-        elif end == "power":
-            bench.power_cut()
+        written += flatten(batches)
+        if shutdown is None:
+            fixture.kill()
+        elif shutdown == "power":
+            fixture.power_cut()
         else:
             storage.close()
-    expect_found(bench, written, "at the end")
+    expect_records(fixture, written, "at the end")
 
 
-def check_records_of_every_size_are_kept(make: Callable[[], Bench]) -> None:
+def check_records_of_every_size_are_kept(make: Callable[[], StorageFixture]) -> None:
     """Records of any size survive a power cut.
 
     The check covers sizes near the sector and block sizes, very large records, and records that
     contain only zeros.
     """
-    bench = make()
-    storage = bench.open()
+    fixture = make()
+    storage = fixture.open()
     storage.load()
     rng = Random(2)
     written: list[Record] = []
-    edges = [edge + more for edge in (0, SECTOR, BLOCK, 3 * BLOCK) for more in range(-40, 4)]
-    for slot, size in enumerate((*filter(lambda size: size >= 0, edges), 60_000, 4_000_000), 1):
+    boundaries = [
+        boundary + extra for boundary in (0, SECTOR, BLOCK, 3 * BLOCK) for extra in range(-40, 4)
+    ]
+    for slot, size in enumerate(
+        (*filter(lambda size: size >= 0, boundaries), 60_000, 4_000_000), 1
+    ):
         for commands in (bytes(size), rng.randbytes(size)):
-            storage.append(accepted(slot, commands))
-            written += accepted(slot, commands)
+            storage.append(accepted_batch(slot, commands))
+            written += accepted_batch(slot, commands)
         storage.append([PromisedRecord(Ballot(slot, 2))])
         written.append(PromisedRecord(Ballot(slot, 2)))
         storage.sync()
-    bench.power_cut()
-    expect_found(bench, written, "after a power cut")
+    fixture.power_cut()
+    expect_records(fixture, written, "after a power cut")
 
 
-def check_unsynced_records_are_gone(make: Callable[[], Bench]) -> None:
+def check_unsynced_records_are_discarded(make: Callable[[], StorageFixture]) -> None:
     """Records that were staged but not synced disappear without affecting the log."""
-    bench = make()
-    for end in (bench.kill, bench.power_cut):
-        storage = bench.open()
+    fixture = make()
+    for shutdown in (fixture.kill, fixture.power_cut):
+        storage = fixture.open()
         storage.load()
-        storage.append(accepted(1))
-        end()
-        expect_found(bench, [], f"staged, then {end.__name__}")
-    storage = bench.open()
+        storage.append(accepted_batch(1))
+        shutdown()
+        expect_records(fixture, [], f"staged, then {shutdown.__name__}")
+    storage = fixture.open()
     storage.load()
     storage.sync()
     storage.append(())
     storage.sync()
-    storage.append(accepted(1))
+    storage.append(accepted_batch(1))
     storage.close()
-    expect_found(bench, [], "staged, then closed")
+    expect_records(fixture, [], "staged, then closed")
 
 
-def check_crash_anywhere_loses_nothing_synced(make: Callable[[], Bench]) -> None:
+def check_synced_records_survive_any_crash(make: Callable[[], StorageFixture]) -> None:
     """After a crash at any point, recovery returns a prefix of the written records.
 
     The prefix must include every synced record, although any unsynced sector may be lost.
@@ -151,55 +162,62 @@ def check_crash_anywhere_loses_nothing_synced(make: Callable[[], Bench]) -> None
     """
     rng = Random(3)
     batches = record_batches(rng, 5, 1200)
-    written = flat(batches)
-    more = accepted(99, b"after the crash")
-    for number, (bench, synced) in enumerate(
+    written = flatten(batches)
+    extra = accepted_batch(99, b"after the crash")
+    for number, (fixture, synced) in enumerate(
         make().crashes([partial(write, batches=[each]) for each in batches])
     ):
-        when = f"crash {number}, after {synced} batches"
-        storage = bench.open()
+        context = f"crash {number}, after {synced} batches"
+        storage = fixture.open()
         loaded = storage.load()
-        expect(loaded.damage is None, f"{when}: false report of corruption: {loaded.damage}")
-        found = list(loaded.records)
-        expect(found == written[: len(found)], f"{when}: found records that were never written")
-        expect(len(found) >= len(flat(batches[:synced])), f"{when}: synced records are lost")
-        bench.power_cut()
-        expect_found(bench, found, f"{when}: a power cut right after recovery")
-        storage = bench.open()
+        expect(loaded.damage is None, f"{context}: false report of corruption: {loaded.damage}")
+        recovered = list(loaded.records)
+        expect(
+            recovered == written[: len(recovered)],
+            f"{context}: found records that were never written",
+        )
+        expect(
+            len(recovered) >= len(flatten(batches[:synced])), f"{context}: synced records are lost"
+        )
+        fixture.power_cut()
+        expect_records(fixture, recovered, f"{context}: a power cut right after recovery")
+        storage = fixture.open()
         storage.load()
-        write(storage, [more])
-        bench.power_cut()
-        expect_found(bench, [*found, *more], f"{when}: a further write, then a power cut")
+        write(storage, [extra])
+        fixture.power_cut()
+        expect_records(
+            fixture, [*recovered, *extra], f"{context}: a further write, then a power cut"
+        )
 
 
-def check_failed_sync_is_final(make: Callable[[], Bench]) -> None:
+def check_failed_sync_is_final(make: Callable[[], StorageFixture]) -> None:
     """After a failed sync, the log rejects all writes and keeps the records synced earlier."""
-    for good in range(6):
-        bench = make()
-        storage = bench.open()
+    for synced in range(6):
+        fixture = make()
+        storage = fixture.open()
         storage.load()
-        batches = record_batches(Random(good), good)
+        batches = record_batches(Random(synced), synced)
         write(storage, batches)
-        storage.append(accepted(50))
-        bench.break_sync()
-        expect_raised(StorageFailed, storage.sync, f"sync {good + 1} failed without raising")
-        expect_raised(StorageFailed, storage.sync, "a sync succeeded after a failed sync")
-        more = partial(storage.append, accepted(51))
-        expect_raised(StorageFailed, more, "records are accepted after a failed sync")
+        storage.append(accepted_batch(50))
+        fixture.break_sync()
+        expect_raises(StorageFailed, storage.sync, f"sync {synced + 1} failed without raising")
+        expect_raises(StorageFailed, storage.sync, "a sync succeeded after a failed sync")
+        extra = partial(storage.append, accepted_batch(51))
+        expect_raises(StorageFailed, extra, "records are accepted after a failed sync")
         expect(storage.room_bytes == 0, "room_bytes is not 0 after a failed sync")
-        bench.power_cut()
-        found = read(bench, "after a failed sync and a power cut")
-        written = flat(batches)
-        expect(found[: len(written)] == written, "a failed sync lost previously synced records")
+        fixture.power_cut()
+        recovered = read(fixture, "after a failed sync and a power cut")
+        written = flatten(batches)
+        expect(recovered[: len(written)] == written, "a failed sync lost previously synced records")
 
 
-def check_full_disk_is_seen_before_a_write(make: Callable[[], Bench]) -> None:
+def check_full_disk_is_detected_before_a_write(make: Callable[[], StorageFixture]) -> None:
     """``reserve`` detects a full disk. No data is lost, and writes resume once space is freed."""
-    bench = make()
-    storage = bench.open()
+    fixture = make()
+    storage = fixture.open()
     storage.load()
     storage.reserve()
-    bench.fill(True)
+    fixture.fill(True)
     written: list[Record] = []
     for slot in range(1, 200):
         try:
@@ -207,110 +225,112 @@ def check_full_disk_is_seen_before_a_write(make: Callable[[], Bench]) -> None:
         except StorageFull:
             break
         if storage.room_bytes < BLOCK:
-            broken("the log is out of space, but reserve does not raise")
-        write(storage, [accepted(slot)])
-        written += accepted(slot)
+            fail("the log is out of space, but reserve does not raise")
+        write(storage, [accepted_batch(slot)])
+        written += accepted_batch(slot)
     else:
-        broken("the disk is full, but reserve never raises")
-    expect_raised(StorageFull, storage.reserve, "a second reserve on a full disk does not raise")
-    bench.fill(False)
+        fail("the disk is full, but reserve never raises")
+    expect_raises(StorageFull, storage.reserve, "a second reserve on a full disk does not raise")
+    fixture.fill(False)
     storage.reserve()
     expect(storage.room_bytes >= BLOCK, "space is free again, but room_bytes is too low")
-    write(storage, [accepted(500)])
-    bench.power_cut()
-    expect_found(bench, [*written, *accepted(500)], "after a full disk")
+    write(storage, [accepted_batch(500)])
+    fixture.power_cut()
+    expect_records(fixture, [*written, *accepted_batch(500)], "after a full disk")
 
 
-def check_one_process_per_directory(make: Callable[[], Bench]) -> None:
+def check_one_process_per_directory(make: Callable[[], StorageFixture]) -> None:
     """A directory cannot be opened twice, but can be reopened after a close or a crash."""
-    bench = make()
-    storage = bench.open()
-    expect_raised(DirectoryInUse, bench.open, "two logs opened one directory")
+    fixture = make()
+    storage = fixture.open()
+    expect_raises(DirectoryInUse, fixture.open, "two logs opened one directory")
     storage.load()
-    write(storage, [accepted(1)])
-    expect_raised(DirectoryInUse, bench.open, "two logs opened one directory, one in use")
+    write(storage, [accepted_batch(1)])
+    expect_raises(DirectoryInUse, fixture.open, "two logs opened one directory, one in use")
     storage.close()
-    bench.open().close()
-    bench.open()
-    bench.kill()
-    expect_found(bench, accepted(1), "after the holder was killed")
+    fixture.open().close()
+    fixture.open()
+    fixture.kill()
+    expect_records(fixture, accepted_batch(1), "after the holder was killed")
 
 
-def check_directory_of_another_node_is_refused(make: Callable[[], Bench]) -> None:
+def check_wrong_identity_is_rejected(make: Callable[[], StorageFixture]) -> None:
     """Opening with the wrong cluster, node or incarnation fails and changes nothing."""
-    bench = make()
-    cluster, node, incarnation = bench.identity
+    fixture = make()
+    cluster, node, incarnation = fixture.identity
     for other in (
         Identity("ff" + cluster[2:], node, incarnation),
         Identity(cluster, node + 1, incarnation),
         Identity(cluster, node, incarnation + 1),
     ):
-        expect_raised(WrongIdentity, partial(bench.open, other), f"opened as {other}")
-    storage = bench.open(bench.identity)
-    expect(storage.identity == bench.identity, "the log reports the wrong identity")
+        expect_raises(WrongIdentity, partial(fixture.open, other), f"opened as {other}")
+    storage = fixture.open(fixture.identity)
+    expect(storage.identity == fixture.identity, "the log reports the wrong identity")
     storage.close()
-    expect_found(bench, [], "after wrong identities")
+    expect_records(fixture, [], "after wrong identities")
 
 
-def check_changed_bit_is_told(make: Callable[[], Bench]) -> None:
+def check_bit_flip_is_reported(make: Callable[[], StorageFixture]) -> None:
     """A flipped bit in any field is reported, and never silently drops or changes records."""
-    bench = make()
+    fixture = make()
     for batches in (record_batches(Random(5), 4, 300), record_batches(Random(6), 3, 300)):
-        storage = bench.open()
+        storage = fixture.open()
         storage.load()
         write(storage, batches)
         storage.close()
-    for what, flipped in bench.flips():
+    for description, flipped in fixture.flips():
         try:
             storage = flipped.open()
             damage = storage.load().damage
             storage.close()
         except StorageError as error:
-            expect(str(error), f"{what}: the error has an empty message")
+            expect(str(error), f"{description}: the error has an empty message")
             continue
-        expect(damage is not None, f"{what}: not detected")
+        expect(damage is not None, f"{description}: not detected")
         assert damage is not None
-        expect(damage.findings, f"{what}: corruption is reported without a finding")
+        expect(damage.findings, f"{description}: corruption is reported without a finding")
         expect(
             damage.unknown or not damage.hides_promise,
-            f"{what}: hides_promise is set, but no slot is unknown",
+            f"{description}: hides_promise is set, but no slot is unknown",
         )
 
 
-def check_replay_is_the_same_as_in_memory(make: Callable[[], Bench]) -> None:
+def check_replay_is_the_same_as_in_memory(make: Callable[[], StorageFixture]) -> None:
     """After random writes and crashes, replay gives the same state as the written records."""
     for seed in range(10, 16):
         rng = Random(seed)
-        bench = make()
+        fixture = make()
         written: list[Record] = []
         for _ in range(4):
-            storage = bench.open()
-            found = list(storage.load().records)
-            expect(replay(found) == replay(written), f"seed {seed}: replay gives a different state")
+            storage = fixture.open()
+            recovered = list(storage.load().records)
+            expect(
+                replay(recovered) == replay(written), f"seed {seed}: replay gives a different state"
+            )
             batches = record_batches(rng, rng.randint(0, 8))
             write(storage, batches)
-            written += flat(batches)
-            rng.choice((bench.kill, bench.power_cut, storage.close))()
+            written += flatten(batches)
+            rng.choice((fixture.kill, fixture.power_cut, storage.close))()
 
 
 CHECKS: tuple[Check, ...] = (
     check_new_log_is_empty,
-    check_synced_records_are_found_again,
+    check_synced_records_are_recovered,
     check_records_of_every_size_are_kept,
-    check_unsynced_records_are_gone,
-    check_crash_anywhere_loses_nothing_synced,
+    check_unsynced_records_are_discarded,
+    check_synced_records_survive_any_crash,
     check_failed_sync_is_final,
-    check_full_disk_is_seen_before_a_write,
+    check_full_disk_is_detected_before_a_write,
     check_one_process_per_directory,
-    check_directory_of_another_node_is_refused,
-    check_changed_bit_is_told,
+    check_wrong_identity_is_rejected,
+    check_bit_flip_is_reported,
     check_replay_is_the_same_as_in_memory,
     *snapshot_checks.CHECKS,
 )
 """All checks of the suite."""
 
 
-def check_storage(make: Callable[[], Bench]) -> None:
+def check_storage(make: Callable[[], StorageFixture]) -> None:
     """Run all checks on a back end.
 
     Args:

@@ -42,11 +42,11 @@ _Suite = TypeVar("_Suite", bound="TransportSuite")
 def _in_trio(test: Callable[[_Suite], Awaitable[None]]) -> Callable[[_Suite], None]:
     @functools.wraps(test)
     def run(suite: _Suite) -> None:
-        async def bounded() -> None:
+        async def run_with_timeout() -> None:
             with trio.fail_after(TEST_TIMEOUT_S):
                 await test(suite)
 
-        trio.run(bounded, clock=suite.clock())
+        trio.run(run_with_timeout, clock=suite.clock())
 
     return run
 
@@ -64,7 +64,7 @@ class End:
         self.channel = channel
         self.doorbell = doorbell
         # The code that waited for the connection may have consumed its first wake-up.
-        doorbell.ring(channel)
+        doorbell.wake(channel)
 
     async def some(self) -> list[bytes]:
         """Wait for one wake-up and return the frames received, which may be none."""
@@ -131,26 +131,26 @@ class TransportSuite:
         self, near_bytes_max: int = FRAME_BYTES_MAX, far_bytes_max: int = FRAME_BYTES_MAX
     ) -> AsyncGenerator[Wires, None]:
         """Connect one channel between two pollers."""
-        near_transport, far_transport = self.make(near_bytes_max), self.make(far_bytes_max)
+        client_transport, server_transport = self.make(near_bytes_max), self.make(far_bytes_max)
         accepted: list[Channel] = []
         ends: list[End] = []
-        with Poller() as near_bell, Poller() as far_bell:
+        with Poller() as client_poller, Poller() as server_poller:
 
             def accept(channel: Channel) -> None:
                 accepted.append(channel)
-                far_bell.ring(channel)
+                server_poller.wake(channel)
 
             async with (
                 trio.open_nursery() as nursery,
-                far_transport.listen(self.url, far_bell, accept) as url,
+                server_transport.listen(self.url, server_poller, accept) as url,
             ):
 
                 async def dial() -> tuple[End, End]:
                     # The listener accepts only while its poller runs, so run it during connect.
-                    async with trio.open_nursery() as dialling:
-                        dialling.start_soon(_answer_until, far_bell, accepted)
-                        channel = await near_transport.connect(url, near_bell, nursery)
-                    pair = End(channel, near_bell), End(accepted.pop(), far_bell)
+                    async with trio.open_nursery() as dial_nursery:
+                        dial_nursery.start_soon(_poll_until_accepted, server_poller, accepted)
+                        channel = await client_transport.connect(url, client_poller, nursery)
+                    pair = End(channel, client_poller), End(accepted.pop(), server_poller)
                     ends.extend(pair)
                     return pair
 
@@ -245,24 +245,24 @@ class TransportSuite:
     async def test_frame_over_the_limit_when_received_closes_the_channel(self) -> None:
         for size in (1_001, 1_000_000):
             async with self.wired(2_000_000, 1_000) as wires:
-                await self._expect_refusal(wires.near, wires.far, size)
+                await self._expect_rejection(wires.near, wires.far, size)
             async with self.wired(1_000, 2_000_000) as wires:
-                await self._expect_refusal(wires.far, wires.near, size)
+                await self._expect_rejection(wires.far, wires.near, size)
 
     @staticmethod
-    async def _expect_refusal(sender: End, taker: End, size: int) -> None:
+    async def _expect_rejection(sender: End, receiver: End, size: int) -> None:
         with contextlib.suppress(ChannelClosed):
             sender.channel.send_nowait([b"before"])
             sender.channel.send_nowait([b"x" * size, b"after"])
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(_expect_blameless_end, sender)
-            frames, error = await taker.rest()
+            nursery.start_soon(_expect_clean_close, sender)
+            frames, error = await receiver.rest()
         expect(
             frames == [b"before"],
             f"expected only the frame before the oversized one, got {frames!r:.80}",
         )
         expect(isinstance(error, FrameInvalid), f"it closed with {error!r}, not FrameInvalid")
-        expect(taker.channel.closed, "the channel is still open")
+        expect(receiver.channel.closed, "the channel is still open")
 
     # --- closing ------------------------------------------------------------------------------
 
@@ -275,17 +275,20 @@ class TransportSuite:
             channel.close()
             channel.close()
             expect(channel.closed and channel.unsent_bytes == 0, "close did not close")
-            for verb in (channel.receive_nowait, functools.partial(channel.send_nowait, [b"late"])):
+            for method in (
+                channel.receive_nowait,
+                functools.partial(channel.send_nowait, [b"late"]),
+            ):
                 try:
-                    verb()
+                    method()
                 except ChannelClosed:
                     continue
-                raise AssertionError(f"{verb} on a closed channel did not raise")
+                raise AssertionError(f"{method} on a closed channel did not raise")
 
     @_in_trio
     async def test_close_by_other_side_rings_and_says_so(self) -> None:
         async with self.wired() as wires:
-            expect(await _drained(wires.near) == [], "received unexpected frames")
+            expect(await _drain(wires.near) == [], "received unexpected frames")
             wires.far.channel.close()
             frames, error = await wires.near.rest()
             expect(frames == [], "received unexpected frames")
@@ -307,9 +310,9 @@ class TransportSuite:
         async with self.wired() as wires:
             wires.near.channel.send_nowait(frames)
             wires.near.channel.close()
-            arrived, error = await wires.far.rest()
+            received, error = await wires.far.rest()
             expect(
-                arrived == frames[: len(arrived)], "what arrived is not a prefix of whole frames"
+                received == frames[: len(received)], "what arrived is not a prefix of whole frames"
             )
             expect(not isinstance(error, FrameInvalid), "a close was reported as FrameInvalid")
 
@@ -323,7 +326,7 @@ class TransportSuite:
                     await wires.near.doorbell.wait(trio.current_time() + 0.01)
             except ChannelClosed:
                 expect(wires.near.channel.closed, "send raised, but the channel is not closed")
-            wires.near.doorbell.ring(wires.near.channel)
+            wires.near.doorbell.wake(wires.near.channel)
             frames, _ = await wires.near.rest()
             expect(frames == [], "received unexpected frames")
 
@@ -347,8 +350,8 @@ class TransportSuite:
                     await wires.near.flush()
             expect(channel.unsent_bytes, "no backpressure: the receiver buffered all unread frames")
             nursery.start_soon(wires.near.flush)
-            arrived = await wires.far.take(sent)
-            expect(arrived == [frame] * sent, "frames differ from those sent")
+            received = await wires.far.take(sent)
+            expect(received == [frame] * sent, "frames differ from those sent")
         expect(channel.unsent_bytes == 0, "all frames arrived, but unsent_bytes is not 0")
 
     # --- connecting ---------------------------------------------------------------------------
@@ -372,37 +375,37 @@ class TransportSuite:
     @_in_trio
     async def test_listening_where_somebody_listens_says_so(self) -> None:
         async with self.wired() as wires:
-            with Poller() as bell:
-                text = await _refusal(self._listen(wires.url, bell))
+            with Poller() as poller:
+                text = await _expect_transport_error(self._listen(wires.url, poller))
             expect("in use" in text, f"the error does not mention 'in use': {text}")
             expect(wires.url in text, f"the error does not mention {wires.url}: {text}")
 
     @_in_trio
     async def test_listening_after_the_listener_left_works_again(self) -> None:
         transport = self.make(FRAME_BYTES_MAX)
-        with Poller() as bell:
-            async with transport.listen(self.url, bell, Channel.close) as url:
+        with Poller() as poller:
+            async with transport.listen(self.url, poller, Channel.close) as url:
                 pass
             async with trio.open_nursery() as nursery:
-                text = await _refusal(transport.connect(url, bell, nursery))
+                text = await _expect_transport_error(transport.connect(url, poller, nursery))
             expect(url in text, f"the error does not mention {url}: {text}")
-            async with transport.listen(url, bell, Channel.close) as again:
+            async with transport.listen(url, poller, Channel.close) as again:
                 expect(again == url, f"{again} instead of {url}")
 
     @_in_trio
     async def test_url_without_sense_is_refused_by_name(self) -> None:
         transport = self.make(FRAME_BYTES_MAX)
         scheme = transport.schemes[0]
-        with Poller() as bell:
+        with Poller() as poller:
             for url in ("nonsense", f"{scheme}://", f"{scheme}:///path", f"{scheme}://a b/c?d"):
                 async with trio.open_nursery() as nursery:
-                    text = await _refusal(transport.connect(url, bell, nursery))
+                    text = await _expect_transport_error(transport.connect(url, poller, nursery))
                 expect(url in text, f"the error does not mention {url}: {text}")
-                text = await _refusal(self._listen(url, bell))
+                text = await _expect_transport_error(self._listen(url, poller))
                 expect(url in text, f"the error does not mention {url}: {text}")
 
-    async def _listen(self, url: str, doorbell: Poller) -> None:
-        async with self.make(FRAME_BYTES_MAX).listen(url, doorbell, Channel.close):
+    async def _listen(self, url: str, poller: Poller) -> None:
+        async with self.make(FRAME_BYTES_MAX).listen(url, poller, Channel.close):
             pass
 
     # --- one poller for many channels -------------------------------------------------------------
@@ -413,34 +416,34 @@ class TransportSuite:
         async with self.wired() as wires, trio.open_nursery() as nursery:
             pairs = [(wires.near, wires.far), *[await wires.dial() for _ in range(channels - 1)]]
             nursery.start_soon(_echo, wires.far.doorbell, {far.channel for _, far in pairs})
-            heard = dict.fromkeys((near.channel for near, _ in pairs), 0)
-            for channel in heard:
+            echo_counts = dict.fromkeys((near.channel for near, _ in pairs), 0)
+            for channel in echo_counts:
                 channel.send_nowait([b"0"])
             # Each channel sends its next frame only after the previous echo, so one lost wake-up
             # stalls it forever.
-            while any(count < rounds for count in heard.values()):
+            while any(count < rounds for count in echo_counts.values()):
                 ready = await wires.near.doorbell.wait(math.inf)
                 expect(len(set(ready)) == len(ready), "a channel is in the list twice")
                 for channel in ready:
                     for frame in channel.receive_nowait():
-                        expect(int(frame) == heard[channel], "received the wrong echo")
-                        heard[channel] += 1
-                        channel.send_nowait([b"%d" % heard[channel]])
+                        expect(int(frame) == echo_counts[channel], "received the wrong echo")
+                        echo_counts[channel] += 1
+                        channel.send_nowait([b"%d" % echo_counts[channel]])
             nursery.cancel_scope.cancel()
 
     @_in_trio
     async def test_idle_channel_until_the_deadline_rings_for_nothing(self) -> None:
         async with self.wired() as wires:
-            expect(await _drained(wires.near) == [], "received unexpected frames")
+            expect(await _drain(wires.near) == [], "received unexpected frames")
             deadline = trio.current_time() + 0.05
             while trio.current_time() < deadline:
                 for channel in await wires.near.doorbell.wait(deadline):
                     expect(channel.receive_nowait() == [], "received unexpected frames")
 
 
-async def _answer_until(doorbell: Poller, accepted: list[Channel]) -> None:
+async def _poll_until_accepted(poller: Poller, accepted: list[Channel]) -> None:
     while not accepted:
-        await doorbell.wait(math.inf)
+        await poller.wait(math.inf)
 
 
 async def _send_all(end: End, calls: list[list[bytes]]) -> None:
@@ -454,28 +457,28 @@ async def _expect_frames(end: End, frames: list[bytes]) -> None:
     await end.flush()
 
 
-async def _expect_blameless_end(sender: End) -> None:
+async def _expect_clean_close(sender: End) -> None:
     """Check that the sender of an invalid frame sees a plain close, not ``FrameInvalid``."""
     _, error = await sender.rest()
     expect(not isinstance(error, FrameInvalid), "the sender of an invalid frame got FrameInvalid")
 
 
-async def _drained(end: End) -> list[bytes]:
+async def _drain(end: End) -> list[bytes]:
     """Consume the channel's initial wake-up and return any frames."""
     return await end.some()
 
 
-async def _echo(doorbell: Poller, channels: set[Channel]) -> None:
+async def _echo(poller: Poller, channels: set[Channel]) -> None:
     for channel in channels:
-        doorbell.ring(channel)
+        poller.wake(channel)
     while True:
-        for channel in await doorbell.wait(math.inf):
+        for channel in await poller.wait(math.inf):
             frames = channel.receive_nowait()
             if frames:
                 channel.send_nowait(frames)
 
 
-async def _refusal(attempt: Awaitable[object]) -> str:
+async def _expect_transport_error(attempt: Awaitable[object]) -> str:
     try:
         await attempt
     except TransportError as error:

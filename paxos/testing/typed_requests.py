@@ -13,7 +13,7 @@ Request = bytes | requests.Request
 """A command, query or watch: either a typed request or its encoding."""
 
 
-def encoded(request: object) -> bytes:
+def encode_request(request: object) -> bytes:
     """Return the bytes that a state machine receives for a request.
 
     Raises:
@@ -47,11 +47,11 @@ def has_timers(machine: object) -> bool:
     return isinstance(machine, Timed)
 
 
-def decoded(machine: typed.Machine[Any], data: bytes) -> Any:
+def decode_request(machine: typed.Machine[Any], data: bytes) -> Any:
     """Return the request that ``data`` encodes, or raise ``CommandFailed``."""
-    return requests.request_of(data, request_classes(machine))
+    return requests.decode_request(data, request_classes(machine))
 
 
-def decoded_result(request: Any, data: bytes) -> object:
+def decode_result(request: Any, data: bytes) -> object:
     """Return the result of ``request`` that ``data`` encodes."""
-    return requests.result_of(request, data)
+    return requests.decode_request_result(request, data)

@@ -56,7 +56,7 @@ class EagerClient(MachineClient, Protocol):
         """
 
 
-class AgedClient(MachineClient, Protocol):
+class BoundedStalenessClient(MachineClient, Protocol):
     """A connection that supports bounded-staleness reads. All built-in connections do."""
 
     async def query(

@@ -22,17 +22,17 @@ The limit is needed because msgpack allocates memory for an array before reading
 """
 
 
-def fail_malformed(what: str) -> NoReturn:
+def fail_malformed(reason: str) -> NoReturn:
     """Raise ``CommandFailed`` for a request that no built-in client would produce."""
-    raise CommandFailed(f"malformed: {what}")
+    raise CommandFailed(f"malformed: {reason}")
 
 
-def unpack_fields(data: bytes, known_format: int, newest_format: int = 0) -> Fields:
+def unpack_fields(data: bytes, base_format: int, newest_format: int = 0) -> Fields:
     """Return the fields of a command or query. The first two are its format and an integer kind.
 
     Args:
         data: The encoded request.
-        known_format: The format number that is always accepted.
+        base_format: The format number that is always accepted.
         newest_format: If given, the later formats up to this one are accepted too.
 
     Raises:
@@ -48,11 +48,11 @@ def unpack_fields(data: bytes, known_format: int, newest_format: int = 0) -> Fie
         fields = None
     if type(fields) is not tuple or len(fields) < 2:
         fail_malformed("not an array of a format and a kind")
-    number = fields[0]
-    if type(number) is not int or not (
-        number == known_format or known_format < number <= newest_format
+    format_id = fields[0]
+    if type(format_id) is not int or not (
+        format_id == base_format or base_format < format_id <= newest_format
     ):
-        fail_malformed(f"unknown format; this node knows format {known_format}")
+        fail_malformed(f"unknown format; this node knows format {base_format}")
     if type(fields[1]) is not int:
         fail_malformed("the kind is not a number")
     return fields

@@ -37,7 +37,9 @@ class KeyIndex(Generic[Key]):
         self._blocks: list[list[Key]] = [
             list(keys[start : start + half]) for start in range(0, len(keys), half)
         ]
-        self._lasts: list[Key] = [block[-1] for block in self._blocks]  # the last key of each block
+        self._last_keys: list[Key] = [
+            block[-1] for block in self._blocks
+        ]  # the last key of each block
         self._shared = [False] * len(self._blocks)  # per block: whether a capture may still read it
         self._count = len(keys)
 
@@ -47,52 +49,52 @@ class KeyIndex(Generic[Key]):
     def add(self, key: Key) -> None:
         """Add a key that is not in the set."""
         self._count += 1
-        if not self._blocks or key > self._lasts[-1]:
+        if not self._blocks or key > self._last_keys[-1]:
             self._append(key)
             return
-        at = bisect_left(self._lasts, key)
-        block = self._own_block(at)
+        index = bisect_left(self._last_keys, key)
+        block = self._writable_block(index)
         block.insert(bisect_left(block, key), key)
         if len(block) > _BLOCK_KEYS_MAX:
             middle = len(block) // 2
-            self._blocks.insert(at + 1, block[middle:])
+            self._blocks.insert(index + 1, block[middle:])
             del block[middle:]
-            self._shared.insert(at, False)
-            self._lasts.insert(at, block[-1])
-            self._lasts[at + 1] = self._blocks[at + 1][-1]
+            self._shared.insert(index, False)
+            self._last_keys.insert(index, block[-1])
+            self._last_keys[index + 1] = self._blocks[index + 1][-1]
 
     def _append(self, key: Key) -> None:
         """Add a key greater than all others. Ascending keys fill each block completely."""
         if self._blocks and len(self._blocks[-1]) < _BLOCK_KEYS_MAX:
-            self._own_block(-1).append(key)
-            self._lasts[-1] = key
+            self._writable_block(-1).append(key)
+            self._last_keys[-1] = key
             return
         self._blocks.append([key])
-        self._lasts.append(key)
+        self._last_keys.append(key)
         self._shared.append(False)
 
     def remove(self, key: Key) -> None:
         """Remove a key that is in the set."""
         self._count -= 1
-        at = bisect_left(self._lasts, key)
-        block = self._own_block(at)
+        index = bisect_left(self._last_keys, key)
+        block = self._writable_block(index)
         del block[bisect_left(block, key)]
         if block:
-            self._lasts[at] = block[-1]
+            self._last_keys[index] = block[-1]
         else:
-            del self._blocks[at], self._lasts[at], self._shared[at]
+            del self._blocks[index], self._last_keys[index], self._shared[index]
 
     def remove_all(self, keys: Sequence[Key]) -> None:
         """Remove keys that are in the set, given in ascending order."""
         first = 0
         while first < len(keys):
-            at = bisect_left(self._lasts, keys[first])
-            end = bisect_right(keys, self._lasts[at], first)
+            index = bisect_left(self._last_keys, keys[first])
+            end = bisect_right(keys, self._last_keys[index], first)
             if end - first > _SINGLE_REMOVALS_MAX:
                 # The last of them is left to ``remove``, which maintains the block's bounds.
-                gone = set(keys[first : end - 1])
-                self._blocks[at] = [key for key in self._blocks[at] if key not in gone]
-                self._count -= len(gone)
+                removed = set(keys[first : end - 1])
+                self._blocks[index] = [key for key in self._blocks[index] if key not in removed]
+                self._count -= len(removed)
                 first = end - 1
             for key in keys[first:end]:
                 self.remove(key)
@@ -106,39 +108,39 @@ class KeyIndex(Generic[Key]):
         self._shared = [True] * len(self._blocks)
         return list(self._blocks)
 
-    def _own_block(self, at: int) -> list[Key]:
+    def _writable_block(self, index: int) -> list[Key]:
         """Return a writable block, copying it first if a capture shares it."""
-        if self._shared[at]:
-            self._blocks[at] = list(self._blocks[at])
-            self._shared[at] = False
-        return self._blocks[at]
+        if self._shared[index]:
+            self._blocks[index] = list(self._blocks[index])
+            self._shared[index] = False
+        return self._blocks[index]
 
     def first(self) -> Key | None:
         """Return the smallest key, or None if the set is empty."""
         return self._blocks[0][0] if self._blocks else None
 
-    def below(self, key: Key) -> tuple[int, Key | None]:
+    def rank_and_predecessor(self, key: Key) -> tuple[int, Key | None]:
         """Return the number of keys that are less than ``key``, and the greatest of them."""
-        at = bisect_left(self._lasts, key)
-        count = sum(map(len, self._blocks[:at]))
-        if at < len(self._blocks) and (position := bisect_left(self._blocks[at], key)):
-            return count + position, self._blocks[at][position - 1]
-        return count, self._lasts[at - 1] if at else None
+        index = bisect_left(self._last_keys, key)
+        count = sum(map(len, self._blocks[:index]))
+        if index < len(self._blocks) and (position := bisect_left(self._blocks[index], key)):
+            return count + position, self._blocks[index][position - 1]
+        return count, self._last_keys[index - 1] if index else None
 
     def scan(self, start: Key | None = None) -> Iterator[Key]:
         """Yield the keys from ``start`` on, in order. The set must not change during the scan."""
-        first = 0 if start is None else bisect_left(self._lasts, start)
-        for at in range(first, len(self._blocks)):
-            block = self._blocks[at]
-            begin = bisect_left(block, start) if start is not None and at == first else 0
+        first = 0 if start is None else bisect_left(self._last_keys, start)
+        for index in range(first, len(self._blocks)):
+            block = self._blocks[index]
+            begin = bisect_left(block, start) if start is not None and index == first else 0
             for position in range(begin, len(block)):
                 yield block[position]
 
     def between(self, start: Key, stop: Key | None, count: int) -> list[Key]:
         """Return the first ``count`` keys in ``[start, stop)``. A stop of None is unbounded."""
         keys: list[Key] = []
-        for at in range(bisect_left(self._lasts, start), len(self._blocks)):
-            block = self._blocks[at]
+        for index in range(bisect_left(self._last_keys, start), len(self._blocks)):
+            block = self._blocks[index]
             begin = bisect_left(block, start)
             end = len(block) if stop is None else bisect_left(block, stop)
             keys += block[begin : min(end, begin + count - len(keys))]

@@ -15,7 +15,7 @@ from typing import Final, NamedTuple, Protocol, runtime_checkable
 
 from msgpack import packb
 
-from paxos.core.state_machine import CommandFailed, Need, Ownership
+from paxos.core.state_machine import CommandFailed, Ownership, RequiredPermission
 from statemachines.common.fields import Fields, expect_fields, fail_malformed, unpack_fields
 
 QUOTA: Final = 60
@@ -30,11 +30,11 @@ Never change this value, because replicated state depends on it.
 QUOTA_EXCEEDED: Final = "quota exceeded: "
 """The prefix of a quota error message. The rejected command can succeed once data is deleted."""
 
-MAY_SET_QUOTA: Final = Ownership("", "the quota", (Need("administer"),))
+SET_QUOTA_PERMISSION: Final = Ownership("", "the quota", (RequiredPermission("administer"),))
 """The permission to set the quota.
 
-It is not a plain ``Need`` because, below feature level 5, every caller must get the same "unknown
-command" error that older releases return.
+It is not a plain ``RequiredPermission`` because, below feature level 5, every caller must get the
+same "unknown command" error that older releases return.
 """
 
 _FORMAT = 1
@@ -57,7 +57,7 @@ class Quota(NamedTuple):
     state_bytes: int
     history_bytes: int
 
-    def changed_by(self, fields: Fields) -> Quota:
+    def apply_command(self, fields: Fields) -> Quota:
         """Return the quota that a QUOTA command asks for."""
         expect_fields(fields, 4)
         for limit in fields[2:]:
@@ -65,7 +65,7 @@ class Quota(NamedTuple):
                 fail_malformed("a quota is not a number from 1")
         return Quota(fields[2] or self.state_bytes, fields[3] or self.history_bytes)
 
-    def exceeded(self) -> CommandFailed:
+    def exceeded_error(self) -> CommandFailed:
         """Return the error for a command that would add data to a full state."""
         return CommandFailed(
             f"{QUOTA_EXCEEDED}the state has reached its limit of {self.state_bytes} bytes; delete"
@@ -105,6 +105,6 @@ def quota_query() -> bytes:
     return query
 
 
-def decode_usage(answer: bytes) -> Usage:
+def decode_usage(response: bytes) -> Usage:
     """Decode the response to ``quota_command`` or ``quota_query``."""
-    return Usage(*unpack_fields(answer, _FORMAT)[1:])
+    return Usage(*unpack_fields(response, _FORMAT)[1:])

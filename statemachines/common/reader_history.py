@@ -64,16 +64,16 @@ class ReaderHistory(Generic[Changes]):
         pins: The pins, least recently used first.
         log: The retained changes, by revision.
         size: Their bytes. A revision that matches several pins counts once.
-        period_ends: The replicated time at which ``end_period`` is due.
+        period_end: The replicated time at which ``end_period`` is due.
     """
 
     def __init__(self) -> None:
         self.pins: OrderedDict[Pattern, Pin] = OrderedDict()
         self.log: dict[int, Changes] = {}
         self.size = 0
-        self.period_ends = 0
+        self.period_end = 0
         self._lengths: Counter[int] = Counter()  # the number of pinned prefixes, by length
-        self._uses: dict[int, tuple[int, int]] = {}  # each revision's bytes and number of pins
+        self._refcounts: dict[int, tuple[int, int]] = {}  # each revision's bytes and number of pins
 
     def pin(self, pattern: Pattern, after: int) -> None:
         """Retain the changes after a revision that has not been compacted yet."""
@@ -91,14 +91,14 @@ class ReaderHistory(Generic[Changes]):
 
     def renew(self, pattern: Pattern, after: int) -> Pin | None:
         """Renew and return the narrowest pin that has a pattern's changes after a revision."""
-        for covering in self._covering(*pattern):
-            pin = self.pins.get(covering)
+        for candidate in self._covering_patterns(*pattern):
+            pin = self.pins.get(candidate)
             if pin is not None and pin.since <= after:
-                self.pin(covering, after)
+                self.pin(candidate, after)
                 return pin
         return None
 
-    def _covering(self, text: str, exact: bool) -> Iterator[Pattern]:
+    def _covering_patterns(self, text: str, exact: bool) -> Iterator[Pattern]:
         if exact:
             yield text, True
         yield from ((text[:length], False) for length in sorted(self._lengths, reverse=True))
@@ -106,39 +106,39 @@ class ReaderHistory(Generic[Changes]):
     def pins_of(self, revision: int, keys: Iterable[str]) -> dict[Pin, None]:
         """Return the pins that need a revision. While there are pins, this runs for every write."""
         pins = self.pins
-        found: dict[Pin, None] = {}
+        matches: dict[Pin, None] = {}
         for key in keys:
             if (pattern := (key, True)) in pins and pins[pattern].since < revision:
-                found[pins[pattern]] = None
+                matches[pins[pattern]] = None
             for length in self._lengths:
                 if (pattern := (key[:length], False)) in pins and pins[pattern].since < revision:
-                    found[pins[pattern]] = None
-        return found
+                    matches[pins[pattern]] = None
+        return matches
 
     def retain(
-        self, revision: int, changes: Changes, size: int, pins: dict[Pin, None], keep: int
+        self, revision: int, changes: Changes, size: int, pins: dict[Pin, None], keep_revisions: int
     ) -> None:
-        """Take over a revision of ``size`` bytes from a store that keeps ``keep`` revisions."""
-        self.log[revision], self._uses[revision] = changes, (size, len(pins))
+        """Take over a revision of ``size`` bytes from a store that keeps ``keep_revisions``."""
+        self.log[revision], self._refcounts[revision] = changes, (size, len(pins))
         self.size += size
         for pin in pins:
             pin.revisions.append(revision)
             pin.size += size
-            while len(pin.revisions) > RETENTION_FACTOR * keep:
+            while len(pin.revisions) > RETENTION_FACTOR * keep_revisions:
                 self._release_oldest(pin)
 
     def shrink(self, bytes_max: int) -> None:
         """Shorten the largest pins until the retained changes fit into ``bytes_max``."""
         while self.size > bytes_max:
             # A step of this size keeps the search for the largest pins rare.
-            allowed = max(pin.size for pin in self.pins.values()) * 15 // 16
+            size_limit = max(pin.size for pin in self.pins.values()) * 15 // 16
             for pin in self.pins.values():
-                while pin.size > allowed:
+                while pin.size > size_limit:
                     self._release_oldest(pin)
 
     def end_period(self, now: int) -> None:
         """Free what no reader has requested in the period that ends at replicated time ``now``."""
-        self.period_ends = now + PERIOD
+        self.period_end = now + PERIOD
         for pattern, pin in list(self.pins.items()):
             if pin.lowest == _REVISION_MAX:
                 self._remove(pattern)
@@ -163,10 +163,10 @@ class ReaderHistory(Generic[Changes]):
 
     def _release_oldest(self, pin: Pin) -> None:
         pin.since = revision = pin.revisions.popleft()
-        size, count = self._uses.pop(revision)
+        size, count = self._refcounts.pop(revision)
         pin.size -= size
         if count > 1:
-            self._uses[revision] = size, count - 1
+            self._refcounts[revision] = size, count - 1
         else:
             del self.log[revision]
             self.size -= size

@@ -17,7 +17,7 @@ from paxos.codec.packer import packer
 from paxos.core.errors import CopyableError
 from paxos.core.state_machine import CommandFailed
 from statemachines.common.client import (
-    AgedClient,
+    BoundedStalenessClient,
     EagerClient,
     Level,
     MachineClient,
@@ -34,17 +34,17 @@ class AnswerInvalid(ValueError):
     """The response cannot be decoded: the node runs a different version or state machine."""
 
 
-def check(what: Callable[..., object], *arguments: object) -> None:
+def check(validator: Callable[..., object], *arguments: object) -> None:
     """Run a state machine's validator on the client, raising ``RequestInvalid`` on failure."""
     try:
-        what(*arguments)
+        validator(*arguments)
     except CommandFailed as failure:
         raise RequestInvalid(str(failure)) from None
 
 
-def names(given: Iterable[str]) -> tuple[str, ...]:
+def as_name_tuple(values: Iterable[str]) -> tuple[str, ...]:
     """Return keys, IDs or prefixes as a tuple. A single string becomes a one-item tuple."""
-    return (given,) if isinstance(given, str) else tuple(given)
+    return (values,) if isinstance(values, str) else tuple(values)
 
 
 def check_seconds(value: object, name: str) -> None:
@@ -57,67 +57,68 @@ def check_seconds(value: object, name: str) -> None:
         raise TypeError(f"{name} is a number of seconds, such as 2.5, not {value!r}")
 
 
-def request(number: int, kind: int, *fields: object) -> bytes:
-    """Encode a command or query in format ``number``."""
-    return packer.pack((number, kind, *fields))
+def request(format_id: int, kind: int, *fields: object) -> bytes:
+    """Encode a command or query in format ``format_id``."""
+    return packer.pack((format_id, kind, *fields))
 
 
-def answer_fields(data: bytes, count: int, number: int, machine: str) -> tuple[Any, ...]:
-    """Decode a response in format ``number``, and return the ``count`` fields after the format."""
+def response_fields(data: bytes, count: int, format_id: int, machine: str) -> tuple[Any, ...]:
+    """Decode a response in the given format, and return the ``count`` fields after its ID."""
     try:
         fields = unpackb(data, use_list=False, max_map_len=0, max_ext_len=0)
     except (UnpackException, ValueError, TypeError, OverflowError, RecursionError):
         fields = None
-    if type(fields) is not tuple or len(fields) != count + 1 or fields[0] != number:
-        raise AnswerInvalid(f"invalid response: expected format {number} of {machine}")
+    if type(fields) is not tuple or len(fields) != count + 1 or fields[0] != format_id:
+        raise AnswerInvalid(f"invalid response: expected format {format_id} of {machine}")
     return fields[1:]
 
 
-def answer_list(items: object) -> tuple[Any, ...]:
+def response_list(items: object) -> tuple[Any, ...]:
     """Validate that a response field is a list, and return it."""
     if type(items) is not tuple:
         raise AnswerInvalid("invalid response: expected a list")
     return items
 
 
-def answer_row(items: object, count: int) -> tuple[Any, ...]:
+def response_row(items: object, count: int) -> tuple[Any, ...]:
     """Validate that a response item has ``count`` fields, and return it."""
     if type(items) is not tuple or len(items) != count:
         raise AnswerInvalid(f"invalid response: expected an item with {count} fields")
     return items
 
 
-def age_of(answer: tuple[int, bytes]) -> float | None:
+def age_of(response: tuple[int, bytes]) -> float | None:
     """Return a response's maximum staleness in seconds, or None if the read had no ``max_age``."""
-    age: float | None = getattr(answer, "age", None)
+    age: float | None = getattr(response, "age", None)
     return age
 
 
-class Calls:
+class MachineCaller:
     """A wrapper that sends requests to one state machine and raises typed errors for failures.
 
     Args:
         client: The connection.
         machine: The name of the state machine.
-        typed: Converts a ``CommandFailed`` to a more specific subclass, based on its message.
+        convert_error: Converts a ``CommandFailed`` to a more specific subclass, based on its
+            message.
     """
 
     def __init__(
         self,
         client: MachineClient,
         machine: str,
-        typed: Callable[[CommandFailed], CommandFailed],
+        convert_error: Callable[[CommandFailed], CommandFailed],
     ) -> None:
         self._client = client
         self._machine = machine
-        self._typed = typed
+        self._convert_error = convert_error
 
     async def execute(self, command: bytes) -> tuple[int, bytes]:
         """Replicate and apply a command. Return the slot and the result."""
         try:
             return await self._client.execute(self._machine, command)
         except CommandFailed as failure:
-            raise self._typed(failure) from None
+            raise self._convert_error(failure) from None
 
     async def execute_or_undo(self, command: bytes, undo: Undo) -> tuple[int, bytes]:
         """Like ``execute``, but undo a cancelled call if the connection supports that."""
@@ -129,7 +130,7 @@ class Calls:
             client = cast(UndoingClient, self._client)
             return await client.execute_or_undo(self._machine, command, undo)
         except CommandFailed as failure:
-            raise self._typed(failure) from None
+            raise self._convert_error(failure) from None
 
     async def query(
         self, query: bytes, level: Level, max_age: float | None = None
@@ -141,30 +142,30 @@ class Calls:
         try:
             if max_age is None:
                 return await self._client.query(self._machine, query, level)
-            client = cast(AgedClient, self._client)
+            client = cast(BoundedStalenessClient, self._client)
             return await client.query(self._machine, query, level, max_age)
         except CommandFailed as failure:
-            raise self._typed(failure) from None
+            raise self._convert_error(failure) from None
 
     def start_query(self, query: bytes) -> Callable[[], Awaitable[tuple[int, bytes]]]:
         """Send a linearizable query now if the connection can, and return a function to await it.
 
         After an error, the next call of that function sends the query again.
         """
-        started = None
+        pending = None
         if hasattr(type(self._client), "start_query"):  # on the type, as in ``execute_or_undo``
-            started = cast(EagerClient, self._client).start_query(self._machine, query)
+            pending = cast(EagerClient, self._client).start_query(self._machine, query)
 
         async def result() -> tuple[int, bytes]:
-            nonlocal started
-            if started is None:
+            nonlocal pending
+            if pending is None:
                 return await self.query(query, "linearizable")
             try:
-                return await started()
+                return await pending()
             except Exception as error:
-                started = None
+                pending = None
                 if isinstance(error, CommandFailed):
-                    raise self._typed(error) from None
+                    raise self._convert_error(error) from None
                 raise
 
         return result
@@ -174,4 +175,4 @@ class Calls:
         try:
             return await self._client.watch_once(self._machine, query)
         except CommandFailed as failure:
-            raise self._typed(failure) from None
+            raise self._convert_error(failure) from None

@@ -39,25 +39,25 @@ def cut_records(
             are slow to produce.
     """
     pack = Packer().pack
-    room = (chunk_bytes_max or CHUNK_BYTES_MAX) - _CHECKSUM_BYTES
+    body_size = (chunk_bytes_max or CHUNK_BYTES_MAX) - _CHECKSUM_BYTES
     pending = bytearray()
     checksum = count = 0
     for record in records:
         pending += record if type(record) is bytes else pack(record)
         count += 1
-        if len(pending) < room:
+        if len(pending) < body_size:
             continue
         start = 0
-        while len(pending) - start >= room:
-            body = bytes(pending[start : start + room])
-            start += room
+        while len(pending) - start >= body_size:
+            body = bytes(pending[start : start + body_size])
+            start += body_size
             checksum = zlib.crc32(body, checksum)
             yield checksum.to_bytes(_CHECKSUM_BYTES, "big") + body
         del pending[:start]
     # The count marks the end. If it does not fit, it spills over into one more chunk.
     pending += pack(count)
-    for start in range(0, len(pending), room):
-        body = bytes(pending[start : start + room])
+    for start in range(0, len(pending), body_size):
+        body = bytes(pending[start : start + body_size])
         checksum = zlib.crc32(body, checksum)
         yield checksum.to_bytes(_CHECKSUM_BYTES, "big") + body
 
@@ -78,7 +78,7 @@ def read_records(chunks: Iterable[bytes]) -> Iterator[tuple[Any, ...]]:
         checksum = zlib.crc32(body, checksum)
         if ended or not body or chunk[:_CHECKSUM_BYTES] != checksum.to_bytes(4, "big"):
             raise SnapshotDamaged(f"snapshot chunk {number} is corrupt or out of order")
-        for record in _unpack_more(unpacker, body, number):
+        for record in _unpack_chunk(unpacker, body, number):
             if type(record) is tuple and not ended:
                 count += 1
                 yield record
@@ -90,7 +90,7 @@ def read_records(chunks: Iterable[bytes]) -> Iterator[tuple[Any, ...]]:
         raise SnapshotDamaged(f"the snapshot ends early, after chunk {number}")
 
 
-def _unpack_more(unpacker: Unpacker, body: bytes, number: int) -> list[Any]:
+def _unpack_chunk(unpacker: Unpacker, body: bytes, number: int) -> list[Any]:
     try:
         unpacker.feed(body)
         return list(unpacker)

@@ -18,46 +18,46 @@ from collections import OrderedDict
 from collections.abc import Callable, Collection, Iterable
 from typing import NamedTuple
 
-WAITING_MAX = 65_536
+PENDING_WATCHES_MAX = 65_536
 """The maximum number of cached watches. The least recently polled one is evicted first."""
 
 
-KeysAt = Callable[[int], Iterable[str]]
+ChangedKeysLookup = Callable[[int], Iterable[str]]
 """Returns the keys that were changed at a revision."""
 
 
 class Interest:
     """A watched key or prefix, which is tracked until the first change that matches it."""
 
-    __slots__ = ("exact", "pattern", "queries", "since", "touched_at")
+    __slots__ = ("exact", "matched_at", "pattern", "queries", "since")
 
     def __init__(self, pattern: str, exact: bool, since: int) -> None:
         self.since = since  # every change after this revision is matched against the pattern
         self.pattern = pattern
         self.exact = exact
-        self.touched_at = 0  # the first revision that matched, or 0
+        self.matched_at = 0  # the first revision that matched, or 0
         self.queries: dict[bytes, None] = {}  # the watches that share this interest
 
     @property
-    def waiting(self) -> int:
+    def watch_count(self) -> int:
         """The number of watches that share this interest."""
         return len(self.queries)
 
 
-class Waiting(NamedTuple):
+class PendingWatch(NamedTuple):
     """A pending watch: its watched keys or prefixes, and the last revision it has seen."""
 
     interests: tuple[Interest, ...]
     after: int
 
     @property
-    def touched_at(self) -> int:
+    def matched_at(self) -> int:
         """The first revision that matched any of the interests, or 0 if none has."""
-        touched = 0
+        earliest = 0
         for interest in self.interests:
-            if interest.touched_at and (not touched or interest.touched_at < touched):
-                touched = interest.touched_at
-        return touched
+            if interest.matched_at and (not earliest or interest.matched_at < earliest):
+                earliest = interest.matched_at
+        return earliest
 
 
 class WatchIndex:
@@ -65,20 +65,20 @@ class WatchIndex:
 
     Attributes:
         through: The last revision whose changes have been matched. It is a plain attribute because
-            every write reads it. Only ``advance`` and ``pass_over`` change it.
-        stirred: Whether any watch may have had a new event since ``take_any`` was last called.
+            every write reads it. Only ``advance`` and ``skip_to`` change it.
+        dirty: Whether any watch may have had a new event since ``take_dirty_flag`` was last called.
     """
 
-    def __init__(self, waiting_max: int = WAITING_MAX) -> None:
-        self._waiting_max = waiting_max
-        self._waiting: OrderedDict[bytes, Waiting] = OrderedDict()  # by query, in LRU order
+    def __init__(self, pending_max: int = PENDING_WATCHES_MAX) -> None:
+        self._pending_max = pending_max
+        self._pending: OrderedDict[bytes, PendingWatch] = OrderedDict()  # by query, in LRU order
         self._keys: dict[str, Interest] = {}  # unmatched interests, by key
         self._prefixes: dict[str, Interest] = {}  # unmatched interests, by prefix
         self._lengths: dict[int, int] = {}  # the number of those prefixes, by length
-        self._ascending: tuple[int, ...] = ()  # the keys of _lengths, sorted
+        self._sorted_lengths: tuple[int, ...] = ()  # the keys of _lengths, sorted
         self.through = 0
-        self.stirred = True  # a new index has not seen the pending watches yet
-        self._stirred_queries: dict[bytes, None] | None = None  # None stands for all
+        self.dirty = True  # a new index has not seen the pending watches yet
+        self._dirty_queries: dict[bytes, None] | None = None  # None stands for all
         self._all_polled_at = 0
 
     @property
@@ -86,56 +86,56 @@ class WatchIndex:
         """The number of watched keys and prefixes that have not changed."""
         return len(self._keys) + len(self._prefixes)
 
-    def stir(self, query: bytes) -> None:
+    def mark_dirty(self, query: bytes) -> None:
         """Note that a watch must be polled again."""
-        self.stirred = True
-        if self._stirred_queries is not None:
-            self._stirred_queries[query] = None
-            if len(self._stirred_queries) > self._waiting_max:  # ``take_queries`` is not in use
-                self._stirred_queries = None
+        self.dirty = True
+        if self._dirty_queries is not None:
+            self._dirty_queries[query] = None
+            if len(self._dirty_queries) > self._pending_max:  # ``take_dirty_queries`` is not in use
+                self._dirty_queries = None
 
-    def stir_all(self) -> None:
+    def mark_all_dirty(self) -> None:
         """Note that every watch must be polled again."""
-        self.stirred, self._stirred_queries = True, None
+        self.dirty, self._dirty_queries = True, None
 
-    def take_any(self, period: int) -> bool:
+    def take_dirty_flag(self, period: int) -> bool:
         """Return whether the caller must poll all watches now.
 
         That is also due every ``period`` revisions, so that idle ones get progress notifications.
         """
-        if not self.stirred and self.through - self._all_polled_at < period:
+        if not self.dirty and self.through - self._all_polled_at < period:
             return False
-        self.stirred, self._stirred_queries, self._all_polled_at = False, {}, self.through
+        self.dirty, self._dirty_queries, self._all_polled_at = False, {}, self.through
         return True
 
-    def take_queries(self, period: int) -> Collection[bytes] | None:
-        """Like ``take_any``, but return the watches to poll, or None for all."""
-        queries, self._stirred_queries, self.stirred = self._stirred_queries, {}, False
+    def take_dirty_queries(self, period: int) -> Collection[bytes] | None:
+        """Like ``take_dirty_flag``, but return the watches to poll, or None for all."""
+        queries, self._dirty_queries, self.dirty = self._dirty_queries, {}, False
         if queries is not None and self.through - self._all_polled_at < period:
             return queries
         self._all_polled_at = self.through
         return None
 
-    def advance(self, keys_at: KeysAt, through: int) -> None:
+    def advance(self, keys_at: ChangedKeysLookup, through: int) -> None:
         """Match each new change up to revision ``through`` against the watched patterns."""
         if self._keys or self._prefixes:
             for revision in range(self.through + 1, through + 1):
                 for key in keys_at(revision):
-                    self._touch(key, revision)
+                    self._match_key(key, revision)
         self.through = through
 
-    def pass_over(self, through: int) -> None:
+    def skip_to(self, through: int) -> None:
         """Advance to revision ``through``. The skipped revisions must contain no changes."""
         self.through = max(self.through, through)
 
-    def find(self, query: bytes) -> Waiting | None:
+    def find(self, query: bytes) -> PendingWatch | None:
         """Return the pending watch with exactly this query, or None."""
-        waiting = self._waiting.get(query)
-        if waiting is not None:
-            self._waiting.move_to_end(query)
-        return waiting
+        watch = self._pending.get(query)
+        if watch is not None:
+            self._pending.move_to_end(query)
+        return watch
 
-    def is_quiet(self, pattern: str | tuple[str, ...], exact: bool, after: int) -> bool:
+    def is_unchanged(self, pattern: str | tuple[str, ...], exact: bool, after: int) -> bool:
         """Return whether the index proves that no change in ``(after, through]`` matched."""
         table = self._keys if exact else self._prefixes
         patterns = (pattern,) if isinstance(pattern, str) else pattern
@@ -152,13 +152,13 @@ class WatchIndex:
         """
         self._drop(query)
         patterns = (pattern,) if isinstance(pattern, str) else pattern
-        interests = tuple(self._join(query, each, exact) for each in dict.fromkeys(patterns))
-        self._waiting[query] = Waiting(interests, after)
-        if len(self._waiting) > self._waiting_max:
-            self._drop(evicted := next(iter(self._waiting)))
-            self.stir(evicted)
+        interests = tuple(self._subscribe(query, each, exact) for each in dict.fromkeys(patterns))
+        self._pending[query] = PendingWatch(interests, after)
+        if len(self._pending) > self._pending_max:
+            self._drop(evicted := next(iter(self._pending)))
+            self.mark_dirty(evicted)
 
-    def _join(self, query: bytes, pattern: str, exact: bool) -> Interest:
+    def _subscribe(self, query: bytes, pattern: str, exact: bool) -> Interest:
         """Return the interest for a key or prefix, and add a watch to it."""
         table = self._keys if exact else self._prefixes
         interest = table.get(pattern)
@@ -169,11 +169,11 @@ class WatchIndex:
         interest.queries[query] = None
         return interest
 
-    def _touch(self, key: str, revision: int) -> None:
+    def _match_key(self, key: str, revision: int) -> None:
         interest = self._keys.pop(key, None)
         if interest is not None:
             self._match(interest, revision)
-        for length in self._ascending:
+        for length in self._sorted_lengths:
             if length > len(key):
                 break
             interest = self._prefixes.pop(key[:length], None)
@@ -182,15 +182,15 @@ class WatchIndex:
                 self._count_length(length, -1)
 
     def _match(self, interest: Interest, revision: int) -> None:
-        interest.touched_at = revision
+        interest.matched_at = revision
         for query in interest.queries:
-            self.stir(query)
+            self.mark_dirty(query)
 
     def _drop(self, query: bytes) -> None:
-        waiting = self._waiting.pop(query, None)
-        for interest in () if waiting is None else waiting.interests:
+        watch = self._pending.pop(query, None)
+        for interest in () if watch is None else watch.interests:
             del interest.queries[query]
-            if interest.queries or interest.touched_at:
+            if interest.queries or interest.matched_at:
                 continue
             if interest.exact:
                 del self._keys[interest.pattern]
@@ -198,11 +198,11 @@ class WatchIndex:
                 del self._prefixes[interest.pattern]
                 self._count_length(len(interest.pattern), -1)
 
-    def _count_length(self, length: int, change: int) -> None:
-        count = self._lengths.get(length, 0) + change
+    def _count_length(self, length: int, delta: int) -> None:
+        count = self._lengths.get(length, 0) + delta
         if count:
             self._lengths[length] = count
         else:
             del self._lengths[length]
-        if len(self._lengths) != len(self._ascending):
-            self._ascending = tuple(sorted(self._lengths))
+        if len(self._lengths) != len(self._sorted_lengths):
+            self._sorted_lengths = tuple(sorted(self._lengths))

@@ -6,11 +6,11 @@ transaction, a gap or a duplicate change. For a given cluster ID, its revision d
 discard data that was forged by a relay (another edge that this edge follows). The code calls the
 cluster ID ``life``; a cluster that is restored from a backup has a new ID.
 
-The follower (``paxos.edge``) updates the copy in two ways. ``TAKE`` applies all changes in a range
-of revisions. ``PART`` stages changed keys, and ``SWITCH`` installs all staged parts atomically. The
-follower uses ``PART`` and ``SWITCH`` if the copy is new, or if the cluster has compacted the
-changes that the copy lacks. ``TAKE_PARTS`` is a ``TAKE`` of the staged parts, for a revision that
-is too large for one command.
+The follower (``paxos.edge``) updates the copy in two ways. ``APPLY_CHANGES`` applies all changes in
+a range of revisions. ``STAGE_PART`` stages changed keys, and ``SWITCH`` installs all staged parts
+atomically. The follower uses ``STAGE_PART`` and ``SWITCH`` if the copy is new, or if the cluster
+has compacted the changes that the copy lacks. ``APPLY_PARTS`` is a ``APPLY_CHANGES`` of the staged
+parts, for a revision that is too large for one command.
 
 A copy is *complete* if it has keys of any form, and their leases. Otherwise it was last updated by
 or through release 0.5.0 or earlier. It then acts like an edge of that release, so that it never
@@ -21,8 +21,8 @@ other update makes the copy incomplete. ``CONFIRM`` records that a digest has pr
 Local writes wait in a queue, the *outbox*, until they are uploaded. ``get`` and ``list`` overlay
 these pending writes on the copy, while watches and history report only the cluster's changes. The
 uploader watches ``HEAD`` for the oldest pending write, and records that write's outcome with
-``JUDGE``. A *mark* is the hash in a write's idempotency key, or the value of the cluster key that
-identifies the site's last upload.
+``RECORD_OUTCOME``. A *mark* is the hash in a write's idempotency key, or the value of the cluster
+key that identifies the site's last upload.
 
 Requests and responses::
 
@@ -49,7 +49,7 @@ from statemachines.common.snapshot_records import SnapshotDamaged
 from statemachines.common.watch_index import WatchIndex
 from statemachines.config_copy.outbox import Change, Outbox
 from statemachines.config_copy.scope import check_in_scope, check_spans_in_scope
-from statemachines.config_copy.views import Views
+from statemachines.config_copy.views import OverlayCache
 from statemachines.edge_config import format as form
 from statemachines.edge_config.deletions import Deletions
 from statemachines.edge_config.format import (
@@ -57,23 +57,23 @@ from statemachines.edge_config.format import (
     FORMAT,
     FORMAT_ANY_KEY,
     FORMAT_WITH_LEASES,
-    WAITING,
+    PENDING_REVISION_BASE,
     EdgeConfigLimits,
 )
 from statemachines.edge_config.kv import requests as kv
 from statemachines.edge_config.kv.ranges import Reader
 from statemachines.edge_config.leases import Leases
 from statemachines.edge_config.machine import EdgeConfig, holds, summary_fields
-from statemachines.edge_config.mvcc import LEASE, VALUE, MvccStore, Version, decoded
+from statemachines.edge_config.mvcc import LEASE, VALUE, MvccStore, Version, decode_version
 
-TAKE: Final = 40
-PART: Final = 41
+APPLY_CHANGES: Final = 40
+STAGE_PART: Final = 41
 SWITCH: Final = 42
-ABOUT: Final = form.ABOUT
-JUDGE: Final = 44
+EDGE_STATUS: Final = form.EDGE_STATUS
+RECORD_OUTCOME: Final = 44
 HEAD: Final = 45
 CONFIRM: Final = 46
-TAKE_PARTS: Final = 47
+APPLY_PARTS: Final = 47
 
 UPDATE: Final = 0
 REPLACE: Final = 1
@@ -90,7 +90,7 @@ It deletes a key that cannot exist, so earlier releases ignore it.
 """
 
 PART_ITEMS_MAX: Final = 1000
-"""The maximum number of items in one ``PART`` command."""
+"""The maximum number of items in one ``STAGE_PART`` command."""
 
 FEATURE_UPLOAD_LIMIT: Final = 6
 """The feature level from which an edge rejects a write that is too large to upload.
@@ -124,24 +124,24 @@ class ConfigCopy(EdgeConfig):
         # An edge has no peers to agree with, so it limits its history at any feature level.
         self._enforces_quota = True
         self._store.compacted_deletions = Deletions(0)
-        self._life = ""  # the cluster ID; empty until the first synchronization
+        self._cluster_id = ""  # the cluster ID; empty until the first synchronization
         self._scope: tuple[str, ...] = ()
         self._parts: list[Fields] = []  # items staged by PART
         self._parts_count = 0
-        self._untrue_through = 0  # the highest forged revision that clients may have seen
+        self._forged_through = 0  # the highest forged revision that clients may have seen
         self._complete_from: int | None = None  # the first revision at which the copy is complete
-        self._mark = b""  # the hash of the current command
+        self._command_hash = b""  # the hash of the current command
         self._outbox = Outbox()
-        self._views = Views()
-        self._copying: dict[int, Callable[[Fields], Fields]] = {
-            TAKE: self._take,
-            TAKE_PARTS: self._take_parts,
+        self._overlays = OverlayCache()
+        self._sync_handlers: dict[int, Callable[[Fields], Fields]] = {
+            APPLY_CHANGES: self._apply_changes,
+            APPLY_PARTS: self._apply_parts,
             CONFIRM: self._confirm,
-            PART: self._part,
+            STAGE_PART: self._stage_part,
             SWITCH: self._switch,
-            JUDGE: self._judge,
+            RECORD_OUTCOME: self._record_outcome,
         }
-        self._writing: dict[int, Callable[[Fields, Stamp], Fields]] = {
+        self._write_handlers: dict[int, Callable[[Fields, Stamp], Fields]] = {
             form.PUT: self._put,
             form.DELETE: self._delete,
             form.COMPARE_AND_SET: self._compare_and_set,
@@ -155,37 +155,44 @@ class ConfigCopy(EdgeConfig):
         newest = FORMAT if self._complete_from is None else FORMAT_ANY_KEY
         fields = unpack_fields(command, FORMAT, newest)
         kind = fields[1]
-        if at.time >= self._store.readers.period_ends:
+        if at.time >= self._store.readers.period_end:
             self._store.readers.end_period(at.time)
-        if kind in self._copying:
-            return self._pack(self._copying[kind](form.unpack_request(command)))
+        if kind in self._sync_handlers:
+            return self._pack(self._sync_handlers[kind](form.unpack_request(command)))
         if fields[0] != FORMAT and kind in kv.COMMANDS:
             raise CommandFailed(
                 "an edge cannot do this: it serves only reads and watches to etcd clients; send"
                 " writes, leases and locks to a gateway of the cluster"
             )
-        if kind not in self._writing:
+        if kind not in self._write_handlers:
             raise CommandFailed("an edge cannot do this: ask the cluster that it follows")
         # Never change this formula: the hash is part of the write's idempotency key, so log replay
         # must reproduce it for uploads in flight. The uploader appends the write's number to
         # distinguish equal commands in one batch.
-        self._mark = blake2b(b"%d %d " % (at.slot, at.time) + command, digest_size=16).digest()
-        return self._pack(self._writing[kind](fields, at))
+        self._command_hash = blake2b(
+            b"%d %d " % (at.slot, at.time) + command, digest_size=16
+        ).digest()
+        return self._pack(self._write_handlers[kind](fields, at))
 
     def query(self, query: bytes) -> bytes:
         """Run a query. Keys outside the scope cause an error, since their existence is unknown."""
         fields = form.unpack_request(query)
-        if fields[1] == ABOUT:
-            about = (self._life, self._scope, self._store.revision, self._outbox.waiting)
-            return self._pack((FORMAT, *about))
-        return super().query(self._admitted(query, fields))
+        if fields[1] == EDGE_STATUS:
+            metadata = (
+                self._cluster_id,
+                self._scope,
+                self._store.revision,
+                self._outbox.pending_count,
+            )
+            return self._pack((FORMAT, *metadata))
+        return super().query(self._admit_query(query, fields))
 
     def watch(self, query: bytes) -> bytes | None:
         """Poll a watch, with the same scope check as ``query``."""
         fields = form.unpack_request(query)
         if fields[1] == HEAD:
             return self._head()
-        return super().watch(self._admitted(query, fields))
+        return super().watch(self._admit_query(query, fields))
 
     def stirs(self) -> bool:
         """Always return True, so that every watch is polled.
@@ -202,11 +209,11 @@ class ConfigCopy(EdgeConfig):
 
     def _decode_watch(self, fields: Fields) -> tuple[str | tuple[str, ...], bool, int]:
         pattern, exact, after = super()._decode_watch(fields)
-        if self._store.revision < after <= self._untrue_through:
-            raise form.compacted(after, self._store.oldest)
+        if self._store.revision < after <= self._forged_through:
+            raise form.compacted_error(after, self._store.oldest)
         # If ``after`` is the provisional revision of a pending write, start the watch at the
         # cluster's next change.
-        return pattern, exact, self._store.revision if after >= WAITING else after
+        return pattern, exact, self._store.revision if after >= PENDING_REVISION_BASE else after
 
     def _decode_since(self, fields: Fields) -> tuple[tuple[str, ...], bool, int]:
         prefixes, exact, after = super()._decode_since(fields)
@@ -215,8 +222,8 @@ class ConfigCopy(EdgeConfig):
         return prefixes, exact, after
 
     def _resume_after(self, after: int) -> int:
-        if self._store.revision < after <= self._untrue_through:
-            raise form.compacted(after, self._store.oldest)
+        if self._store.revision < after <= self._forged_through:
+            raise form.compacted_error(after, self._store.oldest)
         self._check_complete_at(after)
         return after
 
@@ -227,19 +234,19 @@ class ConfigCopy(EdgeConfig):
         """Reject a retained revision at which the copy may have lacked keys."""
         first = self._complete_from or 0
         if revision < first > self._store.oldest:
-            raise form.compacted(revision, first)
+            raise form.compacted_error(revision, first)
 
-    def _admitted(self, query: bytes, fields: Fields) -> bytes:
+    def _admit_query(self, query: bytes, fields: Fields) -> bytes:
         """Reject a query or watch that the copy cannot answer fully. Return the one to run."""
-        number, kind = fields[:2]
-        is_kv = number != FORMAT and kind in kv.QUERIES
+        format_id, kind = fields[:2]
+        is_kv = format_id != FORMAT and kind in kv.QUERIES
         if is_kv:
             self._check_scope(())
             check_spans_in_scope(kv.spans(fields, self._limits), self._scope)
         elif len(fields) > 2:
             self._check_scope(fields[2] if kind in (form.SINCE, form.DELETED) else fields[2:3])
         # The follower compares a digest to find out whether the copy is complete.
-        if number == FORMAT or self._complete_from is not None or kind == form.DIGEST:
+        if format_id == FORMAT or self._complete_from is not None or kind == form.DIGEST:
             return query
         try:
             # A query that suits either format runs as format 1, which hides any outdated keys.
@@ -249,10 +256,10 @@ class ConfigCopy(EdgeConfig):
                 f"{PATHS_ONLY}: upgrade the cluster and any relay, and let the edge reconnect"
             ) from None
 
-    def _check_scope(self, asked: Any) -> None:
-        if not self._life:
+    def _check_scope(self, requested: Any) -> None:
+        if not self._cluster_id:
             raise CommandFailed("this edge has not reached the cluster that it follows yet")
-        check_in_scope(asked, self._scope)
+        check_in_scope(requested, self._scope)
 
     # --- pending writes ---------------------------------------------------------------------------
 
@@ -271,8 +278,8 @@ class ConfigCopy(EdgeConfig):
         then = (form.PUT, key, value, content_type)
         condition = (key, field, form.EQUAL, expected)
         otherwise = ((form.GET, key),)
-        done, revision, results = self._write(fields[0], (condition,), (then,), otherwise, at)
-        return FORMAT, done, revision, None if done else results[0]
+        succeeded, revision, results = self._write(fields[0], (condition,), (then,), otherwise, at)
+        return FORMAT, succeeded, revision, None if succeeded else results[0]
 
     def _transaction(self, fields: Fields, at: Stamp) -> Fields:
         expect_fields(fields, 5)
@@ -280,91 +287,94 @@ class ConfigCopy(EdgeConfig):
         return FORMAT, *self._write(fields[0], conditions, then, otherwise, at)
 
     def _write(
-        self, number: int, conditions: Any, then: Any, otherwise: Any, at: Stamp
+        self, format_id: int, conditions: Any, then: Any, otherwise: Any, at: Stamp
     ) -> tuple[bool, int, list[object]]:
         """Run a transaction on the local view, and add its changes to the outbox."""
-        limits = self._limits_of[number]
+        limits = self._limits_by_format[format_id]
         form.check_conditions(conditions, limits)
         form.check_operations(then, limits, with_leases=False)
         form.check_operations(otherwise, limits, with_leases=False)
-        asked = [each[0] for each in conditions]
-        self._check_scope((*asked, *(each[1] for each in (*then, *otherwise))))
+        condition_keys = [each[0] for each in conditions]
+        self._check_scope((*condition_keys, *(each[1] for each in (*then, *otherwise))))
         if at.feature >= FEATURE_UPLOAD_LIMIT:
             for branch in (then, otherwise):
-                _check_upload_size(asked, branch)
-        done = all(
-            holds(self._shown(key), field, comparison, operand)
+                _check_upload_size(condition_keys, branch)
+        succeeded = all(
+            holds(self._visible_version(key), field, comparison, operand)
             for key, field, comparison, operand in conditions
         )
-        operations = then if done else otherwise
+        operations = then if succeeded else otherwise
         results: list[object] = []
         changes: dict[str, Change] = {}
         for kind, key, *rest in operations:
-            present = self._shown(key)
+            current = self._visible_version(key)
             if kind == form.PUT:
                 changes[key] = key, rest[0], form.check_content_type(rest[1], self._limits)
                 results.append(True)
             elif kind == form.DELETE:
-                results.append(present is not None)
-                if present is not None:
+                results.append(current is not None)
+                if current is not None:
                     changes[key] = key, None, ""
             elif key in changes:
                 results.append(self._outbox.version(changes[key], at.calendar))
             else:
-                results.append(present and present[:LEASE])
+                results.append(current and current[:LEASE])
         if not changes:
-            return done, self._store.revision, results
+            return succeeded, self._store.revision, results
         # Reserve two operations of the upload transaction, for the site's mark (the key that
         # identifies its last upload) and the conflict index.
-        if max(len(asked) + len(operations), len(changes)) > self._limits.operations_max - 2:
-            most = self._limits.operations_max - 2
-            raise CommandFailed(f"too many keys for a write at an edge: the limit is {most}")
+        if (
+            max(len(condition_keys) + len(operations), len(changes))
+            > self._limits.operations_max - 2
+        ):
+            limit = self._limits.operations_max - 2
+            raise CommandFailed(f"too many keys for a write at an edge: the limit is {limit}")
         if self._outbox.is_full:
             raise CommandFailed(
                 f"{len(self._outbox)} writes wait for the cluster already: no more until it is"
                 " reached"
             )
-        touched = dict.fromkeys((*asked, *(each[1] for each in operations)))
+        touched = dict.fromkeys((*condition_keys, *(each[1] for each in operations)))
         bases = {key: self._outbox.base(key, self._store.live(key)) for key in touched}
-        is_plain = not asked and touched.keys() == changes.keys()
-        added = self._outbox.add(
-            self._mark, at.calendar, tuple(changes.values()), bases, is_plain=is_plain
+        is_blind = not condition_keys and touched.keys() == changes.keys()
+        revision = self._outbox.add(
+            self._command_hash, at.calendar, tuple(changes.values()), bases, is_blind=is_blind
         )
-        return done, added, results
+        return succeeded, revision, results
 
-    def _shown(self, key: str) -> Version | None:
+    def _visible_version(self, key: str) -> Version | None:
         """Return a key's locally visible version: from a pending write, or else from the copy."""
-        version = self._outbox.shown.get(key)
+        version = self._outbox.overlay.get(key)
         if version is None:
             return self._store.live(key)
         return None if version[VALUE] is None else version
 
     def _get(self, fields: Fields) -> Fields:
-        if len(fields) == 4 and fields[3] is None and fields[2] in self._outbox.shown:
-            return FORMAT, self._store.revision, self._shown(fields[2])
+        if len(fields) == 4 and fields[3] is None and fields[2] in self._outbox.overlay:
+            return FORMAT, self._store.revision, self._visible_version(fields[2])
         return super()._get(fields)
 
     def _range(self, fields: Fields) -> Fields:
-        """List a range of keys, and overlay the pending writes; see ``Views``."""
+        """List a range of keys, and overlay the pending writes; see ``OverlayCache``."""
         _, revision, items, next_key = super()._range(fields)
-        number, _, prefix, start, stop, limit, asked, keys_only = fields
-        shown: Mapping[str, Version] = self._outbox.shown
-        if asked is None:
-            self._views.note(revision, shown, self._store.oldest)
+        format_id, _, prefix, start, stop, limit, requested, keys_only = fields
+        overlay: Mapping[str, Version] = self._outbox.overlay
+        if requested is None:
+            self._overlays.record(revision, overlay, self._store.oldest)
         elif revision != self._store.revision:
             # Without a start, this is not a later page, but a read of the cluster's history.
-            shown = self._views.at(revision) if start else {}
-        if not shown:
+            overlay = self._overlays.at_revision(revision) if start else {}
+        if not overlay:
             return FORMAT, revision, items, next_key
         ends = [end for end in (stop, next_key) if end is not None]
-        over = {
+        overrides = {
             key: version
-            for key, version in shown.items()
+            for key, version in overlay.items()
             if key.startswith(prefix) and key >= start and all(key < end for end in ends)
-            if number != FORMAT or form.is_path(key, self._limits)
+            if format_id != FORMAT or form.is_path(key, self._limits)
         }
-        merged = {item[0]: item for item in items if item[0] not in over}
-        for key, version in over.items():
+        merged = {item[0]: item for item in items if item[0] not in overrides}
+        for key, version in overrides.items():
             if version[VALUE] is not None:
                 merged[key] = summary_fields(version) if keys_only else version
         keys = sorted(merged)
@@ -376,25 +386,32 @@ class ConfigCopy(EdgeConfig):
         if write is None:
             return None
         bases = tuple(write.bases.items())
-        about = (write.number, write.mark, write.time, write.changes, write.is_plain, bases)
-        return self._pack((FORMAT, *about, self._outbox.before))
+        metadata = (
+            write.number,
+            write.command_hash,
+            write.time,
+            write.changes,
+            write.is_blind,
+            bases,
+        )
+        return self._pack((FORMAT, *metadata, self._outbox.last_upload))
 
-    def _judge(self, fields: Fields) -> Fields:
+    def _record_outcome(self, fields: Fields) -> Fields:
         expect_fields(fields, 5)
-        _, _, number, revision, before = fields
-        self._outbox.end(number, revision, before)
-        self._outbox.followed(self._store.revision)
-        return FORMAT, self._outbox.waiting
+        _, _, number, revision, last_upload = fields
+        self._outbox.record_outcome(number, revision, last_upload)
+        self._outbox.drop_replicated(self._store.revision)
+        return FORMAT, self._outbox.pending_count
 
     # --- updates from the cluster -----------------------------------------------------------------
 
-    def _take(self, fields: Fields) -> Fields:
+    def _apply_changes(self, fields: Fields) -> Fields:
         expect_fields(fields, 7)
-        number, _, life, scope, after, through, items = fields
+        format_id, _, cluster_id, scope, after, through, items = fields
         form.check_count(after, "the revision")
         form.check_count(through, "the revision")
         store = self._store
-        if (life, scope) != (self._life, self._scope) or after > store.revision:
+        if (cluster_id, scope) != (self._cluster_id, self._scope) or after > store.revision:
             raise CommandFailed("this edge is not where these changes begin")
         for item in items:
             key, value, content_type, _, revision, _, time, *_ = item
@@ -404,25 +421,25 @@ class ConfigCopy(EdgeConfig):
                 store.commit()
                 self._skip_to(revision - 1)
             if value is not None or store.live(key) is not None:
-                store.stage_any(key, value, content_type, time, *item[LEASE : LEASE + 1])
+                store.stage_any_key(key, value, content_type, time, *item[LEASE : LEASE + 1])
         store.commit()
         self._skip_to(through)
-        self._outbox.followed(store.revision)
-        if number == FORMAT:
+        self._outbox.drop_replicated(store.revision)
+        if format_id == FORMAT:
             self._complete_from = None
         return FORMAT, self._trim(store.revision)
 
-    def _take_parts(self, fields: Fields) -> Fields:
+    def _apply_parts(self, fields: Fields) -> Fields:
         expect_fields(fields, 7)
         if fields[6] != self._parts_count:
             raise CommandFailed("parts are missing: begin again with the first")
-        result = self._take((*fields[:6], self._parts))
+        result = self._apply_changes((*fields[:6], self._parts))
         self._parts, self._parts_count = [], 0
         return result
 
     def _confirm(self, fields: Fields) -> Fields:
         expect_fields(fields, 5)
-        if fields[2:] != (self._life, self._scope, self._store.revision):
+        if fields[2:] != (self._cluster_id, self._scope, self._store.revision):
             raise CommandFailed("this edge is not where these changes begin")
         self._complete_from = self._store.revision
         self._store.expire_readers(self._complete_from)
@@ -433,9 +450,9 @@ class ConfigCopy(EdgeConfig):
         store = self._store
         self._watches.advance(store.keys_at, store.revision)
         store.skip_to(revision)
-        self._watches.pass_over(revision)
+        self._watches.skip_to(revision)
 
-    def _part(self, fields: Fields) -> Fields:
+    def _stage_part(self, fields: Fields) -> Fields:
         expect_fields(fields, 4)
         _, _, number, items = fields
         form.check_count(number, "the number")
@@ -449,34 +466,34 @@ class ConfigCopy(EdgeConfig):
 
     def _switch(self, fields: Fields) -> Fields:
         expect_fields(fields, 7)
-        number, _, life, scope, through, parts, how = fields
+        format_id, _, cluster_id, scope, through, parts, mode = fields
         form.check_prefixes(scope, self._limits)
         form.check_count(through, "the revision")
-        form.check_count(how, "how it goes over")
+        form.check_count(mode, "how it goes over")
         if parts != self._parts_count:
             raise CommandFailed("parts are missing: begin again with the first")
-        same = (life, scope) == (self._life, self._scope)
-        if how == UPDATE and not same:
+        same_source = (cluster_id, scope) == (self._cluster_id, self._scope)
+        if mode == UPDATE and not same_source:
             raise CommandFailed("this edge is not where these changes begin")
-        if same and through < self._store.revision:
-            if how != REPAIR:
+        if same_source and through < self._store.revision:
+            if mode != REPAIR:
                 raise CommandFailed("this edge has a later revision")
-            self._untrue_through = self._store.revision
+            self._forged_through = self._store.revision
         # The new store starts without history: it has only the latest version of each key.
-        kept = map(decoded, self._store.latest.values()) if how == UPDATE else ()
+        kept = map(decode_version, self._store.latest.values()) if mode == UPDATE else ()
         items = {item[0]: item for item in chain(kept, self._parts)}
         base = [_version(item) for _, item in sorted(items.items()) if item[1] is not None]
-        previous, self._store = self._store, MvccStore(self._store.keep, through, base)
-        if how == UPDATE and ALL_DELETIONS in self._parts:
+        previous, self._store = self._store, MvccStore(self._store.keep_revisions, through, base)
+        if mode == UPDATE and ALL_DELETIONS in self._parts:
             self._carry_deletions(previous)
         else:
             self._store.compacted_deletions = Deletions(through)
-        self._watches, self._views = WatchIndex(), Views()
-        self._life, self._scope = life, scope
-        is_complete = number != FORMAT and (how != UPDATE or self._complete_from is not None)
+        self._watches, self._overlays = WatchIndex(), OverlayCache()
+        self._cluster_id, self._scope = cluster_id, scope
+        is_complete = format_id != FORMAT and (mode != UPDATE or self._complete_from is not None)
         self._complete_from = through if is_complete else None
         self._parts, self._parts_count = [], 0
-        self._outbox.followed(through)
+        self._outbox.drop_replicated(through)
         return FORMAT, through
 
     def _carry_deletions(self, previous: MvccStore) -> None:
@@ -496,23 +513,29 @@ class ConfigCopy(EdgeConfig):
             # Earlier releases ignore staged items, so this record does not prevent a downgrade.
             # They may copy it into their own snapshots; its revision shows if it is outdated.
             parts.append((_COMPLETE_RECORD, self._complete_from, self._store.revision))
-        about = (self._life, self._scope, self._untrue_through, self._parts_count, len(parts))
-        head = (_SNAPSHOT_NAME, _SNAPSHOT_FORMAT, *about)
+        metadata = (
+            self._cluster_id,
+            self._scope,
+            self._forged_through,
+            self._parts_count,
+            len(parts),
+        )
+        head = (_SNAPSHOT_NAME, _SNAPSHOT_FORMAT, *metadata)
         return chain((head, *parts, *self._outbox.records()), super()._records())
 
     def _deletion_records(self) -> tuple[()]:
         """Return none, because they would prevent a downgrade, and an edge has no peers."""
         return ()
 
-    def _take_records(self, records: Iterator[Fields], *, gaps: bool = True) -> None:
-        name, number, *about = next(records, (None, None))
-        if (name, number) != (_SNAPSHOT_NAME, _SNAPSHOT_FORMAT) or len(about) != 5:
+    def _restore_records(self, records: Iterator[Fields], *, gaps: bool = True) -> None:
+        name, format_id, *metadata = next(records, (None, None))
+        if (name, format_id) != (_SNAPSHOT_NAME, _SNAPSHOT_FORMAT) or len(metadata) != 5:
             raise SnapshotDamaged(f"not a snapshot of {_SNAPSHOT_NAME}, format {_SNAPSHOT_FORMAT}")
-        life, scope, untrue_through, parts_count, items_count = about
+        cluster_id, scope, forged_through, parts_count, items_count = metadata
         parts = [record for _, record in zip(range(items_count), records, strict=False)]
-        outbox = Outbox.restored(records)
-        super()._take_records(records, gaps=gaps)
-        self._life, self._scope, self._untrue_through = life, scope, untrue_through
+        outbox = Outbox.from_records(records)
+        super()._restore_records(records, gaps=gaps)
+        self._cluster_id, self._scope, self._forged_through = cluster_id, scope, forged_through
         self._complete_from = None
         if parts and len(parts[-1]) == 3 and parts[-1][0] == _COMPLETE_RECORD:
             _, first, revision = parts.pop()
@@ -520,7 +543,7 @@ class ConfigCopy(EdgeConfig):
         known_from = max(self._store.oldest, self._complete_from or 0)
         self._store.compacted_deletions = Deletions(known_from)
         self._parts, self._parts_count = parts, parts_count
-        self._outbox, self._views = outbox, Views()
+        self._outbox, self._overlays = outbox, OverlayCache()
 
 
 class _CopyReader(Reader):
@@ -537,10 +560,12 @@ class _CopyReader(Reader):
         super().check_revision(revision)
 
 
-def _check_upload_size(asked: list[str], operations: Fields) -> None:
+def _check_upload_size(condition_keys: list[str], operations: Fields) -> None:
     """Reject a write whose upload would be too large. It has a condition on each touched key."""
     changes = [each[1:] for each in operations if each[0] != form.GET]
-    touched = [(key,) for key in dict.fromkeys([*asked, *(each[1] for each in operations)])]
+    touched = [
+        (key,) for key in dict.fromkeys([*condition_keys, *(each[1] for each in operations)])
+    ]
     size = _UPLOAD_RESERVE_BYTES + sum(
         _ENTRY_BYTES + sum(len(part.encode() if type(part) is str else part) for part in entry)
         for entry in (*changes, *touched)

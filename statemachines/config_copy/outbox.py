@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from statemachines.common.fields import Fields
-from statemachines.edge_config.format import WAITING
+from statemachines.edge_config.format import PENDING_REVISION_BASE
 from statemachines.edge_config.mvcc import REVISION, VALUE, Version
 
 WRITES_MAX: Final = 10_000
@@ -31,25 +31,26 @@ class Write:
 
     Attributes:
         number: A sequence number that is never reused.
-        mark: A hash of the write's slot, time and command. Equal writes in one batch have the same
-            hash. Together with ``number``, the hash forms an idempotency key that is unique even
-            among copies of the data directory.
+        command_hash: A hash of the write's slot, time and command. Equal writes in one batch have
+            the same hash. Together with ``number``, the hash forms an idempotency key that is
+            unique even among copies of the data directory.
         time: When the write was made, in microseconds since the Unix epoch.
         changes: The changed keys and values.
-        is_plain: Whether this is a blind write, with no conditions or reads. Conflict rules apply
+        is_blind: Whether this is a blind write, with no conditions or reads. Conflict rules apply
             only to blind writes.
         bases: For each key, the revision or earlier pending write that this write is based on. None
             means that the cluster did not accept that earlier write.
-        judged: The revision at which the cluster applied the write, or 0 while it is pending.
+        applied_revision: The revision at which the cluster applied the write, or 0 while it is
+            pending.
     """
 
     number: int
-    mark: bytes
+    command_hash: bytes
     time: int
     changes: tuple[Change, ...]
-    is_plain: bool
+    is_blind: bool
     bases: dict[str, int | None] = field(default_factory=dict)
-    judged: int = 0
+    applied_revision: int = 0
 
     @property
     def size(self) -> int:
@@ -61,19 +62,19 @@ class Outbox:
     """Pending writes, and uploaded writes that the copy does not have yet. Replicated state.
 
     Attributes:
-        given: The number of the most recent write.
-        before: The value of the site's mark (the cluster key that identifies its last upload) after
-            the last processed write, or None if no write has been processed.
-        shown: The versions to overlay on the copy, by key.
+        last_number: The number of the most recent write.
+        last_upload: The value of the site's mark (the cluster key that identifies its last upload)
+            after the last processed write, or None if no write has been processed.
+        overlay: The versions to overlay on the copy, by key.
     """
 
     def __init__(self) -> None:
-        self.given = 0
-        self.before: bytes | None = None
-        self.shown: dict[str, Version] = {}
+        self.last_number = 0
+        self.last_upload: bytes | None = None
+        self.overlay: dict[str, Version] = {}
         self._writes: dict[int, Write] = {}
         # Indexes over ``_writes``, so that the cost per upload does not grow with the backlog.
-        self._judged: dict[int, Write] = {}
+        self._uploaded: dict[int, Write] = {}
         self._dependents: dict[int, list[Write]] = {}  # dependent writes, by their base's number
         self._by_key: dict[str, list[int]] = {}
         self._bytes = 0
@@ -89,124 +90,140 @@ class Outbox:
     @property
     def head(self) -> Write | None:
         """The oldest pending write."""
-        return next((write for write in self._writes.values() if not write.judged), None)
+        return next((write for write in self._writes.values() if not write.applied_revision), None)
 
     @property
-    def waiting(self) -> int:
+    def pending_count(self) -> int:
         """The number of pending writes."""
-        return len(self._writes) - len(self._judged)
+        return len(self._writes) - len(self._uploaded)
 
     def version(self, change: Change, time: int) -> Version | None:
         """Return the version that ``change`` would have as part of the next write."""
         key, value, content_type = change
-        at = WAITING + self.given + 1
-        return None if value is None else (key, value, content_type, at, at, 1, time)
+        revision = PENDING_REVISION_BASE + self.last_number + 1
+        return None if value is None else (key, value, content_type, revision, revision, 1, time)
 
-    def base(self, key: str, agreed: Version | None) -> int:
+    def base(self, key: str, committed: Version | None) -> int:
         """Return the revision, real or provisional, that a new write to ``key`` is based on.
 
         Args:
             key: The key.
-            agreed: The key's version in the copy, or None if it is missing there.
+            committed: The key's version in the copy, or None if it is missing there.
         """
         numbers = self._by_key.get(key)
         if not numbers:
-            return 0 if agreed is None else agreed[REVISION]
+            return 0 if committed is None else committed[REVISION]
         write = self._writes[numbers[-1]]
-        if not write.judged:
-            return WAITING + write.number
-        return 0 if self.shown[key][VALUE] is None else write.judged
+        if not write.applied_revision:
+            return PENDING_REVISION_BASE + write.number
+        return 0 if self.overlay[key][VALUE] is None else write.applied_revision
 
     def add(
         self,
-        mark: bytes,
+        command_hash: bytes,
         time: int,
         changes: Sequence[Change],
         bases: Mapping[str, int],
         *,
-        is_plain: bool,
+        is_blind: bool,
     ) -> int:
         """Append a pending write, and return its provisional revision."""
-        self.given += 1
-        self._put(Write(self.given, mark, time, tuple(changes), is_plain, dict(bases)))
-        return WAITING + self.given
+        self.last_number += 1
+        self._put(
+            Write(self.last_number, command_hash, time, tuple(changes), is_blind, dict(bases))
+        )
+        return PENDING_REVISION_BASE + self.last_number
 
-    def end(self, number: int, revision: int | None, before: bytes) -> None:
+    def record_outcome(self, number: int, revision: int | None, last_upload: bytes) -> None:
         """Record the outcome of uploading the write with this ``number``.
 
         ``revision`` is the revision at which the cluster applied the write, or None if the cluster
         did not apply it as written.
         """
-        self.before = before
+        self.last_upload = last_upload
         write = self._writes.get(number)
-        if write is None or write.judged:
+        if write is None or write.applied_revision:
             return
-        gone = {key for key, value, _ in write.changes if value is None}
+        deleted_keys = {key for key, value, _ in write.changes if value is None}
         for other in self._dependents.pop(number, ()):
             for key, base in other.bases.items():
-                if base == WAITING + number:
-                    other.bases[key] = 0 if revision is not None and key in gone else revision
+                if base == PENDING_REVISION_BASE + number:
+                    other.bases[key] = (
+                        0 if revision is not None and key in deleted_keys else revision
+                    )
         if revision is None:
             self._drop(write)
         else:
-            write.judged = revision
-            self._judged[number] = write
+            write.applied_revision = revision
+            self._uploaded[number] = write
 
-    def followed(self, revision: int) -> None:
+    def drop_replicated(self, revision: int) -> None:
         """Drop the uploaded writes that the copy, now at ``revision``, has received."""
-        for write in [each for each in self._judged.values() if each.judged <= revision]:
+        for write in [
+            each for each in self._uploaded.values() if each.applied_revision <= revision
+        ]:
             self._drop(write)
 
     def _put(self, write: Write) -> None:
         self._writes[write.number] = write
         self._bytes += write.size
-        if write.judged:
-            self._judged[write.number] = write
+        if write.applied_revision:
+            self._uploaded[write.number] = write
         for base in write.bases.values():
-            if base is not None and base > WAITING:
-                self._dependents.setdefault(base - WAITING, []).append(write)
+            if base is not None and base > PENDING_REVISION_BASE:
+                self._dependents.setdefault(base - PENDING_REVISION_BASE, []).append(write)
         for key, _, _ in write.changes:
             self._by_key.setdefault(key, []).append(write.number)
-            self._show(key)
+            self._update_overlay(key)
 
     def _drop(self, write: Write) -> None:
         del self._writes[write.number]
-        self._judged.pop(write.number, None)
+        self._uploaded.pop(write.number, None)
         self._bytes -= write.size
         for key, _, _ in write.changes:
             self._by_key[key].remove(write.number)
-            self._show(key)
+            self._update_overlay(key)
 
-    def _show(self, key: str) -> None:
+    def _update_overlay(self, key: str) -> None:
         numbers = self._by_key[key]
         if not numbers:
-            del self._by_key[key], self.shown[key]
+            del self._by_key[key], self.overlay[key]
             return
         write = self._writes[numbers[-1]]
         _, value, content_type = next(each for each in write.changes if each[0] == key)
-        at = WAITING + write.number
+        revision = PENDING_REVISION_BASE + write.number
         version = 0 if value is None else 1
-        self.shown[key] = key, value, content_type, at, at, version, write.time
+        self.overlay[key] = key, value, content_type, revision, revision, version, write.time
 
     # --- snapshots --------------------------------------------------------------------------------
 
     def records(self) -> list[Fields]:
         """Return the outbox as snapshot records. The first record gives the number of writes."""
-        head = (self.given, self.before, len(self._writes))
+        head = (self.last_number, self.last_upload, len(self._writes))
         return [
             head,
             *(
-                (w.number, w.mark, w.time, w.changes, w.is_plain, tuple(w.bases.items()), w.judged)
+                (
+                    w.number,
+                    w.command_hash,
+                    w.time,
+                    w.changes,
+                    w.is_blind,
+                    tuple(w.bases.items()),
+                    w.applied_revision,
+                )
                 for w in self._writes.values()
             ),
         ]
 
     @classmethod
-    def restored(cls, records: Iterator[Fields]) -> Outbox:
+    def from_records(cls, records: Iterator[Fields]) -> Outbox:
         """Rebuild an outbox from the output of ``records``, consuming only those records."""
-        made = cls()
-        made.given, made.before, count = next(records)
+        outbox = cls()
+        outbox.last_number, outbox.last_upload, count = next(records)
         for _ in range(count):
-            number, mark, time, changes, is_plain, bases, judged = next(records)
-            made._put(Write(number, mark, time, changes, is_plain, dict(bases), judged))
-        return made
+            number, command_hash, time, changes, is_blind, bases, applied_revision = next(records)
+            outbox._put(
+                Write(number, command_hash, time, changes, is_blind, dict(bases), applied_revision)
+            )
+        return outbox

@@ -10,10 +10,10 @@ from typing import Any, NamedTuple
 
 from statemachines.common.requests import (
     AnswerInvalid,
-    answer_fields,
-    answer_list,
-    answer_row,
     request,
+    response_fields,
+    response_list,
+    response_row,
 )
 from statemachines.config_copy import machine as copy
 from statemachines.edge_config import format as form
@@ -22,48 +22,48 @@ from statemachines.edge_config.paging import ITEM_BYTES
 from statemachines.edge_config.request_formats import unfiltered_query
 
 PART_BYTES_MAX = 512 * 1024
-"""The size limit of the items in one ``PART`` command. A larger item is sent alone."""
+"""The size limit of the items in one ``STAGE_PART`` command. A larger item is sent alone."""
 
 _MACHINE = "edge configuration"
 Item = tuple[Any, ...]
 """One version of a key: key, value, content type and metadata (see ``edge_config.format``)."""
 
 
-class About(NamedTuple):
-    """The position of a copy: its cluster ID (``life``), key prefixes and revision."""
+class CopyPosition(NamedTuple):
+    """The position of a copy: its cluster ID (``cluster_id``), key prefixes and revision."""
 
-    life: str
+    cluster_id: str
     scope: tuple[str, ...]
     revision: int
 
 
-class Copy(NamedTuple):
+class CopyStatus(NamedTuple):
     """The state of a copy: its position, and its number of pending writes."""
 
-    about: About
-    waiting: int
+    position: CopyPosition
+    pending_count: int
 
 
-def since_query(scope: Sequence[str], after: int, number: int = FORMAT, skip: int = 0) -> bytes:
+def since_query(scope: Sequence[str], after: int, format_id: int = FORMAT, skip: int = 0) -> bytes:
     """Build a query for all changes in ``scope`` after ``after``, except the first ``skip``."""
-    return request(number, form.SINCE, tuple(scope), after, *((skip,) if skip else ()))
+    return request(format_id, form.SINCE, tuple(scope), after, *((skip,) if skip else ()))
 
 
-def deleted_query(scope: Sequence[str], after: int, number: int) -> bytes:
+def deleted_query(scope: Sequence[str], after: int, format_id: int) -> bytes:
     """Build a query for the keys in ``scope`` that were deleted after revision ``after``."""
-    return request(number, form.DELETED, tuple(scope), after)
+    return request(format_id, form.DELETED, tuple(scope), after)
 
 
 def decode_deleted(data: bytes) -> tuple[str, ...] | None:
     """Return the deleted keys, or None if the source does not know them all."""
-    (keys,) = answer_fields(data, 1, FORMAT, _MACHINE)
-    return None if keys is None else answer_list(keys)
+    (keys,) = response_fields(data, 1, FORMAT, _MACHINE)
+    return None if keys is None else response_list(keys)
 
 
 def decode_since(data: bytes) -> tuple[int, list[Item]]:
     """Return the last revision that the response covers, and the changes."""
-    through, items = answer_fields(data, 2, FORMAT, _MACHINE)
-    return through, list(answer_list(items))
+    through, items = response_fields(data, 2, FORMAT, _MACHINE)
+    return through, list(response_list(items))
 
 
 def decode_since_part(data: bytes) -> tuple[int, list[Item], int]:
@@ -71,33 +71,33 @@ def decode_since_part(data: bytes) -> tuple[int, list[Item], int]:
     try:
         return *decode_since(data), 0
     except AnswerInvalid:
-        through, items, skip = answer_fields(data, 3, FORMAT, _MACHINE)
-        return through, list(answer_list(items)), skip
+        through, items, skip = response_fields(data, 3, FORMAT, _MACHINE)
+        return through, list(response_list(items)), skip
 
 
-def item_query(key: str, revision: int | None, number: int) -> bytes:
+def item_query(key: str, revision: int | None, format_id: int) -> bytes:
     """Build a query for the version of a key at ``revision``."""
-    return request(number, form.GET, key, revision)
+    return request(format_id, form.GET, key, revision)
 
 
 def decode_item(data: bytes) -> tuple[int, Item | None]:
     """Return the revision of the read, and the version if the key exists."""
-    revision, item = answer_fields(data, 2, FORMAT, _MACHINE)
-    return revision, None if item is None else answer_list(item)
+    revision, item = response_fields(data, 2, FORMAT, _MACHINE)
+    return revision, None if item is None else response_list(item)
 
 
-def about_query() -> bytes:
+def status_query() -> bytes:
     """Build a query for the state of a copy."""
-    return request(FORMAT, copy.ABOUT)
+    return request(FORMAT, copy.EDGE_STATUS)
 
 
-def decode_about(data: bytes) -> Copy:
-    """Decode the response to ``about_query``."""
-    life, scope, revision, waiting = answer_fields(data, 4, FORMAT, _MACHINE)
-    return Copy(About(life, scope, revision), waiting)
+def decode_status(data: bytes) -> CopyStatus:
+    """Decode the response to ``status_query``."""
+    cluster_id, scope, revision, pending_count = response_fields(data, 4, FORMAT, _MACHINE)
+    return CopyStatus(CopyPosition(cluster_id, scope, revision), pending_count)
 
 
-class Name(NamedTuple):
+class KeyInfo(NamedTuple):
     """A key, with the revision of its last change and the size of its value."""
 
     key: str
@@ -106,28 +106,28 @@ class Name(NamedTuple):
 
 
 def names_query(
-    prefix: str, start: str, limit: int, revision: int | None, number: int = FORMAT
+    prefix: str, start: str, limit: int, revision: int | None, format_id: int = FORMAT
 ) -> bytes:
     """Build a query that lists the keys with ``prefix`` from ``start`` on, at ``revision``."""
-    return request(number, form.NAMES, prefix, start, limit, revision)
+    return request(format_id, form.NAMES, prefix, start, limit, revision)
 
 
-def decode_names(data: bytes) -> tuple[int, list[Name], str | None]:
+def decode_names(data: bytes) -> tuple[int, list[KeyInfo], str | None]:
     """Return the revision, the keys, and the start of the next page (None after the last)."""
-    revision, names, start = answer_fields(data, 3, FORMAT, _MACHINE)
-    return revision, [Name(*answer_row(name, 3)) for name in answer_list(names)], start
+    revision, names, start = response_fields(data, 3, FORMAT, _MACHINE)
+    return revision, [KeyInfo(*response_row(name, 3)) for name in response_list(names)], start
 
 
 def digest_query(
-    prefix: str, start: str, stop: str | None, revision: int | None, number: int = FORMAT
+    prefix: str, start: str, stop: str | None, revision: int | None, format_id: int = FORMAT
 ) -> bytes:
     """Build a query for a digest of the keys with ``prefix`` in [start, stop), at ``revision``."""
-    return request(number, form.DIGEST, prefix, start, stop, revision)
+    return request(format_id, form.DIGEST, prefix, start, stop, revision)
 
 
 def decode_digest(data: bytes) -> tuple[int, bytes, str | None]:
     """Return the revision, the digest, and the start of the next page (None after the last)."""
-    revision, digest, stop = answer_fields(data, 3, FORMAT, _MACHINE)
+    revision, digest, stop = response_fields(data, 3, FORMAT, _MACHINE)
     return revision, digest, stop
 
 
@@ -137,69 +137,73 @@ def head_query() -> bytes:
 
 
 def decode_head(data: bytes) -> tuple[Any, ...]:
-    """Return the fields of ``paxos.edge.uploader.Head``."""
-    return answer_fields(data, 7, FORMAT, _MACHINE)
+    """Return the fields of ``paxos.edge.uploader.PendingWrite``."""
+    return response_fields(data, 7, FORMAT, _MACHINE)
 
 
-def judge_command(number: int, revision: int | None, before: bytes | None) -> bytes:
+def record_outcome_command(number: int, revision: int | None, last_upload: bytes | None) -> bytes:
     """Build a command that records the outcome of an upload.
 
     ``revision`` is None if the cluster did not apply the write as written.
     """
-    return request(FORMAT, copy.JUDGE, number, revision, before)
+    return request(FORMAT, copy.RECORD_OUTCOME, number, revision, last_upload)
 
 
-def take_command(of: About, through: int, items: Sequence[Item], number: int = FORMAT) -> bytes:
-    """Build a command that applies all changes after ``of.revision``, up to ``through``."""
-    return _update(number, copy.TAKE, *of, through, tuple(items))
+def apply_changes_command(
+    position: CopyPosition, through: int, items: Sequence[Item], format_id: int = FORMAT
+) -> bytes:
+    """Build a command that applies all changes after ``position.revision``, up to ``through``."""
+    return _encode_update(format_id, copy.APPLY_CHANGES, *position, through, tuple(items))
 
 
-def take_commands(of: About, through: int, items: Sequence[Item], number: int) -> Iterator[bytes]:
-    """Like ``take_command``, for changes of any size. Only the last command changes the copy."""
+def apply_changes_commands(
+    position: CopyPosition, through: int, items: Sequence[Item], format_id: int
+) -> Iterator[bytes]:
+    """Like ``apply_changes_command``, for any size. Only the last command changes the copy."""
     if len(items) <= copy.PART_ITEMS_MAX:
-        command = take_command(of, through, items, number)
+        command = apply_changes_command(position, through, items, format_id)
         if len(command) <= copy.UPLOAD_BYTES_MAX:
             yield command
             return
     parts = yield from _part_commands(items)
-    yield _update(number, copy.TAKE_PARTS, *of, through, parts)
+    yield _encode_update(format_id, copy.APPLY_PARTS, *position, through, parts)
 
 
-def confirm_command(of: About) -> bytes:
-    """Build a command that marks the copy as complete from its current position, ``of``, on."""
-    return request(FORMAT, copy.CONFIRM, *of)
+def confirm_command(position: CopyPosition) -> bytes:
+    """Build a command that marks the copy as complete from its current ``position`` on."""
+    return request(FORMAT, copy.CONFIRM, *position)
 
 
 def switch_commands(
-    to: About, items: Iterable[Item], how: int, number: int = FORMAT
+    target: CopyPosition, items: Iterable[Item], mode: int, format_id: int = FORMAT
 ) -> Iterator[bytes]:
     """Yield the commands that switch a copy to a new state atomically.
 
     Args:
-        to: The new position.
+        target: The new position.
         items: The keys that differ between the copy and the new state. A value of None deletes the
             key.
-        how: ``UPDATE``, ``REPLACE`` or ``REPAIR`` from ``statemachines.config_copy.machine``.
-        number: The format in which the items were read.
+        mode: ``UPDATE``, ``REPLACE`` or ``REPAIR`` from ``statemachines.config_copy.machine``.
+        format_id: The format in which the items were read.
     """
     parts = yield from _part_commands(items)
-    yield _update(number, copy.SWITCH, *to, parts, how)
+    yield _encode_update(format_id, copy.SWITCH, *target, parts, mode)
 
 
-def _update(number: int, kind: int, *fields: object) -> bytes:
-    return (request if number == FORMAT else unfiltered_query)(FORMAT, kind, *fields)
+def _encode_update(format_id: int, kind: int, *fields: object) -> bytes:
+    return (request if format_id == FORMAT else unfiltered_query)(FORMAT, kind, *fields)
 
 
 def _part_commands(items: Iterable[Item]) -> Generator[bytes, None, int]:
     """Yield the commands that stage ``items``, and return their number."""
     parts = 0
-    for part in _parts(items):
-        yield request(FORMAT, copy.PART, parts, part)
+    for part in _split_parts(items):
+        yield request(FORMAT, copy.STAGE_PART, parts, part)
         parts += 1
     return parts
 
 
-def _parts(items: Iterable[Item]) -> Iterator[tuple[Item, ...]]:
+def _split_parts(items: Iterable[Item]) -> Iterator[tuple[Item, ...]]:
     """Split items into parts. There is always a part 0, which discards earlier staged parts."""
     part: list[Item] = []
     size = 0

@@ -10,14 +10,14 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from statemachines.edge_config.format import compacted
+from statemachines.edge_config.format import compacted_error
 from statemachines.edge_config.mvcc import Version
 
 ENTRIES_MAX: Final = 200_000
 """The limit on keys in all earlier overlays, about 10 MB. The values are shared with the store."""
 
 
-class Views:
+class OverlayCache:
     """The overlay of pending writes at each revision at which a listing started."""
 
     def __init__(self) -> None:
@@ -25,7 +25,7 @@ class Views:
         self._entries = 0
         self._evicted_through = -1
 
-    def note(self, revision: int, overlay: Mapping[str, Version], oldest: int) -> None:
+    def record(self, revision: int, overlay: Mapping[str, Version], oldest: int) -> None:
         """Record the overlay at the current ``revision``. Revisions below ``oldest`` are gone."""
         self._entries -= len(self._overlays.pop(revision, ()))
         if not overlay:
@@ -39,12 +39,12 @@ class Views:
         self._overlays[revision] = dict(overlay)
         self._entries += len(overlay)
 
-    def at(self, revision: int) -> Mapping[str, Version]:
+    def at_revision(self, revision: int) -> Mapping[str, Version]:
         """Return the overlay for a later page of a listing that started at ``revision``.
 
         Raises:
             CommandFailed: The overlay may have been evicted, so the listing must start again.
         """
         if revision <= self._evicted_through:
-            raise compacted(revision, self._evicted_through + 1)
+            raise compacted_error(revision, self._evicted_through + 1)
         return self._overlays.get(revision, {})

@@ -21,15 +21,15 @@ from statemachines.common.client import Level, MachineClient
 # Re-exported, so that callers can import these errors from this module.
 from statemachines.common.requests import AnswerInvalid as AnswerInvalid
 from statemachines.common.requests import (
-    Calls,
+    MachineCaller,
     age_of,
     request,
 )
 from statemachines.common.requests import RequestInvalid as RequestInvalid
 from statemachines.edge_config.format import (
-    ABOUT,
     BYTES,
     DEFAULT_LIMITS,
+    EDGE_STATUS,
     FORMAT,
     JSON,
     UNKNOWN_COMMAND,
@@ -44,11 +44,11 @@ from statemachines.edge_config.lease_requests import (
     LeaseState,
     LeasesUnavailable,
     Position,
-    decode_given_up,
     decode_granted,
     decode_lease,
     decode_position,
     decode_renewed,
+    decode_revoked,
     end_command,
     grant_command,
     lease_query,
@@ -114,7 +114,7 @@ from statemachines.edge_config.types import (
     TransactionResult,
     WatchBatch,
 )
-from statemachines.edge_config.wait_queues import QUEUED
+from statemachines.edge_config.wait_queues import QUEUE_MARKER
 
 __all__ = [
     "IMPORT_BYTES_MAX",
@@ -202,7 +202,7 @@ class EdgeConfigClient:
     ) -> None:
         self._client = client
         self._machine = machine
-        self._calls = Calls(client, machine, decode_failure)
+        self._calls = MachineCaller(client, machine, decode_failure)
         self._limits = limits
 
     async def put(
@@ -215,8 +215,8 @@ class EdgeConfigClient:
         """
         if lease:
             put = Put(key, value, content_type, lease)
-            done = await self.transaction([], [put])
-            return PutResult(done.revision, done.slot)
+            result = await self.transaction([], [put])
+            return PutResult(result.revision, result.slot)
         command = put_command(key, value, content_type, self._limits)
         slot, data = await self._calls.execute(command)
         return decode_put(data, slot)
@@ -246,7 +246,7 @@ class EdgeConfigClient:
     ) -> TransactionResult:
         """Atomically run one of two branches; see ``transaction_command``."""
         command = transaction_command(conditions, then, otherwise, self._limits)
-        if any(isinstance(each, Put) and each.lease and QUEUED in each.key for each in then):
+        if any(isinstance(each, Put) and each.lease and QUEUE_MARKER in each.key for each in then):
             command = Handover(command)  # a recipe joins a wait queue, or takes its turn
         slot, data = await self._calls.execute(command)
         return decode_transaction(data, slot)
@@ -263,7 +263,7 @@ class EdgeConfigClient:
         try:
             slot, data = await self._calls.execute_or_undo(
                 Urgent(grant_command(seconds, self._limits)),
-                lambda answer: [end_command(decode_granted(answer, 0).lease)],
+                lambda response: [end_command(decode_granted(response, 0).lease)],
             )
         except CommandFailed as failure:
             if str(failure) == UNKNOWN_COMMAND:
@@ -282,7 +282,7 @@ class EdgeConfigClient:
         It is not an error if the lease has already ended.
         """
         slot, data = await self._calls.execute(Handover(end_command(lease)))
-        return decode_given_up(data, slot)
+        return decode_revoked(data, slot)
 
     async def lease(self, lease: int, level: Level = "linearizable") -> LeaseState:
         """Return a lease's TTL and attached keys."""
@@ -425,7 +425,7 @@ class EdgeConfigClient:
         self, prefixes: Sequence[str], after: int, level: Level = "linearizable"
     ) -> WatchBatch:
         """Read the next changes below several prefixes. Unlike a watch, this does not wait."""
-        return await _whole_revisions(
+        return await _read_complete_revisions(
             lambda after, skip: self._calls.query(
                 since_query(prefixes, after, self._limits, skip=skip), level
             ),
@@ -435,7 +435,7 @@ class EdgeConfigClient:
     async def is_edge(self, level: Level = "linearizable") -> bool:
         """Return whether the server is an edge, not a replica."""
         try:
-            await self._calls.query(request(FORMAT, ABOUT), level)
+            await self._calls.query(request(FORMAT, EDGE_STATUS), level)
         except CommandFailed:
             return False  # only an edge supports this query
         return True
@@ -464,7 +464,7 @@ class EdgeConfigClient:
         Raises:
             RevisionCompacted: Events after ``after`` have been compacted.
         """
-        batch = await _whole_revisions(
+        batch = await _read_complete_revisions(
             lambda after, skip: self._calls.watch(
                 watch_query(pattern, after, exact, self._limits, any_key=True, skip=skip)
             ),
@@ -484,24 +484,26 @@ class EdgeConfigClient:
         max_age: float | None,
     ) -> _T:
         """Run a query that supports bounded staleness, and decode its response."""
-        answer = await self._calls.query(query, level, max_age)
-        return decode(answer[1], answer[0], age_of(answer))
+        response = await self._calls.query(query, level, max_age)
+        return decode(response[1], response[0], age_of(response))
 
 
-async def _whole_revisions(
-    ask: Callable[[int, int], Awaitable[tuple[int, bytes]]], after: int
+async def _read_complete_revisions(
+    fetch: Callable[[int, int], Awaitable[tuple[int, bytes]]], after: int
 ) -> WatchBatch:
     """Return the next batch, joining the parts of a revision that exceeds one response."""
     events: list[Event] = []
     skip = 0
     while True:
-        slot, data = await ask(after, skip)
+        slot, data = await fetch(after, skip)
         part, skip = decode_watch_part(data, slot)
         events += part.events
         if not skip or part.revision > after:
             # An incomplete last revision is requested again by the next call.
-            whole = [each for each in events if each.revision <= part.revision] if skip else events
-            return WatchBatch(tuple(whole), part.revision, slot)
+            complete = (
+                [each for each in events if each.revision <= part.revision] if skip else events
+            )
+            return WatchBatch(tuple(complete), part.revision, slot)
 
 
 # These are iterators, not generators, so that leaving an ``async for`` early needs no cleanup.

@@ -71,7 +71,7 @@ def _is_unchanged(
     if deletions is None or after < deletions.since or any(map(matches, deletions.after(after))):
         return False
     for count, key in enumerate(takewhile(matches, store.scan(max(text, start)))):
-        version = store.at(key, store.oldest)
+        version = store.version_at(key, store.oldest)
         if count >= keys_max or (version is not None and version[REVISION] > after):
             return False
     return True
@@ -127,17 +127,17 @@ class _StateView(_View):
         super().__init__(store, oldest)
         self._base: dict[str, Version | None] = {}
         for revision in retained:
-            for version, before in store.readers.log[revision]:
-                self._base.setdefault(version[KEY], before)
+            for version, previous in store.readers.log[revision]:
+                self._base.setdefault(version[KEY], previous)
         self._dropped = sorted(key for key in self._base if key not in store.latest)
         tombstones: dict[str, Version | bytes] = {
             key: (key, None, "", 0, store.oldest, 0, 0) for key in self._dropped
         }
         self.latest = cast(dict[str, Version | bytes], ChainMap(store.latest, tombstones))
 
-    def before(self, version: Version) -> Version | None:
+    def previous(self, version: Version) -> Version | None:
         key = version[KEY]
-        return self._base[key] if key in self._base else self._store.before(version)
+        return self._base[key] if key in self._base else self._store.previous(version)
 
     def scan(self, start: str) -> Iterator[str]:
         return merge(self._store.scan(start), (key for key in self._dropped if key >= start))

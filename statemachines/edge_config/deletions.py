@@ -55,7 +55,7 @@ class Deletions:
         return [(RECORD, *each, None) for each in ((self.since, None), *self._entries)]
 
     @classmethod
-    def restored(cls, records: list[Fields]) -> Deletions:
+    def from_records(cls, records: list[Fields]) -> Deletions:
         """Rebuild the list. Raise ValueError or TypeError if a record is invalid."""
         deletions = cls(int(records[0][1]))
         for _, revision, key, _ in records[1:]:

@@ -28,7 +28,7 @@ follows::
     DIGEST, prefix, start, stop, revision                         -> revision, digest, next key
     POSITION, key, prefix or nil               -> revision, keys ahead, predecessor, length
 
-``statemachines.common.quota`` defines one more command and query, QUOTA.
+``statemachines.common_schema.quota`` defines one more command and query, QUOTA.
 
 SINCE returns all changes in ``(after, through]`` to keys that match one of the prefixes. As a query
 it returns immediately; as a watch it waits for a change. NAMES returns (key, revision, size) for
@@ -85,7 +85,7 @@ FORMAT_ANY_KEY: Final = 2
 FORMAT_WITH_LEASES: Final = 3
 """The first field of a query whose items include their leases."""
 
-_EITHER_FORMAT = b"\xcc\x01"
+_COMPATIBLE_FORMAT = b"\xcc\x01"
 
 PUT: Final = 1
 DELETE: Final = 2
@@ -108,7 +108,7 @@ NAMES: Final = 17
 DIGEST: Final = 18
 ADD: Final = 19
 
-ABOUT: Final = 43
+EDGE_STATUS: Final = 43
 """A query that only an edge supports; see ``statemachines.config_copy.machine``."""
 POSITION: Final = 20
 DELETED: Final = 48
@@ -120,8 +120,8 @@ Python's limit for converting text to ``int`` can be set as low as 640 digits. S
 limit gives the same result on every replica.
 """
 
-NO_NUMBER: Final = f"holds no whole number of up to {DIGITS_MAX} digits"
-_WHOLE_NUMBER: Final = re.compile(rb"\s*[-+]?[0-9]{1,%d}\s*" % DIGITS_MAX)
+NOT_AN_INTEGER: Final = f"holds no whole number of up to {DIGITS_MAX} digits"
+_INTEGER: Final = re.compile(rb"\s*[-+]?[0-9]{1,%d}\s*" % DIGITS_MAX)
 
 UNKNOWN_COMMAND: Final = "malformed: unknown command"
 """The error for a command kind that is unknown, or not enabled at the current feature level."""
@@ -142,7 +142,7 @@ LESS: Final = 2
 GREATER: Final = 3
 """Comparison operators. LESS and GREATER are always false for the value of an absent key."""
 
-WAITING: Final = 2**62
+PENDING_REVISION_BASE: Final = 2**62
 """The start of the range of provisional revisions. No real revision is ever this high.
 
 An edge reports a pending write at this revision plus the write's sequence number.
@@ -231,15 +231,15 @@ def any_key_limits(limits: EdgeConfigLimits = DEFAULT_LIMITS) -> EdgeConfigLimit
 def unpack_request(query: bytes) -> Fields:
     """Return the fields of a query or watch in any format."""
     fields = unpack_fields(query, FORMAT, FORMAT_WITH_LEASES)
-    return (FORMAT_ANY_KEY, *fields[1:]) if query[1:3] == _EITHER_FORMAT else fields
+    return (FORMAT_ANY_KEY, *fields[1:]) if query[1:3] == _COMPATIBLE_FORMAT else fields
 
 
 # Control characters (Unicode category Cc, which will never change) and surrogates, which UTF-8
 # cannot encode. msgpack never decodes a surrogate, but a caller's string may contain one.
-_REFUSED = r"\x00-\x1f\x7f-\x9f\ud800-\udfff"
-_KEY = re.compile(rf"[^/{_REFUSED}]+(?:/[^/{_REFUSED}]+)*").fullmatch
+_FORBIDDEN_CHARS = r"\x00-\x1f\x7f-\x9f\ud800-\udfff"
+_KEY = re.compile(rf"[^/{_FORBIDDEN_CHARS}]+(?:/[^/{_FORBIDDEN_CHARS}]+)*").fullmatch
 _SURROGATE = re.compile(r"[\ud800-\udfff]").search
-_PATTERN = re.compile(rf"[^{_REFUSED}]*").fullmatch
+_PATTERN = re.compile(rf"[^{_FORBIDDEN_CHARS}]*").fullmatch
 _CONTENT_TYPE = re.compile(r"[\x21-\x7e](?:[\x20-\x7e]*[\x21-\x7e])?").fullmatch
 COMMON_CONTENT_TYPES = {name: name for name in (JSON, BYTES, TEXT)}
 """Content types that need no validation, each mapped to one string that all items share."""
@@ -280,8 +280,8 @@ def _check_any_text(text: str, length_max: int) -> None:
 
 def is_path(key: str, limits: EdgeConfigLimits = DEFAULT_LIMITS) -> bool:
     """Return whether ``key`` is valid in format 1, the only format of releases up to 0.5.0."""
-    most = limits.key_bytes_max
-    return _KEY(key) is not None and (len(key) * 4 <= most or len(key.encode()) <= most)
+    limit = limits.key_bytes_max
+    return _KEY(key) is not None and (len(key) * 4 <= limit or len(key.encode()) <= limit)
 
 
 def non_paths(keys: list[str]) -> list[str]:
@@ -291,19 +291,19 @@ def non_paths(keys: list[str]) -> list[str]:
     return [key for key in keys if not is_path(key)]
 
 
-def next_pattern(key: str, limits: EdgeConfigLimits) -> str | None:
+def resume_bound(key: str, limits: EdgeConfigLimits) -> str | None:
     """Return a bound at which a format 1 listing can resume at ``key``, or None if it is done.
 
     The bound is valid in format 1, is at least ``key``, and skips no path.
     """
-    valid = re.split(f"[{_REFUSED}]", key[: limits.key_bytes_max], maxsplit=1)[0]
+    valid = re.split(f"[{_FORBIDDEN_CHARS}]", key[: limits.key_bytes_max], maxsplit=1)[0]
     if valid == key:
         return key
     head = key[: min(len(valid) + 1, limits.key_bytes_max)].rstrip("\U0010ffff")
     if not head:
         return None
-    following = map(chr, range(ord(head[-1]) + 1, 0x110000))
-    return head[:-1] + next(filter(_PATTERN, following))
+    successors = map(chr, range(ord(head[-1]) + 1, 0x110000))
+    return head[:-1] + next(filter(_PATTERN, successors))
 
 
 def check_pattern(pattern: object, limits: EdgeConfigLimits = DEFAULT_LIMITS) -> None:
@@ -361,13 +361,13 @@ def check_content_type(content_type: object, limits: EdgeConfigLimits = DEFAULT_
     return intern(content_type)
 
 
-def check_count(count: object, what: str, least: int = 0) -> None:
-    """Validate an integer between ``least`` and ``COUNT_MAX``."""
-    if type(count) is not int or not least <= count <= COUNT_MAX:
-        fail_malformed(f"{what} is not a number from {least}")
+def check_count(count: object, label: str, minimum: int = 0) -> None:
+    """Validate an integer between ``minimum`` and ``COUNT_MAX``."""
+    if type(count) is not int or not minimum <= count <= COUNT_MAX:
+        fail_malformed(f"{label} is not a number from {minimum}")
 
 
-def skip_of(fields: Fields, count: int) -> int:
+def parse_skip(fields: Fields, count: int) -> int:
     """Validate that a WATCH or SINCE has ``count`` fields, and return its optional ``skip``."""
     if fields[0] == FORMAT or len(fields) != count + 1:
         expect_fields(fields, count)
@@ -377,10 +377,10 @@ def skip_of(fields: Fields, count: int) -> int:
     return skip
 
 
-def check_flag(flag: object, what: str) -> None:
+def check_flag(flag: object, label: str) -> None:
     """Validate a boolean."""
     if type(flag) is not bool:
-        fail_malformed(f"{what} is not true or false")
+        fail_malformed(f"{label} is not true or false")
 
 
 def check_conditions(conditions: object, limits: EdgeConfigLimits = DEFAULT_LIMITS) -> None:
@@ -437,7 +437,7 @@ def check_operations(
             check_value(operation[2], limits)
             check_content_type(operation[3], limits)
             if len(operation) == 5:
-                check_count(operation[4], "the lease", least=1)
+                check_count(operation[4], "the lease", minimum=1)
         elif kind not in (DELETE, GET) or len(operation) != 2:
             fail_malformed("unknown operation")
         if kind != GET:
@@ -446,63 +446,63 @@ def check_operations(
             changed.add(key)
 
 
-def compacted(revision: int, oldest: int, begins: int = 0) -> CommandFailed:
+def compacted_error(revision: int, oldest: int, restore_revision: int = 0) -> CommandFailed:
     """Return the error for a compacted revision.
 
     Args:
         revision: The requested revision.
         oldest: The oldest retained revision.
-        begins: The first revision after a restore from backup, or 0.
+        restore_revision: The first revision after a restore from backup, or 0.
     """
-    why = (
-        f"is from before the cluster was restored, at revision {begins}"
-        if revision < begins
+    reason = (
+        f"is from before the cluster was restored, at revision {restore_revision}"
+        if revision < restore_revision
         else "is no longer kept"
     )
     return CommandFailed(
-        f"compacted: revision {revision} {why}; the oldest kept revision is {oldest}"
+        f"compacted: revision {revision} {reason}; the oldest kept revision is {oldest}"
     )
 
 
-def future_revision(revision: int, present: int) -> CommandFailed:
+def future_revision_error(revision: int, current: int) -> CommandFailed:
     """Return the error for a revision that does not exist yet."""
     return CommandFailed(
-        f"future revision: {revision} has not come yet; the present revision is {present}"
+        f"future revision: {revision} has not come yet; the present revision is {current}"
     )
 
 
-def lease_ended(lease: int) -> CommandFailed:
+def lease_ended_error(lease: int) -> CommandFailed:
     """Return the error for a lease that has ended or never existed."""
     return CommandFailed(f"lease {lease} has ended")
 
 
 def parse_lease_ended(text: str) -> int | None:
-    """Return the lease ID in a ``lease_ended`` message, or None for any other text."""
-    found = re.fullmatch(r"lease (\d+) has ended", text)
-    return None if found is None else int(found[1])
+    """Return the lease ID in a ``lease_ended_error`` message, or None for any other text."""
+    match = re.fullmatch(r"lease (\d+) has ended", text)
+    return None if match is None else int(match[1])
 
 
 def parse_compacted(text: str) -> tuple[int, ...] | None:
-    """Return the arguments of a ``compacted`` message, or None for any other text."""
+    """Return the arguments of a ``compacted_error`` message, or None for any other text."""
     restored = r"is from before the cluster was restored, at revision (\d+)"
-    found = re.fullmatch(
+    match = re.fullmatch(
         rf"compacted: revision (\d+) (?:{restored}|.*); the oldest kept revision is (\d+)", text
     )
-    return None if found is None else (int(found[1]), int(found[3]), int(found[2] or 0))
+    return None if match is None else (int(match[1]), int(match[3]), int(match[2] or 0))
 
 
 def parse_future_revision(text: str) -> tuple[int, int] | None:
-    """Return (requested, current revision) from a ``future_revision`` message, or None."""
+    """Return (requested, current revision) from a ``future_revision_error`` message, or None."""
     return _parse(r"future revision: (\d+) .* revision is (\d+)", text)
 
 
 def _parse(pattern: str, text: str) -> tuple[int, int] | None:
-    found = re.fullmatch(pattern, text)
-    return None if found is None else (int(found[1]), int(found[2]))
+    match = re.fullmatch(pattern, text)
+    return None if match is None else (int(match[1]), int(match[2]))
 
 
-def whole_number(digits: object, where: str) -> int:
-    """Parse a value as a decimal integer. ``where`` names the value in the error message."""
-    if type(digits) is not bytes or not _WHOLE_NUMBER.fullmatch(digits):
-        raise CommandFailed(f"{where} {NO_NUMBER}")
+def parse_integer(digits: object, label: str) -> int:
+    """Parse a value as a decimal integer. ``label`` names the value in the error message."""
+    if type(digits) is not bytes or not _INTEGER.fullmatch(digits):
+        raise CommandFailed(f"{label} {NOT_AN_INTEGER}")
     return int(digits)

@@ -20,7 +20,7 @@ from statemachines.edge_config.keys import (
     VerbatimKey,
     escape_key,
     is_native,
-    key_fault,
+    key_problem,
     parse_key,
 )
 
@@ -100,8 +100,8 @@ def _name(item: KeyValue) -> str:
 
 def _entry(path: Any, value: object) -> Put:
     key = parse_key(path) if isinstance(path, str) else path
-    if not isinstance(key, VerbatimKey) and (fault := key_fault(key, DEFAULT_LIMITS)):
-        raise RequestInvalid(fault)
+    if not isinstance(key, VerbatimKey) and (problem := key_problem(key, DEFAULT_LIMITS)):
+        raise RequestInvalid(problem)
     try:
         if value and isinstance(value, dict):
             return _literal_entry(key, value)

@@ -10,7 +10,7 @@ from __future__ import annotations
 from statemachines.common.client import Level
 from statemachines.edge_config.client import EdgeConfigClient, KeyValue, RequestInvalid
 from statemachines.edge_config.format import DEFAULT_LIMITS, EDGE
-from statemachines.edge_config.keys import is_binary, key_fault
+from statemachines.edge_config.keys import is_binary, key_problem
 from statemachines.edge_config.kv.keys import key_to_text, text_to_key
 from statemachines.edge_config.listing import read_listing
 
@@ -18,18 +18,20 @@ DEFAULTS = "defaults"
 """The path segment that holds default settings, which all devices below its parent inherit."""
 
 
-def levels_of(device: str) -> list[str]:
+def inheritance_prefixes(device: str) -> list[str]:
     """Return the prefixes that a device's settings come from, in increasing order of precedence.
 
     Raises:
         RequestInvalid: ``device`` is not a valid path.
     """
-    fault = key_fault(device, DEFAULT_LIMITS)
-    if fault is not None:
-        raise RequestInvalid(fault)
+    error = key_problem(device, DEFAULT_LIMITS)
+    if error is not None:
+        raise RequestInvalid(error)
     segments = device.split("/")
-    above = ["/".join([*segments[:depth], DEFAULTS, ""]) for depth in range(len(segments))]
-    return [*above, f"{device}/"]
+    default_prefixes = [
+        "/".join([*segments[:depth], DEFAULTS, ""]) for depth in range(len(segments))
+    ]
+    return [*default_prefixes, f"{device}/"]
 
 
 async def read_effective(
@@ -43,15 +45,15 @@ async def read_effective(
         level: The read consistency level.
         max_age: The maximum staleness in seconds, as an alternative to ``level``.
     """
-    found: dict[str, KeyValue] = {}
-    prefixes = levels_of(device)
-    listed = await read_listing(store, prefixes, level=level, max_age=max_age)
-    for prefix, items in zip(prefixes, listed.groups, strict=True):
+    settings: dict[str, KeyValue] = {}
+    prefixes = inheritance_prefixes(device)
+    listing = await read_listing(store, prefixes, level=level, max_age=max_age)
+    for prefix, items in zip(prefixes, listing.groups, strict=True):
         for item in items:
             name = item.key.removeprefix(prefix)
             if is_binary(item.key):
                 name = key_to_text(text_to_key(item.key).removeprefix(prefix.encode()))
             # Skip the defaults for the device's children, and the internal keys of edges.
             if name and not name.startswith(f"{DEFAULTS}/") and EDGE not in name.split("/"):
-                found[name] = item
-    return listed.revision, dict(sorted(found.items()))
+                settings[name] = item
+    return listing.revision, dict(sorted(settings.items()))

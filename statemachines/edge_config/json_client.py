@@ -14,9 +14,9 @@ from dataclasses import dataclass
 from typing import Any, Protocol, cast
 
 from paxos.core.state_machine import CommandFailed
-from statemachines.common.client import AgedClient, Level, MachineClient
+from statemachines.common.client import BoundedStalenessClient, Level, MachineClient
 from statemachines.common.errors import LeaseLost
-from statemachines.common.requests import age_of, names
+from statemachines.common.requests import age_of, as_name_tuple
 from statemachines.edge_config.client import (
     Condition,
     Delete,
@@ -36,7 +36,7 @@ from statemachines.edge_config.client import (
     get_query,
     json_value,
 )
-from statemachines.edge_config.format import BYTES, JSON, TEXT, WAITING
+from statemachines.edge_config.format import BYTES, JSON, PENDING_REVISION_BASE, TEXT
 from statemachines.edge_config.inheritance import read_effective
 from statemachines.edge_config.listing import read_listing
 
@@ -73,7 +73,7 @@ class Entry:
     @property
     def pending(self) -> bool:
         """Whether this is a write that an edge has not uploaded yet."""
-        return self.mod_revision >= WAITING
+        return self.mod_revision >= PENDING_REVISION_BASE
 
 
 @dataclass(frozen=True, slots=True)
@@ -137,7 +137,7 @@ class Attempt:
     @property
     def pending(self) -> bool:
         """Whether an edge has queued the write. The cluster may still find a conflict."""
-        return self.revision >= WAITING
+        return self.revision >= PENDING_REVISION_BASE
 
 
 class Leased(Protocol):
@@ -185,8 +185,8 @@ class ConfigStore:
         data, content_type = stored(value)
         if lease is None:
             return await self._store.put(key, data, content_type)
-        with _lost_leases():
-            return await self._store.put(key, data, content_type, _number(lease))
+        with _translate_lease_errors():
+            return await self._store.put(key, data, content_type, _lease_id(lease))
 
     async def get(
         self, key: str, *, level: Level = "linearizable", max_age: float | None = None
@@ -202,15 +202,15 @@ class ConfigStore:
         query = get_query(key)
         try:
             if max_age is None:
-                answer = await self._client.query(self._machine, query, level)
+                response = await self._client.query(self._machine, query, level)
             else:
-                client = cast(AgedClient, self._client)
-                answer = await client.query(self._machine, query, level, max_age)
+                client = cast(BoundedStalenessClient, self._client)
+                response = await client.query(self._machine, query, level, max_age)
         except CommandFailed as failure:
             raise decode_failure(failure) from None
-        revision, data, content_type, changed = decode_value(answer[1])
+        revision, data, content_type, mod_revision = decode_value(response[1])
         value = None if data is None else plain(data, content_type)
-        return Entry(key, value, changed, revision, age_of(answer))
+        return Entry(key, value, mod_revision, revision, age_of(response))
 
     async def delete(self, key: str) -> DeleteResult:
         """Delete a key. The result has ``deleted`` (whether it existed) and the ``revision``."""
@@ -226,9 +226,9 @@ class ConfigStore:
             level: The consistency level; see ``Client.read``.
             max_age: The maximum staleness in seconds, instead of a level; see ``Client.read``.
         """
-        found = await read_listing(self._store, [prefix], level=level, max_age=max_age)
-        entries = tuple(_entry(item.key, item, found.revision) for item in found.items)
-        return Listing(entries, found.revision, found.age)
+        listing = await read_listing(self._store, [prefix], level=level, max_age=max_age)
+        entries = tuple(_entry(item.key, item, listing.revision) for item in listing.items)
+        return Listing(entries, listing.revision, listing.age)
 
     async def effective(
         self, device: str, *, level: Level = "linearizable", max_age: float | None = None
@@ -245,8 +245,8 @@ class ConfigStore:
             level: The consistency level; see ``Client.read``.
             max_age: The maximum staleness in seconds, instead of a level; see ``Client.read``.
         """
-        revision, found = await read_effective(self._store, device, level, max_age)
-        return {name: _entry(item.key, item, revision) for name, item in found.items()}
+        revision, settings = await read_effective(self._store, device, level, max_age)
+        return {name: _entry(item.key, item, revision) for name, item in settings.items()}
 
     async def compare_and_set(self, key: str, changed: int, value: object) -> Attempt:
         """Write a value only if the key has not been modified since it was read.
@@ -278,19 +278,21 @@ class ConfigStore:
         Raises:
             LeaseLost: The lease has already ended.
         """
-        conditions = [Condition(key, "revision", "==", at) for key, at in unchanged.items()]
-        number = _number(lease)
-        writes = [Put(key, *stored(value), lease=number) for key, value in (put or {}).items()]
-        then: list[Operation] = [*writes, *map(Delete, names(delete))]
+        conditions = [
+            Condition(key, "revision", "==", revision) for key, revision in unchanged.items()
+        ]
+        lease_id = _lease_id(lease)
+        writes = [Put(key, *stored(value), lease=lease_id) for key, value in (put or {}).items()]
+        then: list[Operation] = [*writes, *map(Delete, as_name_tuple(delete))]
         otherwise = [Get(key) for key in unchanged]
-        with _lost_leases():
+        with _translate_lease_errors():
             result = await self._store.transaction(conditions, then, otherwise)
         if result.succeeded:
             return Attempt(True, result.revision, ())
-        found = zip(unchanged, result.results, strict=True)
+        pairs = zip(unchanged, result.results, strict=True)
         entries = [
             _entry(key, item if isinstance(item, KeyValue) else None, result.revision)
-            for key, item in found
+            for key, item in pairs
         ]
         return Attempt(False, result.revision, tuple(entries))
 
@@ -348,14 +350,14 @@ def plain(data: bytes, content_type: str) -> Any:
         return data
 
 
-def _number(leased: Leased | float | None) -> int:
+def _lease_id(leased: Leased | float | None) -> int:
     if isinstance(leased, int | float):
         raise TypeError(f"lease must be `client.lease(SECONDS)` or a lock, not {leased!r}")
     return 0 if leased is None else leased.lease
 
 
 @contextmanager
-def _lost_leases() -> Iterator[None]:
+def _translate_lease_errors() -> Iterator[None]:
     try:
         yield
     except LeaseEnded as error:

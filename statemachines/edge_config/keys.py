@@ -25,13 +25,13 @@ from statemachines.edge_config.format import (
 )
 from statemachines.edge_config.kv.keys import key_to_text, text_to_key
 
-ESCAPED: Final = "bytes://"
+ESCAPE_PREFIX: Final = "bytes://"
 """The start of a percent-encoded key. A path has no double slash, so it cannot start with this."""
 
-_UNSEEN = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]+")
-_UNDECODED = re.compile(r"[\udc80-\udcff]")  # Python's surrogate escapes for non-UTF-8 bytes
+_UNPRINTABLE = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]+")
+_SURROGATE_ESCAPE = re.compile(r"[\udc80-\udcff]")  # Python's surrogate escapes for non-UTF-8 bytes
 _BAD_ESCAPE = re.compile(r"%(?![0-9A-Fa-f]{2})")
-_SHOWN_MAX = 60
+_DISPLAY_LENGTH_MAX = 60
 
 
 class VerbatimKey(str):
@@ -43,26 +43,26 @@ class VerbatimKey(str):
     __slots__ = ()
 
 
-def path_fault(key: str, limits: EdgeConfigLimits) -> str | None:
+def path_problem(key: str, limits: EdgeConfigLimits) -> str | None:
     """Return an error message with a suggested fix unless every release can name ``key``."""
     try:
         check_key(key, limits)
     except CommandFailed as failure:
-        return _explained(key, str(failure), limits, rooted=False)
+        return _explain_failure(key, str(failure), limits, rooted=False)
     return None
 
 
-def key_fault(key: Any, limits: EdgeConfigLimits) -> str | None:
-    """Like ``path_fault``, but allow a leading slash. This is the rule for a new key."""
+def key_problem(key: Any, limits: EdgeConfigLimits) -> str | None:
+    """Like ``path_problem``, but allow a leading slash. This is the rule for a new key."""
     rooted = isinstance(key, str) and key[:1] == "/"
     try:
         check_key(f"_{key[1:]}" if rooted and key[1:2] not in ("", "/") else key, limits)
     except CommandFailed as failure:
-        return _explained(key, str(failure), limits, rooted=rooted)
+        return _explain_failure(key, str(failure), limits, rooted=rooted)
     return None
 
 
-def prefix_fault(prefix: str, limits: EdgeConfigLimits) -> str | None:
+def prefix_problem(prefix: str, limits: EdgeConfigLimits) -> str | None:
     """Return an error message with a suggested fix if no valid new key can match ``prefix``."""
     try:
         check_pattern(prefix, limits)
@@ -70,20 +70,27 @@ def prefix_fault(prefix: str, limits: EdgeConfigLimits) -> str | None:
         return str(failure)
     if "//" not in prefix:
         return None
-    meant = re.sub("/+", "/", prefix)
-    return f"bad prefix {_shown(prefix)}: it contains two slashes in a row; write {_shown(meant)}"
+    suggestion = re.sub("/+", "/", prefix)
+    return (
+        f"bad prefix {_short_repr(prefix)}: it contains two slashes in a row; write"
+        f" {_short_repr(suggestion)}"
+    )
 
 
 def similar_keys(key: str) -> list[str]:
     """Return the keys that may have been meant instead of ``key``, the likeliest first."""
     path = _as_path(key)
-    found = [f"/{path}", path] if key[:1] == "/" else [path, f"/{path}"]
-    return [each for each in found if path and each != key]
+    candidates = [f"/{path}", path] if key[:1] == "/" else [path, f"/{path}"]
+    return [each for each in candidates if path and each != key]
 
 
 def stored_key(key: str) -> str:
     """Return the text under which the store holds ``key``, which may have surrogate escapes."""
-    return key_to_text(_encoded(key)) if _UNSEEN.search(key) and not _is_utf8(key) else str(key)
+    return (
+        key_to_text(_encode_key(key))
+        if _UNPRINTABLE.search(key) and not _is_utf8(key)
+        else str(key)
+    )
 
 
 def is_binary(key: str) -> bool:
@@ -94,12 +101,12 @@ def is_binary(key: str) -> bool:
 def is_native(key: str, value: bytes) -> bool:
     """Return whether a key of the store can be written with this value without ``VerbatimKey``."""
     fits = len(value) <= DEFAULT_LIMITS.value_bytes_max
-    return fits and key_fault(key, DEFAULT_LIMITS) is None and not is_binary(key)
+    return fits and key_problem(key, DEFAULT_LIMITS) is None and not is_binary(key)
 
 
 def escape_key(key: str) -> str:
     """Return the percent-encoded form of a key of the store."""
-    return ESCAPED + quote(text_to_key(key), safe="/")
+    return ESCAPE_PREFIX + quote(text_to_key(key), safe="/")
 
 
 def printable_key(key: str) -> str:
@@ -108,7 +115,7 @@ def printable_key(key: str) -> str:
     ``parse_key`` is the inverse.
     """
     key = stored_key(key)
-    is_plain = not (_UNSEEN.search(key) or key.startswith(ESCAPED) or is_binary(key))
+    is_plain = not (_UNPRINTABLE.search(key) or key.startswith(ESCAPE_PREFIX) or is_binary(key))
     return key if is_plain else escape_key(key)
 
 
@@ -118,14 +125,15 @@ def parse_key(text: str) -> str:
     Raises:
         RequestInvalid: The encoding is invalid.
     """
-    if not text.startswith(ESCAPED):
+    if not text.startswith(ESCAPE_PREFIX):
         return text
     if _BAD_ESCAPE.search(text):
         raise RequestInvalid(
-            f"bad key {_shown(text)}: after {ESCAPED}, % must be followed by two hex digits; write"
+            f"bad key {_short_repr(text)}: after {ESCAPE_PREFIX}, % must be followed by two"
+            " hex digits; write"
             " %25 for a percent sign"
         )
-    return VerbatimKey(key_to_text(unquote_to_bytes(_encoded(text.removeprefix(ESCAPED)))))
+    return VerbatimKey(key_to_text(unquote_to_bytes(_encode_key(text.removeprefix(ESCAPE_PREFIX)))))
 
 
 def _is_utf8(key: str) -> bool:
@@ -136,38 +144,41 @@ def _is_utf8(key: str) -> bool:
     return True
 
 
-def _encoded(key: str) -> bytes:
+def _encode_key(key: str) -> bytes:
     try:
         return key.encode("utf-8", "surrogateescape")
     except UnicodeEncodeError:
-        raise RequestInvalid(f"bad key {_shown(key)}: it cannot be written in UTF-8") from None
+        raise RequestInvalid(f"bad key {_short_repr(key)}: it cannot be written in UTF-8") from None
 
 
 def _as_path(key: str) -> str:
-    return "/".join(segment for segment in _UNSEEN.sub("", key).split("/") if segment)
+    return "/".join(segment for segment in _UNPRINTABLE.sub("", key).split("/") if segment)
 
 
-def _explained(key: object, failure: str, limits: EdgeConfigLimits, *, rooted: bool) -> str:
+def _explain_failure(key: object, failure: str, limits: EdgeConfigLimits, *, rooted: bool) -> str:
     if not isinstance(key, str) or len(key) > limits.key_bytes_max:
         return failure
     if not key.strip("/"):
         return "the key is empty: write a path like site-7/fps"
-    if _UNDECODED.search(key):
+    if _SURROGATE_ESCAPE.search(key):
         return (
-            f"bad key {_shown(key)}: it is not UTF-8; is the terminal or file in another encoding?"
+            f"bad key {_short_repr(key)}: it is not UTF-8; is the terminal or file in"
+            " another encoding?"
         )
-    if _UNSEEN.search(key):
-        wrong = "it contains a newline or another control character"
+    if _UNPRINTABLE.search(key):
+        problem = "it contains a newline or another control character"
     elif key[0] == "/" and not rooted:
-        wrong = "it begins with a slash"
+        problem = "it begins with a slash"
     elif key[-1] == "/":
-        wrong = "it ends with a slash"
+        problem = "it ends with a slash"
     elif "//" in key:
-        wrong = "it contains two slashes in a row"
+        problem = "it contains two slashes in a row"
     else:
         return failure
-    return f"bad key {_shown(key)}: {wrong}; write {_shown('/' * rooted + _as_path(key))}"
+    return (
+        f"bad key {_short_repr(key)}: {problem}; write {_short_repr('/' * rooted + _as_path(key))}"
+    )
 
 
-def _shown(key: str) -> str:
-    return repr(key if len(key) <= _SHOWN_MAX else f"{key[:_SHOWN_MAX]}...")
+def _short_repr(key: str) -> str:
+    return repr(key if len(key) <= _DISPLAY_LENGTH_MAX else f"{key[:_DISPLAY_LENGTH_MAX]}...")

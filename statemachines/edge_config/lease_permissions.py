@@ -4,24 +4,30 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from paxos.core.state_machine import Need, Ownership, SharedUse, StoredNeed
+from paxos.core.state_machine import Ownership, RequiredPermission, SharedUse, StoredNeed
 from statemachines.edge_config.leases import Leases
 
 
-def holder_needs(leases: Leases, lease: int, right: str) -> Iterator[Need | Ownership]:
-    """Yield the permissions to renew or revoke a lease: ownership, and ``right`` on its keys."""
+def holder_permissions(
+    leases: Leases, lease: int, permission: str
+) -> Iterator[RequiredPermission | Ownership]:
+    """Yield what renewing or revoking a lease needs: ownership, and ``permission`` on its keys."""
     if owner := leases.owner(lease):
         yield Ownership(owner, f"lease {lease}")
-    need = Need if owner else StoredNeed  # an owner has sent those keys itself
-    yield from (need(right, key) for key in leases.own_keys(lease))
+    permission_class = (
+        RequiredPermission if owner else StoredNeed
+    )  # an owner has sent those keys itself
+    yield from (permission_class(permission, key) for key in leases.owner_keys(lease))
 
 
-def attachment_needs(leases: Leases, lease: int, keys: Sequence[str]) -> Ownership:
+def attachment_permission(leases: Leases, lease: int, keys: Sequence[str]) -> Ownership:
     """Return the permission to write ``keys`` with a lease."""
     owner = leases.owner(lease)
-    if owner and all(leases.lease_of.get(key) == lease for key in keys):
+    if owner and all(leases.lease_by_key.get(key) == lease for key in keys):
         # This leaves the lease as it is. A barrier releases other users' waiters in this way.
-        return SharedUse(owner, f"lease {lease}", tuple(Need("read", key) for key in keys))
+        return SharedUse(
+            owner, f"lease {lease}", tuple(RequiredPermission("read", key) for key in keys)
+        )
     # A lease without an owner may be used by every client that is allowed to renew it.
-    renewal = () if owner else tuple(Need("lease", key) for key in leases.keys(lease))
+    renewal = () if owner else tuple(RequiredPermission("lease", key) for key in leases.keys(lease))
     return Ownership(owner, f"lease {lease}", renewal)

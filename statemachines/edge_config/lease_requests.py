@@ -9,7 +9,7 @@ import math
 from dataclasses import dataclass
 
 from paxos.core.state_machine import CommandFailed
-from statemachines.common.requests import RequestInvalid, answer_fields, answer_list, request
+from statemachines.common.requests import RequestInvalid, request, response_fields, response_list
 from statemachines.edge_config import format as form
 from statemachines.edge_config.format import DEFAULT_LIMITS, FORMAT, EdgeConfigLimits
 from statemachines.edge_config.request_formats import unfiltered_query
@@ -25,7 +25,7 @@ class LeaseEnded(CommandFailed):
     """
 
     def __init__(self, lease: int) -> None:
-        super().__init__(str(form.lease_ended(lease)))
+        super().__init__(str(form.lease_ended_error(lease)))
         self.lease = lease
 
 
@@ -109,11 +109,11 @@ def grant_command(seconds: float, limits: EdgeConfigLimits = DEFAULT_LIMITS) -> 
     Raises:
         RequestInvalid: The TTL is shorter than a microsecond or longer than the limit.
     """
-    length = round(seconds * 1e6) if math.isfinite(seconds) else 0
-    if not 1 <= length <= limits.lease_length_max:
-        most = limits.lease_length_max // 1_000_000
-        raise RequestInvalid(f"a lease must last 0.000001 to {most} seconds, not {seconds}")
-    return request(FORMAT, form.GRANT, length)
+    ttl = round(seconds * 1e6) if math.isfinite(seconds) else 0
+    if not 1 <= ttl <= limits.lease_length_max:
+        limit = limits.lease_length_max // 1_000_000
+        raise RequestInvalid(f"a lease must last 0.000001 to {limit} seconds, not {seconds}")
+    return request(FORMAT, form.GRANT, ttl)
 
 
 def renew_command(lease: int) -> bytes:
@@ -138,32 +138,32 @@ def position_query(key: str, holders: str | None = None) -> bytes:
 
 def decode_position(data: bytes) -> Position:
     """Decode the response to ``position_query``."""
-    return Position(*answer_fields(data, 4, FORMAT, _MACHINE))
+    return Position(*response_fields(data, 4, FORMAT, _MACHINE))
 
 
 def decode_granted(data: bytes, slot: int = 0) -> LeaseGranted:
     """Decode the response to ``grant_command``."""
-    revision, lease = answer_fields(data, 2, FORMAT, _MACHINE)
+    revision, lease = response_fields(data, 2, FORMAT, _MACHINE)
     return LeaseGranted(lease, revision, slot)
 
 
 def decode_renewed(data: bytes, slot: int = 0) -> LeaseRenewed:
     """Decode the response to ``renew_command``."""
-    (revision,) = answer_fields(data, 1, FORMAT, _MACHINE)
+    (revision,) = response_fields(data, 1, FORMAT, _MACHINE)
     return LeaseRenewed(revision, slot)
 
 
-def decode_given_up(data: bytes, slot: int = 0) -> LeaseGivenUp:
+def decode_revoked(data: bytes, slot: int = 0) -> LeaseGivenUp:
     """Decode the response to ``end_command``."""
-    revision, deleted = answer_fields(data, 2, FORMAT, _MACHINE)
+    revision, deleted = response_fields(data, 2, FORMAT, _MACHINE)
     return LeaseGivenUp(revision, deleted, slot)
 
 
 def decode_lease(data: bytes, slot: int = 0) -> LeaseState:
     """Decode the response to ``lease_query``."""
-    revision, length, keys = answer_fields(data, 3, FORMAT, _MACHINE)
-    seconds = None if length is None else length / 1e6
-    return LeaseState(seconds, answer_list(keys), revision, slot)
+    revision, ttl, keys = response_fields(data, 3, FORMAT, _MACHINE)
+    seconds = None if ttl is None else ttl / 1e6
+    return LeaseState(seconds, response_list(keys), revision, slot)
 
 
 def decode_lease_failure(text: str) -> CommandFailed | None:

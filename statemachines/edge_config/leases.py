@@ -8,9 +8,10 @@ renew another's. ``KvClient`` may choose an ID. If the counter has already passe
 requests treat the lease as ended.
 
 A lease that ``KvClient`` granted is *outage-proof*. While one exists, the table asks for a tick
-every ``TICK``. A timer that fires more than ``LATE`` after it was due shows that the cluster had no
-leader, and every such lease then gets its full TTL again. After ``RESTARTS_MAX`` outages without a
-renewal, a lease is only extended by the delay, so it still ends if every tick is late.
+every ``TICK``. A timer that fires more than ``LATENESS_MAX`` after it was due shows that the
+cluster had no leader, and every such lease then gets its full TTL again. After ``RESTARTS_MAX``
+outages without a renewal, a lease is only extended by the delay, so it still ends if every tick is
+late.
 
 All times are elapsed time (``Stamp.time``), so changing a wall clock cannot make a lease expire
 early or late.
@@ -29,28 +30,28 @@ from statemachines.edge_config.format import EdgeConfigLimits
 
 # Replicated state depends on these four values.
 TICK: Final = 500_000
-LATE: Final = 500_000
+LATENESS_MAX: Final = 500_000
 RESTARTS_MAX: Final = 3
-_SKIPPED_MAX = 2**20  # the counter jumps past a chosen ID that is at most this far ahead
+_ID_SKIP_MAX = 2**20  # the counter jumps past a chosen ID that is at most this far ahead
 
 _TICK_RECORD = "tick"
 _OUTAGE_PROOF_RECORD = "outage-proof"
 _RECORD_FIELDS_MAX = 4
-_STALE_ENDS_MAX = 64
+_STALE_EXPIRIES_MAX = 64
 
 
 class Lease(NamedTuple):
     """One lease.
 
     Attributes:
-        length: Its time to live after each renewal, in microseconds.
-        ends: When it expires.
+        ttl: Its time to live after each renewal, in microseconds.
+        expires_at: When it expires.
         owner: The name of the client that created it. Empty if, at that time, the cluster had no
             ACLs or was below feature level ``FEATURE_OWNERS``.
     """
 
-    length: int
-    ends: int
+    ttl: int
+    expires_at: int
     owner: str = ""
 
 
@@ -58,20 +59,23 @@ class Leases:
     """The leases of one state machine. This is replicated state.
 
     Attributes:
-        given: The value of the ID counter.
-        lease_of: The lease that each key is attached to. Change it only with ``tie`` and ``untie``.
-        ends: A heap of ``(expiry time, lease ID)`` with at least one entry per lease. Renewals do
-            not update it, so an entry may be too early, but never too late. ``due`` corrects the
-            top entry before using it.
+        last_id: The value of the ID counter.
+        lease_by_key: The lease that each key is attached to. Change it only with ``attach`` and
+            ``detach``.
+        expiry_heap: A heap of ``(expiry time, lease ID)`` with at least one entry per lease.
+            Renewals do not update it, so an entry may be too early, but never too late. ``due``
+            corrects the top entry before using it.
     """
 
     def __init__(self) -> None:
-        self.given = 0
-        self.lease_of: dict[str, int] = {}
+        self.last_id = 0
+        self.lease_by_key: dict[str, int] = {}
         self._leases: dict[int, Lease] = {}
         self._keys: dict[int, set[str]] = {}
-        self._guests: set[str] = set()  # keys last written by a user who does not own their lease
-        self.ends: list[tuple[int, int]] = []
+        self._non_owner_keys: set[str] = (
+            set()
+        )  # keys last written by a user who does not own their lease
+        self.expiry_heap: list[tuple[int, int]] = []
         self._outages: dict[int, int] = {}  # per outage-proof lease: outages since its renewal
         self._reused: set[int] = set()  # chosen IDs that the counter had passed
         self._tick_at = 0
@@ -85,7 +89,7 @@ class Leases:
     def __iter__(self) -> Iterator[int]:
         return iter(self._leases)
 
-    def native(self, lease: int) -> int:
+    def native_id(self, lease: int) -> int:
         """Return the ID if a native request may use that lease, or else 0, which no lease has."""
         return lease if lease in self._leases and lease not in self._reused else 0
 
@@ -95,16 +99,16 @@ class Leases:
 
     def owner(self, lease: int) -> str:
         """Return the owner of a lease; empty if it has none, or has ended."""
-        found = self._leases.get(lease)
-        return "" if found is None else found.owner
+        entry = self._leases.get(lease)
+        return "" if entry is None else entry.owner
 
     def keys(self, lease: int) -> list[str]:
         """Return the keys attached to a lease, sorted."""
         return sorted(self._keys.get(lease, ()))
 
-    def own_keys(self, lease: int) -> list[str]:
+    def owner_keys(self, lease: int) -> list[str]:
         """Return a lease's keys, except those that a user other than its owner wrote last."""
-        return [key for key in self.keys(lease) if key not in self._guests]
+        return [key for key in self.keys(lease) if key not in self._non_owner_keys]
 
     def count(self, lease: int) -> int:
         """Return the number of keys attached to a lease."""
@@ -112,16 +116,16 @@ class Leases:
 
     def due(self) -> int | None:
         """Return the earliest expiry time, or None if there are no leases."""
-        ends = self.ends
-        while ends:
-            end, lease = ends[0]
-            present = self._leases.get(lease)
-            if present is None:
-                heapq.heappop(ends)
-            elif present.ends != end:
-                heapq.heapreplace(ends, (present.ends, lease))
+        expiry_heap = self.expiry_heap
+        while expiry_heap:
+            expires_at, lease = expiry_heap[0]
+            current = self._leases.get(lease)
+            if current is None:
+                heapq.heappop(expiry_heap)
+            elif current.expires_at != expires_at:
+                heapq.heapreplace(expiry_heap, (current.expires_at, lease))
             else:
-                return end
+                return expires_at
         return None
 
     def timer(self) -> int | None:
@@ -130,60 +134,60 @@ class Leases:
         return min(due, self._tick_at) if due is not None and self._outages else due
 
     def tick(self, now: int) -> None:
-        """Extend the outage-proof leases if the timer fires late. Call this before ``over``."""
+        """Extend the outage-proof leases if the timer fires late. Precedes ``first_expired``."""
         if not self._outages or (timer := self.timer()) is None or timer > now:
             return
         self._tick_at = now + TICK
-        if now - timer <= LATE:
+        if now - timer <= LATENESS_MAX:
             return
-        for number, outages in self._outages.items():
-            length, ends, owner = self._leases[number]
-            left = length if outages < RESTARTS_MAX else min(length, ends - timer)
-            self._leases[number] = Lease(length, now + left, owner)
-            self._outages[number] = min(outages + 1, RESTARTS_MAX)
+        for lease_id, outages in self._outages.items():
+            ttl, expires_at, owner = self._leases[lease_id]
+            remaining = ttl if outages < RESTARTS_MAX else min(ttl, expires_at - timer)
+            self._leases[lease_id] = Lease(ttl, now + remaining, owner)
+            self._outages[lease_id] = min(outages + 1, RESTARTS_MAX)
 
-    def over(self, now: int) -> int | None:
+    def first_expired(self, now: int) -> int | None:
         """Return the ID of the lease that expired first, or None if none has expired by ``now``.
 
         The same lease is returned until it is removed with ``end``.
         """
         due = self.due()
-        return None if due is None or due > now else self.ends[0][1]
+        return None if due is None or due > now else self.expiry_heap[0][1]
 
-    def check_grant(self, length: int, limits: EdgeConfigLimits) -> None:
+    def check_grant(self, ttl: int, limits: EdgeConfigLimits) -> None:
         """Raise ``CommandFailed`` if a new lease with this TTL would exceed a limit."""
-        if length > limits.lease_length_max:
+        if ttl > limits.lease_length_max:
             seconds = limits.lease_length_max // 1_000_000
             raise CommandFailed(f"lease too long: the limit is {seconds} seconds")
         if len(self._leases) >= limits.leases_max:
             raise CommandFailed(f"too many leases: the limit is {limits.leases_max}")
 
-    def grant(self, length: int, now: int, owner: str = "") -> int:
+    def grant(self, ttl: int, now: int, owner: str = "") -> int:
         """Create a lease and return its ID."""
-        self.given += 1
-        while self.given in self._leases:
-            self.given += 1
-        self._begin(self.given, Lease(length, now + length, owner))
-        return self.given
+        self.last_id += 1
+        while self.last_id in self._leases:
+            self.last_id += 1
+        self._insert(self.last_id, Lease(ttl, now + ttl, owner))
+        return self.last_id
 
-    def grant_outage_proof(self, length: int, now: int, owner: str, chosen: int) -> int:
-        """Create an outage-proof lease and return its ID. ``chosen`` is a free ID, or 0 for any."""
+    def grant_outage_proof(self, ttl: int, now: int, owner: str, requested_id: int) -> int:
+        """Create an outage-proof lease with a free ``requested_id`` (0: any). Return its ID."""
         if not self._outages:
             self._tick_at = now + TICK
-        if chosen:
-            self._begin(chosen, Lease(length, now + length, owner))
-            if 0 < chosen <= self.given:
-                self._reused.add(chosen)
-            elif self.given < chosen <= self.given + _SKIPPED_MAX:
-                self.given = chosen
-        number = chosen or self.grant(length, now, owner)
-        self._outages[number] = 0
-        return number
+        if requested_id:
+            self._insert(requested_id, Lease(ttl, now + ttl, owner))
+            if 0 < requested_id <= self.last_id:
+                self._reused.add(requested_id)
+            elif self.last_id < requested_id <= self.last_id + _ID_SKIP_MAX:
+                self.last_id = requested_id
+        lease_id = requested_id or self.grant(ttl, now, owner)
+        self._outages[lease_id] = 0
+        return lease_id
 
     def renew(self, lease: int, now: int) -> None:
         """Restart a lease's TTL from ``now``."""
-        length, _, owner = self._leases[lease]
-        self._leases[lease] = Lease(length, now + length, owner)
+        ttl, _, owner = self._leases[lease]
+        self._leases[lease] = Lease(ttl, now + ttl, owner)
         if lease in self._outages:
             self._outages[lease] = 0
 
@@ -194,26 +198,28 @@ class Leases:
             del self._outages[lease]
             self._reused.discard(lease)
         for key in self._keys.pop(lease, ()):
-            del self.lease_of[key]
-            self._guests.discard(key)
-        if len(self.ends) > 2 * len(self._leases) + _STALE_ENDS_MAX:
+            del self.lease_by_key[key]
+            self._non_owner_keys.discard(key)
+        if len(self.expiry_heap) > 2 * len(self._leases) + _STALE_EXPIRIES_MAX:
             # ``due`` drops only the top entry, so those of revoked leases would pile up behind it.
-            self.ends = sorted((each.ends, number) for number, each in self._leases.items())
+            self.expiry_heap = sorted(
+                (each.expires_at, lease_id) for lease_id, each in self._leases.items()
+            )
 
-    def tie(self, key: str, lease: int, caller: str = "") -> None:
+    def attach(self, key: str, lease: int, caller: str = "") -> None:
         """Attach a key to a lease on behalf of ``caller``, replacing the key's old lease."""
-        self.untie(key)
+        self.detach(key)
         if caller and self._leases[lease].owner not in ("", caller):
-            self._guests.add(key)
-        self.lease_of[key] = lease
+            self._non_owner_keys.add(key)
+        self.lease_by_key[key] = lease
         self._keys.setdefault(lease, set()).add(key)
 
-    def untie(self, key: str) -> None:
+    def detach(self, key: str) -> None:
         """Detach a key from its lease, if it has one."""
-        lease = self.lease_of.pop(key, None)
+        lease = self.lease_by_key.pop(key, None)
         if lease is not None:
             self._keys[lease].remove(key)
-            self._guests.discard(key)
+            self._non_owner_keys.discard(key)
 
     # --- snapshots --------------------------------------------------------------------------------
 
@@ -223,7 +229,9 @@ class Leases:
         There are no records if no lease was ever created.
         """
         return chain(
-            _records(self.given, dict(self._leases), dict(self.lease_of), set(self._guests)),
+            _records(
+                self.last_id, dict(self._leases), dict(self.lease_by_key), set(self._non_owner_keys)
+            ),
             _outage_records(self._tick_at, dict(self._outages), set(self._reused)),
         )
 
@@ -236,51 +244,51 @@ class Leases:
         """Load one snapshot record. Raise ValueError or TypeError if it is invalid."""
         first, *rest = record
         if not rest:
-            self.given = first
+            self.last_id = first
         elif type(first) is int:
-            self._begin(first, Lease(*rest))
+            self._insert(first, Lease(*rest))
         elif len(record) == _RECORD_FIELDS_MAX:
             self._restore_outages(*record)
         else:
-            lease, *is_guest = rest
+            lease, *is_non_owner = rest
             if lease not in self._leases:
                 raise ValueError(f"a key is attached to lease {lease}, which does not exist")
-            self.tie(first, lease)
-            if is_guest:
-                self._guests.add(first)
+            self.attach(first, lease)
+            if is_non_owner:
+                self._non_owner_keys.add(first)
 
-    def _restore_outages(self, name: str, number: int, outages: int, is_reused: bool) -> None:
+    def _restore_outages(self, name: str, lease_id: int, outages: int, is_reused: bool) -> None:
         if name == _TICK_RECORD:
-            self._tick_at = number
-        elif name == _OUTAGE_PROOF_RECORD and number in self._leases:
-            self._outages[number] = outages
+            self._tick_at = lease_id
+        elif name == _OUTAGE_PROOF_RECORD and lease_id in self._leases:
+            self._outages[lease_id] = outages
             if is_reused:
-                self._reused.add(number)
+                self._reused.add(lease_id)
         else:
-            raise ValueError(f"unknown record {name!r} for lease {number}")
+            raise ValueError(f"unknown record {name!r} for lease {lease_id}")
 
-    def _begin(self, number: int, lease: Lease) -> None:
-        self._leases[number] = lease
-        heapq.heappush(self.ends, (lease.ends, number))
+    def _insert(self, lease_id: int, lease: Lease) -> None:
+        self._leases[lease_id] = lease
+        heapq.heappush(self.expiry_heap, (lease.expires_at, lease_id))
 
 
 def _records(
-    given: int, leases: dict[int, Lease], lease_of: dict[str, int], guests: set[str]
+    last_id: int, leases: dict[int, Lease], lease_by_key: dict[str, int], non_owner_keys: set[str]
 ) -> Iterator[Fields]:
     # Omit an empty owner, and omit the flag for a key that an administrator attached unless it is
     # set. The bytes then match the snapshots of older releases.
-    if given:
-        yield (given,)
-    for number, lease in leases.items():
-        yield (number, *lease) if lease.owner else (number, lease.length, lease.ends)
+    if last_id:
+        yield (last_id,)
+    for lease_id, lease in leases.items():
+        yield (lease_id, *lease) if lease.owner else (lease_id, lease.ttl, lease.expires_at)
     # Sort the keys, because equal tables may have different insertion orders.
-    for key, number in sorted(lease_of.items()):
-        yield (key, number, True) if key in guests else (key, number)
+    for key, lease_id in sorted(lease_by_key.items()):
+        yield (key, lease_id, True) if key in non_owner_keys else (key, lease_id)
 
 
 def _outage_records(tick_at: int, outages: dict[int, int], reused: set[int]) -> Iterator[Fields]:
     # These records have four fields, which distinguishes their names from attached keys.
     if outages:
         yield _TICK_RECORD, tick_at, None, None
-    for number, count in outages.items():
-        yield _OUTAGE_PROOF_RECORD, number, count, number in reused
+    for lease_id, count in outages.items():
+        yield _OUTAGE_PROOF_RECORD, lease_id, count, lease_id in reused

@@ -28,7 +28,7 @@ RESTARTS_MAX: Final = 20
 
 
 @dataclass(frozen=True, slots=True)
-class Listed:
+class ListingResult:
     """Keys at one revision.
 
     Attributes:
@@ -60,7 +60,7 @@ async def read_listing(
     keys_only: bool = False,
     level: Level = "linearizable",
     max_age: float | None = None,
-) -> Listed:
+) -> ListingResult:
     """Read the keys below several prefixes, at one revision.
 
     The arguments are those of ``range_query``, and apply to each prefix.
@@ -68,20 +68,20 @@ async def read_listing(
     Raises:
         RevisionCompacted: The given ``revision`` has been compacted.
     """
-    asked = _Listing(store, tuple(prefixes), start, stop, limit, keys_only, level, max_age)
+    request = _ListingRequest(store, tuple(prefixes), start, stop, limit, keys_only, level, max_age)
     for _ in range(RESTARTS_MAX):
         try:
-            return await asked.read(revision)
+            return await request.read(revision)
         except RevisionCompacted:
             if revision is not None:
                 raise
         # The changes that an edge reports omit pending writes, and could overwrite them here.
-        asked = replace(asked, follows_changes=not await store.is_edge("local"))
-    return await asked.read(revision)
+        request = replace(request, follows_changes=not await store.is_edge("local"))
+    return await request.read(revision)
 
 
 @dataclass(frozen=True, slots=True)
-class _Listing:
+class _ListingRequest:
     store: EdgeConfigClient
     prefixes: tuple[str, ...]
     start: str
@@ -92,7 +92,7 @@ class _Listing:
     max_age: float | None
     follows_changes: bool = False
 
-    async def read(self, revision: int | None) -> Listed:
+    async def read(self, revision: int | None) -> ListingResult:
         read_page = self.store.summary_page if self.keys_only else self.store.page
         groups: list[dict[str, KeyValue | KeySummary]] = []
         ends: list[str | None] = []  # how far each finished group has been read
@@ -101,9 +101,9 @@ class _Listing:
         for prefix in self.prefixes:
             # An edge recognizes the later pages of a listing by a start that is not empty.
             start: str | None = max(self.start, prefix) if groups else self.start
-            found: dict[str, KeyValue | KeySummary] = {}
-            groups.append(found)
-            while start is not None and (self.limit is None or len(found) < self.limit):
+            items: dict[str, KeyValue | KeySummary] = {}
+            groups.append(items)
+            while start is not None and (self.limit is None or len(items) < self.limit):
                 page = await read_page(
                     prefix,
                     start=start,
@@ -117,7 +117,7 @@ class _Listing:
                     first = page
                 elif revision is not None and self.follows_changes:
                     await self._catch_up(groups, [*ends, start], revision, page.revision)
-                found.update((item.key, item) for item in page.items)
+                items.update((item.key, item) for item in page.items)
                 start, revision = page.next_key, page.revision
                 # A past revision is identical on all nodes, so later pages need no read barrier. A
                 # session read still makes a lagging node catch up first.
@@ -126,7 +126,7 @@ class _Listing:
             ends.append(self.stop if start is None else start)
         assert first is not None  # there is at least one prefix
         ordered = (tuple(each[key] for key in sorted(each)[: self.limit]) for each in groups)
-        return Listed(tuple(ordered), page.revision, page.slot, first.age)
+        return ListingResult(tuple(ordered), page.revision, page.slot, first.age)
 
     async def _catch_up(
         self,
@@ -143,16 +143,16 @@ class _Listing:
             for event in batch.events:
                 if event.revision > through or event.key < self.start:
                     continue
-                for prefix, found, stop in zip(prefixes, groups, ends, strict=True):
+                for prefix, items, stop in zip(prefixes, groups, ends, strict=True):
                     if event.key.startswith(prefix) and (stop is None or event.key < stop):
-                        self._apply(found, event)
+                        self._apply(items, event)
 
-    def _apply(self, found: dict[str, KeyValue | KeySummary], event: Event) -> None:
+    def _apply(self, items: dict[str, KeyValue | KeySummary], event: Event) -> None:
         if event.value is None:
-            found.pop(event.key, None)
+            items.pop(event.key, None)
             return
         rest = event.content_type, event.create_revision, event.revision, event.version, event.time
-        found[event.key] = (
+        items[event.key] = (
             KeySummary(event.key, len(event.value), *rest)
             if self.keys_only
             else KeyValue(event.key, event.value, *rest)

@@ -25,7 +25,7 @@ from typing import Any
 from msgpack import Packer
 
 from paxos.core.config import FEATURE_DELETIONS, FEATURE_KV, FEATURE_QUOTAS
-from paxos.core.state_machine import CommandFailed, Need, Ownership, Stamp
+from paxos.core.state_machine import CommandFailed, Ownership, RequiredPermission, Stamp
 from statemachines.common.fields import Fields, expect_fields, fail_malformed, unpack_fields
 from statemachines.common.quota import QUOTA, Quota, Usage
 from statemachines.common.reader_history import RETENTION_FACTOR
@@ -58,19 +58,19 @@ from statemachines.edge_config.mvcc import (
     version_bytes,
 )
 from statemachines.edge_config.paging import ResponseBudget, version_size
-from statemachines.edge_config.scans import ITEM_FIELDS, is_hidden, item_of, scan_changes, scan_keys
+from statemachines.edge_config.scans import ITEM_FIELDS, is_hidden, scan_changes, scan_keys, to_item
 from statemachines.edge_config.scans import summary_fields as summary_fields
-from statemachines.edge_config.snapshots import snapshot_records, state_from
+from statemachines.edge_config.snapshots import restore_state, snapshot_records
 
 _KV_LEASE_COMMANDS = {
     kv.GRANT: leasing.grant,
     kv.KEEP_ALIVE: leasing.keep_alive,
     kv.TIME_TO_LIVE: leasing.time_to_live,
-    kv.LEASES: leasing.listing,
+    kv.LEASES: leasing.list_leases,
 }
 _PUT = b"\x95\x01\x01"
 """The first bytes of a put, as encoded by the built-in clients."""
-_COMPARED = {
+_COMPARE_FIELDS = {
     form.VALUE: VALUE,
     form.REVISION: REVISION,
     form.CREATED: CREATED,
@@ -89,7 +89,11 @@ class EdgeConfig:
     def __init__(self, limits: EdgeConfigLimits = DEFAULT_LIMITS) -> None:
         self._limits = limits
         any_key = form.any_key_limits(limits)
-        self._limits_of = {FORMAT: limits, FORMAT_ANY_KEY: any_key, FORMAT_WITH_LEASES: any_key}
+        self._limits_by_format = {
+            FORMAT: limits,
+            FORMAT_ANY_KEY: any_key,
+            FORMAT_WITH_LEASES: any_key,
+        }
         self._store = MvccStore(limits.keep_revisions)
         self._leases = Leases()
         self._quota = self._default_quota = Quota(limits.state_bytes_max, limits.history_bytes_max)
@@ -107,7 +111,7 @@ class EdgeConfig:
         }
         # These commands are disabled below feature level ``FEATURE_CALENDAR``, because other nodes
         # may still run a release that lacks them.
-        self._later_commands: dict[int, Callable[[Fields, Stamp], Fields]] = {
+        self._gated_commands: dict[int, Callable[[Fields, Stamp], Fields]] = {
             form.GRANT: self._grant,
             form.RENEW: self._renew,
             form.END: self._end,
@@ -120,8 +124,8 @@ class EdgeConfig:
             form.HISTORY: self._history,
             form.STATS: self._stats,
             form.LEASE: self._lease,
-            form.SINCE: self._since,
-            form.DELETED: self._deleted,
+            form.SINCE: self._changes_since,
+            form.DELETED: self._deleted_keys,
             form.NAMES: self._names,
             form.DIGEST: self._digest,
             form.POSITION: self._position,
@@ -135,24 +139,24 @@ class EdgeConfig:
         fields = unpack_fields(command, FORMAT, FORMAT_ANY_KEY if at.feature >= FEATURE_KV else 0)
         self._enforces_quota = at.feature >= FEATURE_QUOTAS
         self._records_deletions = at.feature >= FEATURE_DELETIONS
-        if at.time >= self._store.readers.period_ends:
+        if at.time >= self._store.readers.period_end:
             self._store.readers.end_period(at.time)
         if fields[0] != FORMAT and fields[1] in kv.COMMANDS:
             return self._pack(self._kv_command(fields, at))
         handler = self._commands.get(fields[1])
         if handler is None and at.has_calendar:
-            handler = self._later_commands.get(fields[1])
+            handler = self._gated_commands.get(fields[1])
         if handler is None:
             raise CommandFailed(form.UNKNOWN_COMMAND)
         return self._pack(handler(fields, at))
 
     def apply_all(self, commands: Sequence[bytes], at: Stamp) -> list[bytes | Exception]:
         """Apply a batch of commands, with a fast path for puts; see ``Batched``."""
-        given: list[bytes | Exception] = []
+        results: list[bytes | Exception] = []
         pack, store, calendar = self._pack, self._store, at.calendar
         self._enforces_quota = at.feature >= FEATURE_QUOTAS
         self._records_deletions = at.feature >= FEATURE_DELETIONS
-        if at.time >= store.readers.period_ends:
+        if at.time >= store.readers.period_end:
             store.readers.end_period(at.time)
         trimmed_at = store.revision  # as in ``apply``, only a write that succeeds trims history
         for position, command in enumerate(commands, at.position):
@@ -162,32 +166,32 @@ class EdgeConfig:
                     content_type = self._check_put(key, value, content_type, self._limits)
                     if store.state_bytes >= self._quota.state_bytes:
                         self._check_growth([(key, value)])
-                    if self._leases.lease_of:
-                        self._leases.untie(key)
+                    if self._leases.lease_by_key:
+                        self._leases.detach(key)
                     revision = store.put(key, value, content_type, calendar)
-                    given.append(pack((FORMAT, revision)))
+                    results.append(pack((FORMAT, revision)))
                 else:
                     if store.revision > trimmed_at:
                         trimmed_at = self._trim(store.revision)
-                    given.append(self.apply(command, at.moved_to(position)))
+                    results.append(self.apply(command, at.moved_to(position)))
             except MemoryError:
                 raise
             except Exception as error:  # noqa: BLE001 - becomes the result, as in ``apply``
-                given.append(error)
+                results.append(error)
         if store.revision > trimmed_at:
             self._trim(store.revision)
-        return given
+        return results
 
     def due(self) -> int | None:
         """Return the time of the lease table's next expiry or tick; see ``Timed``."""
-        return self._leases.timer() if self._leases.ends else None
+        return self._leases.timer() if self._leases.expiry_heap else None
 
     def pass_time(self, at: Stamp) -> None:
         """End all expired leases. Each lease's keys are deleted at a separate revision."""
         self._enforces_quota = at.feature >= FEATURE_QUOTAS
         self._records_deletions = at.feature >= FEATURE_DELETIONS
         self._leases.tick(at.time)
-        while (lease := self._leases.over(at.time)) is not None:
+        while (lease := self._leases.first_expired(at.time)) is not None:
             self._end_lease(lease, at)
 
     def query(self, query: bytes) -> bytes:
@@ -212,44 +216,44 @@ class EdgeConfig:
         """
         store = self._store
         self._watches.advance(store.keys_at, store.revision)
-        waiting = self._watches.find(query)
-        touched_at = 0 if waiting is None else waiting.touched_at
-        if waiting is not None and not touched_at and not self._lags(waiting.after):
+        pending = self._watches.find(query)
+        matched_at = 0 if pending is None else pending.matched_at
+        if pending is not None and not matched_at and not self._needs_progress(pending.after):
             return None
         fields = form.unpack_request(query)
         is_kv = fields[0] != FORMAT and fields[1] in kv.WATCHES
-        if waiting is not None and not touched_at:
+        if pending is not None and not matched_at:
             return self._pack(_progress(store.revision, is_kv=is_kv))
         if is_kv:
-            return self._watch_span(query, fields, touched_at)
+            return self._watch_span(query, fields, matched_at)
         pattern, exact, after = self._decode_watch(fields)
         if after > store.revision:
-            self._watches.stir(query)
+            self._watches.mark_dirty(query)
             return None  # this replica lags behind the one that sent the previous response
-        return self._events(query, fields, pattern, exact, touched_at or after + 1)
+        return self._events(query, fields, pattern, exact, matched_at or after + 1)
 
     def stirs(self) -> bool:
-        """Return whether any pending watch may have a new event; see ``Stirring``.
+        """Return whether any pending watch may have a new event; see ``ReportsChanges``.
 
         This also returns True periodically, so that idle watches get progress notifications.
         """
         self._watches.advance(self._store.keys_at, self._store.revision)
-        return self._watches.take_any(self._window() // 4)
+        return self._watches.take_dirty_flag(self._window() // 4)
 
     def stirred_queries(self) -> Collection[bytes] | None:
-        """Return the watches that may have a new event; see ``StirringByQuery``."""
+        """Return the watches that may have a new event; see ``ReportsChangedQueries``."""
         if type(self).watch is not EdgeConfig.watch:
             return None  # a subclass has watches that the index does not know
         self._watches.advance(self._store.keys_at, self._store.revision)
-        return self._watches.take_queries(self._window() // 4)
+        return self._watches.take_dirty_queries(self._window() // 4)
 
-    def command_needs(self, command: bytes) -> Iterator[Need | Ownership]:
+    def command_needs(self, command: bytes) -> Iterator[RequiredPermission | Ownership]:
         """Return the permissions that a command requires; see ``Guarded``."""
-        return permissions.command_needs(command, self._leases, self._limits)
+        return permissions.command_permissions(command, self._leases, self._limits)
 
-    def query_needs(self, query: bytes) -> Iterator[Need]:
+    def query_needs(self, query: bytes) -> Iterator[RequiredPermission]:
         """Return the permissions that a query or watch requires; see ``Guarded``."""
-        return permissions.query_needs(query, self._leases, self._limits)
+        return permissions.query_permissions(query, self._leases, self._limits)
 
     def quota_usage(self) -> Usage | None:
         """Return the size of the state and of its history; see ``HasQuota``."""
@@ -269,10 +273,10 @@ class EdgeConfig:
         Raises:
             SnapshotDamaged: The chunks are not a valid snapshot. The state is unchanged.
         """
-        self._take_records(read_records(chunks))
+        self._restore_records(read_records(chunks))
 
     def _blank(self) -> EdgeConfig:
-        """Return an instance with no state; see ``paxos.core.hooks.blank_copies``."""
+        """Return an instance with no state; see ``paxos.core.hooks.empty_copies``."""
         return EdgeConfig(self._limits)
 
     def _take_state(self, other: EdgeConfig) -> None:
@@ -288,15 +292,15 @@ class EdgeConfig:
         deletions = self._store.compacted_deletions
         return () if deletions is None else deletions.records()
 
-    def _take_records(self, records: Iterator[Fields], *, gaps: bool = False) -> None:
-        self._store, self._leases, quota = state_from(records, gaps)
+    def _restore_records(self, records: Iterator[Fields], *, gaps: bool = False) -> None:
+        self._store, self._leases, quota = restore_state(records, gaps)
         self._quota = quota or self._default_quota
         self._watches = WatchIndex()
 
     def skip_numbers(self, least: int) -> None:
         """Restart history at a later revision; see ``Numbered``. Keys keep their revisions."""
-        self._store.begin_at(least)
-        self._leases.given = max(self._leases.given, least)
+        self._store.restart_at(least)
+        self._leases.last_id = max(self._leases.last_id, least)
         self._watches = WatchIndex()
 
     # --- commands: validate everything, then write ------------------------------------------------
@@ -304,45 +308,45 @@ class EdgeConfig:
     def _put(self, fields: Fields, at: Stamp) -> Fields:
         if len(fields) != 5:
             expect_fields(fields, 5)
-        number, _, key, value, content_type = fields
-        content_type = self._check_put(key, value, content_type, self._limits_of[number])
+        format_id, _, key, value, content_type = fields
+        content_type = self._check_put(key, value, content_type, self._limits_by_format[format_id])
         if self._store.state_bytes >= self._quota.state_bytes:
             self._check_growth([(key, value)])
-        if self._leases.lease_of:
-            self._leases.untie(key)
-        if number != FORMAT:
-            self._store.stage_any(key, value, content_type, at.calendar)
+        if self._leases.lease_by_key:
+            self._leases.detach(key)
+        if format_id != FORMAT:
+            self._store.stage_any_key(key, value, content_type, at.calendar)
             return FORMAT, self._commit()
         return FORMAT, self._trim(self._store.put(key, value, content_type, at.calendar))
 
     def _delete(self, fields: Fields, at: Stamp) -> Fields:
         expect_fields(fields, 3)
         key = fields[2]
-        form.check_key(key, self._limits_of[fields[0]])
+        form.check_key(key, self._limits_by_format[fields[0]])
         deleted = self._store.live(key) is not None
         if deleted:
-            self._leases.untie(key)
+            self._leases.detach(key)
             self._store.stage(key, None, "", at.calendar)
         return FORMAT, self._commit(), deleted
 
     def _compare_and_set(self, fields: Fields, at: Stamp) -> Fields:
         expect_fields(fields, 7)
         _, _, key, field, expected, value, content_type = fields
-        limits = self._limits_of[fields[0]]
+        limits = self._limits_by_format[fields[0]]
         content_type = self._check_put(key, value, content_type, limits)
         form.check_operand(field, expected, limits)
-        present = self._store.live(key)
-        if not holds(present, field, form.EQUAL, expected):
-            return FORMAT, False, self._store.revision, item_of(present)
+        current = self._store.live(key)
+        if not holds(current, field, form.EQUAL, expected):
+            return FORMAT, False, self._store.revision, to_item(current)
         self._check_growth([(key, value)])
-        self._leases.untie(key)
-        self._store.stage_any(key, value, content_type, at.calendar)
+        self._leases.detach(key)
+        self._store.stage_any_key(key, value, content_type, at.calendar)
         return FORMAT, True, self._commit(), None
 
     def _transaction(self, fields: Fields, at: Stamp) -> Fields:
         expect_fields(fields, 5)
         _, _, conditions, then, otherwise = fields
-        limits = self._limits_of[fields[0]]
+        limits = self._limits_by_format[fields[0]]
         form.check_conditions(conditions, limits)
         form.check_operations(then, limits, with_leases=at.has_calendar)
         form.check_operations(otherwise, limits, with_leases=at.has_calendar)
@@ -352,22 +356,22 @@ class EdgeConfig:
             for key, field, comparison, operand in conditions
         )
         operations = then if succeeded else otherwise
-        self._check_answer_bytes(operations, at)
+        self._check_response_size(operations, at)
         self._check_leases(operations)
         self._check_growth(
             (key, rest[0] if rest else None) for kind, key, *rest in operations if kind != form.GET
         )
-        results = [self._operate(operation, at) for operation in operations]
+        results = [self._apply_operation(operation, at) for operation in operations]
         return FORMAT, succeeded, self._commit(), results
 
     def _add(self, fields: Fields, at: Stamp) -> Fields:
         expect_fields(fields, 4)
         _, _, key, digits = fields
-        form.check_key(key, self._limits_of[fields[0]])
-        present = self._store.live(key)
-        before = 0 if present is None else form.whole_number(present[VALUE], key)
-        total = b"%d" % (before + form.whole_number(digits, "the command"))
-        form.whole_number(total, "the sum")
+        form.check_key(key, self._limits_by_format[fields[0]])
+        current = self._store.live(key)
+        before = 0 if current is None else form.parse_integer(current[VALUE], key)
+        total = b"%d" % (before + form.parse_integer(digits, "the command"))
+        form.parse_integer(total, "the sum")
         return *self._put((fields[0], form.PUT, key, total, form.JSON), at), total
 
     def _compact(self, fields: Fields, _at: Stamp) -> Fields:
@@ -375,47 +379,47 @@ class EdgeConfig:
         revision = fields[2]
         form.check_count(revision, "the revision")
         if revision > self._store.revision:
-            raise form.future_revision(revision, self._store.revision)
-        self._forget_before(revision)
+            raise form.future_revision_error(revision, self._store.revision)
+        self._compact_before(revision)
         self._store.expire_readers(revision)
         return FORMAT, self._store.oldest
 
     def _retain(self, fields: Fields, _at: Stamp) -> Fields:
         expect_fields(fields, 3)
-        form.check_count(fields[2], "the number of revisions", least=1)
-        self._store.keep = fields[2]
+        form.check_count(fields[2], "the number of revisions", minimum=1)
+        self._store.keep_revisions = fields[2]
         self._commit()
-        self._store.expire_readers(self._store.revision - self._store.keep)
+        self._store.expire_readers(self._store.revision - self._store.keep_revisions)
         return FORMAT, self._store.oldest
 
     def _set_quota(self, fields: Fields, _at: Stamp) -> Fields:
         if not self._enforces_quota:
             raise CommandFailed(form.UNKNOWN_COMMAND)
-        self._quota = self._quota.changed_by(fields)
+        self._quota = self._quota.apply_command(fields)
         self._commit()
         return self._usage(fields[:2])
 
     def _grant(self, fields: Fields, at: Stamp) -> Fields:
         expect_fields(fields, 3)
-        length = fields[2]
-        form.check_count(length, "the length", least=1)
-        self._leases.check_grant(length, self._limits)
-        return FORMAT, self._store.revision, self._leases.grant(length, at.time, at.caller)
+        ttl = fields[2]
+        form.check_count(ttl, "the length", minimum=1)
+        self._leases.check_grant(ttl, self._limits)
+        return FORMAT, self._store.revision, self._leases.grant(ttl, at.time, at.caller)
 
     def _renew(self, fields: Fields, at: Stamp) -> Fields:
         expect_fields(fields, 3)
         lease = fields[2]
-        form.check_count(lease, "the lease", least=1)
-        if not self._leases.native(lease):
-            raise form.lease_ended(lease)
+        form.check_count(lease, "the lease", minimum=1)
+        if not self._leases.native_id(lease):
+            raise form.lease_ended_error(lease)
         self._leases.renew(lease, at.time)
         return FORMAT, self._store.revision
 
     def _end(self, fields: Fields, at: Stamp) -> Fields:
         expect_fields(fields, 3)
         lease = fields[2]
-        form.check_count(lease, "the lease", least=1)
-        count = self._end_lease(lease, at) if self._leases.native(lease) else 0
+        form.check_count(lease, "the lease", minimum=1)
+        count = self._end_lease(lease, at) if self._leases.native_id(lease) else 0
         return FORMAT, self._store.revision, count
 
     def _end_lease(self, lease: int, at: Stamp) -> int:
@@ -444,9 +448,9 @@ class EdgeConfig:
         if store.state_bytes >= self._quota.state_bytes and self._enforces_quota:
             growth = (entry_bytes(k, value) - version_bytes(store.live(k)) for k, value in changes)
             if sum(growth) > 0:
-                raise self._quota.exceeded()
+                raise self._quota.exceeded_error()
 
-    def _check_answer_bytes(self, operations: Fields, at: Stamp) -> None:
+    def _check_response_size(self, operations: Fields, at: Stamp) -> None:
         """Before a transaction runs, reject it if its reads would return too many bytes."""
         sizes: dict[str, int] = {}
         total = reads = 0
@@ -457,8 +461,8 @@ class EdgeConfig:
             elif kind == form.DELETE:
                 sizes[key] = 0
             else:
-                present = self._store.live(key)
-                size = 0 if present is None else len(present[VALUE] or b"")
+                current = self._store.live(key)
+                size = 0 if current is None else len(current[VALUE] or b"")
                 total += sizes.get(key, size)
                 reads += 1
         if reads == 1 and at.feature >= FEATURE_KV:
@@ -471,38 +475,38 @@ class EdgeConfig:
 
     def _check_leases(self, operations: Fields) -> None:
         """Reject puts that attach a key to an ended lease, or exceed ``lease_keys_max``."""
-        more: dict[int, int] = {}
+        new_keys: dict[int, int] = {}
         for operation in operations:
             if len(operation) == 5:
                 lease = operation[4]
-                if not self._leases.native(lease):
-                    raise form.lease_ended(lease)
-                if self._leases.lease_of.get(operation[1]) != lease:
-                    more[lease] = more.get(lease, 0) + 1
-        bound = self._limits.lease_keys_max
-        if any(self._leases.count(lease) + count > bound for lease, count in more.items()):
-            raise CommandFailed(f"too many keys on one lease: the limit is {bound}")
+                if not self._leases.native_id(lease):
+                    raise form.lease_ended_error(lease)
+                if self._leases.lease_by_key.get(operation[1]) != lease:
+                    new_keys[lease] = new_keys.get(lease, 0) + 1
+        limit = self._limits.lease_keys_max
+        if any(self._leases.count(lease) + count > limit for lease, count in new_keys.items()):
+            raise CommandFailed(f"too many keys on one lease: the limit is {limit}")
 
-    def _operate(self, operation: Fields, at: Stamp) -> object:
+    def _apply_operation(self, operation: Fields, at: Stamp) -> object:
         kind, key = operation[:2]
         time = at.calendar
         if kind == form.PUT:
             lease = operation[4] if len(operation) == 5 else 0
             if lease:
-                self._leases.tie(key, lease, at.caller)
-            elif self._leases.lease_of:
-                self._leases.untie(key)
+                self._leases.attach(key, lease, at.caller)
+            elif self._leases.lease_by_key:
+                self._leases.detach(key)
             content_type = form.check_content_type(operation[3], self._limits)
             # Older releases cannot read a snapshot with recorded leases.
-            recorded = 0 if self._store.floor is None else lease
-            self._store.stage_any(key, operation[2], content_type, time, recorded)
+            recorded_lease = 0 if self._store.floor is None else lease
+            self._store.stage_any_key(key, operation[2], content_type, time, recorded_lease)
             return True
-        present = self._store.live(key)
+        current = self._store.live(key)
         if kind == form.GET:
-            return item_of(present)
-        if present is None:
+            return to_item(current)
+        if current is None:
             return False
-        self._leases.untie(key)
+        self._leases.detach(key)
         self._store.stage(key, None, "", time)
         return True
 
@@ -512,39 +516,39 @@ class EdgeConfig:
     def _trim(self, revision: int) -> int:
         """Compact history according to the retention policy and quota. Return ``revision``."""
         store = self._store
-        oldest = revision - store.keep
+        oldest = revision - store.keep_revisions
         if store.history_bytes > self._quota.history_bytes and self._enforces_quota:
             oldest = max(oldest, store.oldest_within(self._quota.history_bytes))
         if oldest > store.oldest:
             if store.compacted_deletions is None and self._records_deletions:
                 store.compacted_deletions = Deletions(store.oldest)
             if oldest > self._watches.through:
-                self._forget_before(oldest)
+                self._compact_before(oldest)
             else:
                 store.compact_to(oldest)
         if store.readers.size:
             store.readers.shrink(RETENTION_FACTOR * self._quota.history_bytes)
         return revision
 
-    def _forget_before(self, oldest: int) -> None:
+    def _compact_before(self, oldest: int) -> None:
         store = self._store
         if oldest > self._watches.through:
             # Match changes against pending watches before compacting them. Otherwise a watch could
             # not distinguish "no events" from "events lost".
             self._watches.advance(store.keys_at, store.revision)
-        self._watches.stir_all()
+        self._watches.mark_all_dirty()
         store.compact_to(oldest)
 
     # --- requests with etcd's semantics; see ``kv.requests`` --------------------------------------
 
     def _kv_command(self, fields: Fields, at: Stamp) -> Fields:
-        kind, store, limits = fields[1], self._store, self._limits_of[FORMAT_ANY_KEY]
+        kind, store, limits = fields[1], self._store, self._limits_by_format[FORMAT_ANY_KEY]
         if kind == kv.WRITE:
             operation = kv.parse_operation(kv.arguments(fields, tuple)[0], limits)
             plan = Plan(operation, self._reader(store), limits)
             if store.state_bytes >= self._quota.state_bytes and plan.growth() > 0:
-                raise self._quota.exceeded()
-            self._begin_kv()
+                raise self._quota.exceeded_error()
+            self._enable_kv()
             plan.stage(at)
             return FORMAT, self._commit(), plan.result
         rest: Fields = ()
@@ -552,19 +556,19 @@ class EdgeConfig:
             (revision,) = kv.arguments(fields, int)
             ranges.check_compaction(store, revision)
             store.floor = revision
-            self._forget_before(revision - 1)
+            self._compact_before(revision - 1)
             store.expire_readers(revision - 1)
         elif kind == kv.REVOKE:
             (lease,) = kv.arguments(fields, int)
             if lease not in self._leases:
-                raise form.lease_ended(lease)
+                raise form.lease_ended_error(lease)
             self._end_lease(lease, at)
         else:
             rest = _KV_LEASE_COMMANDS[kind](fields, self._leases, at, limits)
-        self._begin_kv()
+        self._enable_kv()
         return FORMAT, store.revision, *rest
 
-    def _begin_kv(self) -> None:
+    def _enable_kv(self) -> None:
         """Start to record leases, and leave revision 1 empty: etcd's clients take 0 for "none"."""
         store = self._store
         if store.floor is None:
@@ -573,7 +577,7 @@ class EdgeConfig:
             store.skip_to(1)
 
     def _kv_query(self, fields: Fields) -> Fields:
-        kind, store, limits = fields[1], self._store, self._limits_of[FORMAT_ANY_KEY]
+        kind, store, limits = fields[1], self._store, self._limits_by_format[FORMAT_ANY_KEY]
         if kind == kv.READ:
             plan = Plan(kv.parse_read(fields, limits), self._reader(store), limits)
             return FORMAT, store.revision, plan.result
@@ -591,10 +595,12 @@ class EdgeConfig:
         source = store
         if revision < store.oldest:
             source = state_at(store, watched_pattern(span), revision)
-        page = ranges.page(self._reader(source), read, with_rows, self._limits_of[FORMAT_ANY_KEY])
-        _, rows, _, matches, following = page
+        page = ranges.page(
+            self._reader(source), read, with_rows, self._limits_by_format[FORMAT_ANY_KEY]
+        )
+        _, rows, _, matches, next_key = page
         # etcd's clients also page by themselves, with a limit.
-        if source is store and (following is not None or 0 < len(rows) < matches):
+        if source is store and (next_key is not None or 0 < len(rows) < matches):
             store.readers.pin(watched_pattern(span), revision)
         return page
 
@@ -613,9 +619,9 @@ class EdgeConfig:
     def _get(self, fields: Fields) -> Fields:
         expect_fields(fields, 4)
         _, _, key, revision = fields
-        form.check_key(key, self._limits_of[fields[0]])
+        form.check_key(key, self._limits_by_format[fields[0]])
         revision = self._check_revision(revision)
-        version = self._store.at(key, revision)
+        version = self._store.version_at(key, revision)
         return FORMAT, revision, version and version[: ITEM_FIELDS[fields[0]]]
 
     def _range(self, fields: Fields) -> Fields:
@@ -624,43 +630,43 @@ class EdgeConfig:
     def _scan(self, fields: Fields, *, for_edge: bool) -> Fields:
         """Run a RANGE query on the store. An edge overrides ``_range`` to add pending writes."""
         expect_fields(fields, 8)
-        number, _, prefix, start, stop, limit, revision, keys_only = fields
-        limits = self._limits_of[number]
+        format_id, _, prefix, start, stop, limit, revision, keys_only = fields
+        limits = self._limits_by_format[format_id]
         form.check_pattern(prefix, limits)
         form.check_pattern(start, limits)
         if stop is not None:
             form.check_pattern(stop, limits)
-        form.check_count(limit, "the limit", least=1)
+        form.check_count(limit, "the limit", minimum=1)
         form.check_flag(keys_only, "keys_only")
         source = store = self._store
         if type(revision) is int and not for_edge:
             source = state_at(store, (prefix, False), revision)
         if source is store:
             revision = self._check_revision(revision)
-        items, following = scan_keys(source, self._limits, fields, revision, for_edge)
-        if source is store and following is not None and not for_edge:
+        items, next_key = scan_keys(source, self._limits, fields, revision, for_edge)
+        if source is store and next_key is not None and not for_edge:
             store.readers.pin((prefix, False), revision)
-        return FORMAT, revision, items, following
+        return FORMAT, revision, items, next_key
 
     def _history(self, fields: Fields) -> Fields:
         expect_fields(fields, 5)
         _, _, key, after, limit = fields
-        form.check_key(key, self._limits_of[fields[0]])
+        form.check_key(key, self._limits_by_format[fields[0]])
         form.check_count(after, "the revision")
-        form.check_count(limit, "the limit", least=1)
+        form.check_count(limit, "the limit", minimum=1)
         budget = ResponseBudget(self._limits, limit)
         items: list[Fields | None] = []
         for version in self._store.history(key, after):
-            if not budget.take(version_size(version)):
+            if not budget.reserve(version_size(version)):
                 return FORMAT, self._store.revision, items, after
-            items.append(item_of(version, fields[0]))
+            items.append(to_item(version, fields[0]))
             after = version[REVISION]
         return FORMAT, self._store.revision, items, None
 
     def _stats(self, fields: Fields) -> Fields:
         expect_fields(fields, 2)
         store = self._store
-        counts = (store.keys_count, store.versions_count, store.keep)
+        counts = (store.keys_count, store.versions_count, store.keep_revisions)
         return (FORMAT, store.revision, store.oldest, *counts)
 
     def _usage(self, fields: Fields) -> Fields:
@@ -669,35 +675,35 @@ class EdgeConfig:
 
     def _lease(self, fields: Fields) -> Fields:
         expect_fields(fields, 3)
-        form.check_count(fields[2], "the lease", least=1)
-        number = self._leases.native(fields[2])
-        lease, keys = self._leases.get(number), self._leases.keys(number)
+        form.check_count(fields[2], "the lease", minimum=1)
+        lease_id = self._leases.native_id(fields[2])
+        lease, keys = self._leases.get(lease_id), self._leases.keys(lease_id)
         if fields[0] == FORMAT:
             keys = [key for key in keys if not is_hidden(self._store, key, self._limits)]
-        return FORMAT, self._store.revision, None if lease is None else lease.length, keys
+        return FORMAT, self._store.revision, None if lease is None else lease.ttl, keys
 
     def _position(self, fields: Fields) -> Fields:
         expect_fields(fields, 4)
         _, _, key, other = fields
-        form.check_key(key, self._limits_of[fields[0]])
+        form.check_key(key, self._limits_by_format[fields[0]])
         store, length = self._store, 0
         if other is not None:
-            form.check_pattern(other, self._limits_of[fields[0]])
+            form.check_pattern(other, self._limits_by_format[fields[0]])
             length = store.queues.length(other)
-        present = store.live(key)
-        found = (None, None) if present is None else store.queues.ahead(key, present[CREATED])
-        return FORMAT, store.revision, *found, length
+        current = store.live(key)
+        position = (None, None) if current is None else store.queues.position(key, current[CREATED])
+        return FORMAT, store.revision, *position, length
 
-    def _since(self, fields: Fields) -> Fields:
+    def _changes_since(self, fields: Fields) -> Fields:
         prefixes, _, after = self._decode_since(fields)
         store = self._store
         if after > store.revision:
-            raise form.future_revision(after, store.revision)
+            raise form.future_revision_error(after, store.revision)
         # The client has usually sent the same query as a watch, so the watch index already has the
         # first matching revision.
         self._watches.advance(store.keys_at, store.revision)
-        waiting = self._watches.find(self._pack(fields))
-        first = after + 1 if waiting is None else waiting.touched_at
+        pending = self._watches.find(self._pack(fields))
+        first = after + 1 if pending is None else pending.matched_at
         if not first:
             return FORMAT, store.revision, ()
         return FORMAT, *self._changes(fields, prefixes, False, first)
@@ -709,7 +715,7 @@ class EdgeConfig:
         source, first = changes_from(self._store, patterns, first, self._limits.scan_max)
         return scan_changes(source, self._watches, self._limits, fields, pattern, exact, first)
 
-    def _deleted(self, fields: Fields) -> Fields:
+    def _deleted_keys(self, fields: Fields) -> Fields:
         prefixes, _, after = self._decode_since(fields)
         deleted = self._store.deleted_after(after)
         if deleted is None:
@@ -720,15 +726,15 @@ class EdgeConfig:
     def _names(self, fields: Fields) -> Fields:
         expect_fields(fields, 6)
         _, _, prefix, start, limit, revision = fields
-        asked = (fields[0], form.RANGE, prefix, start, None, limit, revision, True)
-        _, revision, items, next_key = self._scan(asked, for_edge=True)
+        range_fields = (fields[0], form.RANGE, prefix, start, None, limit, revision, True)
+        _, revision, items, next_key = self._scan(range_fields, for_edge=True)
         return FORMAT, revision, [(item[0], item[4], item[1]) for item in items], next_key
 
     def _digest(self, fields: Fields) -> Fields:
         expect_fields(fields, 6)
         _, _, prefix, start, stop, revision = fields
-        asked = (fields[0], form.RANGE, prefix, start, stop, form.COUNT_MAX, revision, False)
-        _, revision, items, next_key = self._scan(asked, for_edge=True)
+        range_fields = (fields[0], form.RANGE, prefix, start, stop, form.COUNT_MAX, revision, False)
+        _, revision, items, next_key = self._scan(range_fields, for_edge=True)
         digest = blake2b(self._pack(items), digest_size=32).digest()
         return FORMAT, revision, digest, next_key
 
@@ -740,9 +746,9 @@ class EdgeConfig:
         form.check_count(revision, "the revision")
         assert isinstance(revision, int)
         if revision < store.oldest:
-            raise form.compacted(revision, store.oldest, store.begins)
+            raise form.compacted_error(revision, store.oldest, store.restore_revision)
         if revision > store.revision:
-            raise form.future_revision(revision, store.revision)
+            raise form.future_revision_error(revision, store.revision)
         return revision
 
     # --- watches ----------------------------------------------------------------------------------
@@ -752,20 +758,20 @@ class EdgeConfig:
             return self._decode_since(fields)
         if fields[1] != form.WATCH:
             fail_malformed("not a watch")
-        form.skip_of(fields, 5)
+        form.parse_skip(fields, 5)
         pattern, exact, after = fields[2:5]
         form.check_flag(exact, "exact")
         if exact:
-            form.check_key(pattern, self._limits_of[fields[0]])
+            form.check_key(pattern, self._limits_by_format[fields[0]])
         else:
-            form.check_pattern(pattern, self._limits_of[fields[0]])
+            form.check_pattern(pattern, self._limits_by_format[fields[0]])
         form.check_count(after, "the revision")
         return pattern, exact, after
 
     def _decode_since(self, fields: Fields) -> tuple[tuple[str, ...], bool, int]:
-        form.skip_of(fields, 4)
+        form.parse_skip(fields, 4)
         prefixes, after = fields[2:4]
-        form.check_prefixes(prefixes, self._limits_of[fields[0]])
+        form.check_prefixes(prefixes, self._limits_by_format[fields[0]])
         form.check_count(after, "the revision")
         return prefixes, False, after
 
@@ -781,28 +787,30 @@ class EdgeConfig:
         if events or through < self._store.revision:
             return self._pack((FORMAT, through, events, *skip))
         # A SINCE watcher polls periodically anyway, so it needs no progress notifications.
-        after = min(fields[4], first - 1) if isinstance(pattern, str) else form.WAITING
+        after = (
+            min(fields[4], first - 1) if isinstance(pattern, str) else form.PENDING_REVISION_BASE
+        )
         self._watches.wait(query, pattern, exact, after)
-        return self._pack(_progress(through, is_kv=False)) if self._lags(after) else None
+        return self._pack(_progress(through, is_kv=False)) if self._needs_progress(after) else None
 
-    def _watch_span(self, query: bytes, fields: Fields, touched_at: int) -> bytes | None:
+    def _watch_span(self, query: bytes, fields: Fields, matched_at: int) -> bytes | None:
         """Poll a watch of ``KvClient``.
 
         The index tracks the prefix that covers the span. If a change matches only that prefix, the
         watch waits again, and its next scan starts at the next such change.
         """
-        span, after, skip = kv.parse_changes(fields, self._limits_of[FORMAT_ANY_KEY])
+        span, after, skip = kv.parse_changes(fields, self._limits_by_format[FORMAT_ANY_KEY])
         after = self._resume_after(after)
         if after > self._store.revision:
-            self._watches.stir(query)
+            self._watches.mark_dirty(query)
             return None
-        page = self._span_changes(fields[1], span, touched_at or after + 1, skip)
-        if page.events or page.through < self._store.revision or self._lags(after):
+        page = self._span_changes(fields[1], span, matched_at or after + 1, skip)
+        if page.events or page.through < self._store.revision or self._needs_progress(after):
             return self._pack((FORMAT, *page))
         self._watches.wait(query, *watched_pattern(span), after)
         return None
 
-    def _lags(self, after: int) -> bool:
+    def _needs_progress(self, after: int) -> bool:
         """Return whether an idle watch needs progress: it lags by half the retained history."""
         store = self._store
         if after >= store.oldest and store.revision - after < max(1, self._window() // 2):
@@ -820,10 +828,10 @@ class EdgeConfig:
         """Estimate how many revisions fit within both the retention count and the history quota."""
         store, history_bytes_max = self._store, self._quota.history_bytes
         if 2 * store.history_bytes <= history_bytes_max:
-            return store.keep
-        counted = max(1, store.history_bytes - store.exempt()[1])
-        kept = store.revision - store.oldest
-        return min(store.keep, kept * history_bytes_max // counted)
+            return store.keep_revisions
+        charged_bytes = max(1, store.history_bytes - store.exempt_revision()[1])
+        retained = store.revision - store.oldest
+        return min(store.keep_revisions, retained * history_bytes_max // charged_bytes)
 
 
 def _progress(revision: int, *, is_kv: bool) -> Fields:
@@ -832,15 +840,15 @@ def _progress(revision: int, *, is_kv: bool) -> Fields:
 
 def holds(version: Version | None, field: int, comparison: int, operand: Any) -> bool:
     """Evaluate a condition. An absent key has the value None, and 0 for the other fields."""
-    present: Any
+    current: Any
     if version is None:
-        present = None if field == form.VALUE else 0
+        current = None if field == form.VALUE else 0
     else:
-        present = version[_COMPARED[field]]
+        current = version[_COMPARE_FIELDS[field]]
     if comparison == form.EQUAL:
-        return bool(present == operand)
+        return bool(current == operand)
     if comparison == form.NOT_EQUAL:
-        return bool(present != operand)
-    if present is None:
+        return bool(current != operand)
+    if current is None:
         return False
-    return bool(present < operand if comparison == form.LESS else present > operand)
+    return bool(current < operand if comparison == form.LESS else current > operand)

@@ -36,7 +36,7 @@ from statemachines.common.quota import ENTRY_BYTES
 from statemachines.common.reader_history import ReaderHistory
 from statemachines.edge_config.deletions import Deletions
 from statemachines.edge_config.format import is_path, non_paths
-from statemachines.edge_config.wait_queues import QUEUED, WaitQueues
+from statemachines.edge_config.wait_queues import QUEUE_MARKER, WaitQueues
 
 Version = tuple[str, bytes | None, str, int, int, int, int]
 """One version of a key, in the layout that responses and snapshots also use.
@@ -74,21 +74,21 @@ this many microseconds. Watchers need many requests to read it, and the next wri
 compact it. Replicated state depends on both values.
 """
 
-_SEARCHED_MAX = 8
+_LINEAR_SEARCH_MAX = 8
 """A revision with more changes than this is indexed by key when one of them is first looked up."""
 
 
 _ENCODED_BYTES_MAX = 1024  # for a larger value, encoding saves little and each read would copy it
 
 
-class Encoded(NamedTuple):
+class EncodedBatch(NamedTuple):
     """Consecutive keys with their encoded versions. Loading them does not count ``state_bytes``."""
 
     keys: list[str]
     versions: list[bytes]
 
 
-def decoded(stored: Version | bytes) -> Version:
+def decode_version(stored: Version | bytes) -> Version:
     """Return the version that an entry of ``MvccStore.latest`` holds."""
     return unpackb(stored, use_list=False) if isinstance(stored, bytes) else stored
 
@@ -109,8 +109,8 @@ def net_changes(changes: Sequence[Change]) -> dict[str, Change]:
     """Return the changes of one revision by key. A write and a later deletion become one change."""
     net = {change[0][KEY]: change for change in changes}
     if len(net) < len(changes):
-        for version, before in reversed(changes):
-            net[version[KEY]] = net[version[KEY]][0], before
+        for version, previous in reversed(changes):
+            net[version[KEY]] = net[version[KEY]][0], previous
     return net
 
 
@@ -122,24 +122,25 @@ def recorded_lease(version: Fields) -> int:
 class MvccStore:
     """A key-value map with a history of revisions.
 
-    The attributes are plain because every command reads them. Callers may assign only ``keep``,
-    ``floor`` and ``compacted_deletions``.
+    The attributes are plain because every command reads them. Callers may assign only
+    ``keep_revisions``, ``floor`` and ``compacted_deletions``.
 
     Args:
-        keep: The number of revisions to retain before the current one, at least 1.
+        keep_revisions: The number of revisions to retain before the current one, at least 1.
         oldest: The initial revision.
         base: The state at that revision, in key order.
-        begins: The initial value of the ``begins`` attribute.
+        restore_revision: The initial value of the ``restore_revision`` attribute.
 
     Attributes:
         revision: The current revision; 0 before the first change.
         oldest: The oldest readable revision, at most ``revision``.
-        keep: The number of revisions to retain. Compact after assigning it.
+        keep_revisions: The number of revisions to retain. Compact after assigning it.
         log: The retained changes for every revision from ``oldest + 1`` to ``revision``. An entry
             can be empty only at revision 1, or in an edge's partial copy.
-        latest: The newest version of every retained key, including deletions; see ``decoded``.
-        begins: The first revision after a restore from backup, or 0. Lower revisions belong to the
-            previous cluster.
+        latest: The newest version of every retained key, including deletions; see
+            ``decode_version``.
+        restore_revision: The first revision after a restore from backup, or 0. Lower revisions
+            belong to the previous cluster.
         state_bytes: The ``version_bytes`` of all current keys.
         history_bytes: The ``version_bytes`` of all overwritten and deleted versions in the log.
         queues: The current keys of recipes, in order of creation.
@@ -151,10 +152,14 @@ class MvccStore:
     """
 
     def __init__(
-        self, keep: int, oldest: int = 0, base: Iterable[Version | Encoded] = (), begins: int = 0
+        self,
+        keep_revisions: int,
+        oldest: int = 0,
+        base: Iterable[Version | EncodedBatch] = (),
+        restore_revision: int = 0,
     ) -> None:
-        self.keep = keep
-        self.begins = begins
+        self.keep_revisions = keep_revisions
+        self.restore_revision = restore_revision
         self.revision = oldest
         self.oldest = oldest
         self.latest: dict[str, Version | bytes] = {}
@@ -168,45 +173,45 @@ class MvccStore:
         self._load(base)
         self._index = KeyIndex(list(self.latest))
         self.log: dict[int, tuple[Change, ...]] = {}
-        self._by_key: dict[int, dict[str, Change]] = {}  # see ``_SEARCHED_MAX``
+        self._by_key: dict[int, dict[str, Change]] = {}  # see ``_LINEAR_SEARCH_MAX``
         self._staged: list[Change] = []  # written at revision + 1, not yet committed
         self._staged_bytes = 0  # what those changes add to ``history_bytes``
-        self._large = (0, 0)  # the newest large revision and its bytes; see ``GRACE``
-        self._deleted = 0  # keys whose newest version is a deletion
+        self._large_revision = (0, 0)  # the newest large revision and its bytes; see ``GRACE``
+        self._tombstone_count = 0  # keys whose newest version is a deletion
         self._deletions: deque[Version] = deque()  # the tombstones in the log, oldest first
         self._captures: list[weakref.ref[Capture]] = []  # captures that may still be read
 
-    def _load(self, base: Iterable[Version | Encoded]) -> None:
+    def _load(self, base: Iterable[Version | EncodedBatch]) -> None:
         for each in base:
-            if isinstance(each, Encoded):
+            if isinstance(each, EncodedBatch):
                 keys = each.keys
                 self.latest.update(zip(keys, each.versions, strict=True))
             else:
                 keys = [each[KEY]]
-                self.latest[each[KEY]] = self._encoded(each)
+                self.latest[each[KEY]] = self._encode_version(each)
                 self.state_bytes += version_bytes(each)
             self.non_paths.update(non_paths(keys))
             for key in keys:
-                if QUEUED in key:
-                    self.queues.add(key, decoded(self.latest[key])[CREATED])
+                if QUEUE_MARKER in key:
+                    self.queues.add(key, decode_version(self.latest[key])[CREATED])
 
-    def _encoded(self, version: Version) -> Version | bytes:
+    def _encode_version(self, version: Version) -> Version | bytes:
         value = version[VALUE]
         return version if value is None or len(value) > _ENCODED_BYTES_MAX else self._pack(version)
 
     @property
     def keys_count(self) -> int:
         """The number of existing keys."""
-        return len(self.latest) - self._deleted
+        return len(self.latest) - self._tombstone_count
 
     @property
     def versions_count(self) -> int:
         """The number of retained versions, including deletions. This scans the whole log."""
         changes = [change for changes in self.log.values() for change in changes]
-        came = sum(before is None or before[VALUE] is None for _, before in changes)
-        went = sum(version[VALUE] is None for version, _ in changes)
+        creations = sum(previous is None or previous[VALUE] is None for _, previous in changes)
+        deletions = sum(version[VALUE] is None for version, _ in changes)
         # The keys that existed at ``oldest``, plus every change since.
-        return self.keys_count - came + went + len(changes)
+        return self.keys_count - creations + deletions + len(changes)
 
     # --- writing ---------------------------------------------------------------------------------
 
@@ -217,23 +222,23 @@ class MvccStore:
         may be staged only once per commit, except that a deletion may follow a write.
         """
         latest = self.latest
-        before = self.newest(key)
-        replaced = version_bytes(before)
+        previous = self.newest(key)
+        replaced = version_bytes(previous)
         self.state_bytes += entry_bytes(key, value) - replaced
         self.history_bytes += replaced
         self._staged_bytes += replaced
         if value is None:
             version: Version = (key, None, "", 0, self.revision + 1, 0, time)
             latest[key] = version
-            self._deleted += 1
+            self._tombstone_count += 1
             self._deletions.append(version)
-            if QUEUED in key and before is not None:
-                self.queues.remove(key, before[CREATED])
+            if QUEUE_MARKER in key and previous is not None:
+                self.queues.remove(key, previous[CREATED])
         else:
-            version = self._write(key, value, content_type, time, before)
-        self._staged.append((version, before))
+            version = self._write(key, value, content_type, time, previous)
+        self._staged.append((version, previous))
 
-    def stage_any(
+    def stage_any_key(
         self, key: str, value: bytes | None, content_type: str, time: int, lease: int = 0
     ) -> None:
         """Like ``stage``, for a key that may not be a path. This also records a write's lease."""
@@ -241,58 +246,58 @@ class MvccStore:
             self.non_paths.add(key)
         self.stage(key, value, content_type, time)
         if lease:
-            version, before = self._staged[-1]
+            version, previous = self._staged[-1]
             self.latest[key] = version = cast(Version, (*version, lease))
-            self._staged[-1] = version, before
+            self._staged[-1] = version, previous
 
     def stage_deletions(self, keys: Iterable[str], time: int) -> None:
         """Delete existing keys as ``stage`` would, without its calls."""
         latest, revision, size = self.latest, self.revision + 1, 0
         for key in keys:
-            before = decoded(latest[key])
+            previous = decode_version(latest[key])
             latest[key] = tombstone = key, None, "", 0, revision, 0, time
-            size += ENTRY_BYTES + len(key) + len(before[VALUE] or b"")
-            self._deleted += 1
+            size += ENTRY_BYTES + len(key) + len(previous[VALUE] or b"")
+            self._tombstone_count += 1
             self._deletions.append(tombstone)
-            self._staged.append((tombstone, before))
-            if QUEUED in key:
-                self.queues.remove(key, before[CREATED])
+            self._staged.append((tombstone, previous))
+            if QUEUE_MARKER in key:
+                self.queues.remove(key, previous[CREATED])
         self.state_bytes -= size
         self.history_bytes += size
         self._staged_bytes += size
 
     def put(self, key: str, value: bytes, content_type: str, time: int) -> int:
         """Write one key and return the new revision. Faster than ``stage`` plus ``commit``."""
-        before: Any = self.latest.get(key)
-        if type(before) is bytes:
-            before = decoded(before)
-        if before is None or (replaced := before[VALUE]) is None:
+        previous: Any = self.latest.get(key)
+        if type(previous) is bytes:
+            previous = decode_version(previous)
+        if previous is None or (replaced := previous[VALUE]) is None:
             self.stage(key, value, content_type, time)
             return self.commit()
-        key, created, count = before[KEY], before[CREATED], before[VERSION]
+        key, created, count = previous[KEY], previous[CREATED], previous[VERSION]
         replaced_bytes = len(replaced)
         self.state_bytes += len(value) - replaced_bytes
         self.history_bytes += ENTRY_BYTES + len(key) + replaced_bytes
         self.revision = revision = self.revision + 1
         self.latest[key] = version = key, value, content_type, created, revision, count + 1, time
-        self.log[revision] = ((version, before),)
+        self.log[revision] = ((version, previous),)
         return revision
 
     def _write(
-        self, key: str, value: bytes, content_type: str, time: int, before: Version | None
+        self, key: str, value: bytes, content_type: str, time: int, previous: Version | None
     ) -> Version:
         revision = self.revision + 1
-        if before is None or before[VALUE] is None:
+        if previous is None or previous[VALUE] is None:
             created, count = revision, 1
-            if before is None:
+            if previous is None:
                 self._index.add(key)
             else:
-                self._deleted -= 1
-            if QUEUED in key:
+                self._tombstone_count -= 1
+            if QUEUE_MARKER in key:
                 self.queues.add(key, created)
         else:
-            key = before[KEY]  # all versions share one key string
-            created, count = before[CREATED], before[VERSION] + 1
+            key = previous[KEY]  # all versions share one key string
+            created, count = previous[CREATED], previous[VERSION] + 1
         version = key, value, content_type, created, revision, count, time
         self.latest[key] = version
         return version
@@ -306,18 +311,18 @@ class MvccStore:
             self.revision += 1
             self.log[self.revision], self._staged = tuple(self._staged), []
             if self._staged_bytes > LARGE_BYTES:
-                self._large = self.revision, self._staged_bytes
+                self._large_revision = self.revision, self._staged_bytes
             self._staged_bytes = 0
         return self.revision
 
     def skip_to(self, revision: int) -> None:
         """Advance to a later revision without changing any key."""
-        if revision - self.keep > self.revision:
+        if revision - self.keep_revisions > self.revision:
             # No existing history would be retained, so skip the revisions in between.
             self.compact_to(self.revision)
-            self.revision = self.oldest = revision - self.keep
-        for quiet in range(self.revision + 1, revision + 1):
-            self.log[quiet] = ()
+            self.revision = self.oldest = revision - self.keep_revisions
+        for skipped in range(self.revision + 1, revision + 1):
+            self.log[skipped] = ()
         self.revision = max(self.revision, revision)
 
     # --- compaction ------------------------------------------------------------------------------
@@ -326,20 +331,20 @@ class MvccStore:
         """Discard history before revision ``oldest``, in time proportional to what is discarded."""
         if oldest <= self.oldest:
             return
-        forgotten = range(self.oldest + 1, oldest + 1)
+        compacted = range(self.oldest + 1, oldest + 1)
         if self._captures:
-            for revision in forgotten:
+            for revision in compacted:
                 self._save_for_captures(revision, self.log[revision])
         if self.readers.pins:
-            self._save_for_readers(forgotten)
+            self._save_for_readers(compacted)
         if self._by_key:
-            for revision in forgotten:
+            for revision in compacted:
                 self._by_key.pop(revision, None)
-        for changes in map(self.log.pop, forgotten):
-            for version, before in changes:
-                self.history_bytes -= version_bytes(before)
+        for changes in map(self.log.pop, compacted):
+            for version, previous in changes:
+                self.history_bytes -= version_bytes(previous)
                 if self.latest[version[KEY]] is version:
-                    self.latest[version[KEY]] = self._encoded(version)
+                    self.latest[version[KEY]] = self._encode_version(version)
         self.oldest = oldest
         if self._deletions and self._deletions[0][REVISION] <= oldest:
             self._drop_tombstones()
@@ -356,7 +361,7 @@ class MvccStore:
                 keys.append(key)
         self._index.remove_all(sorted(keys))
         self.non_paths.difference_update(keys)
-        self._deleted -= len(keys)
+        self._tombstone_count -= len(keys)
 
     def oldest_within(self, history_bytes_max: int) -> int:
         """Return the revision to compact to so that history fits into ``history_bytes_max``.
@@ -364,26 +369,29 @@ class MvccStore:
         The latest revision is always kept, so that an up-to-date watch does not miss that
         revision's changes.
         """
-        exempt, exempt_bytes = self.exempt()
+        exempt_revision, exempt_bytes = self.exempt_revision()
         oldest, size = self.oldest, self.history_bytes - exempt_bytes
         while size > history_bytes_max and oldest < self.revision - 1:
             oldest += 1
-            if oldest not in (exempt, self.revision - 1):  # after the last step, size is unused
-                size -= sum(version_bytes(before) for _, before in self.log[oldest])
+            if oldest not in (
+                exempt_revision,
+                self.revision - 1,
+            ):  # after the last step, size is unused
+                size -= sum(version_bytes(previous) for _, previous in self.log[oldest])
         return oldest
 
-    def exempt(self) -> tuple[int, int]:
+    def exempt_revision(self) -> tuple[int, int]:
         """Return the revision that is exempt from the history quota and its bytes, or zeros."""
-        revision = self._large[0]
+        revision = self._large_revision[0]
         if self.floor is None or revision <= self.oldest:  # older releases exempt nothing
             return 0, 0
-        began, now = (self.log[each][0][0][TIME] for each in (revision, self.revision))
-        return self._large if abs(now - began) < GRACE else (0, 0)
+        started_at, now = (self.log[each][0][0][TIME] for each in (revision, self.revision))
+        return self._large_revision if abs(now - started_at) < GRACE else (0, 0)
 
-    def begin_at(self, least: int) -> None:
-        """Discard all history, and continue at a new revision that is at least ``least``."""
+    def restart_at(self, min_revision: int) -> None:
+        """Discard all history, and continue at a new revision that is at least ``min_revision``."""
         self.compact_to(self.revision)
-        self.revision = self.oldest = self.begins = max(least, self.revision + 1)
+        self.revision = self.oldest = self.restore_revision = max(min_revision, self.revision + 1)
         self.compacted_deletions, self.readers = None, ReaderHistory()
 
     def expire_readers(self, revision: int) -> None:
@@ -397,13 +405,13 @@ class MvccStore:
             changes = self.log[revision]
             if pins := self.readers.pins_of(revision, [new[KEY] for new, _ in changes]):
                 size = sum([max(version_bytes(new), version_bytes(old)) for new, old in changes])
-                self.readers.retain(revision, changes, size, pins, self.keep)
+                self.readers.retain(revision, changes, size, pins, self.keep_revisions)
 
     def _save_for_captures(self, revision: int, changes: Sequence[Change]) -> None:
         for reference in tuple(self._captures):
             capture = reference()
             if capture is not None:
-                capture.keep(revision, changes)
+                capture.preserve(revision, changes)
 
     # --- reading ---------------------------------------------------------------------------------
 
@@ -416,30 +424,34 @@ class MvccStore:
         keys = [each[KEY] for each in self._deletions if each[REVISION] > after]
         if after >= self.oldest:
             return keys
-        earlier = self.compacted_deletions
-        return None if earlier is None or after < earlier.since else [*earlier.after(after), *keys]
+        compacted = self.compacted_deletions
+        return (
+            None
+            if compacted is None or after < compacted.since
+            else [*compacted.after(after), *keys]
+        )
 
     def newest(self, key: str) -> Version | None:
         """Return the newest retained version of a key, which may be a deletion."""
         stored = self.latest.get(key)
-        return decoded(stored) if isinstance(stored, bytes) else stored
+        return decode_version(stored) if isinstance(stored, bytes) else stored
 
     def live(self, key: str) -> Version | None:
         """Return the current version of a key, or None if the key does not exist."""
         latest = self.newest(key)
         return None if latest is None or latest[VALUE] is None else latest
 
-    def at(self, key: str, revision: int) -> Version | None:
+    def version_at(self, key: str, revision: int) -> Version | None:
         """Return the version of a key at a retained revision, or None if the key did not exist.
 
         The cost is proportional to the number of later versions of the key.
         """
         version = self.newest(key)
         while version is not None and version[REVISION] > revision:
-            version = self.before(version)
+            version = self.previous(version)
         return None if version is None or version[VALUE] is None else version
 
-    def before(self, version: Version) -> Version | None:
+    def previous(self, version: Version) -> Version | None:
         """Return the previous version of a key, if the log still has it."""
         change = self.change_at(version[REVISION], version[KEY])
         return None if change is None else change[1]
@@ -447,15 +459,15 @@ class MvccStore:
     def change_at(self, revision: int, key: str) -> Change | None:
         """Return the net change of a key at a revision, if the log has one."""
         changes = self.log.get(revision, ())
-        if len(changes) > _SEARCHED_MAX:
+        if len(changes) > _LINEAR_SEARCH_MAX:
             if revision not in self._by_key:
                 self._by_key[revision] = net_changes(changes)
             return self._by_key[revision].get(key)
-        found = None
+        result = None
         for change in changes:
             if change[0][KEY] == key:
-                found = change if found is None else (change[0], found[1])
-        return found
+                result = change if result is None else (change[0], result[1])
+        return result
 
     def last_change(self, pattern: str, exact: bool, keys_max: int) -> int:
         """Return a revision after which no key that matches ``pattern`` has changed.
@@ -463,14 +475,14 @@ class MvccStore:
         If more than ``keys_max`` keys match, this is the current revision.
         """
         if exact:
-            return decoded(self.latest[pattern])[REVISION] if pattern in self.latest else 0
+            return decode_version(self.latest[pattern])[REVISION] if pattern in self.latest else 0
         last = 0
         for count, key in enumerate(self.scan(pattern)):
             if not key.startswith(pattern):
                 break
             if count >= keys_max:
                 return self.revision
-            last = max(last, decoded(self.latest[key])[REVISION])
+            last = max(last, decode_version(self.latest[key])[REVISION])
         return last
 
     def scan(self, start: str) -> Iterator[str]:
@@ -489,7 +501,7 @@ class MvccStore:
             # Skip a compacted tombstone that a later version still refers to.
             if version[VALUE] is not None or version[REVISION] > self.oldest:
                 versions.append(version)
-            version = self.before(version)
+            version = self.previous(version)
         versions.reverse()
         return versions
 
@@ -516,15 +528,15 @@ class Capture:
     Attributes:
         revision: The store's ``revision`` at the time of the capture.
         oldest: The store's ``oldest`` at that time.
-        keep_revisions: The store's ``keep`` at that time.
-        begins: The store's ``begins`` at that time.
+        keep_revisions: The store's ``preserve`` at that time.
+        restore_revision: The store's ``restore_revision`` at that time.
     """
 
     def __init__(self, store: MvccStore, blocks: Sequence[Sequence[str]]) -> None:
         self.revision = store.revision
         self.oldest = store.oldest
-        self.keep_revisions = store.keep
-        self.begins = store.begins
+        self.keep_revisions = store.keep_revisions
+        self.restore_revision = store.restore_revision
         self._store = store
         self._blocks = blocks
         self._base_through = ""  # the base has been read up to this key
@@ -533,16 +545,16 @@ class Capture:
         self._versions: dict[str, Version | None] = {}
         self._changes: dict[int, Sequence[Change]] = {}
 
-    def keep(self, revision: int, changes: Sequence[Change]) -> None:
+    def preserve(self, revision: int, changes: Sequence[Change]) -> None:
         """Save any unread data that the store is about to lose by compacting ``changes``."""
         if self._log_through < revision <= self.revision:
             self._changes[revision] = changes
         if not self._blocks:
             return
-        for version, before in changes:
+        for version, previous in changes:
             if version[KEY] > self._base_through:
                 # For the first compacted change of a key, the previous version is the base.
-                self._versions.setdefault(version[KEY], before)
+                self._versions.setdefault(version[KEY], previous)
 
     def base(self) -> Iterator[tuple[str, Version | bytes]]:
         """Yield the keys at ``oldest`` in order, with their versions, encoded unless large."""
@@ -552,9 +564,9 @@ class Capture:
                 if type(stored) is bytes and key not in saved:  # it is older than the log
                     yield key, stored
                     continue
-                version = saved.pop(key) if key in saved else store.at(key, self.oldest)
+                version = saved.pop(key) if key in saved else store.version_at(key, self.oldest)
                 if version is not None and version[VALUE] is not None:
-                    yield key, store._encoded(version)
+                    yield key, store._encode_version(version)
             self._base_through = block[-1]
         self._blocks = ()
         saved.clear()
@@ -562,7 +574,7 @@ class Capture:
     def log(self) -> Iterator[Version]:
         """Yield every change after ``oldest``, in order."""
         for revision in range(self.oldest + 1, self.revision + 1):
-            forgotten = self._changes.pop(revision, None)
+            compacted = self._changes.pop(revision, None)
             self._log_through = revision
-            for version, _ in self._store.log[revision] if forgotten is None else forgotten:
+            for version, _ in self._store.log[revision] if compacted is None else compacted:
                 yield version

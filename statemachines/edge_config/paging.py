@@ -19,15 +19,15 @@ _FRAME_BYTES_MAX = 7 * 1024**2
 class ResponseBudget:
     """The remaining size, item and scan budget of one response. The first item always fits."""
 
-    __slots__ = ("_bytes", "_items", "_scan", "_taken")
+    __slots__ = ("_bytes", "_has_items", "_items", "_scan")
 
     def __init__(self, limits: EdgeConfigLimits, items: int) -> None:
         self._items = min(items, limits.answer_items_max)
         self._bytes = limits.answer_bytes_max
         self._scan = limits.scan_max
-        self._taken = False
+        self._has_items = False
 
-    def take(self, size: int | None, items: int = 1) -> bool:
+    def reserve(self, size: int | None, items: int = 1) -> bool:
         """Reserve ``items`` items of ``size`` bytes in total, and return whether they fit.
 
         A size of None means that an entry was scanned but is not returned.
@@ -37,9 +37,9 @@ class ResponseBudget:
         self._scan -= 1
         if size is None:
             return True
-        if self._taken and (items > self._items or size > self._bytes):
+        if self._has_items and (items > self._items or size > self._bytes):
             return False
-        self._taken = True
+        self._has_items = True
         self._items -= items
         self._bytes -= size
         return True

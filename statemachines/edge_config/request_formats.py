@@ -20,16 +20,16 @@ from statemachines.edge_config.format import (
     EdgeConfigLimits,
     any_key_limits,
 )
-from statemachines.edge_config.keys import VerbatimKey, escape_key, key_fault, stored_key
+from statemachines.edge_config.keys import VerbatimKey, escape_key, key_problem, stored_key
 
-_EITHER_FORMAT: Final = b"\xcc\x01"
+_COMPATIBLE_FORMAT: Final = b"\xcc\x01"
 """The number 1 in msgpack's two-byte encoding."""
 
 
-def unfiltered_query(number: int, kind: int, *fields: object) -> bytes:
-    """Encode a query from which no key is hidden. ``number`` is the format that its fields need."""
-    plain = request(number, kind, *fields)
-    return plain[:1] + _EITHER_FORMAT + plain[2:] if number == FORMAT else plain
+def unfiltered_query(format_id: int, kind: int, *fields: object) -> bytes:
+    """Encode a query from which no key is hidden. Its fields need the format ``format_id``."""
+    encoded = request(format_id, kind, *fields)
+    return encoded[:1] + _COMPATIBLE_FORMAT + encoded[2:] if format_id == FORMAT else encoded
 
 
 def lowest_format(validate: Callable[[EdgeConfigLimits], object], limits: EdgeConfigLimits) -> int:
@@ -46,26 +46,26 @@ def lowest_format(validate: Callable[[EdgeConfigLimits], object], limits: EdgeCo
     return FORMAT
 
 
-def named_key(key: object, limits: EdgeConfigLimits) -> tuple[int, str]:
+def resolve_key(key: object, limits: EdgeConfigLimits) -> tuple[int, str]:
     """Validate a key to read, compare or delete. Return its format and its text in the store."""
     if not isinstance(key, str) or not key:
-        raise RequestInvalid(key_fault(key, limits))
+        raise RequestInvalid(key_problem(key, limits))
     text = stored_key(key)
     return lowest_format(lambda each: form.check_key(text, each), limits), text
 
 
-def check_written(key: str, value: bytes, limits: EdgeConfigLimits, *, exists: bool) -> None:
+def check_write(key: str, value: bytes, limits: EdgeConfigLimits, *, exists: bool) -> None:
     """Reject a write with a likely typo or above the native limits, unless its key is verbatim.
 
     ``exists`` is whether the write has a condition that fails for a new key.
     """
     if isinstance(key, VerbatimKey):
         return
-    if not exists and (fault := key_fault(key, limits)):
-        if fault.startswith("bad key"):
+    if not exists and (error := key_problem(key, limits)):
+        if error.startswith("bad key"):
             escaped = escape_key(stored_key(key))
-            fault += f" (if the key is intended: {escaped}, or VerbatimKey in Python)"
-        raise RequestInvalid(fault)
+            error += f" (if the key is intended: {escaped}, or VerbatimKey in Python)"
+        raise RequestInvalid(error)
     check(form.check_value, value, limits)
 
 
@@ -75,8 +75,8 @@ def prefix_format(prefix: str, limits: EdgeConfigLimits) -> int:
     A prefix that no path can match gets format 2, so that an old node rejects it instead of
     reporting that there are no such keys.
     """
-    number = bound_format(prefix, limits)
-    return FORMAT_ANY_KEY if prefix[:1] == "/" or "//" in prefix else number
+    format_id = bound_format(prefix, limits)
+    return FORMAT_ANY_KEY if prefix[:1] == "/" or "//" in prefix else format_id
 
 
 def bound_format(bound: str, limits: EdgeConfigLimits) -> int:

@@ -27,14 +27,14 @@ from statemachines.edge_config.format import (
     JSON,
     EdgeConfigLimits,
 )
-from statemachines.edge_config.keys import key_fault, printable_key
+from statemachines.edge_config.keys import key_problem, printable_key
 from statemachines.edge_config.lease_requests import LeaseEnded as LeaseEnded
 from statemachines.edge_config.request_formats import (
     bound_format,
-    check_written,
+    check_write,
     lowest_format,
-    named_key,
     prefix_format,
+    resolve_key,
     unfiltered_query,
 )
 from statemachines.edge_config.types import (
@@ -73,14 +73,14 @@ def put_command(
         if content_type != BYTES or type(value) is not bytes or len(value) > limits.value_bytes_max:
             _check_typed_value(value, content_type, limits)  # skipped in the common case
         return request(FORMAT, form.PUT, key, value, content_type)
-    number, key = _written(key, value, content_type, limits, exists=False)
-    return request(number, form.PUT, key, value, content_type)
+    format_id, key = _prepare_write(key, value, content_type, limits, exists=False)
+    return request(format_id, form.PUT, key, value, content_type)
 
 
 def delete_command(key: str, limits: EdgeConfigLimits = DEFAULT_LIMITS) -> bytes:
     """Build a delete command. Deleting an absent key is not an error."""
-    number, key = named_key(key, limits)
-    return request(number, form.DELETE, key)
+    format_id, key = resolve_key(key, limits)
+    return request(format_id, form.DELETE, key)
 
 
 def compare_and_set_command(
@@ -103,10 +103,12 @@ def compare_and_set_command(
     Raises:
         RequestInvalid: An argument is invalid.
     """
-    number, key = _written(key, value, content_type, limits, exists=expected not in (0, None))
+    format_id, key = _prepare_write(
+        key, value, content_type, limits, exists=expected not in (0, None)
+    )
     field = form.REVISION if type(expected) is int else form.VALUE
-    number = max(number, lowest_format(partial(form.check_operand, field, expected), limits))
-    return request(number, form.COMPARE_AND_SET, key, field, expected, value, content_type)
+    format_id = max(format_id, lowest_format(partial(form.check_operand, field, expected), limits))
+    return request(format_id, form.COMPARE_AND_SET, key, field, expected, value, content_type)
 
 
 def transaction_command(
@@ -126,32 +128,32 @@ def transaction_command(
     branches = [tuple(map(_operation_fields, branch)) for branch in (then, otherwise)]
     try:
         _check_transaction(packed, branches, limits)
-        number = FORMAT
+        format_id = FORMAT
     except RequestInvalid:
         _check_puts(then, [each.key for each in conditions if _needs_key(each)], limits)
         _check_puts(otherwise, (), limits)
         packed = _with_stored_keys(packed, 0, limits)
         branches = [_with_stored_keys(branch, 1, limits) for branch in branches]
-        number = lowest_format(partial(_check_transaction, packed, branches), limits)
+        format_id = lowest_format(partial(_check_transaction, packed, branches), limits)
     for put in (*then, *otherwise):
         if isinstance(put, Put) and put.content_type == JSON:
             try:
                 _check_json(put.value)
             except RequestInvalid as error:
                 raise RequestInvalid(f"{printable_key(put.key)}: {error}") from None
-    return request(number, form.TRANSACTION, packed, *branches)
+    return request(format_id, form.TRANSACTION, packed, *branches)
 
 
 def compact_command(revision: int) -> bytes:
     """Build the command that discards history before ``revision``."""
     check(form.check_count, revision, "the revision")
-    return _bytes(form.COMPACT, revision)
+    return _encode(form.COMPACT, revision)
 
 
 def retain_command(revisions: int) -> bytes:
     """Build the command that sets how many revisions to retain. Current values are always kept."""
     check(form.check_count, revisions, "the number of revisions", 1)
-    return _bytes(form.RETAIN, revisions)
+    return _encode(form.RETAIN, revisions)
 
 
 def import_parts(
@@ -212,14 +214,14 @@ def get_query(
     key: str, revision: int | None = None, limits: EdgeConfigLimits = DEFAULT_LIMITS
 ) -> bytes:
     """Build the query for one key, at the current or a retained revision."""
-    number = FORMAT
+    format_id = FORMAT
     try:
         form.check_key(key, limits)
     except CommandFailed:
-        number, key = named_key(key, limits)
+        format_id, key = resolve_key(key, limits)
     if revision is not None:
         _check_revision(revision)
-    return request(number, form.GET, key, revision)
+    return request(format_id, form.GET, key, revision)
 
 
 def range_query(
@@ -248,15 +250,15 @@ def range_query(
     Raises:
         RequestInvalid: An argument is invalid.
     """
-    number = prefix_format(prefix, limits)
+    format_id = prefix_format(prefix, limits)
     for bound in (start, "" if stop is None else stop):
-        number = max(number, bound_format(bound, limits))
+        format_id = max(format_id, bound_format(bound, limits))
     if limit is None:
         limit = limits.answer_items_max
     check(form.check_count, limit, "the limit", 1)
     _check_revision(revision)
     encode = unfiltered_query if any_key else request
-    return encode(number, form.RANGE, prefix, start, stop, limit, revision, keys_only)
+    return encode(format_id, form.RANGE, prefix, start, stop, limit, revision, keys_only)
 
 
 def history_query(
@@ -266,17 +268,17 @@ def history_query(
     limits: EdgeConfigLimits = DEFAULT_LIMITS,
 ) -> bytes:
     """Build the query for a key's retained changes after a revision, oldest first."""
-    number, key = named_key(key, limits)
+    format_id, key = resolve_key(key, limits)
     check(form.check_count, after, "the revision")
     if limit is None:
         limit = limits.answer_items_max
     check(form.check_count, limit, "the limit", 1)
-    return request(number, form.HISTORY, key, after, limit)
+    return request(format_id, form.HISTORY, key, after, limit)
 
 
 def stats_query() -> bytes:
     """Build the query for the store's statistics."""
-    return _bytes(form.STATS)
+    return _encode(form.STATS)
 
 
 def watch_query(
@@ -294,39 +296,41 @@ def watch_query(
     in parts. ``skip`` continues such a revision; see ``decode_watch_part``.
     """
     if exact:
-        number, pattern = named_key(pattern, limits)
+        format_id, pattern = resolve_key(pattern, limits)
     else:
-        number = prefix_format(pattern, limits)
-    return _changes_query(number, form.WATCH, (pattern, exact), after, skip, any_key)
+        format_id = prefix_format(pattern, limits)
+    return _changes_query(format_id, form.WATCH, (pattern, exact), after, skip, any_key)
 
 
 def since_query(
     prefixes: Sequence[str], after: int, limits: EdgeConfigLimits = DEFAULT_LIMITS, *, skip: int = 0
 ) -> bytes:
     """Like ``watch_query`` with ``any_key``, for several prefixes. As a query, it does not wait."""
-    number = max((prefix_format(prefix, limits) for prefix in prefixes), default=FORMAT)
-    return _changes_query(number, form.SINCE, (tuple(prefixes),), after, skip, True)
+    format_id = max((prefix_format(prefix, limits) for prefix in prefixes), default=FORMAT)
+    return _changes_query(format_id, form.SINCE, (tuple(prefixes),), after, skip, True)
 
 
 def _changes_query(
-    number: int, kind: int, keys: tuple[object, ...], after: int, skip: int, any_key: bool
+    format_id: int, kind: int, keys: tuple[object, ...], after: int, skip: int, any_key: bool
 ) -> bytes:
     check(form.check_count, after, "the revision")
     if skip:
         return request(FORMAT_ANY_KEY, kind, *keys, after, skip)
-    return (unfiltered_query if any_key else request)(number, kind, *keys, after)
+    return (unfiltered_query if any_key else request)(format_id, kind, *keys, after)
 
 
 # --- validation and encoding ----------------------------------------------------------------------
 
 
-def _written(
+def _prepare_write(
     key: str, value: bytes, content_type: str, limits: EdgeConfigLimits, *, exists: bool
 ) -> tuple[int, str]:
     """Validate a write. Return its format and the key's text in the store."""
-    check_written(key, value, limits, exists=exists)
-    number, key = named_key(key, limits)
-    return max(number, lowest_format(partial(_check_typed_value, value, content_type), limits)), key
+    check_write(key, value, limits, exists=exists)
+    format_id, key = resolve_key(key, limits)
+    return max(
+        format_id, lowest_format(partial(_check_typed_value, value, content_type), limits)
+    ), key
 
 
 def _needs_key(condition: Condition) -> bool:
@@ -346,18 +350,19 @@ def _check_puts(
     for put in operations:
         if isinstance(put, Put):
             try:
-                check_written(put.key, put.value, limits, exists=put.key in existing)
+                check_write(put.key, put.value, limits, exists=put.key in existing)
             except RequestInvalid as error:
-                if key_fault(put.key, limits):
+                if key_problem(put.key, limits):
                     raise
                 raise RequestInvalid(f"{put.key}: {error}") from None
 
 
 def _with_stored_keys(
-    items: tuple[Any, ...], key_at: int, limits: EdgeConfigLimits
+    items: tuple[Any, ...], key_index: int, limits: EdgeConfigLimits
 ) -> tuple[Any, ...]:
     return tuple(
-        (*item[:key_at], named_key(item[key_at], limits)[1], *item[key_at + 1 :]) for item in items
+        (*item[:key_index], resolve_key(item[key_index], limits)[1], *item[key_index + 1 :])
+        for item in items
     )
 
 
@@ -372,7 +377,7 @@ def _check_transaction(
 def _check_each(
     check: Callable[[tuple[Any, ...], EdgeConfigLimits], None],
     items: tuple[Any, ...],
-    key_at: int,
+    key_index: int,
     limits: EdgeConfigLimits,
 ) -> None:
     """Validate a list. If a single item is invalid, the error names that item's key."""
@@ -382,8 +387,8 @@ def _check_each(
         for item in items:
             try:
                 check((item,), limits)
-            except CommandFailed as culprit:
-                raise RequestInvalid(f"{item[key_at]}: {culprit}") from None
+            except CommandFailed as item_error:
+                raise RequestInvalid(f"{item[key_index]}: {item_error}") from None
         raise RequestInvalid(str(failure)) from None
 
 
@@ -404,10 +409,10 @@ def _check_json(value: bytes) -> None:
     try:
         _JSON_DECODER.decode(value.decode())
     except (ValueError, RecursionError):
-        raise RequestInvalid(f"the value is not JSON: {_json_fault(value)}") from None
+        raise RequestInvalid(f"the value is not JSON: {_json_error(value)}") from None
 
 
-def _json_fault(value: bytes) -> str:
+def _json_error(value: bytes) -> str:
     try:
         parse_json(value)
     except InputInvalid as error:
@@ -415,11 +420,11 @@ def _json_fault(value: bytes) -> str:
     return "it must be in UTF-8, without a byte order mark"
 
 
-def _refuse_constant(name: str) -> NoReturn:
+def _reject_constant(name: str) -> NoReturn:
     raise ValueError(f"{name} is not allowed")
 
 
-_JSON_DECODER = json.JSONDecoder(parse_constant=_refuse_constant)
+_JSON_DECODER = json.JSONDecoder(parse_constant=_reject_constant)
 """A shared decoder, because ``json.loads`` would create a new one for each value."""
 
 
@@ -429,8 +434,8 @@ def _condition_fields(condition: Condition) -> tuple[object, ...]:
         raise RequestInvalid(f"unknown field {condition.field!r}; use one of {', '.join(FIELDS)}")
     comparison = COMPARISONS.get(condition.comparison)
     if comparison is None:
-        known = " ".join(COMPARISONS)
-        raise RequestInvalid(f"unknown comparison {condition.comparison!r}; use one of {known}")
+        choices = " ".join(COMPARISONS)
+        raise RequestInvalid(f"unknown comparison {condition.comparison!r}; use one of {choices}")
     return condition.key, field, comparison, condition.operand
 
 
@@ -445,5 +450,5 @@ def _operation_fields(operation: Operation) -> tuple[object, ...]:
             return form.GET, operation.key
 
 
-def _bytes(kind: int, *fields: object) -> bytes:
+def _encode(kind: int, *fields: object) -> bytes:
     return request(FORMAT, kind, *fields)

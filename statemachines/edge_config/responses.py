@@ -10,9 +10,9 @@ from paxos.core.state_machine import CommandFailed
 from statemachines.common.requests import AnswerInvalid as AnswerInvalid
 from statemachines.common.requests import RequestInvalid as RequestInvalid
 from statemachines.common.requests import (
-    answer_fields,
-    answer_list,
-    answer_row,
+    response_fields,
+    response_list,
+    response_row,
 )
 from statemachines.edge_config import format as form
 from statemachines.edge_config.format import (
@@ -44,7 +44,7 @@ from statemachines.edge_config.types import (
 
 _MACHINE = "the configuration store"
 _ARRAY_OF_FOUR = b"\x94"
-_OLD_NODE = f"malformed: unknown format; this node knows format {FORMAT}"
+_OLD_NODE_ERROR = f"malformed: unknown format; this node knows format {FORMAT}"
 
 
 # --- responses ------------------------------------------------------------------------------------
@@ -52,7 +52,7 @@ _OLD_NODE = f"malformed: unknown format; this node knows format {FORMAT}"
 
 def decode_put(data: bytes, slot: int = 0) -> PutResult:
     """Decode the response to ``put_command``."""
-    (revision,) = answer_fields(data, 1, FORMAT, _MACHINE)
+    (revision,) = response_fields(data, 1, FORMAT, _MACHINE)
     return PutResult(revision, slot)
 
 
@@ -71,7 +71,9 @@ def decode_compare_and_set(data: bytes, slot: int = 0) -> CompareAndSetResult:
 def decode_transaction(data: bytes, slot: int = 0) -> TransactionResult:
     """Decode the response to ``transaction_command``."""
     succeeded, revision, results = _fields(data, 3)
-    items = tuple(item if type(item) is bool else _key_value(item) for item in answer_list(results))
+    items = tuple(
+        item if type(item) is bool else _key_value(item) for item in response_list(results)
+    )
     return TransactionResult(succeeded, revision, items, slot)
 
 
@@ -94,18 +96,18 @@ def decode_value(data: bytes) -> tuple[int, bytes | None, str, int]:
         The revision of the read, the value (None if absent), its content type, and the revision of
             its last modification (0 if absent).
     """
-    revision, item = answer_fields(data, 2, FORMAT, _MACHINE)
+    revision, item = response_fields(data, 2, FORMAT, _MACHINE)
     if item is None:
         return revision, None, "", 0
-    _, value, content_type, _, changed, _, _ = answer_row(item, 7)
-    return revision, value, content_type, changed
+    _, value, content_type, _, mod_revision, _, _ = response_row(item, 7)
+    return revision, value, content_type, mod_revision
 
 
 def decode_page(data: bytes, slot: int = 0, age: float | None = None) -> Page:
     """Decode the response to ``range_query``."""
     revision, items, next_key = _fields(data, 3)
     return Page(
-        tuple(KeyValue(*answer_row(item, 7)) for item in answer_list(items)),
+        tuple(KeyValue(*response_row(item, 7)) for item in response_list(items)),
         revision,
         next_key,
         slot,
@@ -116,14 +118,14 @@ def decode_page(data: bytes, slot: int = 0, age: float | None = None) -> Page:
 def decode_summary_page(data: bytes, slot: int = 0, age: float | None = None) -> SummaryPage:
     """Decode the response to ``range_query`` with ``keys_only``."""
     revision, items, next_key = _fields(data, 3)
-    summaries = tuple(KeySummary(*answer_row(item, 7)) for item in answer_list(items))
+    summaries = tuple(KeySummary(*response_row(item, 7)) for item in response_list(items))
     return SummaryPage(summaries, revision, next_key, slot, age)
 
 
 def decode_history(data: bytes, slot: int = 0) -> HistoryPage:
     """Decode the response to ``history_query``."""
     revision, items, next_after = _fields(data, 3)
-    return HistoryPage(tuple(map(_event, answer_list(items))), revision, next_after, slot)
+    return HistoryPage(tuple(map(_event, response_list(items))), revision, next_after, slot)
 
 
 def decode_stats(data: bytes, slot: int = 0) -> Stats:
@@ -135,7 +137,7 @@ def decode_stats(data: bytes, slot: int = 0) -> Stats:
 def decode_watch(data: bytes, slot: int = 0) -> WatchBatch:
     """Decode a response to ``watch_query`` that has only whole revisions."""
     revision, items = _fields(data, 2)
-    return WatchBatch(tuple(map(_event, answer_list(items))), revision, slot)
+    return WatchBatch(tuple(map(_event, response_list(items))), revision, slot)
 
 
 def decode_watch_part(data: bytes, slot: int = 0) -> tuple[WatchBatch, int]:
@@ -148,32 +150,32 @@ def decode_watch_part(data: bytes, slot: int = 0) -> tuple[WatchBatch, int]:
     if data[:1] != _ARRAY_OF_FOUR:
         return decode_watch(data, slot), 0
     revision, items, skip = _fields(data, 3)
-    return WatchBatch(tuple(map(_event, answer_list(items))), revision, slot), skip
+    return WatchBatch(tuple(map(_event, response_list(items))), revision, slot), skip
 
 
 def decode_failure(failure: CommandFailed) -> CommandFailed:
     """Return the typed error that matches a failure's message, or else the failure itself."""
     text = str(failure)
-    if text == _OLD_NODE:
+    if text == _OLD_NODE_ERROR:
         return KeysUnavailable()
-    found = form.parse_compacted(text)
-    if found is not None:
-        return RevisionCompacted(*found)
-    found = form.parse_future_revision(text)
-    if found is not None:
-        return RevisionInFuture(*found)
+    parsed = form.parse_compacted(text)
+    if parsed is not None:
+        return RevisionCompacted(*parsed)
+    parsed = form.parse_future_revision(text)
+    if parsed is not None:
+        return RevisionInFuture(*parsed)
     return decode_lease_failure(text) or failure
 
 
 def _fields(data: bytes, count: int) -> tuple[Any, ...]:
-    return answer_fields(data, count, FORMAT, _MACHINE)
+    return response_fields(data, count, FORMAT, _MACHINE)
 
 
 def _key_value(item: object) -> KeyValue | None:
-    return None if item is None else KeyValue(*answer_row(item, 7))
+    return None if item is None else KeyValue(*response_row(item, 7))
 
 
 def _event(item: object) -> Event:
-    key, value, content_type, created, revision, version, time = answer_row(item, 7)
+    key, value, content_type, created, revision, version, time = response_row(item, 7)
     kind: Literal["put", "delete"] = "delete" if value is None else "put"
     return Event(kind, key, value, content_type, revision, created, version, time)

@@ -21,9 +21,9 @@ ITEM_FIELDS: Final = {FORMAT: 7, FORMAT_ANY_KEY: 7, FORMAT_WITH_LEASES: 8}
 """The greatest number of fields in an item, by the format of the request."""
 
 
-def item_of(version: Fields | None, number: int = FORMAT) -> Fields | None:
-    """Return a version as an item of a response to a request in the format ``number``."""
-    return version and version[: ITEM_FIELDS[number]]
+def to_item(version: Fields | None, format_id: int = FORMAT) -> Fields | None:
+    """Return a version as an item of a response to a request in the format ``format_id``."""
+    return version and version[: ITEM_FIELDS[format_id]]
 
 
 def summary_fields(version: Version) -> Fields:
@@ -41,26 +41,26 @@ def scan_keys(
     store: MvccStore, limits: EdgeConfigLimits, fields: Fields, revision: int, for_edge: bool
 ) -> tuple[list[Fields | None], str | None]:
     """Return the items and the next key for a validated RANGE query."""
-    number, _, prefix, start, stop, limit, _, keys_only = fields
+    format_id, _, prefix, start, stop, limit, _, keys_only = fields
     non_paths = store.non_paths
     budget = ResponseBudget(limits, limit)
     items: list[Fields | None] = []
-    fields_count = ITEM_FIELDS[number]
+    fields_count = ITEM_FIELDS[format_id]
     for key in store.scan(max(start, prefix)):
         if not key.startswith(prefix) or (stop is not None and key >= stop):
             break
         if for_edge and prefix == form.SCHEMAS and not form.in_scope(key, (prefix,)):
             continue
-        version = store.at(key, revision)
+        version = store.version_at(key, revision)
         key_size = 0  # the item limit already bounds a page of paths
         if key in non_paths:
             key_size = len(key)
-            if number == FORMAT and is_hidden(store, key, limits):
+            if format_id == FORMAT and is_hidden(store, key, limits):
                 version = None
         size = None if version is None else key_size if keys_only else version_size(version)
-        if not budget.take(size):
-            is_valid = number != FORMAT or key not in non_paths
-            return items, key if is_valid else form.next_pattern(key, limits)
+        if not budget.reserve(size):
+            is_valid = format_id != FORMAT or key not in non_paths
+            return items, key if is_valid else form.resume_bound(key, limits)
         if version is not None:
             items.append(summary_fields(version) if keys_only else version[:fields_count])
     return items, None
@@ -81,9 +81,9 @@ def scan_changes(
     ``skip`` of the next request follows.
     """
     if first <= store.oldest:
-        raise form.compacted(first - 1, store.oldest, store.begins)
+        raise form.compacted_error(first - 1, store.oldest, store.restore_revision)
     end = min(store.revision, first - 1 + limits.scan_max)
-    if watches.is_quiet(pattern, exact, first - 1):
+    if watches.is_unchanged(pattern, exact, first - 1):
         # Skip the scan: many edges poll repeatedly, and each poll would otherwise scan the
         # changes of all other edges.
         return end, []
@@ -96,41 +96,41 @@ def scan_changes(
     events: list[Fields | None] = []
     through = first - 1
     for revision in range(first, last + 1):
-        found = _changed(store, limits, fields[0], pattern, exact, revision)
-        if found[1:] and not events and (skip or is_too_large(found, for_edge=is_since)):
+        matches = _matching_changes(store, limits, fields[0], pattern, exact, revision)
+        if matches[1:] and not events and (skip or is_too_large(matches, for_edge=is_since)):
             if fields[0] == FORMAT:
-                raise form.compacted(revision - 1, revision)
-            part = list(takewhile(lambda each: budget.take(version_size(each)), found[skip:]))
+                raise form.compacted_error(revision - 1, revision)
+            part = list(takewhile(lambda each: budget.reserve(version_size(each)), matches[skip:]))
             skip += len(part)
-            return (revision - 1, part, skip) if skip < len(found) else (revision, part)
-        if not budget.take(sum(map(version_size, found)) if found else None, len(found)):
+            return (revision - 1, part, skip) if skip < len(matches) else (revision, part)
+        if not budget.reserve(sum(map(version_size, matches)) if matches else None, len(matches)):
             return through, events
-        events.extend(found)
+        events.extend(matches)
         through, skip = revision, 0
     return end, events
 
 
-def _changed(
+def _matching_changes(
     store: MvccStore,
     limits: EdgeConfigLimits,
-    number: int,
+    format_id: int,
     pattern: str | tuple[str, ...],
     exact: bool,
     revision: int,
 ) -> list[Version]:
-    """Return the items of one revision that match a pattern, in the format ``number``."""
+    """Return the items of one revision that match a pattern, in the format ``format_id``."""
     if exact:
         assert isinstance(pattern, str)
         change = store.change_at(revision, pattern)
-        found = [] if change is None else [change[0]]
+        matches = [] if change is None else [change[0]]
     else:
-        found = [new for new, _ in store.log[revision] if new[KEY].startswith(pattern)]
-        if found and not isinstance(pattern, str) and form.SCHEMAS in pattern:
-            found = [new for new in found if form.in_scope(new[KEY], pattern)]
-    if not found:
-        return found
-    if number == FORMAT and store.non_paths:
-        found = [new for new in found if not is_hidden(store, new[KEY], limits)]
+        matches = [new for new, _ in store.log[revision] if new[KEY].startswith(pattern)]
+        if matches and not isinstance(pattern, str) and form.SCHEMAS in pattern:
+            matches = [new for new in matches if form.in_scope(new[KEY], pattern)]
+    if not matches:
+        return matches
+    if format_id == FORMAT and store.non_paths:
+        matches = [new for new in matches if not is_hidden(store, new[KEY], limits)]
     # Clients expect one change per key and revision, so a deletion replaces an earlier write.
-    net = {new[KEY]: new[: ITEM_FIELDS[number]] for new in found}
+    net = {new[KEY]: new[: ITEM_FIELDS[format_id]] for new in matches}
     return cast(list[Version], list(net.values()))

@@ -21,7 +21,7 @@ from statemachines.common.quota import Quota
 from statemachines.common.snapshot_records import SnapshotDamaged
 from statemachines.edge_config import deletions
 from statemachines.edge_config.leases import Leases
-from statemachines.edge_config.mvcc import Capture, Encoded, MvccStore, Version
+from statemachines.edge_config.mvcc import Capture, EncodedBatch, MvccStore, Version
 
 _SNAPSHOT_NAME = "edge_config"
 _SNAPSHOT_FORMAT = 1
@@ -46,8 +46,8 @@ def _records(
     capture: Capture, tables: Iterator[Fields], in_batches: bool
 ) -> Iterator[Fields | bytes]:
     retention = (capture.revision, capture.oldest, capture.keep_revisions)
-    begins = (capture.begins,) if capture.begins else ()
-    yield (_SNAPSHOT_NAME, _SNAPSHOT_FORMAT, *retention, *begins)
+    restore_revision = (capture.restore_revision,) if capture.restore_revision else ()
+    yield (_SNAPSHOT_NAME, _SNAPSHOT_FORMAT, *retention, *restore_revision)
     yield from tables
     for kind, run in groupby(capture.base(), lambda pair: type(pair[1])):
         while in_batches and kind is bytes and (batch := list(islice(run, _BATCH_KEYS))):
@@ -58,17 +58,17 @@ def _records(
         yield revision, key, value, content_type, *time_and_lease
 
 
-def state_from(records: Iterator[Fields], gaps: bool) -> tuple[MvccStore, Leases, Quota | None]:
+def restore_state(records: Iterator[Fields], gaps: bool) -> tuple[MvccStore, Leases, Quota | None]:
     """Rebuild the state from snapshot records. ``gaps`` allows revisions without changes."""
     leases, quota, floor, size = Leases(), None, None, None
     deleted: list[Fields] = []
     try:
-        name, number, revision, oldest, keep, *begins = next(records, ())
-        if (name, number) != (_SNAPSHOT_NAME, _SNAPSHOT_FORMAT):
+        name, format_id, revision, oldest, keep, *restore_revision = next(records, ())
+        if (name, format_id) != (_SNAPSHOT_NAME, _SNAPSHOT_FORMAT):
             raise SnapshotDamaged(f"not a snapshot of {_SNAPSHOT_NAME}, format {_SNAPSHOT_FORMAT}")
         tables: list[Fields] = []
         first_change: list[Fields] = []
-        store = MvccStore(keep, oldest, _base(records, tables, first_change), *begins)
+        store = MvccStore(keep, oldest, _base(records, tables, first_change), *restore_revision)
         for record in tables:
             if not leases.is_record(record):
                 raise SnapshotDamaged("the snapshot has records in an unknown format")
@@ -78,13 +78,13 @@ def state_from(records: Iterator[Fields], gaps: bool) -> tuple[MvccStore, Leases
                 size = record[1]
             elif len(record) == 4 and record[0] == deletions.RECORD:
                 deleted.append(record)
-            elif (found := Quota.from_record(record)) is not None:
-                quota = found
+            elif (parsed := Quota.from_record(record)) is not None:
+                quota = parsed
             else:
                 leases.restore(record)
         change = first_change[0] if first_change else None
         store.floor = floor
-        store.compacted_deletions = deletions.Deletions.restored(deleted) if deleted else None
+        store.compacted_deletions = deletions.Deletions.from_records(deleted) if deleted else None
         if floor is not None and (change is None or change[0] > 1):
             store.skip_to(1)  # the first command of ``KvClient`` leaves revision 1 empty
         while change is not None:
@@ -104,14 +104,14 @@ def state_from(records: Iterator[Fields], gaps: bool) -> tuple[MvccStore, Leases
         raise SnapshotDamaged("the snapshot has records in an unknown format") from error
     if store.revision != revision:
         raise SnapshotDamaged(f"the snapshot ends at {store.revision} instead of {revision}")
-    if any(store.live(key) is None for key in leases.lease_of):
+    if any(store.live(key) is None for key in leases.lease_by_key):
         raise SnapshotDamaged("the snapshot attaches a missing key to a lease")
     return store, leases, quota
 
 
 def _base(
     records: Iterator[Any], tables: list[Fields], first_change: list[Fields]
-) -> Iterator[Version | Encoded]:
+) -> Iterator[Version | EncodedBatch]:
     """Yield the versions up to the first change, and append the other records to the lists."""
     for record in records:
         if len(record) in _VERSION_FIELDS:
@@ -120,7 +120,7 @@ def _base(
             first_change.append(record)
             return
         elif len(record) == 4 and record[0] == _BATCH_RECORD:
-            yield Encoded(*unpackb(record[1]))
+            yield EncodedBatch(*unpackb(record[1]))
         else:
             tables.append(record)
 
@@ -131,4 +131,4 @@ def _replay(store: MvccStore, change: Fields) -> None:
         store.commit()
     if revision != store.revision + 1 or (value is None and store.live(key) is None):
         raise SnapshotDamaged(f"the snapshot has a change out of order, at revision {revision}")
-    store.stage_any(key, value, content_type, time, *lease)
+    store.stage_any_key(key, value, content_type, time, *lease)

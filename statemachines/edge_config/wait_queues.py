@@ -9,21 +9,21 @@ from __future__ import annotations
 
 from statemachines.common.key_index import KeyIndex
 
-QUEUED = "/@/"
+QUEUE_MARKER = "/@/"
 """Only keys that contain this string are indexed."""
 
-SHARED = "shared-"
+SHARED_PREFIX = "shared-"
 """In shared mode, the last segment of a waiter's key starts with this string."""
 
 
 def queue_of(key: str) -> tuple[str, bool]:
     """Return the prefix of a key's queue, and whether the key is a waiter in shared mode."""
     parent, slash, name = key.rpartition("/")
-    return parent + slash, name.startswith(SHARED)
+    return parent + slash, name.startswith(SHARED_PREFIX)
 
 
 class WaitQueues:
-    """The existing keys that contain ``QUEUED``, by queue, mode and creation revision."""
+    """The existing keys that contain ``QUEUE_MARKER``, by queue, mode and creation revision."""
 
     def __init__(self) -> None:
         self._queues: dict[tuple[str, bool], KeyIndex[tuple[int, str]]] = {}
@@ -43,7 +43,7 @@ class WaitQueues:
         """Return the number of keys in a queue."""
         return sum(len(self._queues.get((prefix, shared), ())) for shared in (False, True))
 
-    def ahead(self, key: str, created: int) -> tuple[int, str | None]:
+    def position(self, key: str, created: int) -> tuple[int, str | None]:
         """Return the number of older keys that block ``key``, and the newest of them.
 
         Shared waiters do not block each other.
@@ -52,7 +52,7 @@ class WaitQueues:
         count, nearest = 0, []
         for mode in (False,) if shared else (False, True):
             if queue := self._queues.get((prefix, mode)):
-                older, newest = queue.below((created, ""))
+                older, newest = queue.rank_and_predecessor((created, ""))
                 count += older
                 nearest += [] if newest is None else [newest]
         return count, max(nearest)[1] if nearest else None

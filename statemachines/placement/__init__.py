@@ -205,14 +205,14 @@ def _terms(job: Job, node: Node, holder: Node | None) -> tuple[int, int, int, in
     size, demand, capacity, speed = job.size, job.demand, node.capacity, node.speed
     compute = -(-size * UNIT // speed)
     load = node.placed
-    foreign = node.reported - load
-    if foreign > 0:
+    external_load = node.reported - load
+    if external_load > 0:
         load = node.reported
     wait = 0
     if load + demand > capacity:
         backlog = node.backlog
-        if foreign > 0:
-            backlog += foreign * size // UNIT
+        if external_load > 0:
+            backlog += external_load * size // UNIT
         wait = -(-backlog * UNIT * UNIT // (capacity * speed))
         load = capacity - demand  # the task runs when the node is otherwise full
     delay = 0
@@ -223,12 +223,12 @@ def _terms(job: Job, node: Node, holder: Node | None) -> tuple[int, int, int, in
             bandwidth = min(bandwidth, holder.bandwidth)
         if job.transfer:
             delay += -(-job.transfer * UNIT // bandwidth)
-    taken = demand * compute
+    usage = demand * compute
     energy = 0
     square, slope, _ = node.curve
     if square or slope:
-        energy = -(-(square * (2 * load + demand) + slope * UNIT) * taken // (_PICO * UNIT))
-    return wait, delay, compute, -(-node.price * taken // _PICO), energy
+        energy = -(-(square * (2 * load + demand) + slope * UNIT) * usage // (_PICO * UNIT))
+    return wait, delay, compute, -(-node.price * usage // _PICO), energy
 
 
 Rank = tuple[bool, bool, int, int, str]
@@ -282,18 +282,18 @@ def candidate(
     job: Job, node: Node, holder: Node | None, now: int, weights: Weights = EQUAL_WEIGHTS
 ) -> Candidate:
     """Evaluate a node that accepts tasks and can run this one. See ``terms`` for the arguments."""
-    found = _terms(job, node, holder)
-    finish = now + found[0] + found[1] + found[2]
-    cost, preferred = _weigh(job, node, found, weights)
+    estimate = _terms(job, node, holder)
+    finish = now + estimate[0] + estimate[1] + estimate[2]
+    cost, preferred = _score(job, node, estimate, weights)
     rank = _rank(job, node, cost, preferred, finish)
-    return Candidate(node.id, Terms(*found), cost, finish, rank[0], preferred, rank)
+    return Candidate(node.id, Terms(*estimate), cost, finish, rank[0], preferred, rank)
 
 
-def _weigh(
-    job: Job, node: Node, found: tuple[int, int, int, int, int], weights: Weights
+def _score(
+    job: Job, node: Node, estimate: tuple[int, int, int, int, int], weights: Weights
 ) -> tuple[int, bool]:
     """Return the cost under the task's policy, and whether the node is preferred."""
-    wait, delay, compute, price, energy = found
+    wait, delay, compute, price, energy = estimate
     match job.policy:
         case "balanced":
             time_weight, delay_weight, price_weight = weights
@@ -313,8 +313,8 @@ def _rank(job: Job, node: Node, cost: int, preferred: bool, finish: int) -> Rank
     if 0 < job.deadline < finish:
         return True, False, finish, 0, node.id
     policy = job.policy
-    among_equals = finish if policy in (COST, ENERGY) else 0
-    return False, not preferred, cost, among_equals, node.id
+    tie_breaker = finish if policy in (COST, ENERGY) else 0
+    return False, not preferred, cost, tie_breaker, node.id
 
 
 def at_best(job: Job, node: Node) -> bool:
@@ -344,9 +344,9 @@ def place_one(
     best: Rank | None = None
     for node in nodes.values():
         if not node.closed and not obstacle(job, node):
-            found = _terms(job, node, holder)
-            finish = now + found[0] + found[1] + found[2]
-            cost, preferred = _weigh(job, node, found, weights)
+            estimate = _terms(job, node, holder)
+            finish = now + estimate[0] + estimate[1] + estimate[2]
+            cost, preferred = _score(job, node, estimate, weights)
             rank = _rank(job, node, cost, preferred, finish)
             if best is None or rank < best:
                 best = rank
@@ -388,9 +388,9 @@ def impossible(job: Job, nodes: Mapping[str, Node]) -> str:
         reasons.append(f"{id_}: {reason}")
     if not reasons:
         return ""
-    shown = "; ".join(reasons[:_REASONS_MAX])
-    more = len(reasons) - _REASONS_MAX
-    return f"no node could run it: {shown}{f'; and {more} more' if more > 0 else ''}"
+    summary = "; ".join(reasons[:_REASONS_MAX])
+    omitted = len(reasons) - _REASONS_MAX
+    return f"no node could run it: {summary}{f'; and {omitted} more' if omitted > 0 else ''}"
 
 
 def decimal(number: int) -> str:

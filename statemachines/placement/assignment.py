@@ -83,15 +83,15 @@ def assign(
         raise ValueError("a task demands nothing")
     search = _Search(costs, demands, capacities, steps_max)
     if search.is_flow():
-        search.flow()
-        return search.answer(exact=True)
+        search.solve_flow()
+        return search.result(exact=True)
     if start is None:
         search.place_by_regret()
     else:
-        search.place_as(start)
+        search.start_from(start)
     search.improve()
-    exact = len(costs) <= EXACT_TASKS_MAX and search.prove()
-    return search.answer(exact=exact)
+    exact = len(costs) <= EXACT_TASKS_MAX and search.branch_and_bound()
+    return search.result(exact=exact)
 
 
 class _Search:
@@ -108,32 +108,35 @@ class _Search:
         capacities: Sequence[int],
         steps_max: int,
     ) -> None:
-        known = [[cost for cost in row if cost is not None] for row in costs]
-        self._outside = 1 + sum(max(row, default=0) for row in known)
-        never = self._outside * (len(costs) + 1)
+        allowed = [[cost for cost in row if cost is not None] for row in costs]
+        self._unassigned_cost = 1 + sum(max(row, default=0) for row in allowed)
+        forbidden_cost = self._unassigned_cost * (len(costs) + 1)
         self._costs = [
-            [*(never if cost is None else cost for cost in row), self._outside] for row in costs
+            [*(forbidden_cost if cost is None else cost for cost in row), self._unassigned_cost]
+            for row in costs
         ]
-        self._never = never
+        self._forbidden_cost = forbidden_cost
         self._demands = demands
-        self._room = [*capacities, sum(demands)]
+        self._free_capacity = [*capacities, sum(demands)]
         self._steps = steps_max
         self._choice = [len(capacities)] * len(costs)
 
-    def answer(self, *, exact: bool) -> Assignment:
-        outside = len(self._room) - 1
-        choice = tuple(None if at == outside else at for at in self._choice)
+    def result(self, *, exact: bool) -> Assignment:
+        unassigned = len(self._free_capacity) - 1
+        choice = tuple(None if node == unassigned else node for node in self._choice)
         total = sum(
-            row[at] for row, at in zip(self._costs, self._choice, strict=True) if at != outside
+            row[node]
+            for row, node in zip(self._costs, self._choice, strict=True)
+            if node != unassigned
         )
         return Assignment(choice, total, exact)
 
     def is_flow(self) -> bool:
         """Return whether all demands are equal and the flow algorithm fits the step limit."""
-        tasks, nodes = len(self._choice), len(self._room)
+        tasks, nodes = len(self._choice), len(self._free_capacity)
         return len(set(self._demands)) <= 1 and tasks * (2 * nodes**2 + tasks) <= self._steps
 
-    def flow(self) -> None:
+    def solve_flow(self) -> None:
         """Solve as a minimum-cost flow, by successive shortest paths.
 
         Each new task may displace another task to a different node, and so on, until a node has
@@ -141,42 +144,51 @@ class _Search:
         arc's length is the cheapest move of a task between two nodes. After each step, the tasks
         placed so far have the minimum total cost.
         """
-        count, nodes = len(self._choice), len(self._room)
+        count, nodes = len(self._choice), len(self._free_capacity)
         # Append each choice to the cost as a low-order digit, to break ties lexicographically.
         rows = [
-            [cost * nodes**count + at * nodes ** (count - 1 - task) for at, cost in enumerate(row)]
+            [
+                cost * nodes**count + node * nodes ** (count - 1 - task)
+                for node, cost in enumerate(row)
+            ]
             for task, row in enumerate(self._costs)
         ]
-        held: list[list[int]] = [[] for _ in self._room]
-        moves: list[list[tuple[int, int]]] = [[] for _ in self._room]
+        assigned: list[list[int]] = [[] for _ in self._free_capacity]
+        moves: list[list[tuple[int, int]]] = [[] for _ in self._free_capacity]
         for task in range(count):
             demand = self._demands[task]
-            lengths, before = _shortest(rows[task], moves)
-            _, at = min((lengths[at], at) for at in range(nodes) if self._room[at] >= demand)
-            self._room[at] -= demand
-            touched = [at]
-            while (previous := before[at]) is not None:
-                moved = moves[previous][at][1]
-                held[previous].remove(moved)
-                held[at].append(moved)
-                at = previous
-                touched.append(at)
-            held[at].append(task)
-            for at in touched:
-                moves[at] = [
-                    min((rows[other][to] - rows[other][at], other) for other in held[at])
-                    for to in range(nodes)
+            lengths, predecessors = _shortest_paths(rows[task], moves)
+            _, node = min(
+                (lengths[node], node)
+                for node in range(nodes)
+                if self._free_capacity[node] >= demand
+            )
+            self._free_capacity[node] -= demand
+            touched = [node]
+            while (previous := predecessors[node]) is not None:
+                moved = moves[previous][node][1]
+                assigned[previous].remove(moved)
+                assigned[node].append(moved)
+                node = previous
+                touched.append(node)
+            assigned[node].append(task)
+            for node in touched:
+                moves[node] = [
+                    min(
+                        (rows[other][target] - rows[other][node], other) for other in assigned[node]
+                    )
+                    for target in range(nodes)
                 ]
-        for at, tasks in enumerate(held):
+        for node, tasks in enumerate(assigned):
             for task in tasks:
-                self._choice[task] = at
+                self._choice[task] = node
 
-    def place_as(self, start: Sequence[int | None]) -> None:
+    def start_from(self, start: Sequence[int | None]) -> None:
         """Start from a known assignment."""
-        for task, at in enumerate(start):
-            if at is not None:
-                self._choice[task] = at
-                self._room[at] -= self._demands[task]
+        for task, node in enumerate(start):
+            if node is not None:
+                self._choice[task] = node
+                self._free_capacity[node] -= self._demands[task]
 
     def place_by_regret(self) -> None:
         """Place tasks greedily, ordered by regret (second-best cost minus best cost)."""
@@ -191,55 +203,55 @@ class _Search:
         for task in sorted(range(len(rows)), key=lambda task: -regrets[task]):
             row, demand = rows[task], self._demands[task]
             _, node = min(
-                (cost, at)
-                for at, cost in enumerate(row)
-                if self._room[at] >= demand and cost < self._never
+                (cost, index)
+                for index, cost in enumerate(row)
+                if self._free_capacity[index] >= demand and cost < self._forbidden_cost
             )
             self._choice[task] = node
-            self._room[node] -= demand
+            self._free_capacity[node] -= demand
 
     def improve(self) -> None:
         """Local search: move one task or swap two, while the cost falls and steps remain."""
         tasks = range(len(self._choice))
-        helped = True
-        while helped and self._steps > 0:
-            helped = False
+        improved = True
+        while improved and self._steps > 0:
+            improved = False
             for task in tasks:
                 if self._steps <= 0:
                     break
-                self._steps -= len(self._room) + len(tasks) - task
-                helped = self._move(task) or self._exchange(task) or helped
+                self._steps -= len(self._free_capacity) + len(tasks) - task
+                improved = self._move(task) or self._exchange(task) or improved
 
     def _move(self, task: int) -> bool:
-        row, demand, here = self._costs[task], self._demands[task], self._choice[task]
-        cost, there = min(
-            (cost, at)
-            for at, cost in enumerate(row)
-            if at == here or (self._room[at] >= demand and cost < row[here])
+        row, demand, source = self._costs[task], self._demands[task], self._choice[task]
+        cost, target = min(
+            (cost, node)
+            for node, cost in enumerate(row)
+            if node == source or (self._free_capacity[node] >= demand and cost < row[source])
         )
-        if cost >= row[here]:
+        if cost >= row[source]:
             return False
-        self._room[here] += demand
-        self._room[there] -= demand
-        self._choice[task] = there
+        self._free_capacity[source] += demand
+        self._free_capacity[target] -= demand
+        self._choice[task] = target
         return True
 
     def _exchange(self, task: int) -> bool:
         row, demand = self._costs[task], self._demands[task]
         for other in range(task + 1, len(self._choice)):
-            here, there = self._choice[task], self._choice[other]
-            others = self._costs[other]
-            if row[there] + others[here] >= row[here] + others[there]:
+            source, target = self._choice[task], self._choice[other]
+            other_row = self._costs[other]
+            if row[target] + other_row[source] >= row[source] + other_row[target]:
                 continue
-            more = demand - self._demands[other]  # the net demand moved from ``here`` to ``there``
-            if -self._room[here] <= more <= self._room[there]:
-                self._room[here] += more
-                self._room[there] -= more
-                self._choice[task], self._choice[other] = there, here
+            delta = demand - self._demands[other]  # the net demand moved from ``here`` to ``there``
+            if -self._free_capacity[source] <= delta <= self._free_capacity[target]:
+                self._free_capacity[source] += delta
+                self._free_capacity[target] -= delta
+                self._choice[task], self._choice[other] = target, source
                 return True
         return False
 
-    def prove(self) -> bool:
+    def branch_and_bound(self) -> bool:
         """Find the lexicographically first optimum. Return False if the steps run out first.
 
         This is a depth-first branch and bound over the nodes in order. A branch is pruned if its
@@ -248,62 +260,67 @@ class _Search:
         """
         rows, demands = self._costs, self._demands
         count = len(rows)
-        least = [0] * (count + 1)
+        lower_bounds = [0] * (count + 1)
         for task in reversed(range(count)):
-            least[task] = least[task + 1] + min(rows[task])
-        best = 1 + sum(row[at] for row, at in zip(rows, self._choice, strict=True))
-        self._room = _room_of_all(self._room, self._choice, demands)
+            lower_bounds[task] = lower_bounds[task + 1] + min(rows[task])
+        best = 1 + sum(row[node] for row, node in zip(rows, self._choice, strict=True))
+        self._free_capacity = _total_capacity(self._free_capacity, self._choice, demands)
         path: list[int] = []
-        spent = [0]
-        at = 0
+        path_costs = [0]
+        node = 0
         while True:
             task = len(path)
             if task == count:
-                best = spent[-1]
+                best = path_costs[-1]
                 self._choice = path.copy()
-            elif at < len(self._room):
+            elif node < len(self._free_capacity):
                 self._steps -= 1
-                cost = spent[-1] + rows[task][at]
-                if self._room[at] >= demands[task] and cost + least[task + 1] < best:
+                cost = path_costs[-1] + rows[task][node]
+                if (
+                    self._free_capacity[node] >= demands[task]
+                    and cost + lower_bounds[task + 1] < best
+                ):
                     if self._steps <= 0:
                         return False
-                    path.append(at)
-                    spent.append(cost)
-                    self._room[at] -= demands[task]
-                    at = 0
+                    path.append(node)
+                    path_costs.append(cost)
+                    self._free_capacity[node] -= demands[task]
+                    node = 0
                 else:
-                    at += 1
+                    node += 1
                 continue
             if not path:
                 return True
-            at = path.pop()
-            spent.pop()
-            self._room[at] += demands[len(path)]
-            at += 1
+            node = path.pop()
+            path_costs.pop()
+            self._free_capacity[node] += demands[len(path)]
+            node += 1
 
 
-def _room_of_all(room: list[int], choice: Sequence[int], demands: Sequence[int]) -> list[int]:
-    room = room.copy()
-    for at, demand in zip(choice, demands, strict=True):
-        room[at] += demand
-    return room
+def _total_capacity(
+    capacity: list[int], choice: Sequence[int], demands: Sequence[int]
+) -> list[int]:
+    capacity = capacity.copy()
+    for node, demand in zip(choice, demands, strict=True):
+        capacity[node] += demand
+    return capacity
 
 
-def _shortest(
+def _shortest_paths(
     start: list[int], moves: list[list[tuple[int, int]]]
 ) -> tuple[list[int], list[int | None]]:
     """Return the shortest path length to each node, and its predecessor (Bellman-Ford)."""
     lengths = start.copy()
-    before: list[int | None] = [None] * len(start)
-    ahead = list(range(len(start)))
-    while ahead:
+    predecessors: list[int | None] = [None] * len(start)
+    frontier = list(range(len(start)))
+    while frontier:
         reached = []
-        for at in ahead:
-            length = lengths[at]
-            for to, (cost, _) in enumerate(moves[at]):
-                if length + cost < lengths[to]:
-                    lengths[to] = length + cost
-                    before[to] = at
-                    reached.append(to)
-        ahead = reached
-    return lengths, before
+        for node in frontier:
+            length = lengths[node]
+            for target, (cost, _) in enumerate(moves[node]):
+                if length + cost < lengths[target]:
+                    lengths[target] = length + cost
+                    predecessors[target] = node
+                    reached.append(target)
+        frontier = reached
+    return lengths, predecessors

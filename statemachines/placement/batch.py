@@ -37,10 +37,10 @@ _ASSIGN_STEPS_MAX: Final = 4_000
 
 # Costs are in units of 1e-15. These penalties exceed any real cost. In increasing order, they mark
 # nodes that the policy does not prefer, that would miss the deadline, and that cannot run the task.
-_FINE: Final = 10**9
+_COST_SCALE: Final = 10**9
 _NOT_PREFERRED: Final = 1 << 300
 _LATE: Final = 1 << 310
-_NEVER: Final = 1 << 320
+_INFEASIBLE: Final = 1 << 320
 
 _DURATION: Final = "duration"
 """A pseudo-policy whose cost is the task's duration. It is used for deadline checks."""
@@ -65,42 +65,44 @@ def place_many(
     """
     plan = _Plan(nodes, now, weights)
     choice: list[int | None] = []
-    spent = []
+    greedy_costs = []
     for job in jobs:
-        at, cost = plan.best(job)
-        plan.take(job, at)
-        choice.append(at)
-        spent.append(cost)
+        index, cost = plan.best(job)
+        plan.add_load(job, index)
+        choice.append(index)
+        greedy_costs.append(cost)
     if len(jobs) * len(nodes) <= _ASSIGN_CELLS_MAX:
-        _rearrange(plan, jobs, choice, spent)
-    return [None if at is None else plan.ids[at] for at in choice]
+        _optimize(plan, jobs, choice, greedy_costs)
+    return [None if index is None else plan.ids[index] for index in choice]
 
 
-def _rearrange(
-    plan: _Plan, jobs: Sequence[Job], choice: list[int | None], spent: Sequence[int]
+def _optimize(
+    plan: _Plan, jobs: Sequence[Job], choice: list[int | None], greedy_costs: Sequence[int]
 ) -> None:
     """Replace ``choice`` with an assignment in which no task queues, unless that costs more."""
-    waited = plan.is_waited_at(choice)
+    has_queuing = plan.is_overloaded(choice)
     # Energy cost depends on the other tasks on a node, so a cost matrix cannot express it.
-    free = [number for number, job in enumerate(jobs) if job.policy != ENERGY]
-    for number in free:
-        plan.take(jobs[number], choice[number], -1)
-    among = []
+    movable = [number for number, job in enumerate(jobs) if job.policy != ENERGY]
+    for number in movable:
+        plan.add_load(jobs[number], choice[number], -1)
+    feasible = []
     costs = []
-    for number in free:
+    for number in movable:
         job = jobs[number]
-        row = [cost if cost < _LATE else None for cost in plan.in_time(job, plan.row(job))]
+        row = [cost if cost < _LATE else None for cost in plan.penalize_late(job, plan.row(job))]
         if any(cost is not None for cost in row):
-            among.append(number)
+            feasible.append(number)
             costs.append(row)
         else:
-            plan.take(job, choice[number])
-    demands = [jobs[number].demand for number in among]
-    start = None if waited else [choice[number] for number in among]
-    found = assign(costs, demands, plan.room, _ASSIGN_STEPS_MAX, start)
-    if None not in found.choice and found.total <= sum(spent[number] for number in among):
-        for number, at in zip(among, found.choice, strict=True):
-            choice[number] = at
+            plan.add_load(job, choice[number])
+    demands = [jobs[number].demand for number in feasible]
+    start = None if has_queuing else [choice[number] for number in feasible]
+    assignment = assign(costs, demands, plan.free, _ASSIGN_STEPS_MAX, start)
+    if None not in assignment.choice and assignment.total <= sum(
+        greedy_costs[number] for number in feasible
+    ):
+        for number, index in zip(feasible, assignment.choice, strict=True):
+            choice[number] = index
 
 
 class _Curves(NamedTuple):
@@ -108,12 +110,12 @@ class _Curves(NamedTuple):
 
     Attributes:
         empty: The energy extrapolated to zero free capacity.
-        by_room: The energy saved per unit of free capacity.
+        per_free: The energy saved per unit of free capacity.
         full: The energy, plus a penalty, if the task does not fit now.
     """
 
     empty: list[int]
-    by_room: list[int]
+    per_free: list[int]
     full: list[int]
 
 
@@ -125,153 +127,162 @@ class _Plan:
     """
 
     def __init__(self, nodes: Mapping[str, Node], now: int, weights: Weights) -> None:
-        self._all = nodes
+        self._all_nodes = nodes
         self._now = now
         self._weights = weights
         self._nodes = [nodes[id_] for id_ in sorted(nodes) if not nodes[id_].closed]
         self.ids = [node.id for node in self._nodes]
-        self._room: list[int] = []
+        self._free: list[int] = []
         self._backlog: list[int] = []
         for node in self._nodes:
-            foreign = max(0, node.reported - node.placed)
-            self._room.append(node.capacity - node.placed - foreign)
-            self._backlog.append(node.backlog + foreign)
+            external_load = max(0, node.reported - node.placed)
+            self._free.append(node.capacity - node.placed - external_load)
+            self._backlog.append(node.backlog + external_load)
         # Each node's queuing time when it is full: first unweighted, then weighted for the
         # ``balanced`` policy.
-        self._queue = [self._wait(at) for at in range(len(self._nodes))]
+        self._queue = [self._queue_time(index) for index in range(len(self._nodes))]
         self._weighted_queue = [self._weigh(wait) for wait in self._queue]
         self._capacity_min = min((node.capacity for node in self._nodes), default=0)
-        self._at = {id_: at for at, id_ in enumerate(self.ids)}
-        self._beyond_cloud = [_NOT_PREFERRED * (node.kind != CLOUD) for node in self._nodes]
+        self._index_by_id = {id_: index for index, id_ in enumerate(self.ids)}
+        self._non_cloud_penalty = [_NOT_PREFERRED * (node.kind != CLOUD) for node in self._nodes]
         # Caches, keyed by the task fields that each result depends on.
         self._slopes: dict[tuple[str, int], list[int]] = {}
         self._links: dict[tuple[str, str], tuple[list[int], list[int]]] = {}
-        self._unfit: dict[tuple[object, ...], list[int]] = {}
+        self._ineligible: dict[tuple[object, ...], list[int]] = {}
         self._curves: dict[int, _Curves] = {}
 
     @property
-    def room(self) -> list[int]:
+    def free(self) -> list[int]:
         """The free capacity of each node."""
-        return [max(0, room) for room in self._room]
+        return [max(0, free) for free in self._free]
 
-    def is_waited_at(self, choice: Sequence[int | None]) -> bool:
+    def is_overloaded(self, choice: Sequence[int | None]) -> bool:
         """Return whether any of the chosen nodes is over capacity."""
-        return any(at is not None and self._room[at] < 0 for at in choice)
+        return any(index is not None and self._free[index] < 0 for index in choice)
 
-    def take(self, job: Job, at: int | None, sign: int = 1) -> None:
+    def add_load(self, job: Job, index: int | None, sign: int = 1) -> None:
         """Add a task to a node's load, or remove it if ``sign`` is -1."""
-        if at is not None:
-            self._room[at] -= sign * job.demand
-            self._backlog[at] += sign * job.work
-            self._queue[at] = self._wait(at)
-            self._weighted_queue[at] = self._weigh(self._queue[at])
+        if index is not None:
+            self._free[index] -= sign * job.demand
+            self._backlog[index] += sign * job.work
+            self._queue[index] = self._queue_time(index)
+            self._weighted_queue[index] = self._weigh(self._queue[index])
 
     def row(self, job: Job) -> list[int]:
         """Return the task's cost on each node, excluding queuing time and energy."""
-        row = self._linear(job, job.policy)
+        row = self._linear_costs(job, job.policy)
         if job.policy == LATENCY:
             if job.deadline:
-                near = self._at.get(job.data)
+                data_index = self._index_by_id.get(job.data)
                 row = [
-                    cost if at == near and self._nodes[at].kind == EDGE else cost + _NOT_PREFERRED
-                    for at, cost in enumerate(row)
+                    cost
+                    if index == data_index and self._nodes[index].kind == EDGE
+                    else cost + _NOT_PREFERRED
+                    for index, cost in enumerate(row)
                 ]
             else:
-                row = [cost + more for cost, more in zip(row, self._beyond_cloud, strict=True)]
-        for at in self._unfit_for(job):
-            row[at] = _NEVER
+                row = [
+                    cost + penalty
+                    for cost, penalty in zip(row, self._non_cloud_penalty, strict=True)
+                ]
+        for index in self._ineligible_nodes(job):
+            row[index] = _INFEASIBLE
         return row
 
     def best(self, job: Job) -> tuple[int | None, int]:
         """Return the best node and its cost, including queuing time."""
         row = self.row(job)
         if job.policy in (BALANCED, LATENCY):
-            least = min(row, default=_NEVER)
-            if least >= _NEVER:
+            min_cost = min(row, default=_INFEASIBLE)
+            if min_cost >= _INFEASIBLE:
                 return None, 0
-            at = row.index(least)
+            index = row.index(min_cost)
             # The cheapest node needs no queuing, so no other node can be better.
-            if job.demand <= self._room[at] and not self._is_late(job, at):
-                return at, least
-        live = self._live(job, row)
-        least = min(live, default=_NEVER)
-        if least >= _NEVER:
+            if job.demand <= self._free[index] and not self._is_late(job, index):
+                return index, min_cost
+        costs = self._current_costs(job, row)
+        min_cost = min(costs, default=_INFEASIBLE)
+        if min_cost >= _INFEASIBLE:
             return None, 0
-        at = live.index(least)
-        if self._is_late(job, at):
-            live = self.in_time(job, live)
-            least = min(live)
-            at = live.index(least)
-        if job.policy in (COST, ENERGY) and live.count(least) > 1:
-            lasts = zip(live, self._lasts(job), strict=True)
-            _, at = min((time, at) for at, (cost, time) in enumerate(lasts) if cost == least)
-        return at, least
+        index = costs.index(min_cost)
+        if self._is_late(job, index):
+            costs = self.penalize_late(job, costs)
+            min_cost = min(costs)
+            index = costs.index(min_cost)
+        if job.policy in (COST, ENERGY) and costs.count(min_cost) > 1:
+            durations = zip(costs, self._durations(job), strict=True)
+            _, index = min(
+                (time, index) for index, (cost, time) in enumerate(durations) if cost == min_cost
+            )
+        return index, min_cost
 
-    def in_time(self, job: Job, row: list[int]) -> list[int]:
+    def penalize_late(self, job: Job, row: list[int]) -> list[int]:
         """Return ``row`` with a penalty for the nodes where the task would miss its deadline."""
         if not job.deadline:
             return row
-        left = self._left(job)
+        time_left = self._time_left(job)
         return [
-            cost if lasts <= left or cost >= _NEVER else _LATE + lasts
-            for cost, lasts in zip(row, self._lasts(job), strict=True)
+            cost if duration <= time_left or cost >= _INFEASIBLE else _LATE + duration
+            for cost, duration in zip(row, self._durations(job), strict=True)
         ]
 
-    def _live(self, job: Job, row: list[int]) -> list[int]:
-        demand, rooms = job.demand, self._room
+    def _current_costs(self, job: Job, row: list[int]) -> list[int]:
+        demand, free_capacity = job.demand, self._free
         if job.policy == ENERGY:
             curves = self._curves_of(job.demand)
             return [
-                cost if cost >= _NEVER else empty - by_room * room if demand <= room else full
-                for cost, room, empty, by_room, full in zip(row, rooms, *curves, strict=True)
+                cost if cost >= _INFEASIBLE else empty - per_free * free if demand <= free else full
+                for cost, free, empty, per_free, full in zip(
+                    row, free_capacity, *curves, strict=True
+                )
             ]
         if job.policy == COST:
             return [
-                cost if demand <= room else cost + _NOT_PREFERRED
-                for cost, room in zip(row, rooms, strict=True)
+                cost if demand <= free else cost + _NOT_PREFERRED
+                for cost, free in zip(row, free_capacity, strict=True)
             ]
         queue = self._queue if job.policy == LATENCY else self._weighted_queue
         return [
-            cost if demand <= room else cost + wait
-            for cost, room, wait in zip(row, rooms, queue, strict=True)
+            cost if demand <= free else cost + wait
+            for cost, free, wait in zip(row, free_capacity, queue, strict=True)
         ]
 
-    def _left(self, job: Job) -> int:
-        return (job.deadline - self._now) * _FINE
+    def _time_left(self, job: Job) -> int:
+        return (job.deadline - self._now) * _COST_SCALE
 
-    def _lasts(self, job: Job) -> list[int]:
-        row, demand = self._linear(job, _DURATION), job.demand
+    def _durations(self, job: Job) -> list[int]:
+        row, demand = self._linear_costs(job, _DURATION), job.demand
         return [
-            lasts if demand <= room else lasts + wait
-            for lasts, room, wait in zip(row, self._room, self._queue, strict=True)
+            duration if demand <= free else duration + wait
+            for duration, free, wait in zip(row, self._free, self._queue, strict=True)
         ]
 
-    def _is_late(self, job: Job, at: int) -> bool:
+    def _is_late(self, job: Job, index: int) -> bool:
         if not job.deadline:
             return False
-        by_byte, fixed = self._links_of(_DURATION, job.data)
-        slope = self._slopes_of(_DURATION, job.demand)[at]
-        lasts = job.size * slope + job.transfer * by_byte[at] + fixed[at]
-        if job.demand > self._room[at]:
-            lasts += self._queue[at]
-        return lasts > self._left(job)
+        per_byte, fixed = self._link_costs(_DURATION, job.data)
+        slope = self._slopes_of(_DURATION, job.demand)[index]
+        duration = job.size * slope + job.transfer * per_byte[index] + fixed[index]
+        if job.demand > self._free[index]:
+            duration += self._queue[index]
+        return duration > self._time_left(job)
 
-    def _wait(self, at: int) -> int:
-        node = self._nodes[at]
-        return -(-self._backlog[at] * _FINE * UNIT * UNIT // (node.capacity * node.speed))
+    def _queue_time(self, index: int) -> int:
+        node = self._nodes[index]
+        return -(-self._backlog[index] * _COST_SCALE * UNIT * UNIT // (node.capacity * node.speed))
 
     def _weigh(self, wait: int) -> int:
         return -(-wait * self._weights.time_weight // UNIT)
 
-    def _linear(self, job: Job, policy: str) -> list[int]:
+    def _linear_costs(self, job: Job, policy: str) -> list[int]:
         slopes = self._slopes_of(policy, job.demand)
-        by_byte, fixed = self._links_of(policy, job.data)
+        per_byte, fixed = self._link_costs(policy, job.data)
         size, transfer = job.size, job.transfer
         if not transfer:
             return [size * slope + start for slope, start in zip(slopes, fixed, strict=True)]
         return [
             size * slope + transfer * byte + start
-            for slope, byte, start in zip(slopes, by_byte, fixed, strict=True)
+            for slope, byte, start in zip(slopes, per_byte, fixed, strict=True)
         ]
 
     def _slopes_of(self, policy: str, demand: int) -> list[int]:
@@ -281,46 +292,47 @@ class _Plan:
             demand = 0
         slopes = self._slopes.get((policy, demand))
         if slopes is None:
-            time = weights.time_weight * _FINE
+            time = weights.time_weight * _COST_SCALE
             price = weights.price_weight * demand
             slopes = [-(-(time + price * node.price // 1000) // node.speed) for node in self._nodes]
             self._slopes[policy, demand] = slopes
         return slopes
 
-    def _links_of(self, policy: str, data: str) -> tuple[list[int], list[int]]:
+    def _link_costs(self, policy: str, data: str) -> tuple[list[int], list[int]]:
         """Return each node's transfer cost per byte, and its fixed latency cost."""
         links = self._links.get((policy, data))
         if links is None:
             weight = _WEIGHTS.get(policy, self._weights).delay_weight
-            holder = self._all.get(data)
-            beside, bandwidth_max = (
-                (0, _NEVER)
+            holder = self._all_nodes.get(data)
+            holder_delay, bandwidth_max = (
+                (0, _INFEASIBLE)
                 if holder is None
                 else (
                     holder.delay,
                     holder.bandwidth,
                 )
             )
-            by_byte = [
-                -(-weight * _FINE // min(node.bandwidth, bandwidth_max)) for node in self._nodes
+            per_byte = [
+                -(-weight * _COST_SCALE // min(node.bandwidth, bandwidth_max))
+                for node in self._nodes
             ]
-            fixed = [(node.delay + beside) * weight * 1000 for node in self._nodes]
-            near = self._at.get(data)
-            if near is not None:
-                by_byte[near] = fixed[near] = 0
-            links = self._links[policy, data] = by_byte, fixed
+            fixed = [(node.delay + holder_delay) * weight * 1000 for node in self._nodes]
+            data_index = self._index_by_id.get(data)
+            if data_index is not None:
+                per_byte[data_index] = fixed[data_index] = 0
+            links = self._links[policy, data] = per_byte, fixed
         return links
 
-    def _unfit_for(self, job: Job) -> list[int]:
+    def _ineligible_nodes(self, job: Job) -> list[int]:
         """Return the nodes that can never run a task."""
         labels = tuple(sorted(job.labels.items())) if job.labels else ()
         # Most demands fit on every node, and those can share one cache entry.
         key = job.kind, labels, job.demand if job.demand > self._capacity_min else 0
-        unfit = self._unfit.get(key)
-        if unfit is None:
-            unfit = [at for at, node in enumerate(self._nodes) if obstacle(job, node)]
-            self._unfit[key] = unfit
-        return unfit
+        ineligible = self._ineligible.get(key)
+        if ineligible is None:
+            ineligible = [index for index, node in enumerate(self._nodes) if obstacle(job, node)]
+            self._ineligible[key] = ineligible
+        return ineligible
 
     def _curves_of(self, demand: int) -> _Curves:
         curves = self._curves.get(demand)
@@ -328,11 +340,11 @@ class _Plan:
             curves = self._curves[demand] = _Curves([], [], [])
             for node in self._nodes:
                 square, slope, _ = node.curve
-                by_room = 2 * square * _FINE * UNIT // node.speed
-                beside = (square * demand + slope * UNIT) * _FINE * UNIT // node.speed
-                curves.empty.append(by_room * node.capacity + beside)
-                curves.by_room.append(by_room)
-                full = by_room * (node.capacity - demand) + beside
+                per_free = 2 * square * _COST_SCALE * UNIT // node.speed
+                base_energy = (square * demand + slope * UNIT) * _COST_SCALE * UNIT // node.speed
+                curves.empty.append(per_free * node.capacity + base_energy)
+                curves.per_free.append(per_free)
+                full = per_free * (node.capacity - demand) + base_energy
                 curves.full.append(full + _NOT_PREFERRED)
         return curves
 

@@ -53,14 +53,14 @@ def split_by_cost(load: int, nodes: Iterable[Node]) -> Split:
     Raises:
         LoadTooLarge: The load exceeds the total capacity.
     """
-    listed = _listed(load, nodes)
-    shares = {node.id: 0 for node in listed}
-    rest = load
-    for node in sorted(listed, key=lambda node: (node.price, node.id)):
-        shares[node.id] = min(rest, node.capacity)
-        rest -= shares[node.id]
-    spent = sum(node.price * shares[node.id] for node in listed)
-    return Split(shares, -(-spent // UNIT))
+    ordered = _validate_and_sort(load, nodes)
+    shares = {node.id: 0 for node in ordered}
+    remaining = load
+    for node in sorted(ordered, key=lambda node: (node.price, node.id)):
+        shares[node.id] = min(remaining, node.capacity)
+        remaining -= shares[node.id]
+    total_price = sum(node.price * shares[node.id] for node in ordered)
+    return Split(shares, -(-total_price // UNIT))
 
 
 def split_by_energy(
@@ -81,26 +81,26 @@ def split_by_energy(
     Raises:
         LoadTooLarge: The load exceeds the total capacity.
     """
-    listed = _listed(load, nodes)
+    ordered = _validate_and_sort(load, nodes)
     if idle_is_free:
-        return _Search(load, listed, steps_max).run()
-    shares = _fill(load, [_Line.of(node) for node in listed])
+        return _Search(load, ordered, steps_max).run()
+    shares = _fill(load, [_MarginalCost.from_node(node) for node in ordered])
     assert shares is not None
-    return _split_of(listed, shares, idle_is_free=False)
+    return _make_split(ordered, shares, idle_is_free=False)
 
 
-def _listed(load: int, nodes: Iterable[Node]) -> list[Node]:
-    listed = sorted(nodes, key=lambda node: node.id)
-    if any(one.id == other.id for one, other in pairwise(listed)):
+def _validate_and_sort(load: int, nodes: Iterable[Node]) -> list[Node]:
+    ordered = sorted(nodes, key=lambda node: node.id)
+    if any(one.id == other.id for one, other in pairwise(ordered)):
         raise ValueError("a node is listed twice")
     if load < 0:
         raise ValueError(f"the load {decimal(load)} is negative")
-    capacity = sum(node.capacity for node in listed)
+    capacity = sum(node.capacity for node in ordered)
     if load > capacity:
         raise LoadTooLarge(
             f"the load {decimal(load)} is above the capacity of all nodes, {decimal(capacity)}"
         )
-    return listed
+    return ordered
 
 
 # Energies below are exact, in units of 1e-18: a micro-unit coefficient times a squared micro-unit
@@ -112,15 +112,15 @@ def _energy(node: Node, share: int) -> int:
     return (square * share + slope * UNIT) * share + idle * UNIT * UNIT
 
 
-def _split_of(
+def _make_split(
     nodes: Sequence[Node], shares: Sequence[int], *, idle_is_free: bool, exact: bool = True
 ) -> Split:
-    energy = _total(nodes, shares, idle_is_free=idle_is_free)
+    energy = _total_energy(nodes, shares, idle_is_free=idle_is_free)
     by_id = {node.id: share for node, share in zip(nodes, shares, strict=True)}
     return Split(by_id, -(-energy // (UNIT * UNIT)), exact)
 
 
-def _total(nodes: Sequence[Node], shares: Sequence[int], *, idle_is_free: bool) -> int:
+def _total_energy(nodes: Sequence[Node], shares: Sequence[int], *, idle_is_free: bool) -> int:
     return sum(
         _energy(node, share)
         for node, share in zip(nodes, shares, strict=True)
@@ -129,7 +129,7 @@ def _total(nodes: Sequence[Node], shares: Sequence[int], *, idle_is_free: bool) 
 
 
 @dataclass(frozen=True, slots=True)
-class _Line:
+class _MarginalCost:
     """A node's marginal cost: the k-th micro-unit of load costs square·(2k - 1) + base."""
 
     square: int
@@ -137,7 +137,7 @@ class _Line:
     capacity: int
 
     @classmethod
-    def of(cls, node: Node) -> _Line:
+    def from_node(cls, node: Node) -> _MarginalCost:
         return cls(node.curve.square, node.curve.slope * UNIT, node.capacity)
 
     def count(self, level: int) -> int:
@@ -149,12 +149,12 @@ class _Line:
         return min(self.capacity, ((level - self.base) // self.square + 1) // 2)
 
     @property
-    def last(self) -> int:
+    def max_cost(self) -> int:
         """The marginal cost at full capacity."""
         return self.square * (2 * self.capacity - 1) + self.base
 
 
-def _fill(load: int, lines: Sequence[_Line]) -> list[int] | None:
+def _fill(load: int, lines: Sequence[_MarginalCost]) -> list[int] | None:
     """Allocate the load to the cheapest micro-units. Return None if it exceeds the capacity.
 
     This is water-filling. It is optimal in whole micro-units because marginal costs never decrease
@@ -163,7 +163,7 @@ def _fill(load: int, lines: Sequence[_Line]) -> list[int] | None:
     if sum(line.capacity for line in lines) < load:
         return None
     # Bisect for the lowest marginal cost at which the load fits.
-    low, high = -1, max((line.last for line in lines), default=0)
+    low, high = -1, max((line.max_cost for line in lines), default=0)
     while high - low > 1:
         middle = (low + high) // 2
         if sum(line.count(middle) for line in lines) >= load:
@@ -172,11 +172,11 @@ def _fill(load: int, lines: Sequence[_Line]) -> list[int] | None:
             low = middle
     # Take every cheaper unit, then units at exactly that cost from the first nodes.
     shares = [line.count(high - 1) for line in lines]
-    rest = load - sum(shares)
-    for at, line in enumerate(lines):
-        more = min(rest, line.count(high) - shares[at])
-        shares[at] += more
-        rest -= more
+    remaining = load - sum(shares)
+    for index, line in enumerate(lines):
+        extra = min(remaining, line.count(high) - shares[index])
+        shares[index] += extra
+        remaining -= extra
     return shares
 
 
@@ -191,9 +191,9 @@ class _Search:
         self._load = load
         # Sort identical nodes together, so that the search only decides how many of them to use.
         self._nodes = sorted(nodes, key=lambda node: (node.curve, node.capacity, node.id))
-        self._lines = [_Line.of(node) for node in self._nodes]
+        self._lines = [_MarginalCost.from_node(node) for node in self._nodes]
         self._relaxed = [
-            _Line(
+            _MarginalCost(
                 line.square,
                 line.base + node.curve.idle * UNIT * UNIT // node.capacity,
                 line.capacity,
@@ -209,51 +209,51 @@ class _Search:
         stack: list[tuple[bool, ...]] = [()]
         while stack:
             chosen = stack.pop()
-            bound = self._bound(chosen)
+            bound = self._lower_bound(chosen)
             if bound is None or len(chosen) == len(self._nodes):
                 continue
             if self._steps == 0:
                 self._exact = False
                 break
             self._steps -= 1
-            at = len(chosen)
+            index = len(chosen)
             stack.append((*chosen, False))
-            if not (at and self._alike(at) and not chosen[-1]):
+            if not (index and self._same_as_previous(index) and not chosen[-1]):
                 stack.append((*chosen, True))
         assert self._best is not None
         shares = {node.id: share for node, share in zip(self._nodes, self._best[1], strict=True)}
         by_id = sorted(self._nodes, key=lambda node: node.id)
-        return _split_of(
+        return _make_split(
             by_id, [shares[node.id] for node in by_id], idle_is_free=True, exact=self._exact
         )
 
-    def _alike(self, at: int) -> bool:
-        one, other = self._nodes[at - 1], self._nodes[at]
+    def _same_as_previous(self, index: int) -> bool:
+        one, other = self._nodes[index - 1], self._nodes[index]
         return (one.curve, one.capacity) == (other.curve, other.capacity)
 
-    def _bound(self, chosen: tuple[bool, ...]) -> int | None:
+    def _lower_bound(self, chosen: tuple[bool, ...]) -> int | None:
         """Return the lower bound of a partial solution, or None if it cannot beat the best.
 
         If the shares computed for the bound use the least energy so far, they become the best
         solution.
         """
         lines = [
-            *(line for line, on in zip(self._lines, chosen, strict=False) if on),
+            *(line for line, active in zip(self._lines, chosen, strict=False) if active),
             *self._relaxed[len(chosen) :],
         ]
         filled = _fill(self._load, lines)
         if filled is None:
             return None
-        on = iter(filled)
-        shares = [next(on) if switched else 0 for switched in chosen] + list(on)
-        energy = _total(self._nodes, shares, idle_is_free=True)
+        active = iter(filled)
+        shares = [next(active) if is_on else 0 for is_on in chosen] + list(active)
+        energy = _total_energy(self._nodes, shares, idle_is_free=True)
         if self._best is None or energy < self._best[0]:
             self._best = energy, shares
         bound = 0
-        for at, (node, share) in enumerate(zip(self._nodes, shares, strict=True)):
-            if at < len(chosen):
-                bound += _energy(node, share) if chosen[at] else 0
+        for index, (node, share) in enumerate(zip(self._nodes, shares, strict=True)):
+            if index < len(chosen):
+                bound += _energy(node, share) if chosen[index] else 0
             else:
-                line = self._relaxed[at]
+                line = self._relaxed[index]
                 bound += (line.square * share + line.base) * share
         return bound if bound < self._best[0] else None

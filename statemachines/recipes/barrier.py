@@ -15,14 +15,14 @@ from statemachines.edge_config.client import (
 )
 from statemachines.edge_config.format import BYTES, DEFAULT_LIMITS
 from statemachines.recipes import SECONDS
-from statemachines.recipes.deadline import Unanswered
-from statemachines.recipes.fenced import Place
-from statemachines.recipes.key_layout import place
-from statemachines.recipes.lease_holder import Held, LeaseLostInDoubt
+from statemachines.recipes.deadline import ResponseTimeout
+from statemachines.recipes.fenced import Ticket
+from statemachines.recipes.key_layout import recipe_prefix
+from statemachines.recipes.lease_holder import LeasedResource, LeaseLostOutcomeUnknown
 from statemachines.recipes.protocols import RecipeClient
-from statemachines.recipes.wait_queue import changed, join, keys_below, position
+from statemachines.recipes.wait_queue import join, list_keys, position, wait_for_change
 
-_MET = b"met"
+_RELEASED = b"met"
 """The value that releases a waiter.
 
 The value is written to each waiter's own key, because the other members of the group may leave
@@ -37,7 +37,7 @@ list the whole queue and compete to release its first group.
 """
 
 
-class Barrier(Held):
+class Barrier(LeasedResource):
     """A reusable barrier. ``acquire`` returns once a group of ``size`` callers has arrived.
 
     A caller that dies while waiting is no longer counted after its lease expires. A caller that was
@@ -71,18 +71,18 @@ class Barrier(Held):
         super().__init__(
             client, f"the barrier {name!r}", seconds=seconds, wait=wait, machine=machine
         )
-        self._prefix = place("meeting", name)
+        self._prefix = recipe_prefix("meeting", name)
         self._size = size
 
-    async def _take(self, store: EdgeConfigClient, lease: int) -> None:
-        mine = await join(store, self._prefix, lease)
-        key = mine.key
+    async def _acquire_with_lease(self, store: EdgeConfigClient, lease: int) -> None:
+        ticket = await join(store, self._prefix, lease)
+        key = ticket.key
         try:
-            await self._gather(store, mine)
+            await self._form_groups(store, ticket)
         except LeaseLost:
             if not await self._was_counted(store, key):
                 raise
-        except Unanswered:
+        except ResponseTimeout:
             raise
         except TimeoutError:
             # Leave first, so that the others cannot pass with a caller that has given up.
@@ -90,89 +90,91 @@ class Barrier(Held):
             if not await self._was_counted(store, key):
                 raise
 
-    async def _gather(self, store: EdgeConfigClient, mine: Place) -> None:
-        """Release complete groups while ``mine`` is waiting, and wait until it is released."""
+    async def _form_groups(self, store: EdgeConfigClient, ticket: Ticket) -> None:
+        """Release complete groups while ``ticket`` is waiting, and wait until it is released."""
         # The last caller of a group has all the others ahead of it, so a caller with fewer can
         # leave the work to a later one.
-        while (ahead := (await position(store, mine)).ahead or 0) >= self._size - 1:
-            waiting = []
+        while (ahead := (await position(store, ticket)).ahead or 0) >= self._size - 1:
+            waiters = []
             if ahead >= _ORDERED_GROUPS * self._size:
-                waiting = await self._neighbors(store, mine.key)
-            if len(waiting) < self._size:
-                present, _ = await keys_below(store, self._prefix)
-                waiting = [item for item in present if item.version == 1]
-            if len(waiting) < self._size or all(item.key != mine.key for item in waiting):
+                waiters = await self._neighbors(store, ticket.key)
+            if len(waiters) < self._size:
+                entries, _ = await list_keys(store, self._prefix)
+                waiters = [item for item in entries if item.version == 1]
+            if len(waiters) < self._size or all(item.key != ticket.key for item in waiters):
                 break
-            group = waiting[: self._size]
-            if await self._open(store, group) and any(item.key == mine.key for item in group):
+            group = waiters[: self._size]
+            if await self._release_group(store, group) and any(
+                item.key == ticket.key for item in group
+            ):
                 return
-        await _met(store, mine.key)
+        await _wait_for_release(store, ticket.key)
 
     async def _neighbors(self, store: EdgeConfigClient, key: str) -> list[KeySummary]:
         """Return waiters in key order from ``key`` on, until they are enough for a group."""
-        waiting: list[KeySummary] = []
+        waiters: list[KeySummary] = []
         start: str | None = key
-        while start is not None and len(waiting) < self._size:
+        while start is not None and len(waiters) < self._size:
             page = await store.summary_page(
                 self._prefix, start=start, limit=2 * self._size, level="session"
             )
-            waiting += [item for item in page.items if item.version == 1]
+            waiters += [item for item in page.items if item.version == 1]
             start = page.next_key
-        return waiting
+        return waiters
 
     async def _was_counted(self, store: EdgeConfigClient, key: str) -> bool:
         """Return whether a waiter was released, even if its key has been deleted since.
 
         Raises:
-            LeaseLostInDoubt: The key's history was compacted.
+            LeaseLostOutcomeUnknown: The key's history was compacted.
         """
         changes = (await store.history(key)).events
         if not changes:
-            raise LeaseLostInDoubt(
-                f"the lease expired at {self._what}, and this caller may have been counted"
+            raise LeaseLostOutcomeUnknown(
+                f"the lease expired at {self._description}, and this caller may have been counted"
             )
-        return any(change.value == _MET for change in changes)
+        return any(change.value == _RELEASED for change in changes)
 
-    async def _pass(self) -> None:
+    async def _arrive_and_wait(self) -> None:
         """Wait for the group, and leave without waiting long for the cluster."""
         await self.acquire()
-        kept, self._kept = self._kept, None
-        assert kept is not None
-        await self._wait_for(kept.drop(), None)
+        lease, self._lease_handle = self._lease_handle, None
+        assert lease is not None
+        await self._wait_for_cleanup(lease.drop(), None)
 
-    async def _open(self, store: EdgeConfigClient, group: Sequence[KeySummary]) -> bool:
+    async def _release_group(self, store: EdgeConfigClient, group: Sequence[KeySummary]) -> bool:
         """Release a group. Return False if a member has left or has already been released."""
         leases = [int(item.key.removeprefix(self._prefix)) for item in group]
         try:
-            done = await store.transaction(
+            result = await store.transaction(
                 [Condition(item.key, "revision", "==", item.mod_revision) for item in group],
                 [
-                    Put(item.key, _MET, BYTES, lease=lease)
+                    Put(item.key, _RELEASED, BYTES, lease=lease)
                     for item, lease in zip(group, leases, strict=True)
                 ],
             )
         except LeaseEnded:
             return False
-        return done.succeeded
+        return result.succeeded
 
 
-async def _met(store: EdgeConfigClient, key: str) -> None:
+async def _wait_for_release(store: EdgeConfigClient, key: str) -> None:
     """Wait until the waiter with ``key`` is released.
 
     Raises:
         LeaseLost: The key was deleted.
     """
     while True:
-        found = await store.get(key, level="session")
-        if found.item is None:
+        result = await store.get(key, level="session")
+        if result.item is None:
             raise LeaseLost("the lease ended while waiting at the barrier")
-        if found.item.value == _MET:
+        if result.item.value == _RELEASED:
             return
-        await changed(store, key, found.revision)
+        await wait_for_change(store, key, result.revision)
 
 
-async def meet(
+async def wait_at_barrier(
     client: RecipeClient, name: str, size: int, *, seconds: float, wait: float | None
 ) -> None:
     """Wait until ``size`` callers have arrived; see ``Barrier``."""
-    await Barrier(client, name, size, seconds=seconds, wait=wait)._pass()
+    await Barrier(client, name, size, seconds=seconds, wait=wait)._arrive_and_wait()

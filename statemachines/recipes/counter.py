@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from paxos.core.state_machine import CommandFailed
 from statemachines.common.client import MachineClient
-from statemachines.common.requests import RequestInvalid, answer_fields, request
+from statemachines.common.requests import RequestInvalid, request, response_fields
 from statemachines.edge_config import format as form
 from statemachines.edge_config.client import EdgeConfigClient
 from statemachines.recipes.key_layout import single_key
@@ -35,7 +35,7 @@ class Counter:
         """Return the current value."""
         item = (await EdgeConfigClient(self._client, self._machine).get(self._key)).item
         try:
-            return 0 if item is None else form.whole_number(item.value, self._key)
+            return 0 if item is None else form.parse_integer(item.value, self._key)
         except CommandFailed as failure:
             raise RequestInvalid(str(failure)) from None
 
@@ -44,17 +44,17 @@ class Counter:
         if type(number) is not int:
             raise TypeError(f"the number to add must be an int, not {type(number).__name__}")
         try:
-            _, answer = await self._client.execute(self._machine, add_command(self._key, number))
+            _, response = await self._client.execute(self._machine, add_command(self._key, number))
         except CommandFailed as failure:
             if str(failure) == form.UNKNOWN_COMMAND:
                 raise CommandFailed(
                     "this cluster does not support counters yet: upgrade all its nodes, then run"
                     " `paxos upgrade`"
                 ) from None
-            if str(failure).endswith(form.NO_NUMBER):
+            if str(failure).endswith(form.NOT_AN_INTEGER):
                 raise RequestInvalid(str(failure)) from None
             raise
-        return int(answer_fields(answer, 2, form.FORMAT, "edge configuration")[1])
+        return int(response_fields(response, 2, form.FORMAT, "edge configuration")[1])
 
 
 def add_command(key: str, number: int) -> bytes:

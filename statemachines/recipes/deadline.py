@@ -20,7 +20,7 @@ REQUEST_S_MIN = 1.0
 """The time that a request still has at the deadline, when a call takes what is available."""
 
 
-class Unanswered(TimeoutError):
+class ResponseTimeout(TimeoutError):
     """The cluster did not respond before the deadline.
 
     Each subclass is also the error of the request that failed, so callers can catch either.
@@ -30,16 +30,16 @@ class Unanswered(TimeoutError):
         return type(self), self.args, self.__dict__
 
 
-class _Refused(RequestRefused, Unanswered):
-    __reduce__ = Unanswered.__reduce__
+class _RefusedTimeout(RequestRefused, ResponseTimeout):
+    __reduce__ = ResponseTimeout.__reduce__
 
 
-class _Unreachable(NoReplicaReachable, Unanswered):
-    __reduce__ = Unanswered.__reduce__
+class _UnreachableTimeout(NoReplicaReachable, ResponseTimeout):
+    __reduce__ = ResponseTimeout.__reduce__
 
 
-class _Unknown(OutcomeUnknown, Unanswered):
-    __reduce__ = Unanswered.__reduce__
+class _UnknownOutcomeTimeout(OutcomeUnknown, ResponseTimeout):
+    __reduce__ = ResponseTimeout.__reduce__
 
 
 class DeadlineClient:
@@ -48,21 +48,21 @@ class DeadlineClient:
     Args:
         client: The client to wrap.
         wait: The seconds from now until the deadline.
-        what: A description of the awaited resource, for the error message.
+        description: A description of the awaited resource, for the error message.
     """
 
-    def __init__(self, client: RecipeClient, wait: float, what: str) -> None:
+    def __init__(self, client: RecipeClient, wait: float, description: str) -> None:
         self._client = client
         self._now = client.leases.now
-        self._until = self._now() + max(0.0, wait)
-        self._requests_until = max(self._until, self._now() + CALL_S_MIN)
-        self._timed_out = f"timed out waiting for {what}"
+        self._deadline = self._now() + max(0.0, wait)
+        self._request_deadline = max(self._deadline, self._now() + CALL_S_MIN)
+        self._timeout_message = f"timed out waiting for {description}"
 
     async def execute(self, machine: str, command: bytes) -> tuple[int, bytes]:
         """Submit a command; see ``MachineClient``."""
         with self._request() as timeout:
-            done = await self._client.submit(machine, command, timeout=timeout)
-        return done.slot, done.data
+            result = await self._client.submit(machine, command, timeout=timeout)
+        return result.slot, result.data
 
     async def execute_or_undo(self, machine: str, command: bytes, undo: Undo) -> tuple[int, bytes]:
         """Submit a command that is undone on cancellation; see ``UndoingClient``."""
@@ -80,26 +80,26 @@ class DeadlineClient:
 
     async def watch_once(self, machine: str, query: bytes) -> tuple[int, bytes]:
         """Wait for a watch event until the deadline; see ``MachineClient``."""
-        if (left := self._until - self._now()) > 0:
+        if (remaining := self._deadline - self._now()) > 0:
             try:
-                return await self._client.watch_once(machine, query, timeout=left)
+                return await self._client.watch_once(machine, query, timeout=remaining)
             except RequestRefused:
-                if self._now() < self._until:
+                if self._now() < self._deadline:
                     raise
-        raise TimeoutError(self._timed_out)
+        raise TimeoutError(self._timeout_message)
 
     @contextmanager
     def _request(self) -> Iterator[float]:
         """Provide a request's timeout, and convert the error that ends the request at that time."""
-        began = self._now()
-        timeout = max(self._requests_until - began, REQUEST_S_MIN)
+        started_at = self._now()
+        timeout = max(self._request_deadline - started_at, REQUEST_S_MIN)
         try:
             yield timeout
         except (RequestRefused, OutcomeUnknown) as error:
-            if self._now() < self._until:
+            if self._now() < self._deadline:
                 raise
-            text = f"{self._timed_out}: {error}"
+            text = f"{self._timeout_message}: {error}"
             if isinstance(error, OutcomeUnknown):
-                raise _Unknown(text, error.request) from None
-            kind = _Unreachable if isinstance(error, NoReplicaReachable) else _Refused
+                raise _UnknownOutcomeTimeout(text, error.request) from None
+            kind = _UnreachableTimeout if isinstance(error, NoReplicaReachable) else _RefusedTimeout
             raise kind(text) from None

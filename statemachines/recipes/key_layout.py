@@ -8,18 +8,18 @@ from __future__ import annotations
 
 from statemachines.edge_config.client import RequestInvalid
 from statemachines.edge_config.format import DEFAULT_LIMITS
-from statemachines.edge_config.keys import path_fault
+from statemachines.edge_config.keys import path_problem
 
-MARK = "@"
+RESERVED_SEGMENT = "@"
 
 
-def place(recipe: str, name: str) -> str:
+def recipe_prefix(recipe: str, name: str) -> str:
     """Return the prefix, ending in a slash, of all keys of the recipe called ``name``.
 
     Raises:
         RequestInvalid: ``name`` cannot be part of a key.
     """
-    return f"{single_key(recipe, name)}/{MARK}/"
+    return f"{single_key(recipe, name)}/{RESERVED_SEGMENT}/"
 
 
 def single_key(recipe: str, name: str) -> str:
@@ -28,9 +28,11 @@ def single_key(recipe: str, name: str) -> str:
     Raises:
         RequestInvalid: ``name`` cannot be part of a key.
     """
-    fault = path_fault(name, DEFAULT_LIMITS)
-    if fault is not None:
-        raise RequestInvalid(f"the name of a {recipe}: {fault}")
-    if MARK in name.split("/"):
-        raise RequestInvalid(f"the name of a {recipe} must not have the segment {MARK!r}: {name!r}")
+    error = path_problem(name, DEFAULT_LIMITS)
+    if error is not None:
+        raise RequestInvalid(f"the name of a {recipe}: {error}")
+    if RESERVED_SEGMENT in name.split("/"):
+        raise RequestInvalid(
+            f"the name of a {recipe} must not have the segment {RESERVED_SEGMENT!r}: {name!r}"
+        )
     return f"{recipe}/{name}"

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from statemachines.edge_config.client import EdgeConfigClient
-from statemachines.recipes.lease_holder import Held
+from statemachines.recipes.lease_holder import LeasedResource
 from statemachines.recipes.protocols import RecipeClient
 
 
-class Lease(Held):
+class Lease(LeasedResource):
     """A lease. Keys attached to it are deleted when it ends.
 
     Args:
@@ -19,5 +19,5 @@ class Lease(Held):
     def __init__(self, client: RecipeClient, seconds: float, machine: str = "config") -> None:
         super().__init__(client, "the lease", seconds=seconds, machine=machine)
 
-    async def _take(self, store: EdgeConfigClient, lease: int) -> None:
+    async def _acquire_with_lease(self, store: EdgeConfigClient, lease: int) -> None:
         pass

@@ -1,8 +1,9 @@
 """The base class of recipes that hold a resource under a lease.
 
-``Held`` implements acquiring, releasing and detecting a lost lease. Each subclass defines how its
-resource is taken. Every key that an attempt writes is attached to that attempt's lease. If the
-attempt is cancelled or its outcome is unknown, revoking the lease therefore removes all its keys.
+``LeasedResource`` implements acquiring, releasing and detecting a lost lease. Each subclass defines
+how its resource is taken. Every key that an attempt writes is attached to that attempt's lease. If
+the attempt is cancelled or its outcome is unknown, revoking the lease therefore removes all its
+keys.
 """
 
 from __future__ import annotations
@@ -18,35 +19,35 @@ from statemachines.common.errors import LeaseLost
 from statemachines.common.requests import check_seconds
 from statemachines.edge_config.client import EdgeConfigClient, LeaseEnded
 from statemachines.recipes import SECONDS
-from statemachines.recipes.deadline import DeadlineClient, Unanswered
+from statemachines.recipes.deadline import DeadlineClient, ResponseTimeout
 from statemachines.recipes.protocols import Cleanup, KeptLease, RecipeClient, Renewed
 
 EARLY_EXPIRIES_MAX = 10
 """Acquisition fails after this many consecutive leases have each expired within a second."""
 
 
-class LeaseLostInDoubt(LeaseLost):
+class LeaseLostOutcomeUnknown(LeaseLost):
     """The lease ended during an attempt that may have taken effect, so it must not be repeated."""
 
 
-class Held(ABC):
+class LeasedResource(ABC):
     """A resource held under a lease. Use ``async with``, or ``acquire`` and ``release``.
 
     Args:
         client: The client to use.
-        what: A description of the resource, for error messages.
+        description: A description of the resource, for error messages.
         seconds: The lease duration. The lease is renewed in the background.
         wait: The maximum time to wait for the resource, in seconds. None waits indefinitely.
         machine: The state machine name of the configuration store.
     """
 
     _outlives_lease = False
-    """Whether ``_take`` has a lasting effect, so that it must not be repeated once it returns."""
+    """Whether ``_acquire_with_lease`` has a lasting effect, and so must succeed only once."""
 
     def __init__(
         self,
         client: RecipeClient,
-        what: str,
+        description: str,
         *,
         seconds: float = SECONDS,
         wait: float | None = None,
@@ -56,27 +57,29 @@ class Held(ABC):
         if wait is not None:
             check_seconds(wait, "wait")
         self._client = client
-        self._what = what
+        self._description = description
         self._seconds = seconds
         self._wait = wait
         self._machine = machine
         self._store = EdgeConfigClient(client, machine)
         self._busy = False  # held, or being acquired
-        self._kept: KeptLease | None = None
-        self._body: AbstractContextManager[object] | None = None
+        self._lease_handle: KeptLease | None = None
+        self._cancel_scope: AbstractContextManager[object] | None = None
 
     def __repr__(self) -> str:
-        return f"<{type(self).__name__}: {self._what}, {'held' if self.held else 'not held'}>"
+        return (
+            f"<{type(self).__name__}: {self._description}, {'held' if self.held else 'not held'}>"
+        )
 
     @abstractmethod
-    async def _take(self, store: EdgeConfigClient, lease: int) -> None:
+    async def _acquire_with_lease(self, store: EdgeConfigClient, lease: int) -> None:
         """Wait until the resource is available, and take it under ``lease``.
 
         Raises:
             LeaseLost: The lease ended while waiting. The caller retries with a new lease.
         """
 
-    def _renewed(self) -> Renewed | None:
+    def _restore_callback(self) -> Renewed | None:
         """Return a function that rewrites the keys under a new lease after the old one expires.
 
         None means that the resource is permanently lost with its lease.
@@ -97,97 +100,105 @@ class Held(ABC):
         """
         if self._busy:
             raise RuntimeError(
-                f"this object already holds or awaits {self._what}: create a new one"
+                f"this object already holds or awaits {self._description}: create a new one"
             )
         self._busy = True
-        until = math.inf if self._wait is None else self._client.leases.now() + self._wait
+        deadline = math.inf if self._wait is None else self._client.leases.now() + self._wait
         try:
-            await self._attempts(self._store_within(self._wait), until)
+            await self._acquire_with_retries(self._store_with_timeout(self._wait), deadline)
             return True
         except BaseException:
             await self.release()  # KeyboardInterrupt can arrive after the resource was acquired
             raise
 
-    def _store_within(self, wait: float | None) -> EdgeConfigClient:
+    def _store_with_timeout(self, wait: float | None) -> EdgeConfigClient:
         """Return a store client whose requests share a deadline, ``wait`` seconds from now."""
         if wait is None:
             return self._store
-        return EdgeConfigClient(DeadlineClient(self._client, wait, self._what), self._machine)
+        return EdgeConfigClient(
+            DeadlineClient(self._client, wait, self._description), self._machine
+        )
 
-    async def _attempts(self, store: EdgeConfigClient, until: float) -> None:
+    async def _acquire_with_retries(self, store: EdgeConfigClient, deadline: float) -> None:
         """Acquire the resource. If the lease ends while waiting, retry with a new lease."""
         now = self._client.leases.now
-        early_expiries, began = 0, now()
+        early_expiries, started_at = 0, now()
         while not await self._attempt(store):
-            early_expiries, began = (early_expiries + 1 if now() < began + 1 else 0), now()
+            early_expiries, started_at = (
+                (early_expiries + 1 if now() < started_at + 1 else 0),
+                now(),
+            )
             if early_expiries == EARLY_EXPIRIES_MAX:
                 raise LeaseLost(
-                    f"a lease of {self._seconds:g} seconds expires before {self._what} can be"
+                    f"a lease of {self._seconds:g} seconds expires before {self._description}"
+                    " can be"
                     " acquired: increase `seconds`"
                 )
-            if began >= until:
-                raise TimeoutError(f"timed out acquiring {self._what}")
+            if started_at >= deadline:
+                raise TimeoutError(f"timed out acquiring {self._description}")
 
     async def _attempt(self, store: EdgeConfigClient) -> bool:
         leases = self._client.leases
-        sent = leases.now()
+        sent_at = leases.now()
         lease = (await store.grant(self._seconds)).lease
-        kept = leases.keep(self._machine, lease, self._seconds, sent, self._renewed())
+        handle = leases.keep(self._machine, lease, self._seconds, sent_at, self._restore_callback())
         try:
-            await self._take(store, lease)
-            if kept.lost and not self._outlives_lease:
-                kept.drop()
+            await self._acquire_with_lease(store, lease)
+            if handle.lost and not self._outlives_lease:
+                handle.drop()
                 return False
-            self._kept = kept
+            self._lease_handle = handle
             return True
         except (LeaseLost, LeaseEnded) as error:
-            kept.drop()
-            if isinstance(error, LeaseLostInDoubt):
+            handle.drop()
+            if isinstance(error, LeaseLostOutcomeUnknown):
                 raise
             return False
         except BaseException as error:
-            await self._wait_for(kept.drop(), error)  # leave the wait queue before raising
+            await self._wait_for_cleanup(
+                handle.drop(), error
+            )  # leave the wait queue before raising
             raise
 
-    async def _wait_for(self, cleanup: Cleanup, error: BaseException | None) -> None:
+    async def _wait_for_cleanup(self, cleanup: Cleanup, error: BaseException | None) -> None:
         """Wait briefly for the cleanup after ``error``, so that the next call sees its effect."""
         # A coroutine that is being closed cannot await, and a silent cluster cannot clean up.
-        if not isinstance(error, GeneratorExit | Unanswered):
+        if not isinstance(error, GeneratorExit | ResponseTimeout):
             with suppress(PaxosError):  # the client is closed; the caller raises ``error``
                 await self._client.wait_for_cleanup(cleanup)
 
     async def release(self) -> None:
         """Release the resource if it is held. If the cluster is unreachable, the lease expires."""
-        kept, self._kept, self._busy = self._kept, None, False
-        if kept is not None:
-            await self._end(kept)
+        handle, self._lease_handle, self._busy = self._lease_handle, None, False
+        if handle is not None:
+            await self._revoke(handle)
 
-    async def _end(self, kept: KeptLease) -> None:
-        if kept.lost:
-            kept.drop()
+    async def _revoke(self, handle: KeptLease) -> None:
+        if handle.lost:
+            handle.drop()
             return
-        lease = kept.lease
+        lease = handle.lease
         try:
             await self._store.end(lease)
         except PaxosError:
-            kept.drop()  # keeps trying to revoke the lease in the background
+            handle.drop()  # keeps trying to revoke the lease in the background
         except BaseException as error:
-            await self._wait_for(kept.drop(), error)
+            await self._wait_for_cleanup(handle.drop(), error)
             raise
         else:
-            kept.stop(lease)
+            handle.stop(lease)
 
     # --- state of the lease -----------------------------------------------------------------------
 
     @property
     def held(self) -> bool:
         """Whether the resource is held. A lost lease is never regained."""
-        return self._kept is not None and not self._kept.lost
+        return self._lease_handle is not None and not self._lease_handle.lost
 
     @property
     def seconds_left(self) -> float:
         """Seconds until the lease is lost unless it is renewed, or 0 if it is not held."""
-        return 0.0 if self._kept is None else self._kept.seconds_left
+        return 0.0 if self._lease_handle is None else self._lease_handle.seconds_left
 
     def check(self) -> None:
         """Check that the resource is held.
@@ -196,23 +207,23 @@ class Held(ABC):
             LeaseLost: The resource is not held, or its lease may have expired.
         """
         if not self.held:
-            raise LeaseLost(f"{self._what} is not held, or its lease has expired")
+            raise LeaseLost(f"{self._description} is not held, or its lease has expired")
 
     @property
     def lease(self) -> int:
         """The ID of the underlying lease. Keys attached to it are deleted when it ends."""
         self.check()
-        assert self._kept is not None
-        return self._kept.lease
+        assert self._lease_handle is not None
+        return self._lease_handle.lease
 
     # --- context manager --------------------------------------------------------------------------
 
     async def __aenter__(self) -> Self:
         await self.acquire()
-        assert self._kept is not None
+        assert self._lease_handle is not None
         try:
-            self._body = self._client.cancelled_with(self._kept)
-            self._body.__enter__()
+            self._cancel_scope = self._client.cancelled_with(self._lease_handle)
+            self._cancel_scope.__enter__()
             return self
         except BaseException:
             await self.release()  # KeyboardInterrupt: ``__aexit__`` will not be called
@@ -230,20 +241,20 @@ class Held(ABC):
             LeaseLost: The lease was lost during the block. In trio and asyncio, losing the lease
                 also cancels the block.
         """
-        assert self._body is not None
+        assert self._cancel_scope is not None
         held = False
         try:
-            ended = self._body.__exit__(kind, error, traceback) or error is None
+            exited_cleanly = self._cancel_scope.__exit__(kind, error, traceback) or error is None
             held = self.held
             if held:
-                await self._finish(error)
+                await self._before_release(error)
         finally:
             await self.release()
-        if ended and not held:
-            raise LeaseLost(f"{self._what} was lost before the block ended") from None
+        if exited_cleanly and not held:
+            raise LeaseLost(f"{self._description} was lost before the block ended") from None
         return False
 
-    async def _finish(self, _error: BaseException | None) -> None:
+    async def _before_release(self, _error: BaseException | None) -> None:
         """Run just before the resource is released, provided that it is still held.
 
         The argument is the exception that ended the ``async with`` block, or None.

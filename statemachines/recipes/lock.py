@@ -7,14 +7,14 @@ from typing import Any
 from statemachines.edge_config.client import EdgeConfigClient
 from statemachines.edge_config.json_client import stored
 from statemachines.recipes import SECONDS
-from statemachines.recipes.fenced import Fenced
-from statemachines.recipes.key_layout import place
-from statemachines.recipes.prefix_view import PrefixView, values_below
+from statemachines.recipes.fenced import FencedResource
+from statemachines.recipes.key_layout import recipe_prefix
+from statemachines.recipes.prefix_view import PrefixView, list_values
 from statemachines.recipes.protocols import RecipeClient
 from statemachines.recipes.wait_queue import join, wait_for_turn
 
 
-class Lock(Fenced):
+class Lock(FencedResource):
     """A distributed lock with a fencing token. It is not reentrant.
 
     Args:
@@ -40,15 +40,15 @@ class Lock(Fenced):
         owner: object = "",
         machine: str = "config",
     ) -> None:
-        what = f"the {self._recipe} {name!r}"
-        super().__init__(client, what, seconds=seconds, wait=wait, machine=machine)
-        self._prefix = place(self._recipe, name)
+        description = f"the {self._recipe} {name!r}"
+        super().__init__(client, description, seconds=seconds, wait=wait, machine=machine)
+        self._prefix = recipe_prefix(self._recipe, name)
         self._shared = shared
         self._owner = stored(owner)
 
-    async def _take(self, store: EdgeConfigClient, lease: int) -> None:
-        self._place = await join(store, self._prefix, lease, *self._owner, shared=self._shared)
-        await wait_for_turn(store, self._place)
+    async def _acquire_with_lease(self, store: EdgeConfigClient, lease: int) -> None:
+        self._ticket = await join(store, self._prefix, lease, *self._owner, shared=self._shared)
+        await wait_for_turn(store, self._ticket)
 
 
 class Election(Lock):
@@ -61,7 +61,7 @@ class Election(Lock):
 
     async def leader(self) -> Any:
         """Return the current leader's value, or None if there is no leader."""
-        values, _ = await values_below(self._store, self._prefix)
+        values, _ = await list_values(self._store, self._prefix)
         return values[0] if values else None
 
     def leaders(self) -> PrefixView[Any]:

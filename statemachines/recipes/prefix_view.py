@@ -8,16 +8,16 @@ from typing import Any, Generic, TypeVar
 from statemachines.edge_config.client import EdgeConfigClient
 from statemachines.edge_config.json_client import plain
 from statemachines.edge_config.listing import read_listing
-from statemachines.recipes.wait_queue import changed
+from statemachines.recipes.wait_queue import wait_for_change
 
 T = TypeVar("T")
 
 
-async def values_below(store: EdgeConfigClient, prefix: str) -> tuple[list[Any], int]:
+async def list_values(store: EdgeConfigClient, prefix: str) -> tuple[list[Any], int]:
     """Return the values below ``prefix``, oldest key first, and the revision of the read."""
     items = await read_listing(store, [prefix])
-    found = sorted(items.items, key=lambda item: item.create_revision)
-    return [plain(item.value, item.content_type) for item in found], items.revision
+    ordered = sorted(items.items, key=lambda item: item.create_revision)
+    return [plain(item.value, item.content_type) for item in ordered], items.revision
 
 
 class PrefixView(Generic[T]):
@@ -29,16 +29,16 @@ class PrefixView(Generic[T]):
     Args:
         store: A client of the configuration store.
         prefix: The key prefix.
-        made: Derives the yielded value from the keys' values, oldest key first.
+        transform: Derives the yielded value from the keys' values, oldest key first.
     """
 
     def __init__(
-        self, store: EdgeConfigClient, prefix: str, made: Callable[[Sequence[Any]], T]
+        self, store: EdgeConfigClient, prefix: str, transform: Callable[[Sequence[Any]], T]
     ) -> None:
         self._store = store
         self._prefix = prefix
-        self._made = made
-        self._told: list[T] = []  # the last yielded value, if any
+        self._transform = transform
+        self._last_value: list[T] = []  # the last yielded value, if any
         self._after = 0
 
     def __aiter__(self) -> PrefixView[T]:
@@ -46,10 +46,10 @@ class PrefixView(Generic[T]):
 
     async def __anext__(self) -> T:
         while True:
-            if self._told:
-                await changed(self._store, self._prefix, self._after)
-            values, self._after = await values_below(self._store, self._prefix)
-            present = self._made(values)
-            if self._told != [present]:
-                self._told = [present]
-                return present
+            if self._last_value:
+                await wait_for_change(self._store, self._prefix, self._after)
+            values, self._after = await list_values(self._store, self._prefix)
+            current = self._transform(values)
+            if self._last_value != [current]:
+                self._last_value = [current]
+                return current

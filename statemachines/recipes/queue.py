@@ -16,26 +16,26 @@ from statemachines.edge_config.client import Condition, Delete, EdgeConfigClient
 from statemachines.edge_config.format import BYTES
 from statemachines.edge_config.json_client import plain, stored
 from statemachines.recipes import SECONDS
-from statemachines.recipes.deadline import Unanswered
-from statemachines.recipes.fenced import Fenced, Place
-from statemachines.recipes.key_layout import place
+from statemachines.recipes.deadline import ResponseTimeout
+from statemachines.recipes.fenced import FencedResource, Ticket
+from statemachines.recipes.key_layout import recipe_prefix
 from statemachines.recipes.protocols import RecipeClient
-from statemachines.recipes.wait_queue import changed, join, wait_for_turn
+from statemachines.recipes.wait_queue import join, wait_for_change, wait_for_turn
 
-_TAKEN = "/taken"
+_CLAIM_SUFFIX = "/taken"
 """The suffix of an item's claim marker, which sorts directly after the item's key."""
 
-_PAGE = 100
+_PAGE_SIZE = 100
 """The page size for scanning past the claimed items to the first unclaimed one."""
 
-_CONTENDED_S = 0.25
+_CONTENTION_BACKOFF_S = 0.25
 """How long a consumer that lost a race for an item waits for its turn before it tries again.
 
 Without this pause, n consumers that are out of turn would make n * n / 2 attempts.
 """
 
 
-class Taken(Fenced):
+class ClaimedItem(FencedResource):
     """A claim on a queue item. The item is removed if the ``with`` block ends without an error.
 
     If the block raises or the process dies, the item keeps its position and is delivered again.
@@ -57,47 +57,49 @@ class Taken(Fenced):
         wait: float | None = None,
         machine: str = "config",
     ) -> None:
-        what = f"an item of the queue {name!r}"
-        super().__init__(client, what, seconds=seconds, wait=wait, machine=machine)
-        self._waiting = place("queue", name) + "waiting/"
-        self._items = place("queue", name) + "items/"
+        description = f"an item of the queue {name!r}"
+        super().__init__(client, description, seconds=seconds, wait=wait, machine=machine)
+        self._waiters_prefix = recipe_prefix("queue", name) + "waiting/"
+        self._items_prefix = recipe_prefix("queue", name) + "items/"
         self._item: KeyValue | None = None
 
     @property
     def value(self) -> Any:
         """The item's value."""
         if self._item is None:
-            raise RuntimeError(f"{self._what} has not been taken yet")
+            raise RuntimeError(f"{self._description} has not been taken yet")
         return plain(self._item.value, self._item.content_type)
 
-    async def _take(self, store: EdgeConfigClient, lease: int) -> None:
-        turn = await join(store, self._waiting, lease)
-        await _turn_or_deadline(store, turn)
+    async def _acquire_with_lease(self, store: EdgeConfigClient, lease: int) -> None:
+        ticket = await join(store, self._waiters_prefix, lease)
+        await _wait_for_turn_or_deadline(store, ticket)
         contended = False
         while True:
             item, revision = await self._first_free(store)
             if item is None:
-                await changed(store, self._items, revision)
+                await wait_for_change(store, self._items_prefix, revision)
                 continue
             if contended:
                 contended = False
-                await _turn_or_deadline(self._store_within(_CONTENDED_S), turn)
+                await _wait_for_turn_or_deadline(
+                    self._store_with_timeout(_CONTENTION_BACKOFF_S), ticket
+                )
                 continue
-            done = await store.transaction(
+            result = await store.transaction(
                 [
-                    Condition(turn.key, "revision", "==", turn.revision),
+                    Condition(ticket.key, "revision", "==", ticket.revision),
                     Condition(item, "revision", ">", 0),
-                    Condition(item + _TAKEN, "revision", "==", 0),
+                    Condition(item + _CLAIM_SUFFIX, "revision", "==", 0),
                 ],
-                [Delete(turn.key), Put(item + _TAKEN, b"", BYTES, lease=lease), Get(item)],
-                [Get(turn.key)],
+                [Delete(ticket.key), Put(item + _CLAIM_SUFFIX, b"", BYTES, lease=lease), Get(item)],
+                [Get(ticket.key)],
             )
-            found = done.results[-1]
-            if done.succeeded and isinstance(found, KeyValue):
-                self._item = found
-                self._place = Place(item + _TAKEN, done.revision)
+            entry = result.results[-1]
+            if result.succeeded and isinstance(entry, KeyValue):
+                self._item = entry
+                self._ticket = Ticket(item + _CLAIM_SUFFIX, result.revision)
                 return
-            if found is None:
+            if entry is None:
                 raise LeaseLost("the lease ended before there was an item")
             contended = True
 
@@ -108,41 +110,47 @@ class Taken(Fenced):
         last: str | None = None
         while start is not None:
             page = await store.summary_page(
-                self._items, start=start, limit=_PAGE, revision=revision, level="session"
+                self._items_prefix,
+                start=start,
+                limit=_PAGE_SIZE,
+                revision=revision,
+                level="session",
             )
             for item in page.items:
-                if last is not None and item.key != last + _TAKEN:
+                if last is not None and item.key != last + _CLAIM_SUFFIX:
                     return last, page.revision
-                last = None if item.key.endswith(_TAKEN) else item.key
+                last = None if item.key.endswith(_CLAIM_SUFFIX) else item.key
             start, revision = page.next_key, page.revision
         assert revision is not None
         return last, revision
 
-    async def _finish(self, error: BaseException | None) -> None:
+    async def _before_release(self, error: BaseException | None) -> None:
         if error is None:
             await self._delete(self._store)
 
     async def _delete(self, store: EdgeConfigClient) -> None:
-        assert self._place is not None
+        assert self._ticket is not None
         assert self._item is not None
-        done = await store.transaction(
-            [Condition(self._place.key, "revision", "==", self._place.revision)],
-            [Delete(self._item.key), Delete(self._place.key)],
+        result = await store.transaction(
+            [Condition(self._ticket.key, "revision", "==", self._ticket.revision)],
+            [Delete(self._item.key), Delete(self._ticket.key)],
         )
-        if not done.succeeded:
-            raise LeaseLost(f"{self._what} was lost before it was done: it is delivered again")
+        if not result.succeeded:
+            raise LeaseLost(
+                f"{self._description} was lost before it was done: it is delivered again"
+            )
 
     async def _pop(self) -> Any:
         """Take the next item, delete it and return its value. If this raises, the item stays."""
-        store = self._store_within(self._wait)
+        store = self._store_with_timeout(self._wait)
         try:
             await self.acquire()
-            assert self._kept is not None
+            assert self._lease_handle is not None
             value = self.value
             await self._delete(store)
             # Do not await after the delete: a cancellation there would lose the item. The lease has
             # no keys left, so it can be revoked in the background.
-            self._kept.drop()
+            self._lease_handle.drop()
             return value
         except BaseException as error:
             await self._undo_pop(error)
@@ -150,28 +158,28 @@ class Taken(Fenced):
 
     async def _undo_pop(self, error: BaseException) -> None:
         """Leave the item in the queue, no matter where ``_pop`` was interrupted. Idempotent."""
-        kept = self._kept
-        if kept is None:
+        handle = self._lease_handle
+        if handle is None:
             return
         assert self._item is not None
-        restore = partial(_restore, self._item, self._taken(), kept.lease)
+        restore = partial(_restore, self._item, self._require_ticket(), handle.lease)
         cleanup = self._client.leases.undo(self._machine, restore, f"restore {self._item.key}")
-        self._kept = None
-        kept.drop()
-        await self._wait_for(cleanup, error)
+        self._lease_handle = None
+        handle.drop()
+        await self._wait_for_cleanup(cleanup, error)
 
 
-async def _turn_or_deadline(store: EdgeConfigClient, turn: Place) -> None:
-    """Wait until ``turn`` is the first waiter, or until the deadline of ``store``."""
+async def _wait_for_turn_or_deadline(store: EdgeConfigClient, ticket: Ticket) -> None:
+    """Wait until ``ticket`` is the first waiter, or until the deadline of ``store``."""
     try:
-        await wait_for_turn(store, turn)
-    except Unanswered:
+        await wait_for_turn(store, ticket)
+    except ResponseTimeout:
         raise
     except TimeoutError:
         return
 
 
-async def _restore(item: KeyValue, marker: Place, lease: int, store: EdgeConfigClient) -> None:
+async def _restore(item: KeyValue, marker: Ticket, lease: int, store: EdgeConfigClient) -> None:
     """Write an item back under its key if the consumer that wrote ``marker`` deleted it.
 
     This function is idempotent. It reads the key history to find out who deleted the item, because
@@ -209,7 +217,7 @@ class Queue:
         self._name = name
         self._machine = machine
         self._store = EdgeConfigClient(client, machine)
-        self._prefix = place("queue", name)
+        self._prefix = recipe_prefix("queue", name)
 
     def __repr__(self) -> str:
         return f"<Queue {self._name!r}>"
@@ -219,13 +227,15 @@ class Queue:
         data, content_type = stored(value)
         # Each write increments the key's version, which gives a unique sequence number.
         tail = f"{self._prefix}tail"
-        drawn = (await self._store.transaction([], [Put(tail, b""), Get(tail)])).results[1]
-        assert isinstance(drawn, KeyValue)
-        await self._store.put(f"{self._prefix}items/{drawn.version:016}", data, content_type)
+        sequence = (await self._store.transaction([], [Put(tail, b""), Get(tail)])).results[1]
+        assert isinstance(sequence, KeyValue)
+        await self._store.put(f"{self._prefix}items/{sequence.version:016}", data, content_type)
 
-    def take(self, *, seconds: float = SECONDS, wait: float | None = None) -> Taken:
-        """Return a context manager that claims the next item; see ``Taken``."""
-        return Taken(self._client, self._name, seconds=seconds, wait=wait, machine=self._machine)
+    def take(self, *, seconds: float = SECONDS, wait: float | None = None) -> ClaimedItem:
+        """Return a context manager that claims the next item; see ``ClaimedItem``."""
+        return ClaimedItem(
+            self._client, self._name, seconds=seconds, wait=wait, machine=self._machine
+        )
 
     async def get(self, *, wait: float | None = None) -> Any:
         """Remove and return the next value. Use ``take`` if a consumer crash must not lose it.
@@ -237,3 +247,7 @@ class Queue:
             TimeoutError: No item was available within ``wait`` seconds.
         """
         return await self.take(wait=wait)._pop()
+
+
+# Names from earlier releases.
+Taken = ClaimedItem

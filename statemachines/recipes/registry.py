@@ -8,13 +8,13 @@ from typing import Any
 from statemachines.edge_config.client import EdgeConfigClient
 from statemachines.edge_config.json_client import stored
 from statemachines.recipes import SECONDS
-from statemachines.recipes.key_layout import place
-from statemachines.recipes.lease_holder import Held
-from statemachines.recipes.prefix_view import PrefixView, values_below
+from statemachines.recipes.key_layout import recipe_prefix
+from statemachines.recipes.lease_holder import LeasedResource
+from statemachines.recipes.prefix_view import PrefixView, list_values
 from statemachines.recipes.protocols import RecipeClient, Renewed
 
 
-class Entry(Held):
+class Entry(LeasedResource):
     """A registry entry. It is listed while held, and registered again after an outage.
 
     Args:
@@ -35,18 +35,18 @@ class Entry(Held):
         machine: str = "config",
     ) -> None:
         super().__init__(client, f"the entry in {name!r}", seconds=seconds, machine=machine)
-        self._prefix = place("registry", name)
+        self._prefix = recipe_prefix("registry", name)
         self._value = stored(value)
         self._key = ""
 
-    async def _take(self, store: EdgeConfigClient, lease: int) -> None:
+    async def _acquire_with_lease(self, store: EdgeConfigClient, lease: int) -> None:
         self._key = f"{self._prefix}{lease}"
         await self._write(store, lease)
 
     async def _write(self, store: EdgeConfigClient, lease: int) -> None:
         await store.put(self._key, *self._value, lease=lease)
 
-    def _renewed(self) -> Renewed:
+    def _restore_callback(self) -> Renewed:
         return self._write
 
 
@@ -64,7 +64,7 @@ class Registry:
         self._name = name
         self._machine = machine
         self._store = EdgeConfigClient(client, machine)
-        self._prefix = place("registry", name)
+        self._prefix = recipe_prefix("registry", name)
 
     def __repr__(self) -> str:
         return f"<Registry {self._name!r}>"
@@ -75,7 +75,7 @@ class Registry:
 
     async def list(self) -> Sequence[Any]:
         """Return the values of all entries, oldest first."""
-        values, _ = await values_below(self._store, self._prefix)
+        values, _ = await list_values(self._store, self._prefix)
         return values
 
     def watch(self) -> PrefixView[Sequence[Any]]:

@@ -6,14 +6,14 @@ from statemachines.common.errors import LeaseLost
 from statemachines.edge_config.client import Condition, Delete, EdgeConfigClient, Put
 from statemachines.edge_config.format import BYTES
 from statemachines.recipes import SECONDS
-from statemachines.recipes.deadline import Unanswered
-from statemachines.recipes.fenced import Fenced, Place
-from statemachines.recipes.key_layout import place
+from statemachines.recipes.deadline import ResponseTimeout
+from statemachines.recipes.fenced import FencedResource, Ticket
+from statemachines.recipes.key_layout import recipe_prefix
 from statemachines.recipes.protocols import RecipeClient
-from statemachines.recipes.wait_queue import changed, gone, join, position
+from statemachines.recipes.wait_queue import join, position, wait_for_change, wait_for_deletion
 
 
-class Semaphore(Fenced):
+class Semaphore(FencedResource):
     """A distributed semaphore. Each holder has one of a fixed number of permits.
 
     A waiter takes a permit if enough remain for all earlier waiters. Otherwise the first waiter
@@ -40,42 +40,44 @@ class Semaphore(Fenced):
     ) -> None:
         if places < 1:
             raise ValueError(f"a semaphore needs at least one place, not {places}")
-        what = f"a place of the semaphore {name!r}"
-        super().__init__(client, what, seconds=seconds, wait=wait, machine=machine)
-        self._waiting = place("semaphore", name) + "waiting/"
-        self._held = place("semaphore", name) + "held/"
-        self._places = places
+        description = f"a place of the semaphore {name!r}"
+        super().__init__(client, description, seconds=seconds, wait=wait, machine=machine)
+        self._waiters_prefix = recipe_prefix("semaphore", name) + "waiting/"
+        self._holders_prefix = recipe_prefix("semaphore", name) + "held/"
+        self._permits = places
 
-    async def _take(self, store: EdgeConfigClient, lease: int) -> None:
-        turn = await join(store, self._waiting, lease)
+    async def _acquire_with_lease(self, store: EdgeConfigClient, lease: int) -> None:
+        ticket = await join(store, self._waiters_prefix, lease)
         try:
-            while not await self._admitted(store, turn, wait=True):
+            while not await self._has_free_permit(store, ticket, wait=True):
                 pass
-        except Unanswered:
+        except ResponseTimeout:
             raise
         except TimeoutError:
             # Permits may have become free while a stalled predecessor kept this waiter asleep.
-            if not await self._admitted(store, turn, wait=False):
+            if not await self._has_free_permit(store, ticket, wait=False):
                 raise
-        key = f"{self._held}{lease}"
-        done = await store.transaction(
-            [Condition(turn.key, "revision", "==", turn.revision)],
-            [Delete(turn.key), Put(key, b"", BYTES, lease=lease)],
+        key = f"{self._holders_prefix}{lease}"
+        result = await store.transaction(
+            [Condition(ticket.key, "revision", "==", ticket.revision)],
+            [Delete(ticket.key), Put(key, b"", BYTES, lease=lease)],
         )
-        if not done.succeeded:
+        if not result.succeeded:
             raise LeaseLost("the lease ended while waiting for the semaphore")
-        self._place = Place(key, done.revision)
+        self._ticket = Ticket(key, result.revision)
 
-    async def _admitted(self, store: EdgeConfigClient, turn: Place, *, wait: bool) -> bool:
+    async def _has_free_permit(
+        self, store: EdgeConfigClient, ticket: Ticket, *, wait: bool
+    ) -> bool:
         """Return whether a permit is free. If none is and ``wait`` is set, wait for a change.
 
         The permit stays free, because every later waiter counts this one.
         """
-        found = await position(store, turn, self._held)
-        if found.holders + (found.ahead or 0) < self._places:
+        status = await position(store, ticket, self._holders_prefix)
+        if status.holders + (status.ahead or 0) < self._permits:
             return True
-        if wait and found.predecessor is None:
-            await changed(store, self._held, found.revision)
-        elif wait and found.predecessor is not None:
-            await gone(store, found.predecessor, found.revision)
+        if wait and status.predecessor is None:
+            await wait_for_change(store, self._holders_prefix, status.revision)
+        elif wait and status.predecessor is not None:
+            await wait_for_deletion(store, status.predecessor, status.revision)
         return False

@@ -13,8 +13,8 @@ from statemachines.common.errors import LeaseLost
 from statemachines.edge_config.client import EdgeConfigClient, KeySummary, RevisionCompacted
 from statemachines.edge_config.format import BYTES, UNKNOWN_QUERY
 from statemachines.edge_config.lease_requests import Position
-from statemachines.edge_config.wait_queues import SHARED, queue_of
-from statemachines.recipes.fenced import Place
+from statemachines.edge_config.wait_queues import SHARED_PREFIX, queue_of
+from statemachines.recipes.fenced import Ticket
 
 
 async def join(
@@ -25,73 +25,75 @@ async def join(
     content_type: str = BYTES,
     *,
     shared: bool = False,
-) -> Place:
+) -> Ticket:
     """Join the end of the queue. The key contains the lease ID, so it is unique."""
-    key = f"{prefix}{SHARED if shared else ''}{lease}"
-    return Place(key, (await store.put(key, value, content_type, lease=lease)).revision)
+    key = f"{prefix}{SHARED_PREFIX if shared else ''}{lease}"
+    return Ticket(key, (await store.put(key, value, content_type, lease=lease)).revision)
 
 
-async def wait_for_turn(store: EdgeConfigClient, mine: Place) -> None:
-    """Wait until ``mine`` has no predecessor. A shared waiter ignores shared predecessors.
+async def wait_for_turn(store: EdgeConfigClient, ticket: Ticket) -> None:
+    """Wait until ``ticket`` has no predecessor. A shared waiter ignores shared predecessors.
 
     Raises:
         LeaseLost: The waiter's key was deleted.
     """
-    while (found := await position(store, mine)).predecessor is not None:
-        await gone(store, found.predecessor, found.revision)
+    while (status := await position(store, ticket)).predecessor is not None:
+        await wait_for_deletion(store, status.predecessor, status.revision)
 
 
-async def position(store: EdgeConfigClient, mine: Place, holders: str | None = None) -> Position:
-    """Locate ``mine`` in its queue, and count the keys below ``holders`` at the same revision.
+async def position(store: EdgeConfigClient, ticket: Ticket, holders: str | None = None) -> Position:
+    """Locate ``ticket`` in its queue, and count the keys below ``holders`` at the same revision.
 
     Raises:
         LeaseLost: The waiter's key was deleted.
     """
     try:
-        found = await store.position(mine.key, holders)
+        status = await store.position(ticket.key, holders)
     except CommandFailed as failure:
         if str(failure) != UNKNOWN_QUERY:
             raise
-        found = await _position_by_listing(store, mine, holders)
-    if found.ahead is None:
+        status = await _position_by_listing(store, ticket, holders)
+    if status.ahead is None:
         raise LeaseLost("the lease ended while waiting in the queue")
-    return found
+    return status
 
 
 async def _position_by_listing(
-    store: EdgeConfigClient, mine: Place, holders: str | None
+    store: EdgeConfigClient, ticket: Ticket, holders: str | None
 ) -> Position:
     """Compute a position from the list of all waiters, for a node before release 0.5.0."""
-    prefix, shared = queue_of(mine.key)
-    present, revision = await keys_below(store, prefix)
-    if all(item.key != mine.key for item in present):
+    prefix, shared = queue_of(ticket.key)
+    waiters, revision = await list_keys(store, prefix)
+    if all(item.key != ticket.key for item in waiters):
         return Position(revision, None, None, 0)
-    before = [
+    predecessors = [
         item.key
-        for item in present
-        if item.create_revision < mine.revision and not (shared and queue_of(item.key)[1])
+        for item in waiters
+        if item.create_revision < ticket.revision and not (shared and queue_of(item.key)[1])
     ]
     # A waiter that takes a permit between the two reads is counted twice, which is safe.
-    held = [] if holders is None else (await keys_below(store, holders))[0]
-    return Position(revision, len(before), before[-1] if before else None, len(held))
+    holder_keys = [] if holders is None else (await list_keys(store, holders))[0]
+    return Position(
+        revision, len(predecessors), predecessors[-1] if predecessors else None, len(holder_keys)
+    )
 
 
-async def keys_below(store: EdgeConfigClient, prefix: str) -> tuple[list[KeySummary], int]:
+async def list_keys(store: EdgeConfigClient, prefix: str) -> tuple[list[KeySummary], int]:
     """Return the keys below ``prefix`` in creation order, and the revision of the read.
 
     This is a session read, so it reflects everything that this client has written or seen.
     """
     page = await store.summary_page(prefix, level="session")
-    found, revision = list(page.items), page.revision
+    items, revision = list(page.items), page.revision
     while page.next_key is not None:
         page = await store.summary_page(
             prefix, start=page.next_key, revision=revision, level="session"
         )
-        found += page.items
-    return sorted(found, key=lambda item: item.create_revision), revision
+        items += page.items
+    return sorted(items, key=lambda item: item.create_revision), revision
 
 
-async def changed(store: EdgeConfigClient, prefix: str, after: int) -> None:
+async def wait_for_change(store: EdgeConfigClient, prefix: str, after: int) -> None:
     """Wait for a change below ``prefix`` after revision ``after``. This may wake spuriously."""
     try:
         await anext(store.watch(prefix, after=after))
@@ -99,7 +101,7 @@ async def changed(store: EdgeConfigClient, prefix: str, after: int) -> None:
         pass  # the caller checks again
 
 
-async def gone(store: EdgeConfigClient, key: str, after: int) -> None:
+async def wait_for_deletion(store: EdgeConfigClient, key: str, after: int) -> None:
     """Wait for the deletion of ``key`` after revision ``after``. This may wake spuriously."""
     try:
         async for event in store.watch(key, after=after, exact=True):

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable, Sequence
 from paxos.core.state_machine import CommandFailed
 from paxos.core.urgency import Urgent
 from statemachines.common.client import Level, MachineClient
-from statemachines.common.requests import Calls
+from statemachines.common.requests import MachineCaller
 from statemachines.task_log import requests, responses
 from statemachines.task_log.format import (
     DEFAULT_LIMITS,
@@ -83,7 +83,7 @@ class TaskLogClient:
     ) -> None:
         self.limits = limits
         """The task log's limits, which should match the cluster's."""
-        self._calls = Calls(client, machine, decode_failure)
+        self._calls = MachineCaller(client, machine, decode_failure)
         self._now_us = now_us
 
     # --- tasks -----------------------------------------------------------------------------------
@@ -105,8 +105,10 @@ class TaskLogClient:
             refused = str(failure) == requests.refusal_of_durations(specs, self.limits)
             if self._now_us is None or not refused:
                 raise
-            dated = requests.with_dates(specs, self._now_us())
-            slot, data = await self._calls.execute(requests.submit_command(dated, self.limits))
+            dated_specs = requests.with_dates(specs, self._now_us())
+            slot, data = await self._calls.execute(
+                requests.submit_command(dated_specs, self.limits)
+            )
         return responses.decode_submit(data, slot)
 
     async def cancel(self, task_id: str) -> Changed:
@@ -121,8 +123,10 @@ class TaskLogClient:
 
     async def replan(self, after: int = 0, limit: int | None = None) -> Replanned:
         """Redo placement for a batch of placed, unclaimed tasks; see ``replan_command``."""
-        most = self.limits.replan_tasks_max if limit is None else limit
-        slot, data = await self._calls.execute(requests.replan_command(after, most, self.limits))
+        batch_size = self.limits.replan_tasks_max if limit is None else limit
+        slot, data = await self._calls.execute(
+            requests.replan_command(after, batch_size, self.limits)
+        )
         return responses.decode_replan(data, slot)
 
     async def tick(self) -> Ticked:
@@ -156,14 +160,14 @@ class TaskLogClient:
         _, data = await self._calls.query(requests.schedules_query(), level)
         return responses.decode_schedules(data)
 
-    async def _execute_at_level_8(self, command: bytes, what: str) -> tuple[int, bytes]:
+    async def _execute_at_level_8(self, command: bytes, feature: str) -> tuple[int, bytes]:
         try:
             return await self._calls.execute(command)
         except CommandFailed as failure:
             if str(failure) != UNKNOWN_COMMAND:
                 raise
             raise SchedulerUnavailable(
-                f"{what} needs feature level 8: upgrade all members, then run `paxos upgrade`"
+                f"{feature} needs feature level 8: upgrade all members, then run `paxos upgrade`"
             ) from None
 
     # --- nodes -----------------------------------------------------------------------------------
@@ -211,14 +215,14 @@ class TaskLogClient:
         claims expire. A cancelled call releases its tasks if the response arrives within a second.
         """
 
-        def give_back(answer: bytes) -> list[bytes]:
+        def release(response: bytes) -> list[bytes]:
             return [
                 requests.give_back_command(each.task.id, each.token, "claim cancelled", self.limits)
-                for each in responses.decode_claim(answer, 0).claims
+                for each in responses.decode_claim(response, 0).claims
             ]
 
         command = requests.claim_command(node, registration, count, lease, self.limits)
-        slot, data = await self._calls.execute_or_undo(command, give_back)
+        slot, data = await self._calls.execute_or_undo(command, release)
         return responses.decode_claim(data, slot)
 
     async def extend(
@@ -250,7 +254,7 @@ class TaskLogClient:
         slot, data = await self._calls.execute(command)
         return responses.decode_fail(data, slot)
 
-    async def give_back(self, task_id: str, token: int, reason: str) -> Failed:
+    async def release(self, task_id: str, token: int, reason: str) -> Failed:
         """Release a claimed task that this node cannot run, so that another node can try.
 
         This does not use up an attempt. Below feature level 3, however, the method falls back to
@@ -264,6 +268,8 @@ class TaskLogClient:
                 raise
             return await self.fail(task_id, token, reason)
         return responses.decode_fail(data, slot)
+
+    give_back = release  # the name in earlier releases
 
     # --- reads -----------------------------------------------------------------------------------
 

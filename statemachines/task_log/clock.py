@@ -30,18 +30,19 @@ JUMPS_MAX = 1000
 """The number of calendar jumps to retain. Older times are converted with the oldest offset."""
 
 
-class Reading(NamedTuple):
+class ClockReading(NamedTuple):
     """The time during one command, in microseconds.
 
     Attributes:
         now: The elapsed time.
-        lead: Calendar time minus elapsed time.
-        dated: Whether the log has a separate calendar time. If not, the two clocks are equal.
+        offset: Calendar time minus elapsed time.
+        has_calendar: Whether the log has a separate calendar time. If not, the two clocks are
+            equal.
     """
 
     now: int
-    lead: int
-    dated: bool
+    offset: int
+    has_calendar: bool
 
 
 class TaskClock:
@@ -49,44 +50,47 @@ class TaskClock:
 
     Attributes:
         now: The elapsed time of the current command.
-        today: The calendar time of the current command.
-        dated: Whether the log has a separate calendar time. If not, the two clocks are equal.
-        jumps: The history of the offset ``lead`` (calendar time minus elapsed time), as sorted
+        calendar_now: The calendar time of the current command.
+        has_calendar: Whether the log has a separate calendar time. If not, the two clocks are
+            equal.
+        jumps: The history of the offset ``offset`` (calendar time minus elapsed time), as sorted
             (elapsed time, offset) pairs. The first pair has elapsed time 0.
     """
 
     def __init__(self) -> None:
         self.now = 0
-        self.today = 0
-        self.dated = False
+        self.calendar_now = 0
+        self.has_calendar = False
         self.jumps: list[tuple[int, int]] = [(0, 0)]
 
     # --- setting the time -------------------------------------------------------------------------
 
     @property
-    def lead(self) -> int:
+    def offset(self) -> int:
         """Calendar time minus elapsed time."""
-        return self.today - self.now
+        return self.calendar_now - self.now
 
-    def read(self, at: Stamp) -> Reading:
+    def advance(self, at: Stamp) -> ClockReading:
         """Set the clocks to a command's timestamp, and return the previous reading."""
-        before = Reading(self.now, self.lead, self.dated)
-        self.show(Reading(at.time, at.calendar - at.time, self.dated or at.has_calendar))
-        return before
+        previous = ClockReading(self.now, self.offset, self.has_calendar)
+        self.set_time(
+            ClockReading(at.time, at.calendar - at.time, self.has_calendar or at.has_calendar)
+        )
+        return previous
 
-    def show(self, reading: Reading) -> None:
+    def set_time(self, reading: ClockReading) -> None:
         """Set the clocks to a reading. This also rolls them back after a failed command."""
-        self.now, lead, self.dated = reading
-        self.today = self.now + lead
+        self.now, offset, self.has_calendar = reading
+        self.calendar_now = self.now + offset
 
-    def keep(self) -> None:
+    def record_jump(self) -> None:
         """Record any calendar jump, once the current command has succeeded."""
-        since, lead = self.jumps[-1]
-        if lead == self.lead:
+        since, offset = self.jumps[-1]
+        if offset == self.offset:
             return
         if since == self.now:
             del self.jumps[-1]
-        self.jumps.append((self.now, self.lead))
+        self.jumps.append((self.now, self.offset))
         if len(self.jumps) > JUMPS_MAX:
             del self.jumps[0]
         self.jumps[0] = (0, self.jumps[0][1])
@@ -98,31 +102,35 @@ class TaskClock:
         deadline = task.spec.deadline
         if deadline < 0:
             return task.submitted - deadline <= self.now
-        return 0 < deadline <= self.today
+        return 0 < deadline <= self.calendar_now
 
-    def begins(self, task: Task) -> int:
+    def start_time(self, task: Task) -> int:
         """Return the earliest time at which a task may become ready, or 0 if that has passed."""
-        begin = task.spec.not_before
-        if begin < 0:
-            begin = task.submitted - begin
-            return begin if begin > self.now else 0
-        return begin if begin > self.today else 0
+        start = task.spec.not_before
+        if start < 0:
+            start = task.submitted - start
+            return start if start > self.now else 0
+        return start if start > self.calendar_now else 0
 
-    def has_waited(self, task: Task) -> bool:
+    def is_wait_over(self, task: Task) -> bool:
         """Return whether a WAITING task's wait is over."""
-        return task.until <= (self.today if waits_for_date(task) else self.now)
+        return task.until <= (self.calendar_now if waits_for_date(task) else self.now)
 
     # --- conversion to calendar time --------------------------------------------------------------
 
-    def shown(self, time: int) -> int:
+    def to_calendar_time(self, time: int) -> int:
         """Convert an elapsed time to calendar time. Future times use the current offset."""
         if time >= self.now:
-            return time + self.lead
+            return time + self.offset
         return time + self.jumps[bisect_right(self.jumps, (time, COUNT_MAX)) - 1][1]
 
-    def date(self, moment: int, submitted: int) -> int:
+    def date(self, timestamp: int, submitted: int) -> int:
         """Convert a ``not_before`` or ``deadline`` to a date. 0 stays 0."""
-        return moment if moment >= 0 else clamp_estimate(self.shown(submitted) - moment)
+        return (
+            timestamp
+            if timestamp >= 0
+            else clamp_estimate(self.to_calendar_time(submitted) - timestamp)
+        )
 
     def spec(self, task: Task) -> TaskSpec:
         """Return a task's spec with its durations converted to dates."""
@@ -136,14 +144,14 @@ class TaskClock:
 
     def to_calendar(self, task: Task) -> Task:
         """Return a task as clients see it, with all times converted to calendar time."""
-        if not self.dated:
+        if not self.has_calendar:
             return task
         until = 0 if task.state == READY else task.until
         return task._replace(
             spec=self.spec(task),
-            submitted=self.shown(task.submitted),
-            changed=self.shown(task.changed),
-            until=until if not until or waits_for_date(task) else until + self.lead,
+            submitted=self.to_calendar_time(task.submitted),
+            changed=self.to_calendar_time(task.changed),
+            until=until if not until or waits_for_date(task) else until + self.offset,
         )
 
 

@@ -84,7 +84,7 @@ RETRY: Final = 12
 REPLAN: Final = 13
 TICK: Final = 14
 RETAIN: Final = 15
-GIVE_BACK: Final = 16
+RELEASE: Final = 16
 """A command that is accepted only from feature level 3 on, when every replica supports it."""
 ENQUEUE: Final = 17
 DECLARE: Final = 18
@@ -506,67 +506,68 @@ def clamp_estimate(estimate: int) -> int:
 # --- errors that clients parse --------------------------------------------------------------------
 
 
-def unknown_task(task_id: str) -> CommandFailed:
+def unknown_task_error(task_id: str) -> CommandFailed:
     """Return the error for a task that was never submitted, or is no longer retained."""
     return CommandFailed(f"unknown task: {task_id}")
 
 
-def no_handler(node: str, kind: str) -> str:
+def no_handler_reason(node: str, kind: str) -> str:
     """Return the reason with which workers of every release fail a task of an unknown kind."""
     return f"node {node} has no handler for kind {kind}"
 
 
-def token_invalid(token: int, why: str) -> CommandFailed:
+def invalid_token_error(token: int, reason: str) -> CommandFailed:
     """Return the error for a stale fencing token."""
-    return CommandFailed(f"token {token} is no longer valid: {why}")
+    return CommandFailed(f"token {token} is no longer valid: {reason}")
 
 
-def registration_invalid(node: str, registration: int, why: str) -> CommandFailed:
+def invalid_registration_error(node: str, registration: int, reason: str) -> CommandFailed:
     """Return the error for a stale registration."""
-    return CommandFailed(f"registration {registration} of node {node} is no longer valid: {why}")
+    return CommandFailed(f"registration {registration} of node {node} is no longer valid: {reason}")
 
 
-def compacted(revision: int, oldest: int, begins: int = 0) -> CommandFailed:
+def compacted_error(revision: int, oldest: int, restore_revision: int = 0) -> CommandFailed:
     """Return the error for a watch whose next changes have been compacted.
 
     Args:
         revision: The watch requested changes after this revision.
         oldest: The oldest revision that a watch can resume from.
-        begins: The first revision after a restore from backup, or 0.
+        restore_revision: The first revision after a restore from backup, or 0.
     """
-    why = (
-        f"are from before the cluster was restored, at revision {begins}"
-        if revision < begins
+    reason = (
+        f"are from before the cluster was restored, at revision {restore_revision}"
+        if revision < restore_revision
         else "are no longer kept"
     )
     return CommandFailed(
-        f"compacted: changes after revision {revision} {why}; the oldest revision to watch from is"
+        f"compacted: changes after revision {revision} {reason}; the oldest revision to watch"
+        " from is"
         f" {oldest}"
     )
 
 
 def parse_unknown_task(text: str) -> str | None:
-    """Return the task ID in an ``unknown_task`` message, or None for any other text."""
-    found = re.fullmatch(r"unknown task: (\S+)", text)
-    return None if found is None else found[1]
+    """Return the task ID in an ``unknown_task_error`` message, or None for any other text."""
+    match = re.fullmatch(r"unknown task: (\S+)", text)
+    return None if match is None else match[1]
 
 
 def parse_token_invalid(text: str) -> tuple[int, str] | None:
-    """Return (token, why) from a ``token_invalid`` message, or None for any other text."""
-    found = re.fullmatch(r"token (\d+) is no longer valid: (.*)", text, re.DOTALL)
-    return None if found is None else (int(found[1]), found[2])
+    """Return (token, why) from a ``invalid_token_error`` message, or None for any other text."""
+    match = re.fullmatch(r"token (\d+) is no longer valid: (.*)", text, re.DOTALL)
+    return None if match is None else (int(match[1]), match[2])
 
 
 def parse_registration_invalid(text: str) -> tuple[str, int, str] | None:
-    """Return (node, registration, why) from a ``registration_invalid`` message, or None."""
-    found = re.fullmatch(r"registration (\d+) of node (\S+) is no longer valid: (.*)", text)
-    return None if found is None else (found[2], int(found[1]), found[3])
+    """Return (node, registration, why) from a ``invalid_registration_error`` message, or None."""
+    match = re.fullmatch(r"registration (\d+) of node (\S+) is no longer valid: (.*)", text)
+    return None if match is None else (match[2], int(match[1]), match[3])
 
 
 def parse_compacted(text: str) -> tuple[int, int, int] | None:
-    """Return the arguments of a ``compacted`` message, or None for any other text."""
+    """Return the arguments of a ``compacted_error`` message, or None for any other text."""
     restored = r"are from before the cluster was restored, at revision (\d+)"
-    found = re.fullmatch(
+    match = re.fullmatch(
         rf"compacted: changes after revision (\d+) (?:{restored}|.*); .* from is (\d+)", text
     )
-    return None if found is None else (int(found[1]), int(found[3]), int(found[2] or 0))
+    return None if match is None else (int(match[1]), int(match[3]), int(match[2] or 0))

@@ -20,7 +20,7 @@ from typing import NoReturn
 from msgpack import Packer
 
 from paxos.core.config import FEATURE_QUOTAS, FEATURE_SCHEDULER
-from paxos.core.state_machine import CommandFailed, Need, Ownership, Stamp
+from paxos.core.state_machine import CommandFailed, Ownership, RequiredPermission, Stamp
 from statemachines import placement
 from statemachines.common.fields import Fields, expect_fields, fail_malformed, unpack_fields
 from statemachines.common.quota import QUOTA, Quota, Usage
@@ -82,7 +82,7 @@ class TaskLog:
             form.PROGRESS: self._progress,
             form.COMPLETE: self._complete,
             form.FAIL: self._fail,
-            form.GIVE_BACK: self._give_back,
+            form.RELEASE: self._release,
             form.CANCEL: self._cancel,
             form.RETRY: self._retry,
             form.REPLAN: self._replan,
@@ -116,55 +116,59 @@ class TaskLog:
         self._rules.enforces_quota = at.feature >= FEATURE_QUOTAS
         if (
             handler is None
-            or (kind == form.GIVE_BACK and not (self._clock.dated or at.has_calendar))
+            or (kind == form.RELEASE and not (self._clock.has_calendar or at.has_calendar))
             or (kind == QUOTA and not self._rules.enforces_quota)
             or (kind in form.SCHEDULER_COMMANDS and at.feature < FEATURE_SCHEDULER)
         ):
             fail_malformed("unknown command")
-        steps, before = self._limits.steps_max, self._clock.read(at)
+        steps, previous = self._limits.steps_max, self._clock.advance(at)
         self._rules.begin(steps * 3 // 2 if kind == form.TICK else steps)
-        bound_late = self._rules.binds_late
-        self._rules.binds_late |= at.feature >= FEATURE_SCHEDULER
+        was_late_binding = self._rules.late_binding
+        self._rules.late_binding |= at.feature >= FEATURE_SCHEDULER
         try:
-            answer = handler(fields)
+            response = handler(fields)
         except CommandFailed:
-            self._clock.show(before)
-            self._rules.binds_late = bound_late
+            self._clock.set_time(previous)
+            self._rules.late_binding = was_late_binding
             raise
         self._finish_step()
-        return self._pack(answer)
+        return self._pack(response)
 
     def due(self) -> int | None:
         """Return the time of the next timer or follow-up; see ``Timed``.
 
         Below feature level 8, only commands advance the task log's time.
         """
-        if not self._rules.binds_late:
+        if not self._rules.late_binding:
             return None
-        due = 0 if self._nodes.vacating or self._store.settled else self._rules.next_due()
+        due = (
+            0
+            if self._nodes.to_reassign or self._store.with_blocked_dependents
+            else self._rules.next_due()
+        )
         # Work that exceeded one step's budget continues in the next batch.
         return None if due is None else form.clamp_estimate(max(due, self._clock.now + 1))
 
     def pass_time(self, at: Stamp) -> None:
         """Process a limited number of due timers and follow-ups; see ``Timed``."""
         self._rules.enforces_quota = at.feature >= FEATURE_QUOTAS
-        self._clock.read(at)
+        self._clock.advance(at)
         self._rules.begin(self._limits.steps_max)
         self._finish_step()
 
     def _finish_step(self) -> None:
-        self._clock.keep()
+        self._clock.record_jump()
         self._rules.follow_up()
-        if self._store.overfull:
+        if self._store.needs_compaction:
             self._queries.before_compaction()
-            self._store.forget_changes()
+            self._store.compact_changes()
 
     def query(self, query: bytes) -> bytes:
         """Run a query; see ``StateMachine.query`` and ``statemachines.task_log.format``."""
         fields = unpack_fields(query, FORMAT)
         if fields[1] == QUOTA:
             return self._pack((FORMAT, *self.quota_usage()))
-        return self._pack(self._queries.answer(fields))
+        return self._pack(self._queries.run_query(fields))
 
     def watch(self, query: bytes) -> bytes | None:
         """Return the changes after the query's revision, or None if there are none yet.
@@ -172,22 +176,24 @@ class TaskLog:
         If the query's revision will soon be compacted, this returns an empty batch as a progress
         notification, so that an idle watch resumes from a newer revision.
         """
-        answer = self._queries.watch(query)
-        return None if answer is None else self._pack(answer)
+        response = self._queries.watch(query)
+        return None if response is None else self._pack(response)
 
     def stirred_queries(self) -> Collection[bytes] | None:
-        """Return the watches that may have a new event; see ``StirringByQuery``."""
+        """Return the watches that may have a new event; see ``ReportsChangedQueries``."""
         if type(self).watch is not TaskLog.watch:
             return None  # a subclass has watches that the index does not know
         return self._queries.stirred_queries()
 
-    def command_needs(self, command: bytes) -> Iterator[Need | Ownership]:
+    def command_needs(self, command: bytes) -> Iterator[RequiredPermission | Ownership]:
         """Return the permissions that a command requires; see ``Guarded``."""
-        return permissions.command_needs(command, self._store, self._rules.schedules, self._limits)
+        return permissions.command_permissions(
+            command, self._store, self._rules.schedules, self._limits
+        )
 
-    def query_needs(self, query: bytes) -> Iterator[Need]:
+    def query_needs(self, query: bytes) -> Iterator[RequiredPermission]:
         """Return the permissions that a query or watch requires; see ``Guarded``."""
-        return permissions.query_needs(query, self._store)
+        return permissions.query_permissions(query, self._store)
 
     def quota_usage(self) -> Usage:
         """Return the size of the unfinished and of the finished tasks; see ``HasQuota``."""
@@ -217,7 +223,7 @@ class TaskLog:
         self._take_state(new)
 
     def _blank(self) -> TaskLog:
-        """Return an instance with no state; see ``paxos.core.hooks.blank_copies``."""
+        """Return an instance with no state; see ``paxos.core.hooks.empty_copies``."""
         return TaskLog(self._limits)
 
     def _take_state(self, other: TaskLog) -> None:
@@ -229,7 +235,7 @@ class TaskLog:
 
         Existing claims and registrations keep their tokens.
         """
-        self._store.begin_at(least)
+        self._store.restart_at(least)
         self._queries = TaskQueries(
             self._store, self._nodes, self._rules, self._clock, self._limits
         )
@@ -238,26 +244,26 @@ class TaskLog:
 
     def _submit(self, fields: Fields) -> Fields:
         expect_fields(fields, 3)
-        specs = validation.check_submission(fields[2], self._limits, self._clock.dated)
+        specs = validation.check_submission(fields[2], self._limits, self._clock.has_calendar)
         new: dict[str, TaskSpec] = {}
         for spec in specs:
-            present = self._store.find(spec.id)
-            if present is None:
+            existing = self._store.find(spec.id)
+            if existing is None:
                 new[spec.id] = spec
-            elif spec not in (present.spec, self._clock.spec(present)):
+            elif spec not in (existing.spec, self._clock.spec(existing)):
                 raise CommandFailed(f"task {spec.id} exists with other content")
         if len(self._store) + len(new) > self._limits.tasks_max:
             raise CommandFailed(f"the task log is full: the limit is {self._limits.tasks_max}")
         quota = self._store.quota
         if new and self._store.state_bytes >= quota.state_bytes and self._rules.enforces_quota:
-            raise quota.exceeded()
-        able: dict[str, placement.Node] = {}
+            raise quota.exceeded_error()
+        eligible: dict[str, placement.Node] = {}
         for spec in new.values():
             self._check_new(spec, new)
             if fields[1] == form.SUBMIT:
-                self._check_possible(spec, able)
+                self._check_feasible(spec, eligible)
         for spec in new.values():
-            self._rules.create(spec, self._missing(spec))
+            self._rules.create(spec, self._missing_dependencies(spec))
         created = []
         for spec in specs:
             task = self._store.find(spec.id)
@@ -267,11 +273,11 @@ class TaskLog:
 
     def _check_new(self, spec: TaskSpec, new: dict[str, TaskSpec]) -> None:
         """Reject a task that can never complete."""
-        if 0 < spec.deadline <= self._clock.today:
+        if 0 < spec.deadline <= self._clock.calendar_now:
             raise CommandFailed(f"the deadline of task {spec.id} is in the past")
         now = self._clock.now
         if 0 < self._clock.date(spec.deadline, now) <= self._clock.date(spec.not_before, now):
-            raise validation.never_begins(spec)
+            raise validation.deadline_before_start_error(spec)
         for name in spec.depends_on:
             other = self._store.find(name)
             if other is None and name not in new:
@@ -280,16 +286,16 @@ class TaskLog:
                 state = STATES[other.state]
                 raise CommandFailed(f"task {spec.id} depends on {name}, which is {state}")
 
-    def _check_possible(self, spec: TaskSpec, able: dict[str, placement.Node]) -> None:
-        """Reject a task that no known node could run. For ``able``, see ``NodeTable.could_run``."""
-        if not self._nodes.could_run(spec, able):
-            reason = placement.impossible(self._nodes.job(spec), self._nodes.places)
+    def _check_feasible(self, spec: TaskSpec, eligible: dict[str, placement.Node]) -> None:
+        """Reject a task that no known node could run; see ``NodeTable.could_run``."""
+        if not self._nodes.could_run(spec, eligible):
+            reason = placement.impossible(self._nodes.job(spec), self._nodes.views)
             if reason:
                 if self._hides_nodes:
                     reason = "no node could run it: check its labels, demand and node kind"
                 raise CommandFailed(f"task {spec.id} cannot be met: {reason}")
 
-    def _missing(self, spec: TaskSpec) -> tuple[str, ...]:
+    def _missing_dependencies(self, spec: TaskSpec) -> tuple[str, ...]:
         missing = []
         for name in spec.depends_on:
             other = self._store.find(name)
@@ -304,7 +310,7 @@ class TaskLog:
             state = STATES[DONE if task.state == DONE else DEAD]
             raise CommandFailed(f"task {task.spec.id} is {state}")
         if task.state != CANCELLED:
-            task = self._rules.end(task, CANCELLED)
+            task = self._rules.finish(task, CANCELLED)
         return FORMAT, task.revision
 
     def _retry(self, fields: Fields) -> Fields:
@@ -327,7 +333,7 @@ class TaskLog:
                 raise CommandFailed(
                     f"task {spec.id} depends on {name}, which is {state}: retry that first"
                 )
-        task = self._rules.revive(task, self._missing(spec))
+        task = self._rules.restart(task, self._missing_dependencies(spec))
         return FORMAT, task.revision
 
     def _find(self, task_id: object) -> Task:
@@ -335,7 +341,7 @@ class TaskLog:
         assert isinstance(task_id, str)
         task = self._store.find(task_id)
         if task is None:
-            raise form.unknown_task(task_id)
+            raise form.unknown_task_error(task_id)
         return task
 
     # --- schedules --------------------------------------------------------------------------------
@@ -361,33 +367,33 @@ class TaskLog:
         validation.check_count(count, "the number of tasks", 1, limits.claim_tasks_max)
         validation.check_lease(lease, limits)
         record = self._check_registration(name, registration)
-        seat = self._nodes.seat(registration)
-        seat.stalled = False
+        worker = self._nodes.worker(registration)
+        worker.stalled = False
         if record.drained:
-            return FORMAT, store.revision, (), len(seat.queue)
-        if not seat.queue and not rules.binds_late:
+            return FORMAT, store.revision, (), len(worker.queue)
+        if not worker.queue and not rules.late_binding:
             rules.follow_up()  # this may place unplaced tasks on the node
         claims: list[Fields] = []
-        room = limits.answer_bytes_max
+        bytes_left = limits.answer_bytes_max
         # Allow a limited number of extra iterations for tasks that have missed their deadline.
         for _ in range(count + limits.steps_max):
-            first = rules.next_task(seat) if len(claims) < count and rules.may_claim else None
+            first = rules.next_task(worker) if len(claims) < count and rules.may_claim else None
             if first is None:
                 break
-            task = rules.settle(first)
+            task = rules.apply_timers(first)
             if task.state != READY:
                 continue
             spec = task.spec
-            if not seat.fits(spec.demand):
+            if not worker.fits(spec.demand):
                 break  # smaller tasks must not starve the head of the queue
-            room -= len(spec.payload)
-            if claims and room < 0:
+            bytes_left -= len(spec.payload)
+            if claims and bytes_left < 0:
                 break
-            task = rules.claim(task, seat, lease)
+            task = rules.claim(task, worker, lease)
             if task.state == CLAIMED:
                 claims.append((self._clock.spec(task), task.attempt, task.token, task.until))
-        rules.review_displaced(seat)
-        return FORMAT, store.revision, claims, len(seat.queue)
+        rules.review_displaced(worker)
+        return FORMAT, store.revision, claims, len(worker.queue)
 
     def _extend(self, fields: Fields) -> Fields:
         expect_fields(fields, 6)
@@ -396,23 +402,23 @@ class TaskLog:
         validation.check_lease(lease, self._limits)
         self._check_registration(name, registration)
         until = self._clock.now + lease
-        held = []
+        still_held = []
         for task_id, token in claims:
             task = self._store.find(task_id)
             if task is not None:
-                task = self._rules.settle(task)
+                task = self._rules.apply_timers(task)
                 if task.state == CLAIMED and task.token == token and task.node == name:
                     self._rules.extend(task, until)
-                    held.append(True)
+                    still_held.append(True)
                     continue
-            held.append(False)
-        return FORMAT, self._store.revision, until, held
+            still_held.append(False)
+        return FORMAT, self._store.revision, until, still_held
 
     def _progress(self, fields: Fields) -> Fields:
         expect_fields(fields, 5)
         _, _, task_id, token, progress = fields
         validation.check_bytes(progress, "the progress", self._limits.progress_bytes_max)
-        task = self._rules.set_progress(self._held(task_id, token), progress)
+        task = self._rules.set_progress(self._require_claim(task_id, token), progress)
         return FORMAT, task.revision
 
     def _complete(self, fields: Fields) -> Fields:
@@ -423,7 +429,7 @@ class TaskLog:
         task = self._find(task_id)
         if task.state == DONE and task.token == token and task.result == result:
             return FORMAT, task.revision
-        task = self._rules.end(self._held(task_id, token), DONE, "", result)
+        task = self._rules.finish(self._require_claim(task_id, token), DONE, "", result)
         return FORMAT, task.revision
 
     def _fail(self, fields: Fields) -> Fields:
@@ -431,26 +437,26 @@ class TaskLog:
         _, _, task_id, token, reason, retry = fields
         validation.check_reason(reason, self._limits)
         validation.check_flag(retry, "retry")
-        task = self._rules.fail(self._held(task_id, token), reason, retry)
+        task = self._rules.fail(self._require_claim(task_id, token), reason, retry)
         return FORMAT, task.revision, task.state
 
-    def _give_back(self, fields: Fields) -> Fields:
+    def _release(self, fields: Fields) -> Fields:
         expect_fields(fields, 5)
         _, _, task_id, token, reason = fields
         validation.check_reason(reason, self._limits)
-        task = self._rules.give_back(self._held(task_id, token), reason)
+        task = self._rules.release(self._require_claim(task_id, token), reason)
         return FORMAT, task.revision, task.state
 
-    def _held(self, task_id: object, token: object) -> Task:
+    def _require_claim(self, task_id: object, token: object) -> Task:
         """Return the task if ``token`` is its current, unexpired claim; otherwise raise."""
         validation.check_count(token, "the token", 1)
         assert isinstance(token, int)
         task = self._find(task_id)
         if task.state != CLAIMED or task.token != token:
-            _refuse_token(task, token)
-        lost = self._rules.overdue(task)
-        if lost:
-            raise form.token_invalid(token, lost)
+            _reject_token(task, token)
+        reason = self._rules.expiry_reason(task)
+        if reason:
+            raise form.invalid_token_error(token, reason)
         return task
 
     # --- nodes ------------------------------------------------------------------------------------
@@ -468,24 +474,28 @@ class TaskLog:
                 )
             self._rules.put_node(record._replace(spec=spec, until=until), notify=False)
             return FORMAT, record.registration, until, record.drained
-        before = self._nodes.record(spec.name)
-        if before is None and len(self._nodes) >= self._limits.nodes_max:
+        previous = self._nodes.record(spec.name)
+        if previous is None and len(self._nodes) >= self._limits.nodes_max:
             lapsed = min(
-                filter(self._rules.is_lapsed, self._nodes.records()),
+                filter(self._rules.is_expired, self._nodes.records()),
                 key=lambda each: each.registration,
                 default=None,
             )
             if lapsed is None:
                 raise CommandFailed(f"too many nodes: the limit is {self._limits.nodes_max}")
-            self._rules.settle_node(lapsed)
-            self._nodes.forget(lapsed.spec.name)
-        drained = before is not None and before.drained
+            self._rules.expire_node_if_due(lapsed)
+            self._nodes.remove(lapsed.spec.name)
+        drained = previous is not None and previous.drained
         # A worker that keeps restarting must not get the same tasks reserved again each time.
-        old = self._nodes.seat(before.registration) if before and before.state == LIVE else None
+        old = (
+            self._nodes.worker(previous.registration)
+            if previous and previous.state == LIVE
+            else None
+        )
         stalled = old is not None and (old.stalled or bool(old.reserved))
         registration = self._store.next_revision()
         self._rules.put_node(NodeRecord(spec, registration, LIVE, drained, until, 0), notify=True)
-        self._nodes.seat(registration).stalled = stalled
+        self._nodes.worker(registration).stalled = stalled
         self._rules.sweep_all()
         return FORMAT, registration, until, drained
 
@@ -493,11 +503,11 @@ class TaskLog:
         expect_fields(fields, 6)
         kinds, slots = fields[4:]
         validation.check_worker(kinds, slots)
-        answer = self._register(fields[:4])
-        seat = self._nodes.seat(answer[1])
-        seat.lacks = ()
-        seat.kinds, seat.slots = None if kinds is None else dict.fromkeys(kinds), slots
-        return answer
+        response = self._register(fields[:4])
+        worker = self._nodes.worker(response[1])
+        worker.unsupported_kinds = ()
+        worker.kinds, worker.slots = None if kinds is None else dict.fromkeys(kinds), slots
+        return response
 
     def _report(self, fields: Fields) -> Fields:
         expect_fields(fields, 5)
@@ -521,10 +531,10 @@ class TaskLog:
         _, _, name, drained = fields
         validation.check_name(name, "the name of the node")
         validation.check_flag(drained, "drained")
-        known = self._nodes.record(name)
-        if known is None:
+        existing = self._nodes.record(name)
+        if existing is None:
             raise CommandFailed(f"unknown node: {name}")
-        record = self._rules.settle_node(known)
+        record = self._rules.expire_node_if_due(existing)
         if record.drained != drained:
             self._store.next_revision()
             self._rules.put_node(record._replace(drained=drained), notify=True)
@@ -540,11 +550,13 @@ class TaskLog:
         assert isinstance(registration, int)
         record = self._nodes.record(name)
         if record is None:
-            raise form.registration_invalid(name, registration, "the node is not registered")
+            raise form.invalid_registration_error(name, registration, "the node is not registered")
         if record.registration != registration:
-            raise form.registration_invalid(name, registration, "the node has registered again")
-        if self._rules.is_lapsed(record):
-            raise form.registration_invalid(name, registration, "its lease has lapsed")
+            raise form.invalid_registration_error(
+                name, registration, "the node has registered again"
+            )
+        if self._rules.is_expired(record):
+            raise form.invalid_registration_error(name, registration, "its lease has lapsed")
         return record
 
     # --- maintenance ------------------------------------------------------------------------------
@@ -557,13 +569,13 @@ class TaskLog:
         validation.check_count(limit, "the limit", 1, limits.replan_tasks_max)
         limit = min(limit, max(1, limits.evaluations_max // max(1, len(self._nodes))))
         tasks: list[Task] = []
-        looks = 2 * limits.replan_tasks_max  # limits how many unplaced tasks are skipped
+        scan_budget = 2 * limits.replan_tasks_max  # limits how many unplaced tasks are skipped
         next_after: int | None = None
         for task in store.scan(READY, "", "", after):
-            if len(tasks) == limit or looks == 0:
+            if len(tasks) == limit or scan_budget == 0:
                 next_after = after
                 break
-            looks -= 1
+            scan_budget -= 1
             after = task.created
             if task.registration:
                 tasks.append(task)
@@ -584,20 +596,20 @@ class TaskLog:
         return FORMAT, self._store.revision, count, age
 
     def _set_quota(self, fields: Fields) -> Fields:
-        self._store.quota = self._store.quota.changed_by(fields)
+        self._store.quota = self._store.quota.apply_command(fields)
         return FORMAT, *self.quota_usage()
 
 
-def _refuse_token(task: Task, token: int) -> NoReturn:
+def _reject_token(task: Task, token: int) -> NoReturn:
     task_id = task.spec.id
     if task.state == CLAIMED:
-        why = f"task {task_id} is claimed by node {task.node} with token {task.token}"
+        reason = f"task {task_id} is claimed by node {task.node} with token {task.token}"
     elif task.state == DONE and task.token == token:
-        why = f"task {task_id} is done, with another result"
+        reason = f"task {task_id} is done, with another result"
     elif task.state == DONE:
-        why = f"task {task_id} is done, with token {task.token}"
+        reason = f"task {task_id} is done, with token {task.token}"
     elif task.reason:
-        why = f"task {task_id} is {STATES[task.state]}: {task.reason}"
+        reason = f"task {task_id} is {STATES[task.state]}: {task.reason}"
     else:
-        why = f"task {task_id} is {STATES[task.state]}"
-    raise form.token_invalid(token, why)
+        reason = f"task {task_id} is {STATES[task.state]}"
+    raise form.invalid_token_error(token, reason)

@@ -12,21 +12,21 @@ from collections.abc import Iterator
 from paxos.core.config import FEATURE_HIDDEN_PATHS
 from paxos.core.state_machine import (
     FROM_FEATURE_EXACT,
-    Need,
     Ownership,
+    RequiredPermission,
     Stamp,
     StoredNeed,
     WorkerNeed,
 )
 from statemachines.common.fields import Fields, fail_malformed, unpack_fields
-from statemachines.common.quota import MAY_SET_QUOTA, QUOTA
+from statemachines.common.quota import QUOTA, SET_QUOTA_PERMISSION
 from statemachines.task_log import format as form
 from statemachines.task_log import validation
 from statemachines.task_log.format import TaskChange, TaskLogLimits
 from statemachines.task_log.schedules import ScheduleTable
 from statemachines.task_log.store import TaskStore
 
-_WORK = (
+_WORKER_COMMANDS = (
     form.REGISTER,
     form.DECLARE,
     form.REPORT,
@@ -36,13 +36,13 @@ _WORK = (
     form.PROGRESS,
     form.COMPLETE,
     form.FAIL,
-    form.GIVE_BACK,
+    form.RELEASE,
 )
 
 
-def command_needs(
+def command_permissions(
     command: bytes, store: TaskStore, schedules: ScheduleTable, limits: TaskLogLimits
-) -> Iterator[Need | Ownership]:
+) -> Iterator[RequiredPermission | Ownership]:
     """Yield the permissions that a command requires, given the current tasks in ``store``."""
     fields = unpack_fields(command, form.FORMAT)
     kind = fields[1]
@@ -51,51 +51,53 @@ def command_needs(
     if kind in (form.SUBMIT, form.ENQUEUE):
         specs = validation.check_submission(fields[2] if len(fields) == 3 else None, limits)
         for spec in specs:
-            yield Need("submit", spec.kind)
+            yield RequiredPermission("submit", spec.kind)
             for other in (spec.id, *spec.depends_on):
-                yield from (StoredNeed("read", known) for known in _kind(store, other))
+                yield from (StoredNeed("read", stored_kind) for stored_kind in _kind(store, other))
     elif kind in (form.CANCEL, form.RETRY):
-        yield _on_task("submit", store, _id(fields))
+        yield _task_permission("submit", store, _id(fields))
     elif kind == form.SCHEDULE:
         task = validation.check_schedule(fields[2] if len(fields) == 3 else None, limits).task
-        yield Need("submit", task.kind)
-        yield _on_schedule(schedules, task.id)
+        yield RequiredPermission("submit", task.kind)
+        yield _schedule_permission(schedules, task.id)
     elif kind == form.UNSCHEDULE:
-        yield _on_schedule(schedules, _id(fields))
-    elif kind in _WORK:
-        yield Need("claim")
+        yield _schedule_permission(schedules, _id(fields))
+    elif kind in _WORKER_COMMANDS:
+        yield RequiredPermission("claim")
     elif kind == form.TICK:
-        yield Need("read", None)
+        yield RequiredPermission("read", None)
     elif kind in (form.DRAIN, form.REPLAN, form.RETAIN):
-        yield Need("administer")
+        yield RequiredPermission("administer")
     elif kind == QUOTA:
-        yield MAY_SET_QUOTA
+        yield SET_QUOTA_PERMISSION
     else:
         fail_malformed("unknown command")
 
 
-def query_needs(query: bytes, store: TaskStore) -> Iterator[Need]:
+def query_permissions(query: bytes, store: TaskStore) -> Iterator[RequiredPermission]:
     """Yield the permissions that a query or watch requires."""
     fields = unpack_fields(query, form.FORMAT)
     kind = fields[1]
     if kind in (form.NODES, form.EXPLAIN):  # an explanation lists every worker
         yield WorkerNeed("read")
     elif kind == form.GET:
-        yield _on_task("read", store, _id(fields))
+        yield _task_permission("read", store, _id(fields))
     elif kind == form.LIST:
-        yield Need("read", fields[3] if len(fields) > 3 and type(fields[3]) is str else "")
+        yield RequiredPermission(
+            "read", fields[3] if len(fields) > 3 and type(fields[3]) is str else ""
+        )
     elif kind in (form.STATS, QUOTA):
-        yield Need("read", None)
+        yield RequiredPermission("read", None)
     elif kind in (form.BACKLOG, form.SCHEDULES):
-        yield Need("read")
+        yield RequiredPermission("read")
     elif kind == form.WATCH:
         scope, name = fields[2:4] if len(fields) > 3 else (None, None)
         if scope == form.ONE_TASK and type(name) is str:
-            yield _on_task("read", store, name)
+            yield _task_permission("read", store, name)
             if len(fields) > 4 and type(fields[4]) is int:
                 yield from (StoredNeed("read", k) for k in _former_kinds(store, name, fields[4]))
         else:
-            yield Need("claim") if scope == form.WORK else Need("read")
+            yield RequiredPermission("claim") if scope == form.WORK else RequiredPermission("read")
     else:
         fail_malformed("unknown query")
 
@@ -112,16 +114,24 @@ def _id(fields: Fields) -> str:
     return task_id
 
 
-def _on_task(right: str, store: TaskStore, task_id: str) -> Need:
+def _task_permission(permission: str, store: TaskStore, task_id: str) -> RequiredPermission:
     """Return the need for a permission on a task's kind, or on any kind if it does not exist."""
     task = store.find(task_id)
-    return Need(right, None) if task is None else StoredNeed(right, task.spec.kind)
+    return (
+        RequiredPermission(permission, None)
+        if task is None
+        else StoredNeed(permission, task.spec.kind)
+    )
 
 
-def _on_schedule(schedules: ScheduleTable, name: str) -> Need:
+def _schedule_permission(schedules: ScheduleTable, name: str) -> RequiredPermission:
     """Return the need to submit a schedule's kind, or any kind if it does not exist."""
-    found = schedules.by_name.get(name)
-    return Need("submit", None) if found is None else StoredNeed("submit", found.spec.task.kind)
+    schedule = schedules.by_name.get(name)
+    return (
+        RequiredPermission("submit", None)
+        if schedule is None
+        else StoredNeed("submit", schedule.spec.task.kind)
+    )
 
 
 def _former_kinds(store: TaskStore, task_id: str, after: int) -> list[str]:

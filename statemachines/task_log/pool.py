@@ -13,7 +13,7 @@ from typing import TypeVar
 
 from statemachines.common.key_index import KeyIndex
 from statemachines.task_log.format import ANY, Backlog, Task, TaskSpec
-from statemachines.task_log.nodes import Seat, queue_key
+from statemachines.task_log.nodes import WorkerState, queue_key
 
 _Name = TypeVar("_Name")
 _Key = tuple[int, int]
@@ -73,15 +73,17 @@ class ReadyPool:
             if not self._shapes[shape]:
                 del self._shapes[shape]
 
-    def heads(self, node_kind: int, seat: Seat) -> Iterator[Iterator[_Key]]:
+    def heads(self, node_kind: int, worker: WorkerState) -> Iterator[Iterator[_Key]]:
         """Yield sorted runs of queue heads, which include all that a node may run.
 
         The caller must still check each task's kind and demand.
         """
-        labels, kinds = seat.place.labels, seat.kinds
-        for wanted, names in self._shapes:
-            heads = self._heads.get((wanted, tuple((name, labels.get(name, "")) for name in names)))
-            if heads is None or wanted not in (ANY, node_kind):
+        labels, kinds = worker.view.labels, worker.kinds
+        for required_kind, names in self._shapes:
+            heads = self._heads.get(
+                (required_kind, tuple((name, labels.get(name, "")) for name in names))
+            )
+            if heads is None or required_kind not in (ANY, node_kind):
                 continue
             if kinds is None or 2 * len(kinds) >= len(heads):
                 yield heads[_ALL_KINDS].scan()  # skipping the other kinds is cheaper than merging

@@ -78,7 +78,7 @@ class TaskQueries:
             form.SCHEDULES: self._schedules,
         }
 
-    def answer(self, fields: Fields) -> Fields:
+    def run_query(self, fields: Fields) -> Fields:
         """Run a query and return the response fields."""
         query = self._queries.get(fields[1])
         if query is None:
@@ -96,35 +96,35 @@ class TaskQueries:
         _, _, state, kind, node, after, limit = fields
         if type(state) is not int or (state != 0 and state not in STATES):
             fail_malformed("unknown state")
-        for name, what in ((kind, "the kind"), (node, "the node")):
+        for name, label in ((kind, "the kind"), (node, "the node")):
             if name != "":
-                validation.check_name(name, what)
+                validation.check_name(name, label)
         validation.check_count(after, "the revision")
         validation.check_count(limit, "the limit", 1)
         items: list[Task] = []
         items_max = min(limit, self._limits.answer_items_max)
-        room = self._limits.answer_bytes_max
-        looks = self._limits.scan_max
+        bytes_left = self._limits.answer_bytes_max
+        scan_budget = self._limits.scan_max
         for task in self._store.scan(state, kind, node, after):
-            if len(items) == items_max or looks == 0:
+            if len(items) == items_max or scan_budget == 0:
                 return FORMAT, self._store.revision, items, after
             if (
                 (not state or task.state == state)
                 and (not kind or task.spec.kind == kind)
                 and (not node or task.node == node)
             ):
-                room -= _summary_bytes(task)
-                if items and room < 0:
+                bytes_left -= _summary_bytes(task)
+                if items and bytes_left < 0:
                     return FORMAT, self._store.revision, items, after
                 items.append(self._summary(task))
-            looks -= 1
+            scan_budget -= 1
             after = task.created
         return FORMAT, self._store.revision, items, None
 
     def _list_nodes(self, fields: Fields) -> Fields:
         expect_fields(fields, 2)
-        lead = self._clock.lead
-        nodes = [node._replace(until=node.until + lead) for node in self._nodes.rows()]
+        offset = self._clock.offset
+        nodes = [node._replace(until=node.until + offset) for node in self._nodes.rows()]
         return FORMAT, self._store.revision, nodes
 
     def _stats(self, fields: Fields) -> Fields:
@@ -142,20 +142,20 @@ class TaskQueries:
             states[form.LAPSED],
             store.keep_finished,
             store.keep_age,
-            self._clock.today,
+            self._clock.calendar_now,
         )
         return FORMAT, *stats
 
     def backlog(self) -> list[form.Backlog]:
         """Return the groups of ready tasks, oldest first, up to the size of one response."""
         rows = sorted(self._store.pool.backlog(), key=lambda row: row.since)
-        room, found = self._limits.answer_bytes_max, []
+        bytes_left, results = self._limits.answer_bytes_max, []
         for row in rows[: self._limits.answer_items_max]:
-            found.append(row._replace(since=row.since + self._clock.lead))
-            room -= sum(len(name) + len(value) for name, value in row.labels)
-            if room < 0:
+            results.append(row._replace(since=row.since + self._clock.offset))
+            bytes_left -= sum(len(name) + len(value) for name, value in row.labels)
+            if bytes_left < 0:
                 break
-        return found
+        return results
 
     def _backlog(self, fields: Fields) -> Fields:
         expect_fields(fields, 2)
@@ -176,21 +176,21 @@ class TaskQueries:
         validation.check_id(fields[2])
         task = self._store.find(fields[2])
         if task is None:
-            raise form.unknown_task(fields[2])
+            raise form.unknown_task_error(fields[2])
         revision = self._store.revision
         if task.state >= DONE:
             return FORMAT, revision, self._summary(task), None, (), ()
-        job, places = self._rules.job(task), self._nodes.places
+        job, views = self._rules.job(task), self._nodes.views
         record = self._nodes.record(task.node)
         if record is not None and record.registration == task.registration:
             # Exclude the task's own load from its node.
-            place = replace(places[task.node])
-            place.release(job)
-            places = {**places, task.node: place}
-        if self._rules.binds_late:
-            found = self._rules.scheduler.explain(task, job, places)
+            view = replace(views[task.node])
+            view.release(job)
+            views = {**views, task.node: view}
+        if self._rules.late_binding:
+            explanation = self._rules.scheduler.explain(task, job, views)
         else:
-            found = placement.explain(job, places, self._clock.today)
+            explanation = placement.explain(job, views, self._clock.calendar_now)
         candidates = [
             (
                 each.id,
@@ -198,9 +198,16 @@ class TaskQueries:
                 each.late,
                 each.preferred,
             )
-            for each in found.candidates
+            for each in explanation.candidates
         ]
-        return FORMAT, revision, self._summary(task), found.chosen, candidates, found.refused
+        return (
+            FORMAT,
+            revision,
+            self._summary(task),
+            explanation.chosen,
+            candidates,
+            explanation.refused,
+        )
 
     def _summary(self, task: Task) -> Task:
         """Return a task with its payload and result replaced by their lengths."""
@@ -211,63 +218,63 @@ class TaskQueries:
 
     # --- watches ----------------------------------------------------------------------------------
 
-    def look_at_changes(self) -> None:
+    def match_changes(self) -> None:
         """Match new changes against pending watches."""
-        self._watches.advance(self._touched, self._store.revision)
+        self._watches.advance(self._changed_keys, self._store.revision)
 
     def before_compaction(self) -> None:
         """Retain the changes that are about to be compacted and that a watch here has not read."""
-        self.look_at_changes()
+        self.match_changes()
         store, readers, keep = self._store, self._readers, self._limits.keep_changes
-        if self._clock.now >= readers.period_ends:
+        if self._clock.now >= readers.period_end:
             readers.end_period(self._clock.now)
         if not readers.pins:
             return
         for revision in range(store.oldest + 1, store.revision - keep + 1):
-            if pins := readers.pins_of(revision, self._touched(revision)):
+            if pins := readers.pins_of(revision, self._changed_keys(revision)):
                 change = store.changes[revision]
                 readers.retain(revision, change, ENTRY_BYTES + _change_bytes(change), pins, keep)
         readers.shrink(RETENTION_FACTOR * store.quota.history_bytes)
 
     def stirred_queries(self) -> Collection[bytes] | None:
-        """Return the watches that may have a new event; see ``StirringByQuery``."""
-        self.look_at_changes()
-        return self._watches.take_queries(self._limits.keep_changes // 4)
+        """Return the watches that may have a new event; see ``ReportsChangedQueries``."""
+        self.match_changes()
+        return self._watches.take_dirty_queries(self._limits.keep_changes // 4)
 
-    def _touched(self, revision: int) -> list[str]:
+    def _changed_keys(self, revision: int) -> list[str]:
         """Return the ``WatchIndex`` keys of the change at a revision."""
         change = self._store.changes[revision]
         return [_key(scope, n) for scope in (ONE_TASK, ONE_NODE) for n in _names(change, scope)]
 
     def watch(self, query: bytes) -> Fields | None:
         """Return the response fields for a watch, or None if it must keep waiting."""
-        self.look_at_changes()
+        self.match_changes()
         store = self._store
-        waiting = self._watches.find(query)
-        if waiting is not None and not waiting.touched_at:
-            return self._move_on(waiting.after)
+        pending = self._watches.find(query)
+        if pending is not None and not pending.matched_at:
+            return self._progress_notification(pending.after)
         scope, name, after = _decode_watch(query)
         if scope == WORK or after > store.revision:
-            self._watches.stir(query)  # the index cannot tell when this watch has an event
+            self._watches.mark_dirty(query)  # the index cannot tell when this watch has an event
         if scope == WORK:
-            return self._work(name, after)
-        if waiting is not None:
-            return self._changes(query, scope, name, waiting.touched_at)
+            return self._poll_work(name, after)
+        if pending is not None:
+            return self._changes(query, scope, name, pending.matched_at)
         if after > store.revision:
             return None  # this replica lags behind the one that sent the previous response
         return self._changes(query, scope, name, after + 1)
 
-    def _work(self, name: str, registration: int) -> Fields | None:
+    def _poll_work(self, name: str, registration: int) -> Fields | None:
         """Return a response if the node should send a claim, else None."""
         record = self._nodes.record(name)
         if record is not None and record.registration == registration and record.state == LIVE:
-            seat = self._nodes.seat(registration)
+            worker = self._nodes.worker(registration)
             if record.drained:
                 return None
             # A stalled worker gets reservations again once it has sent a claim, even an empty one.
-            if not seat.stalled:
-                first = self._rules.next_task(seat)
-                if first is None or not seat.fits(first.spec.demand):
+            if not worker.stalled:
+                first = self._rules.next_task(worker)
+                if first is None or not worker.fits(first.spec.demand):
                     return None
         elif self._store.revision < registration:
             return None  # this replica lags behind the one that registered the node
@@ -281,40 +288,40 @@ class TaskQueries:
         task = store.find(name) if scope == ONE_TASK else None
         last = store.revision if task is None else task.revision
         revisions: Iterable[int] = range(max(first, store.oldest + 1), last + 1)
-        if first <= store.oldest and (first <= last or first <= store.begins):
+        if first <= store.oldest and (first <= last or first <= store.restore_revision):
             if (pin := readers.renew(pattern, first - 1)) is None:
-                raise form.compacted(first - 1, store.oldest, store.begins)
+                raise form.compacted_error(first - 1, store.oldest, store.restore_revision)
             revisions = chain(pin.after(first - 1), revisions)
         readers.pin(pattern, max(first - 1, store.oldest))
-        found, through = self._scan(scope, name, revisions)
-        if found or through < store.revision:
-            return FORMAT, through, found
+        results, through = self._scan(scope, name, revisions)
+        if results or through < store.revision:
+            return FORMAT, through, results
         self._watches.wait(query, *pattern, first - 1)
-        return self._move_on(first - 1)
+        return self._progress_notification(first - 1)
 
     def _scan(
         self, scope: int, name: str, revisions: Iterable[int]
     ) -> tuple[list[TaskChange | NodeChange], int]:
         """Return the matching changes that fit into a response, and the revision that it covers."""
         store, limits = self._store, self._limits
-        found: list[TaskChange | NodeChange] = []
-        room = limits.answer_bytes_max
+        results: list[TaskChange | NodeChange] = []
+        bytes_left = limits.answer_bytes_max
         for count, revision in enumerate(revisions):
             if count == limits.scan_max:
-                return found, revision - 1
+                return results, revision - 1
             change = (store.changes if revision > store.oldest else self._readers.log)[revision]
             if scope == EVERYTHING or name in _names(change, scope):
-                room -= _change_bytes(change)
-                if found and (room < 0 or len(found) == limits.answer_items_max):
-                    return found, revision - 1
-                found.append(change)
-        return found, store.revision
+                bytes_left -= _change_bytes(change)
+                if results and (bytes_left < 0 or len(results) == limits.answer_items_max):
+                    return results, revision - 1
+                results.append(change)
+        return results, store.revision
 
-    def _move_on(self, after: int) -> Fields | None:
+    def _progress_notification(self, after: int) -> Fields | None:
         """Return a progress notification once an idle watch lags by half the retained history."""
         store = self._store
-        passed = store.revision - after
-        if after < store.oldest or passed >= max(1, self._limits.keep_changes // 2):
+        lag = store.revision - after
+        if after < store.oldest or lag >= max(1, self._limits.keep_changes // 2):
             return FORMAT, store.revision, ()
         return None
 

@@ -46,35 +46,37 @@ Recurrence = int | Timetable
 """A timetable, or an interval in microseconds whose multiples are the occurrences."""
 
 
-def next_occurrence(when: Recurrence, after: int) -> int:
+def next_occurrence(recurrence: Recurrence, after: int) -> int:
     """Return the first occurrence after a calendar time, or ``END``."""
-    if isinstance(when, int):
-        return min(END, (after // when + 1) * when)
+    if isinstance(recurrence, int):
+        return min(END, (after // recurrence + 1) * recurrence)
     first = max(0, after // MINUTE + 1)
-    spans: list[tuple[int, int]] = [*OFFSET.iter_unpack(when.offsets), (END // MINUTE, 0)]
-    for at in range(bisect_right(spans, first, key=lambda span: span[0]) - 1, len(spans) - 1):
-        start, offset = spans[at]
+    spans: list[tuple[int, int]] = [*OFFSET.iter_unpack(recurrence.offsets), (END // MINUTE, 0)]
+    for index in range(bisect_right(spans, first, key=lambda span: span[0]) - 1, len(spans) - 1):
+        start, offset = spans[index]
         local = max(first, start) + offset
-        if when.fixed and at:
-            reached = start + spans[at - 1][1]  # the local time just before the clocks changed
-            local = reached if first <= start else max(local, reached)
-        found = max(start, _next_local(when, local) - offset)
-        if found < spans[at + 1][0]:
-            return found * MINUTE
+        if recurrence.fixed and index:
+            transition_time = (
+                start + spans[index - 1][1]
+            )  # the local time just before the clocks changed
+            local = transition_time if first <= start else max(local, transition_time)
+        occurrence = max(start, _next_local(recurrence, local) - offset)
+        if occurrence < spans[index + 1][0]:
+            return occurrence * MINUTE
     return END
 
 
-def latest_occurrence(when: Recurrence, known: int, now: int) -> int:
-    """Return the last occurrence up to ``now``, given a ``known`` one. This is a binary search."""
+def latest_occurrence(recurrence: Recurrence, low: int, now: int) -> int:
+    """Return the last occurrence up to ``now``, given a ``low`` one. This is a binary search."""
     high = min(now, END - 1)
-    while next_occurrence(when, known) <= high:
-        middle = (known + high) // 2
-        found = next_occurrence(when, middle)
-        if found <= high:
-            known = found
+    while next_occurrence(recurrence, low) <= high:
+        middle = (low + high) // 2
+        occurrence = next_occurrence(recurrence, middle)
+        if occurrence <= high:
+            low = occurrence
         else:
             high = middle
-    return known
+    return low
 
 
 def _next_local(table: Timetable, first: int) -> int:

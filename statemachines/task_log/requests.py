@@ -15,7 +15,7 @@ from typing import Literal
 
 from paxos.core.state_machine import CommandFailed
 from statemachines.common.requests import RequestInvalid as RequestInvalid
-from statemachines.common.requests import check, names, request
+from statemachines.common.requests import as_name_tuple, check, request
 from statemachines.task_log import format as form
 from statemachines.task_log import validation
 from statemachines.task_log.format import (
@@ -51,9 +51,9 @@ def micro(amount: Decimal | int | str) -> int:
     if not exact.is_finite() or exact.copy_abs() > form.NUMBER_MAX:
         raise RequestInvalid(f"out of range: {amount}")
     # Check the exponent first: as a fraction, 1E-1000000 would need a million digits.
-    too_fine = bool(exact) and exact.adjusted() < -6
-    numerator, denominator = (0, 1) if too_fine or not exact else exact.as_integer_ratio()
-    if too_fine or numerator * MICRO % denominator:
+    too_precise = bool(exact) and exact.adjusted() < -6
+    numerator, denominator = (0, 1) if too_precise or not exact else exact.as_integer_ratio()
+    if too_precise or numerator * MICRO % denominator:
         raise RequestInvalid(f"finer than a millionth: {amount}")
     return numerator * MICRO // denominator
 
@@ -94,18 +94,18 @@ def task_spec(
         kind,
         payload,
         priority,
-        _moment(not_before, not_before_in, "not_before"),
-        _moment(deadline, deadline_in, "the deadline"),
+        _encode_time(not_before, not_before_in, "not_before"),
+        _encode_time(deadline, deadline_in, "the deadline"),
         attempts,
         backoff,
-        names(depends_on),
-        _number_of(form.NODE_KINDS, node_kind, "kind of node"),
+        as_name_tuple(depends_on),
+        _enum_value(form.NODE_KINDS, node_kind, "kind of node"),
         tuple(sorted((labels or {}).items())),
         demand,
         size,
         data_node,
         data_bytes,
-        _number_of(form.POLICIES, policy, "policy"),
+        _enum_value(form.POLICIES, policy, "policy"),
     )
     check(validation.check_task, tuple(spec), limits)
     return spec
@@ -132,7 +132,7 @@ def node_spec(
     """
     spec = NodeSpec(
         name,
-        _number_of(form.NODE_KINDS, kind, "kind of node"),
+        _enum_value(form.NODE_KINDS, kind, "kind of node"),
         capacity,
         tuple(sorted((labels or {}).items())),
         price,
@@ -165,7 +165,7 @@ def submit_command(
     """
     fields = tuple(tuple(task) for task in tasks)
     check(validation.check_submission, fields, limits)
-    return _bytes(form.ENQUEUE if wait_for_node else form.SUBMIT, fields)
+    return _encode(form.ENQUEUE if wait_for_node else form.SUBMIT, fields)
 
 
 def refusal_of_durations(
@@ -199,7 +199,7 @@ def register_command(
     """Build the command that registers a node, or updates its current ``registration``."""
     check(validation.check_node, tuple(node), limits)
     check(validation.check_count, registration, "the registration")
-    return _bytes(form.REGISTER, node, registration)
+    return _encode(form.REGISTER, node, registration)
 
 
 def declare_command(
@@ -210,30 +210,30 @@ def declare_command(
     limits: TaskLogLimits = DEFAULT_LIMITS,
 ) -> bytes:
     """Like ``register_command``, with the worker's task kinds (None for any) and concurrency."""
-    declared = None if kinds is None else tuple(sorted(names(kinds)))
+    declared = None if kinds is None else tuple(sorted(as_name_tuple(kinds)))
     check(validation.check_node, tuple(node), limits)
     check(validation.check_count, registration, "the registration")
     check(validation.check_worker, declared, slots)
-    return _bytes(form.DECLARE, node, registration, declared, slots)
+    return _encode(form.DECLARE, node, registration, declared, slots)
 
 
 def report_command(node: str, registration: int, load: int) -> bytes:
     """Build a node's heartbeat, with its load in micro-units of capacity."""
     _check_registration(node, registration)
     check(validation.check_count, load, "the load", 0, form.NUMBER_MAX)
-    return _bytes(form.REPORT, node, registration, load)
+    return _encode(form.REPORT, node, registration, load)
 
 
 def leave_command(node: str, registration: int) -> bytes:
     """Build the command that ends a registration and reassigns the node's tasks."""
     _check_registration(node, registration)
-    return _bytes(form.LEAVE, node, registration)
+    return _encode(form.LEAVE, node, registration)
 
 
 def drain_command(node: str, drained: bool = True) -> bytes:
     """Build the command that stops (or resumes) placing new tasks on a node."""
     check(validation.check_name, node, "the name of the node")
-    return _bytes(form.DRAIN, node, drained)
+    return _encode(form.DRAIN, node, drained)
 
 
 def claim_command(
@@ -247,7 +247,7 @@ def claim_command(
     _check_registration(node, registration)
     check(validation.check_count, count, "the number of tasks", 1, limits.claim_tasks_max)
     check(validation.check_lease, lease, limits)
-    return _bytes(form.CLAIM, node, registration, count, lease)
+    return _encode(form.CLAIM, node, registration, count, lease)
 
 
 def extend_command(
@@ -262,7 +262,7 @@ def extend_command(
     fields = tuple(map(tuple, claims))
     check(validation.check_claims, fields, limits)
     check(validation.check_lease, lease, limits)
-    return _bytes(form.EXTEND, node, registration, fields, lease)
+    return _encode(form.EXTEND, node, registration, fields, lease)
 
 
 def progress_command(
@@ -271,7 +271,7 @@ def progress_command(
     """Build the command that publishes a claimed task's progress to watchers."""
     _check_claim(task_id, token)
     check(validation.check_bytes, progress, "the progress", limits.progress_bytes_max)
-    return _bytes(form.PROGRESS, task_id, token, progress)
+    return _encode(form.PROGRESS, task_id, token, progress)
 
 
 def complete_command(
@@ -280,7 +280,7 @@ def complete_command(
     """Build the command that completes a claimed task. It is idempotent for the same result."""
     _check_claim(task_id, token)
     check(validation.check_bytes, result, "the result", limits.payload_bytes_max)
-    return _bytes(form.COMPLETE, task_id, token, result)
+    return _encode(form.COMPLETE, task_id, token, result)
 
 
 def fail_command(
@@ -296,7 +296,7 @@ def fail_command(
     """
     _check_claim(task_id, token)
     check(validation.check_reason, reason, limits)
-    return _bytes(form.FAIL, task_id, token, reason, retry)
+    return _encode(form.FAIL, task_id, token, reason, retry)
 
 
 def give_back_command(
@@ -305,19 +305,19 @@ def give_back_command(
     """Build the command that releases a task this node cannot run, without using up an attempt."""
     _check_claim(task_id, token)
     check(validation.check_reason, reason, limits)
-    return _bytes(form.GIVE_BACK, task_id, token, reason)
+    return _encode(form.RELEASE, task_id, token, reason)
 
 
 def cancel_command(task_id: str) -> bytes:
     """Build the command that cancels an unfinished task and invalidates any claim on it."""
     check(validation.check_id, task_id)
-    return _bytes(form.CANCEL, task_id)
+    return _encode(form.CANCEL, task_id)
 
 
 def retry_command(task_id: str) -> bytes:
     """Build the command that restarts a dead or cancelled task and resets its attempt count."""
     check(validation.check_id, task_id)
-    return _bytes(form.RETRY, task_id)
+    return _encode(form.RETRY, task_id)
 
 
 def replan_command(after: int, limit: int, limits: TaskLogLimits = DEFAULT_LIMITS) -> bytes:
@@ -328,12 +328,12 @@ def replan_command(after: int, limit: int, limits: TaskLogLimits = DEFAULT_LIMIT
     """
     check(validation.check_count, after, "the revision")
     check(validation.check_count, limit, "the limit", 1, limits.replan_tasks_max)
-    return _bytes(form.REPLAN, after, limit)
+    return _encode(form.REPLAN, after, limit)
 
 
 def tick_command() -> bytes:
     """Build the command that processes a limited number of due timers."""
-    return _bytes(form.TICK)
+    return _encode(form.TICK)
 
 
 def retain_command(count: int, age: int = 0) -> bytes:
@@ -343,20 +343,20 @@ def retain_command(count: int, age: int = 0) -> bytes:
     """
     check(validation.check_count, count, "the number of finished tasks")
     check(validation.check_count, age, "the age")
-    return _bytes(form.RETAIN, count, age)
+    return _encode(form.RETAIN, count, age)
 
 
 def schedule_command(spec: form.ScheduleSpec, limits: TaskLogLimits = DEFAULT_LIMITS) -> bytes:
     """Build the command that creates or updates a schedule. It is idempotent."""
     fields = tuple(tuple(each) if isinstance(each, tuple) else each for each in spec)
     check(validation.check_schedule, fields, limits)
-    return _bytes(form.SCHEDULE, fields)
+    return _encode(form.SCHEDULE, fields)
 
 
 def unschedule_command(name: str) -> bytes:
     """Build the command that deletes a schedule. Its existing tasks are unaffected."""
     check(validation.check_schedule_name, name)
-    return _bytes(form.UNSCHEDULE, name)
+    return _encode(form.UNSCHEDULE, name)
 
 
 # --- queries --------------------------------------------------------------------------------------
@@ -365,7 +365,7 @@ def unschedule_command(name: str) -> bytes:
 def get_query(task_id: str) -> bytes:
     """Build the query for one task, with its payload and result."""
     check(validation.check_id, task_id)
-    return _bytes(form.GET, task_id)
+    return _encode(form.GET, task_id)
 
 
 def list_query(
@@ -377,53 +377,53 @@ def list_query(
     limits: TaskLogLimits = DEFAULT_LIMITS,
 ) -> bytes:
     """Build the query for a page of tasks in submission order. Empty filters match all tasks."""
-    number = _number_of(form.STATES, state, "state") if state else 0
-    for name, what in ((kind, "the kind"), (node, "the node")):
+    number = _enum_value(form.STATES, state, "state") if state else 0
+    for name, label in ((kind, "the kind"), (node, "the node")):
         if name:
-            check(validation.check_name, name, what)
+            check(validation.check_name, name, label)
     check(validation.check_count, after, "the revision")
     if limit is None:
         limit = limits.answer_items_max
     check(validation.check_count, limit, "the limit", 1)
-    return _bytes(form.LIST, number, kind, node, after, limit)
+    return _encode(form.LIST, number, kind, node, after, limit)
 
 
 def nodes_query() -> bytes:
     """Build the query for all known nodes."""
-    return _bytes(form.NODES)
+    return _encode(form.NODES)
 
 
 def stats_query() -> bytes:
     """Build the query for the task log's statistics."""
-    return _bytes(form.STATS)
+    return _encode(form.STATS)
 
 
 def backlog_query() -> bytes:
     """Build the query for the number and age of ready tasks, by kind and labels."""
-    return _bytes(form.BACKLOG)
+    return _encode(form.BACKLOG)
 
 
 def schedules_query() -> bytes:
     """Build the query for all schedules."""
-    return _bytes(form.SCHEDULES)
+    return _encode(form.SCHEDULES)
 
 
 def explain_query(task_id: str) -> bytes:
     """Build the query that explains a task's placement, and where it would be placed now."""
     check(validation.check_id, task_id)
-    return _bytes(form.EXPLAIN, task_id)
+    return _encode(form.EXPLAIN, task_id)
 
 
 def watch_query(scope: Scope, name: str, after: int) -> bytes:
     """Build a watch for changes after a revision: to everything, to one task or to one node."""
     check(validation.check_count, after, "the revision")
     if scope == "everything":
-        return _bytes(form.WATCH, form.EVERYTHING, "", after)
+        return _encode(form.WATCH, form.EVERYTHING, "", after)
     if scope == "task":
         check(validation.check_id, name)
-        return _bytes(form.WATCH, form.ONE_TASK, name, after)
+        return _encode(form.WATCH, form.ONE_TASK, name, after)
     check(validation.check_name, name, "the name of the node")
-    return _bytes(form.WATCH, form.ONE_NODE, name, after)
+    return _encode(form.WATCH, form.ONE_NODE, name, after)
 
 
 def work_query(node: str, registration: int) -> bytes:
@@ -432,13 +432,13 @@ def work_query(node: str, registration: int) -> bytes:
     The watch responds as soon as a claim would either get a task or be rejected.
     """
     _check_registration(node, registration)
-    return _bytes(form.WATCH, form.WORK, node, registration)
+    return _encode(form.WATCH, form.WORK, node, registration)
 
 
 # --- validation and encoding ----------------------------------------------------------------------
 
 
-def _bytes(kind: int, *fields: object) -> bytes:
+def _encode(kind: int, *fields: object) -> bytes:
     return request(FORMAT, kind, *fields)
 
 
@@ -452,19 +452,19 @@ def _check_claim(task_id: str, token: int) -> None:
     check(validation.check_count, token, "the token", 1)
 
 
-def _moment(date: int, duration: int | None, what: str) -> int:
+def _encode_time(date: int, duration: int | None, label: str) -> int:
     """Encode a date, or a time relative to the task's submission, as a ``TaskSpec`` field."""
-    check(validation.check_count, date, what)
+    check(validation.check_count, date, label)
     if duration is None:
         return date
     if date:
-        raise RequestInvalid(f"{what} is given twice, as a date and as a duration")
-    check(validation.check_count, duration, what)
+        raise RequestInvalid(f"{label} is given twice, as a date and as a duration")
+    check(validation.check_count, duration, label)
     return -max(validation.DURATION_MIN, duration)
 
 
-def _number_of(names: Mapping[int, str], name: str, what: str) -> int:
-    for number, known in names.items():
-        if known == name:
+def _enum_value(names: Mapping[int, str], name: str, label: str) -> int:
+    for number, candidate in names.items():
+        if candidate == name:
             return number
-    raise RequestInvalid(f"unknown {what} {name!r}; use one of {', '.join(names.values())}")
+    raise RequestInvalid(f"unknown {label} {name!r}; use one of {', '.join(names.values())}")

@@ -13,7 +13,7 @@ from typing import Any
 
 from paxos.core.state_machine import CommandFailed
 from statemachines.common.requests import AnswerInvalid as AnswerInvalid
-from statemachines.common.requests import answer_fields, answer_list, answer_row
+from statemachines.common.requests import response_fields, response_list, response_row
 from statemachines.task_log import format as form
 from statemachines.task_log.format import (
     FORMAT,
@@ -31,7 +31,7 @@ class TaskUnknown(CommandFailed):
     """The task was never submitted, or it finished and is no longer retained."""
 
     def __init__(self, task_id: str) -> None:
-        super().__init__(str(form.unknown_task(task_id)))
+        super().__init__(str(form.unknown_task_error(task_id)))
         self.task_id = task_id
 
 
@@ -44,7 +44,7 @@ class TokenInvalid(CommandFailed):
     """
 
     def __init__(self, token: int, why: str) -> None:
-        super().__init__(str(form.token_invalid(token, why)))
+        super().__init__(str(form.invalid_token_error(token, why)))
         self.token = token
         self.why = why
 
@@ -59,7 +59,7 @@ class RegistrationInvalid(CommandFailed):
     """
 
     def __init__(self, node: str, registration: int, why: str) -> None:
-        super().__init__(str(form.registration_invalid(node, registration, why)))
+        super().__init__(str(form.invalid_registration_error(node, registration, why)))
         self.node = node
         self.registration = registration
         self.why = why
@@ -75,7 +75,7 @@ class ChangesCompacted(CommandFailed):
     """
 
     def __init__(self, revision: int, oldest: int, begins: int = 0) -> None:
-        super().__init__(str(form.compacted(revision, oldest, begins)))
+        super().__init__(str(form.compacted_error(revision, oldest, begins)))
         self.revision = revision
         self.oldest = oldest
         self.restored = revision < begins
@@ -332,7 +332,9 @@ class ChangeBatch:
 def decode_submit(data: bytes, slot: int = 0) -> Submitted:
     """Decode the response to ``submit_command``."""
     revision, created = _fields(data, 2)
-    return Submitted(revision, tuple(answer_row(each, 2) for each in answer_list(created)), slot)
+    return Submitted(
+        revision, tuple(response_row(each, 2) for each in response_list(created)), slot
+    )
 
 
 def decode_register(data: bytes, slot: int = 0) -> Registered:
@@ -357,8 +359,8 @@ def decode_claim(data: bytes, slot: int = 0) -> Claimed:
     """Decode the response to ``claim_command``."""
     revision, rows, queued = _fields(data, 3)
     claims = []
-    for row in answer_list(rows):
-        spec, *rest = answer_row(row, 4)
+    for row in response_list(rows):
+        spec, *rest = response_row(row, 4)
         claims.append(Claim(_spec(spec), *rest))
     return Claimed(revision, tuple(claims), queued, slot)
 
@@ -366,7 +368,7 @@ def decode_claim(data: bytes, slot: int = 0) -> Claimed:
 def decode_extend(data: bytes, slot: int = 0) -> Extended:
     """Decode the response to ``extend_command``."""
     revision, until, held = _fields(data, 3)
-    return Extended(revision, until, answer_list(held), slot)
+    return Extended(revision, until, response_list(held), slot)
 
 
 def decode_fail(data: bytes, slot: int = 0) -> Failed:
@@ -404,16 +406,16 @@ def decode_get(data: bytes, slot: int = 0) -> TaskRead:
 def decode_list(data: bytes, slot: int = 0) -> TaskPage:
     """Decode the response to ``list_query``."""
     revision, tasks, next_after = _fields(data, 3)
-    return TaskPage(revision, tuple(map(_task, answer_list(tasks))), next_after, slot)
+    return TaskPage(revision, tuple(map(_task, response_list(tasks))), next_after, slot)
 
 
 def decode_nodes(data: bytes, slot: int = 0) -> NodeList:
     """Decode the response to ``nodes_query``."""
     revision, rows = _fields(data, 2)
     nodes = []
-    for row in answer_list(rows):
-        spec, *rest = answer_row(row, len(Node._fields))
-        nodes.append(Node(NodeSpec(*answer_row(spec, len(NodeSpec._fields))), *rest))
+    for row in response_list(rows):
+        spec, *rest = response_row(row, len(Node._fields))
+        nodes.append(Node(NodeSpec(*response_row(spec, len(NodeSpec._fields))), *rest))
     return NodeList(revision, tuple(nodes), slot)
 
 
@@ -435,12 +437,12 @@ def decode_unschedule(data: bytes) -> bool:
 
 def decode_schedules(data: bytes) -> list[form.ScheduleSummary]:
     """Decode the response to ``schedules_query``."""
-    return [form.ScheduleSummary(*answer_row(row, 7)) for row in answer_list(*_fields(data, 1))]
+    return [form.ScheduleSummary(*response_row(row, 7)) for row in response_list(*_fields(data, 1))]
 
 
 def decode_backlog(data: bytes) -> list[form.Backlog]:
     """Decode the response to ``backlog_query``."""
-    return [form.Backlog(*answer_row(row, 5)) for row in answer_list(*_fields(data, 1))]
+    return [form.Backlog(*response_row(row, 5)) for row in response_list(*_fields(data, 1))]
 
 
 def decode_explain(data: bytes, slot: int = 0) -> TaskExplanation:
@@ -450,8 +452,8 @@ def decode_explain(data: bytes, slot: int = 0) -> TaskExplanation:
         revision,
         _task(task),
         chosen,
-        tuple(Candidate(*answer_row(each, 10)) for each in answer_list(candidates)),
-        tuple(answer_row(each, 2) for each in answer_list(refused)),
+        tuple(Candidate(*response_row(each, 10)) for each in response_list(candidates)),
+        tuple(response_row(each, 2) for each in response_list(refused)),
         slot,
     )
 
@@ -459,7 +461,7 @@ def decode_explain(data: bytes, slot: int = 0) -> TaskExplanation:
 def decode_watch(data: bytes, slot: int = 0) -> ChangeBatch:
     """Decode the response to ``watch_query``, or the empty response to ``work_query``."""
     revision, changes = _fields(data, 2)
-    return ChangeBatch(revision, tuple(map(_change, answer_list(changes))), slot)
+    return ChangeBatch(revision, tuple(map(_change, response_list(changes))), slot)
 
 
 def decode_failure(failure: CommandFailed) -> CommandFailed:
@@ -471,8 +473,8 @@ def decode_failure(failure: CommandFailed) -> CommandFailed:
         return TokenInvalid(*token)
     if (registration := form.parse_registration_invalid(text)) is not None:
         return RegistrationInvalid(*registration)
-    if (gone := form.parse_compacted(text)) is not None:
-        return ChangesCompacted(*gone)
+    if (compacted := form.parse_compacted(text)) is not None:
+        return ChangesCompacted(*compacted)
     return failure
 
 
@@ -480,19 +482,19 @@ def decode_failure(failure: CommandFailed) -> CommandFailed:
 
 
 def _fields(data: bytes, count: int) -> tuple[Any, ...]:
-    return answer_fields(data, count, FORMAT, "the task log")
+    return response_fields(data, count, FORMAT, "the task log")
 
 
 def _spec(fields: object) -> TaskSpec:
-    return TaskSpec(*answer_row(fields, len(TaskSpec._fields)))
+    return TaskSpec(*response_row(fields, len(TaskSpec._fields)))
 
 
 def _task(fields: object) -> Task:
-    spec, *rest = answer_row(fields, len(Task._fields))
+    spec, *rest = response_row(fields, len(Task._fields))
     return Task(_spec(spec), *rest)
 
 
 def _change(fields: object) -> TaskChange | NodeChange:
     if type(fields) is tuple and len(fields) == len(TaskChange._fields):
         return TaskChange(*fields)
-    return NodeChange(*answer_row(fields, len(NodeChange._fields)))
+    return NodeChange(*response_row(fields, len(NodeChange._fields)))

@@ -18,7 +18,7 @@ from statemachines.task_log.store import TaskStore
 LATENESS_MAX: Final = 10 * MICRO
 """How late an occurrence may be under ``missed="skip"``. A failover takes less time."""
 
-RETRY: Final = MICRO // 2
+RETRY_INTERVAL: Final = MICRO // 2
 """How often a postponed occurrence is tried again."""
 
 
@@ -41,7 +41,7 @@ class ScheduleTable:
         if old is not None and old.spec.when == spec.when:
             return self.put(old._replace(spec=spec))
         last = 0 if old is None else old.last
-        first = next_occurrence(spec.when, max(last, self._clock.today))
+        first = next_occurrence(spec.when, max(last, self._clock.calendar_now))
         return self.put(Schedule(spec, first, first, last))
 
     def put(self, schedule: Schedule) -> Schedule:
@@ -62,27 +62,27 @@ class ScheduleTable:
     def due(self) -> int | None:
         """Return the elapsed time at which to call ``advance``, or None."""
         first = self._dates.first()
-        return None if first is None or first[0] >= END else first[0] - self._clock.lead
+        return None if first is None or first[0] >= END else first[0] - self._clock.offset
 
     def advance(self, is_full: bool) -> TaskSpec | None:
         """Process the schedule that is due first, and return the task to create, if any."""
-        name, today = next(self._dates.scan())[1], self._clock.today
+        name, now = next(self._dates.scan())[1], self._clock.calendar_now
         schedule = self.by_name[name]
         spec, occurrence, _, last = schedule
         previous = self._store.find(occurrence_id(name, last))
         overlaps = previous is not None and previous.state < DONE
         if is_full or (overlaps and spec.overlap == "wait"):
-            self.put(schedule._replace(due=today + RETRY))
+            self.put(schedule._replace(due=now + RETRY_INTERVAL))
             return None
         if spec.missed != "all":
-            occurrence = latest_occurrence(spec.when, occurrence, today)
-        skips = (overlaps and spec.overlap == "skip") or (
-            spec.missed == "skip" and today - occurrence > LATENESS_MAX
+            occurrence = latest_occurrence(spec.when, occurrence, now)
+        is_skipped = (overlaps and spec.overlap == "skip") or (
+            spec.missed == "skip" and now - occurrence > LATENESS_MAX
         )
-        following = next_occurrence(spec.when, occurrence)
-        self.put(Schedule(spec, following, following, last if skips else occurrence))
+        next_time = next_occurrence(spec.when, occurrence)
+        self.put(Schedule(spec, next_time, next_time, last if is_skipped else occurrence))
         task = spec.task._replace(id=occurrence_id(name, occurrence))
-        return None if skips or self._store.find(task.id) else task
+        return None if is_skipped or self._store.find(task.id) else task
 
 
 def occurrence_id(name: str, occurrence: int) -> str:

@@ -14,7 +14,7 @@ from statemachines.common.fields import Fields
 from statemachines.common.quota import Quota
 from statemachines.common.snapshot_records import SnapshotDamaged
 from statemachines.task_log import format as form
-from statemachines.task_log.clock import Reading, TaskClock
+from statemachines.task_log.clock import ClockReading, TaskClock
 from statemachines.task_log.format import (
     NodeChange,
     NodeSpec,
@@ -24,14 +24,14 @@ from statemachines.task_log.format import (
     TaskChange,
     TaskSpec,
 )
-from statemachines.task_log.nodes import NodeRecord, NodeTable, Seat
+from statemachines.task_log.nodes import NodeRecord, NodeTable, WorkerState
 from statemachines.task_log.recurrence import Timetable
 from statemachines.task_log.store import Capture, TaskStore
 from statemachines.task_log.transitions import TaskRules
 
 _NAME = "task_log"
 _FORMAT = 1
-_FORMAT_DATED = 2
+_FORMAT_CALENDAR = 2
 """The snapshot format of a task log that has calendar (wall-clock) time.
 
 Its header is longer, and records of the calendar's jumps precede the node records.
@@ -49,25 +49,25 @@ def snapshot_records(
     """Capture the current state, and return an iterator that produces its records lazily."""
     records = nodes.records()
     capture = store.capture()
-    jumps = tuple(clock.jumps) if clock.dated else ()
+    jumps = tuple(clock.jumps) if clock.has_calendar else ()
     head = (
         _NAME,
-        _FORMAT_DATED if clock.dated else _FORMAT,
+        _FORMAT_CALENDAR if clock.has_calendar else _FORMAT,
         store.revision,
         store.oldest,
         store.keep_finished,
         store.keep_age,
         clock.now,
-        rules.sweep,
+        rules.sweep_cursor,
         len(records),
         len(capture.changes),
-        *((clock.lead, len(jumps)) if clock.dated else ()),
-        *((store.begins,) if store.begins else ()),
+        *((clock.offset, len(jumps)) if clock.has_calendar else ()),
+        *((store.restore_revision,) if store.restore_revision else ()),
     )
     return chain(
         _records(head, jumps, records, capture),
         store.quota.records(store.default_quota),
-        list(_scheduler_records(nodes, rules)) if rules.binds_late else (),
+        list(_scheduler_records(nodes, rules)) if rules.late_binding else (),
     )
 
 
@@ -75,10 +75,17 @@ def _scheduler_records(nodes: NodeTable, rules: TaskRules) -> Iterator[Fields]:
     yield (_SCHEDULER,)
     for record in nodes.records():
         if record.state == form.LIVE:
-            seat = nodes.seat(record.registration)
+            worker = nodes.worker(record.registration)
             # Kinds are joined, because an array in a record has at most 64 items.
-            kinds = None if seat.kinds is None else " ".join(seat.kinds)
-            yield _WORKER, seat.registration, kinds, " ".join(seat.lacks), seat.slots, seat.stalled
+            kinds = None if worker.kinds is None else " ".join(worker.kinds)
+            yield (
+                _WORKER,
+                worker.registration,
+                kinds,
+                " ".join(worker.unsupported_kinds),
+                worker.slots,
+                worker.stalled,
+            )
     for _, schedule in sorted(rules.schedules.by_name.items()):
         yield _SCHEDULE, *schedule
 
@@ -106,8 +113,8 @@ def load_state(
         SnapshotDamaged: The records are not a valid task log snapshot.
     """
     try:
-        name, number, *head = next(records, ())
-        if name != _NAME or number not in (_FORMAT, _FORMAT_DATED):
+        name, format_id, *head = next(records, ())
+        if name != _NAME or format_id not in (_FORMAT, _FORMAT_CALENDAR):
             raise SnapshotDamaged(f"not a snapshot of {_NAME}, format {_FORMAT}")
         (
             store.revision,
@@ -115,27 +122,29 @@ def load_state(
             store.keep_finished,
             store.keep_age,
             now,
-            rules.sweep,
+            rules.sweep_cursor,
             nodes_count,
             changes_count,
-            *more,
+            *extra,
         ) = head
-        dated = number == _FORMAT_DATED
-        lead, jumps_count, *more = more if dated else (0, 0, *more)
-        (store.begins,) = more or (0,)
-        clock.show(Reading(now, lead, dated))
-        if dated:
-            clock.jumps = [(since, led) for since, led in _take(records, jumps_count)]
+        has_calendar = format_id == _FORMAT_CALENDAR
+        offset, jumps_count, *extra = extra if has_calendar else (0, 0, *extra)
+        (store.restore_revision,) = extra or (0,)
+        clock.set_time(ClockReading(now, offset, has_calendar))
+        if has_calendar:
+            clock.jumps = [
+                (since, jump_offset) for since, jump_offset in _take(records, jumps_count)
+            ]
         for node in _take(records, nodes_count):
             nodes.put(NodeRecord(NodeSpec(*node[0]), *node[1:]))
         for change in _take(records, changes_count):
-            of_task = change[2] == form.TASK
-            store.changes[change[0]] = TaskChange(*change) if of_task else NodeChange(*change)
+            is_task = change[2] == form.TASK
+            store.changes[change[0]] = TaskChange(*change) if is_task else NodeChange(*change)
         for record in records:
             if record[0] == _SCHEDULER:
-                rules.binds_late = True
+                rules.late_binding = True
             elif record[0] == _WORKER:
-                _load_worker(nodes.seat(record[1]), record[2:])
+                _load_worker(nodes.worker(record[1]), record[2:])
             elif record[0] == _SCHEDULE:
                 rules.schedules.put(Schedule(_schedule_spec(record[1]), *record[2:]))
             elif (quota := Quota.from_record(record)) is None:
@@ -150,10 +159,10 @@ def load_state(
         raise SnapshotDamaged("the snapshot lacks changes")
 
 
-def _load_worker(seat: Seat, fields: Fields) -> None:
-    kinds, lacks, seat.slots, seat.stalled = fields
-    seat.kinds = None if kinds is None else dict.fromkeys(kinds.split())
-    seat.lacks = tuple(lacks.split())
+def _load_worker(worker: WorkerState, fields: Fields) -> None:
+    kinds, unsupported, worker.slots, worker.stalled = fields
+    worker.kinds = None if kinds is None else dict.fromkeys(kinds.split())
+    worker.unsupported_kinds = tuple(unsupported.split())
 
 
 def _schedule_spec(fields: Fields) -> ScheduleSpec:

@@ -45,14 +45,15 @@ class TaskStore:
     Attributes:
         revision: The current revision.
         oldest: Changes after this revision are retained.
-        begins: The first revision after a restore from backup, or 0.
+        restore_revision: The first revision after a restore from backup, or 0.
         changes: The change for every revision from ``oldest + 1`` to ``revision``.
         timers: Task timers in elapsed time, as (time, created).
-        dates: Task timers in calendar time, as (date, created).
+        calendar_timers: Task timers in calendar time, as (date, created).
         unplaced: The READY tasks that are not placed on a node, by ``queue_key``.
         pool: The READY tasks, by their requirements.
-        settled: The finished tasks that still have BLOCKED dependents, as (revision, created).
-        forgettable: The finished tasks that no unfinished task depends on, as (revision, created).
+        with_blocked_dependents: The finished tasks that still have BLOCKED dependents, as
+            (revision, created).
+        deletable: The finished tasks that no unfinished task depends on, as (revision, created).
         keep_finished: The number of finished tasks to retain. Commands assign it.
         keep_age: How long to retain a finished task, in microseconds; 0 for no limit. Commands
             assign it.
@@ -74,24 +75,24 @@ class TaskStore:
         self.history_bytes = 0
         self.revision = 0
         self.oldest = 0
-        self.begins = 0
+        self.restore_revision = 0
         self.changes: dict[int, TaskChange | NodeChange] = {}
         self._tasks: dict[int, Task] = {}  # by created
         self._created: dict[str, int] = {}  # by id
         self._order: KeyIndex[int] = KeyIndex()  # ``created`` of all tasks
         self._states: dict[int, KeyIndex[int]] = {state: KeyIndex() for state in form.STATES}
         self._kinds: dict[str, KeyIndex[int]] = {}
-        self._places: dict[str, KeyIndex[int]] = {}  # by node
+        self._by_node: dict[str, KeyIndex[int]] = {}  # by node
         # For each task ID: the BLOCKED tasks that wait for that task, and the number of unfinished
         # tasks that depend on it.
-        self._waiting: dict[str, KeyIndex[int]] = {}
-        self._needed: dict[str, int] = {}
+        self._blocked_on: dict[str, KeyIndex[int]] = {}
+        self._dependent_counts: dict[str, int] = {}
         self.timers: KeyIndex[tuple[int, int]] = KeyIndex()
-        self.dates: KeyIndex[tuple[int, int]] = KeyIndex()
+        self.calendar_timers: KeyIndex[tuple[int, int]] = KeyIndex()
         self.unplaced: KeyIndex[tuple[int, int]] = KeyIndex()
         self.pool = ReadyPool()
-        self.settled: KeyIndex[tuple[int, int]] = KeyIndex()
-        self.forgettable: KeyIndex[tuple[int, int]] = KeyIndex()
+        self.with_blocked_dependents: KeyIndex[tuple[int, int]] = KeyIndex()
+        self.deletable: KeyIndex[tuple[int, int]] = KeyIndex()
         self._captures: list[weakref.ref[Capture]] = []  # captures that may still be read
 
     def __len__(self) -> int:
@@ -104,7 +105,7 @@ class TaskStore:
         created = self._created.get(task_id)
         return None if created is None else self._tasks[created]
 
-    def at(self, created: int) -> Task:
+    def by_created(self, created: int) -> Task:
         """Return the task created at a revision. The task must exist."""
         return self._tasks[created]
 
@@ -117,10 +118,10 @@ class TaskStore:
         """The number of DONE, DEAD and CANCELLED tasks."""
         return self.count(form.DONE) + self.count(form.DEAD) + self.count(form.CANCELLED)
 
-    def waiting_for(self, task_id: str) -> int | None:
+    def first_blocked_on(self, task_id: str) -> int | None:
         """Return the creation revision of the first BLOCKED task waiting for this one, or None."""
-        waiting = self._waiting.get(task_id)
-        return None if waiting is None else waiting.first()
+        dependents = self._blocked_on.get(task_id)
+        return None if dependents is None else dependents.first()
 
     def scan(self, state: int, kind: str, node: str, after: int) -> Iterator[Task]:
         """Yield tasks created after ``after``, using the most selective applicable index.
@@ -130,11 +131,11 @@ class TaskStore:
         indexes = [self._order]
         if state:
             indexes.append(self._states[state])
-        nothing: KeyIndex[int] = KeyIndex()
+        empty: KeyIndex[int] = KeyIndex()
         if kind:
-            indexes.append(self._kinds.get(kind, nothing))
+            indexes.append(self._kinds.get(kind, empty))
         if node:
-            indexes.append(self._places.get(node, nothing))
+            indexes.append(self._by_node.get(node, empty))
         for created in min(indexes, key=len).scan(after + 1):
             yield self._tasks[created]
 
@@ -150,21 +151,21 @@ class TaskStore:
         self.changes[self.revision] = change
 
     @property
-    def overfull(self) -> bool:
+    def needs_compaction(self) -> bool:
         """Whether more than ``keep_changes`` changes are retained."""
         return self.revision - self.oldest > self._keep_changes
 
-    def forget_changes(self) -> None:
+    def compact_changes(self) -> None:
         """Discard the oldest changes, down to ``keep_changes``."""
         oldest = self.revision - self._keep_changes
         for revision in range(self.oldest + 1, oldest + 1):
             del self.changes[revision]
         self.oldest = max(self.oldest, oldest)
 
-    def begin_at(self, least: int) -> None:
-        """Discard all changes, and continue at a new revision that is at least ``least``."""
+    def restart_at(self, min_revision: int) -> None:
+        """Discard all changes, and continue at a new revision that is at least ``min_revision``."""
         self.changes.clear()
-        self.revision = self.oldest = self.begins = max(least, self.revision + 1)
+        self.revision = self.oldest = self.restore_revision = max(min_revision, self.revision + 1)
 
     def add(self, task: Task) -> None:
         """Add a new task."""
@@ -175,60 +176,62 @@ class TaskStore:
         _index(self._kinds, task.spec.kind).add(created)
         self._states[task.state].add(created)
         if task.node:
-            _index(self._places, task.node).add(created)
+            _index(self._by_node, task.node).add(created)
         if task.state < form.DONE:
-            self._need(task)
-        self._wait(created, task.missing)
-        self._enter(task)
+            self._pin_dependencies(task)
+        self._add_blockers(created, task.missing)
+        self._index_task(task)
 
     def replace(self, old: Task, new: Task) -> None:
         """Replace ``old``, the current version of a task, with ``new``."""
         created = old.created
         if self._captures:
             self._save_for_captures(old)
-        self._leave(old)
+        self._unindex_task(old)
         self._tasks[created] = new
         if old.state != new.state:
             self._states[old.state].remove(created)
             self._states[new.state].add(created)
         if old.node != new.node:
             if old.node:
-                _drop(self._places, old.node, created)
+                _drop(self._by_node, old.node, created)
             if new.node:
-                _index(self._places, new.node).add(created)
+                _index(self._by_node, new.node).add(created)
         if old.state < form.DONE <= new.state:
-            self._release_needs(old)
+            self._unpin_dependencies(old)
         elif new.state < form.DONE <= old.state:
-            self._need(new)
+            self._pin_dependencies(new)
         if old.missing != new.missing:
-            kept = frozenset(new.missing)
-            self._wait_no_more(created, [name for name in old.missing if name not in kept])
-            had = frozenset(old.missing)
-            self._wait(created, [name for name in new.missing if name not in had])
-        self._enter(new)
+            new_missing = frozenset(new.missing)
+            self._remove_blockers(
+                created, [name for name in old.missing if name not in new_missing]
+            )
+            old_missing = frozenset(old.missing)
+            self._add_blockers(created, [name for name in new.missing if name not in old_missing])
+        self._index_task(new)
 
-    def forget(self, task: Task) -> None:
-        """Remove a task that is ``forgettable``."""
+    def remove(self, task: Task) -> None:
+        """Remove a task that is ``deletable``."""
         created = task.created
         if self._captures:
             self._save_for_captures(task)
-        self._leave(task)
+        self._unindex_task(task)
         del self._tasks[created], self._created[task.spec.id]
         self._order.remove(created)
         self._states[task.state].remove(created)
         _drop(self._kinds, task.spec.kind, created)
         if task.node:
-            _drop(self._places, task.node, created)
+            _drop(self._by_node, task.node, created)
 
     # --- indexes derived from a task's state ------------------------------------------------------
 
-    def _enter(self, task: Task) -> None:
+    def _index_task(self, task: Task) -> None:
         created, state = task.created, task.state
         timer, date = timer_of(task), date_of(task)
         if timer:
             self.timers.add((timer, created))
         if date:
-            self.dates.add((date, created))
+            self.calendar_timers.add((date, created))
         if task.registration:
             self._nodes.add_task(task)
         elif state == form.READY:
@@ -239,18 +242,18 @@ class TaskStore:
             self.state_bytes += task_bytes(task)
         else:
             self.history_bytes += task_bytes(task)
-            if task.spec.id in self._waiting:
-                self.settled.add((task.revision, created))
-            if task.spec.id not in self._needed:
-                self.forgettable.add((task.revision, created))
+            if task.spec.id in self._blocked_on:
+                self.with_blocked_dependents.add((task.revision, created))
+            if task.spec.id not in self._dependent_counts:
+                self.deletable.add((task.revision, created))
 
-    def _leave(self, task: Task) -> None:
+    def _unindex_task(self, task: Task) -> None:
         created, state = task.created, task.state
         timer, date = timer_of(task), date_of(task)
         if timer:
             self.timers.remove((timer, created))
         if date:
-            self.dates.remove((date, created))
+            self.calendar_timers.remove((date, created))
         if task.registration:
             self._nodes.remove_task(task)
         elif state == form.READY:
@@ -261,57 +264,57 @@ class TaskStore:
             self.state_bytes -= task_bytes(task)
         else:
             self.history_bytes -= task_bytes(task)
-            if task.spec.id in self._waiting:
-                self.settled.remove((task.revision, created))
-            if task.spec.id not in self._needed:
-                self.forgettable.remove((task.revision, created))
+            if task.spec.id in self._blocked_on:
+                self.with_blocked_dependents.remove((task.revision, created))
+            if task.spec.id not in self._dependent_counts:
+                self.deletable.remove((task.revision, created))
 
-    def _wait(self, created: int, names: Iterable[str]) -> None:
+    def _add_blockers(self, created: int, names: Iterable[str]) -> None:
         """Index the dependencies that a BLOCKED task waits for."""
         for name in names:
-            waiting = self._waiting.get(name)
-            if waiting is None:
-                waiting = self._waiting[name] = KeyIndex()
-                self._note_settled(name, True)
-            waiting.add(created)
+            dependents = self._blocked_on.get(name)
+            if dependents is None:
+                dependents = self._blocked_on[name] = KeyIndex()
+                self._update_blocked_dependents(name, True)
+            dependents.add(created)
 
-    def _wait_no_more(self, created: int, names: Iterable[str]) -> None:
+    def _remove_blockers(self, created: int, names: Iterable[str]) -> None:
         for name in names:
-            waiting = self._waiting[name]
-            waiting.remove(created)
-            if not waiting:
-                del self._waiting[name]
-                self._note_settled(name, False)
+            dependents = self._blocked_on[name]
+            dependents.remove(created)
+            if not dependents:
+                del self._blocked_on[name]
+                self._update_blocked_dependents(name, False)
 
-    def _note_settled(self, name: str, waited_for: bool) -> None:
-        """Update ``settled`` when a task gains its first or loses its last waiting dependent."""
+    def _update_blocked_dependents(self, name: str, has_dependents: bool) -> None:
+        """Update the index when a task gains its first or loses its last waiting dependent."""
         task = self.find(name)
         if task is None or task.state < form.DONE:
             return
-        if waited_for:
-            self.settled.add((task.revision, task.created))
+        if has_dependents:
+            self.with_blocked_dependents.add((task.revision, task.created))
         else:
-            self.settled.remove((task.revision, task.created))
+            self.with_blocked_dependents.remove((task.revision, task.created))
 
-    def _need(self, task: Task) -> None:
+    def _pin_dependencies(self, task: Task) -> None:
         for name in task.spec.depends_on:
-            count = self._needed.get(name, 0)
-            self._needed[name] = count + 1
+            count = self._dependent_counts.get(name, 0)
+            self._dependent_counts[name] = count + 1
             if count == 0:
-                needed = self.find(name)
-                if needed is not None and needed.state >= form.DONE:
-                    self.forgettable.remove((needed.revision, needed.created))
+                dependency = self.find(name)
+                if dependency is not None and dependency.state >= form.DONE:
+                    self.deletable.remove((dependency.revision, dependency.created))
 
-    def _release_needs(self, task: Task) -> None:
+    def _unpin_dependencies(self, task: Task) -> None:
         for name in task.spec.depends_on:
-            count = self._needed[name] - 1
+            count = self._dependent_counts[name] - 1
             if count:
-                self._needed[name] = count
+                self._dependent_counts[name] = count
                 continue
-            del self._needed[name]
-            needed = self.find(name)
-            if needed is not None and needed.state >= form.DONE:
-                self.forgettable.add((needed.revision, needed.created))
+            del self._dependent_counts[name]
+            dependency = self.find(name)
+            if dependency is not None and dependency.state >= form.DONE:
+                self.deletable.add((dependency.revision, dependency.created))
 
     # --- captures --------------------------------------------------------------------------------
 
@@ -325,7 +328,7 @@ class TaskStore:
         for reference in tuple(self._captures):
             capture = reference()
             if capture is not None:
-                capture.keep(task)
+                capture.preserve(task)
 
 
 class Capture:
@@ -348,7 +351,7 @@ class Capture:
         self._replaced: dict[int, Task] = {}  # the captured versions of unread tasks
         self.changes = tuple(store.changes.values())
 
-    def keep(self, task: Task) -> None:
+    def preserve(self, task: Task) -> None:
         """Save an unread task that the store is about to replace or delete."""
         if self._through < task.created <= self._revision:
             self._replaced.setdefault(task.created, task)
@@ -360,7 +363,7 @@ class Capture:
             for created in block:
                 task = replaced.pop(created, None)
                 self._through = created
-                yield self._store.at(created) if task is None else task
+                yield self._store.by_created(created) if task is None else task
         self._blocks = ()
 
 

@@ -55,31 +55,31 @@ _SURROGATE = re.compile(r"[\ud800-\udfff]").search
 # --- single fields --------------------------------------------------------------------------------
 
 
-def check_count(count: object, what: str, least: int = 0, most: int = COUNT_MAX) -> None:
-    """Validate an integer between ``least`` and ``most``."""
+def check_count(count: object, label: str, minimum: int = 0, maximum: int = COUNT_MAX) -> None:
+    """Validate an integer between ``minimum`` and ``maximum``."""
     if type(count) is not int:
-        fail_malformed(f"{what} is not a whole number")
-    if not least <= count <= most:
-        raise CommandFailed(f"{what} is not from {least} to {most}")
+        fail_malformed(f"{label} is not a whole number")
+    if not minimum <= count <= maximum:
+        raise CommandFailed(f"{label} is not from {minimum} to {maximum}")
 
 
-def check_moment(moment: object, what: str, durations: bool) -> None:
+def check_time(value: object, label: str, durations: bool) -> None:
     """Validate a date or, if ``durations`` is true, a duration encoded as a negative number."""
-    if durations and type(moment) is int and -COUNT_MAX <= moment <= -DURATION_MIN:
+    if durations and type(value) is int and -COUNT_MAX <= value <= -DURATION_MIN:
         return
-    check_count(moment, what)
+    check_count(value, label)
 
 
-def check_name(name: object, what: str, most: int = NAME_CHARS_MAX) -> None:
+def check_name(name: object, label: str, maximum: int = NAME_CHARS_MAX) -> None:
     """Validate an ID, kind, node name or label: printable ASCII without spaces."""
     if type(name) is not str:
-        fail_malformed(f"{what} is not text")
+        fail_malformed(f"{label} is not text")
     if not name:
-        raise CommandFailed(f"{what} is empty")
-    if len(name) > most:
-        raise CommandFailed(f"{what} is too long: the limit is {most} characters")
+        raise CommandFailed(f"{label} is empty")
+    if len(name) > maximum:
+        raise CommandFailed(f"{label} is too long: the limit is {maximum} characters")
     if _NAME(name) is None:
-        raise CommandFailed(f"{what} may hold only printable ASCII characters without spaces")
+        raise CommandFailed(f"{label} may hold only printable ASCII characters without spaces")
 
 
 def check_id(task_id: object) -> None:
@@ -87,12 +87,12 @@ def check_id(task_id: object) -> None:
     check_name(task_id, "the task id", ID_CHARS_MAX)
 
 
-def check_bytes(data: object, what: str, most: int) -> None:
-    """Validate a bytes value of at most ``most`` bytes."""
+def check_bytes(data: object, label: str, maximum: int) -> None:
+    """Validate a bytes value of at most ``maximum`` bytes."""
     if type(data) is not bytes:
-        fail_malformed(f"{what} is not bytes")
-    if len(data) > most:
-        raise CommandFailed(f"{what} is too long: {len(data)} bytes, the limit is {most}")
+        fail_malformed(f"{label} is not bytes")
+    if len(data) > maximum:
+        raise CommandFailed(f"{label} is too long: {len(data)} bytes, the limit is {maximum}")
 
 
 def check_reason(reason: object, limits: TaskLogLimits = DEFAULT_LIMITS) -> None:
@@ -105,10 +105,10 @@ def check_reason(reason: object, limits: TaskLogLimits = DEFAULT_LIMITS) -> None
         )
 
 
-def check_flag(flag: object, what: str) -> None:
+def check_flag(flag: object, label: str) -> None:
     """Validate a boolean."""
     if type(flag) is not bool:
-        fail_malformed(f"{what} is not true or false")
+        fail_malformed(f"{label} is not true or false")
 
 
 def check_lease(lease: object, limits: TaskLogLimits = DEFAULT_LIMITS) -> None:
@@ -122,16 +122,16 @@ def check_labels(labels: object, limits: TaskLogLimits = DEFAULT_LIMITS) -> None
         fail_malformed("the labels are not a list")
     if len(labels) > limits.labels_max:
         raise CommandFailed(f"too many labels: the limit is {limits.labels_max}")
-    before = ""
+    previous = ""
     for label in labels:
         if type(label) is not tuple or len(label) != 2:
             fail_malformed("a label is not (name, value)")
         name, value = label
         check_name(name, "the name of a label")
         check_name(value, "the value of a label")
-        if name <= before:
+        if name <= previous:
             fail_malformed("the labels are not in ascending order of their names")
-        before = name
+        previous = name
 
 
 # --- tasks and nodes ------------------------------------------------------------------------------
@@ -155,8 +155,8 @@ def check_task(
     check_name(spec.kind, "the kind")
     check_bytes(spec.payload, "the payload", limits.payload_bytes_max)
     check_count(spec.priority, "the priority", -PRIORITY_MAX, PRIORITY_MAX)
-    check_moment(spec.not_before, "not_before", durations)
-    check_moment(spec.deadline, "the deadline", durations)
+    check_time(spec.not_before, "not_before", durations)
+    check_time(spec.deadline, "the deadline", durations)
     check_count(spec.attempts, "the number of attempts", 1, ATTEMPTS_MAX)
     check_count(spec.backoff, "the backoff in microseconds", 0, BACKOFF_MAX)
     if type(spec.node_kind) is not int or spec.node_kind not in NODE_KINDS:
@@ -185,10 +185,10 @@ def _check_dependencies(spec: TaskSpec, limits: TaskLogLimits) -> None:
         if name in spec.depends_on[:number]:
             raise CommandFailed(f"task {spec.id} names a dependency twice: {name}")
     if 0 < spec.deadline <= spec.not_before or spec.not_before <= spec.deadline < 0:
-        raise never_begins(spec)
+        raise deadline_before_start_error(spec)
 
 
-def never_begins(spec: TaskSpec) -> CommandFailed:
+def deadline_before_start_error(spec: TaskSpec) -> CommandFailed:
     """Return the error for a task whose deadline is not after its start time."""
     return CommandFailed(f"task {spec.id} must not begin before its deadline has passed")
 
@@ -214,36 +214,38 @@ def check_submission(
         raise CommandFailed(
             f"too many dependencies in one submission: the limit is {limits.submit_depends_on_max}"
         )
-    places: dict[str, int] = {}
-    for place, spec in enumerate(specs):
-        if spec.id in places:
+    positions: dict[str, int] = {}
+    for position, spec in enumerate(specs):
+        if spec.id in positions:
             raise CommandFailed(f"the submission holds a task twice: {spec.id}")
-        places[spec.id] = place
-    for place, spec in enumerate(specs):
+        positions[spec.id] = position
+    for position, spec in enumerate(specs):
         for name in spec.depends_on:
-            if places.get(name, -1) > place:
-                _refuse_order(specs, places, spec, name)
+            if positions.get(name, -1) > position:
+                _reject_forward_dependency(specs, positions, spec, name)
     return specs
 
 
-def _refuse_order(
-    specs: Sequence[TaskSpec], places: dict[str, int], spec: TaskSpec, later: str
+def _reject_forward_dependency(
+    specs: Sequence[TaskSpec], positions: dict[str, int], spec: TaskSpec, dependency: str
 ) -> NoReturn:
     """Raise the error for a dependency on a later task, naming the cycle if there is one."""
-    came_from = {later: spec.id}
-    pending = [later]
+    came_from = {dependency: spec.id}
+    pending = [dependency]
     while pending:
         name = pending.pop()
-        for other in specs[places[name]].depends_on:
+        for other in specs[positions[name]].depends_on:
             if other == spec.id:
                 path = [spec.id, name]
                 while path[-1] != spec.id:
                     path.append(came_from[path[-1]])
                 raise CommandFailed(f"the dependencies form a cycle: {' <- '.join(path)}")
-            if other in places and other not in came_from:
+            if other in positions and other not in came_from:
                 came_from[other] = name
                 pending.append(other)
-    raise CommandFailed(f"task {spec.id} depends on {later}, which comes later in the submission")
+    raise CommandFailed(
+        f"task {spec.id} depends on {dependency}, which comes later in the submission"
+    )
 
 
 def check_node(fields: object, limits: TaskLogLimits = DEFAULT_LIMITS) -> NodeSpec:

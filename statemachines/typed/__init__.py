@@ -27,6 +27,7 @@ from statemachines.typed.client import (
     Client,
     RequestNotKnown,
 )
+from statemachines.typed.forms import Form
 from statemachines.typed.layout import CHUNK_BYTES_MAX
 from statemachines.typed.machine import Machine
 from statemachines.typed.names import field
@@ -34,7 +35,6 @@ from statemachines.typed.requests import NOT_KNOWN, Command, Query, Watch, reque
 from statemachines.typed.schema import defaults_used, schema_of
 from statemachines.typed.serialization import (
     ITEMS_MAX,
-    Form,
     Mismatch,
     annotations_of,
     form_of,

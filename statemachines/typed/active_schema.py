@@ -16,20 +16,20 @@ import json
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
-from statemachines.typed.compatibility import conflict, differences, intersect, reordered
+from statemachines.typed.compatibility import conflict, differences, find_reordering, intersect
 
 Description = dict[str, Any]
 
-UNREADABLE = (AttributeError, LookupError, TypeError, ValueError)
+PARSE_ERRORS = (AttributeError, LookupError, TypeError, ValueError)
 """The errors from a schema in a format that this release does not know."""
 
-_NEW_VERSION = "Declare a new version with typed.Machine(..., version={}), or restore the code"
-_NEW_CLASSES = (
+_NEW_VERSION_HINT = "Declare a new version with typed.Machine(..., version={}), or restore the code"
+_NEW_CLASSES_HINT = (
     "Keep the old classes, and declare a new version with typed.Machine(..., version={},"
     " previous=the_old_machine, migrate=function). To rename a field, keep its wire name with"
     " typed.field(name=...)"
 )
-_SAME_FIELDS = (
+_SAME_FIELDS_HINT = (
     "Restore it, and add a new field or command instead. To rename a field, keep its wire name with"
     " typed.field(name=...)"
 )
@@ -40,71 +40,74 @@ def encode(value: object) -> bytes:
     return json.dumps(value, separators=(",", ":")).encode()
 
 
-def incompatibility(active: Description, own: Description, version: int) -> str:
+def incompatibility(active: Description, local: Description, version: int) -> str:
     """Return why a generation cannot run ``version`` under the active schema, and the fix.
 
     A command or field that the code lacks is no reason by itself, so that a deployment can be
     rolled back. The node stops only if it meets a command that uses one.
     """
-    is_exact = own["last"] == version
-    following = version + 1
-    if why := conflict(active["state"], own["state"], "state"):
-        return f"{why}. {_NEW_CLASSES.format(following)}"
-    if is_exact and (why := differences(active["state"], own["state"], "state")):
-        return f"{why}. {_NEW_VERSION.format(following)}"
-    if why := reordered(active["state"], own["state"], "state"):
-        return f"{why}. Restore the order"
-    if active["timers"] != own["timers"] and (is_exact or active["timers"]):
-        why = f"the state's timers were {'removed' if active['timers'] else 'added'}"
-        return f"{why}. {(_NEW_CLASSES if active['timers'] else _NEW_VERSION).format(following)}"
+    is_exact = local["last"] == version
+    next_version = version + 1
+    if reason := conflict(active["state"], local["state"], "state"):
+        return f"{reason}. {_NEW_CLASSES_HINT.format(next_version)}"
+    if is_exact and (reason := differences(active["state"], local["state"], "state")):
+        return f"{reason}. {_NEW_VERSION_HINT.format(next_version)}"
+    if reason := find_reordering(active["state"], local["state"], "state"):
+        return f"{reason}. Restore the order"
+    if active["timers"] != local["timers"] and (is_exact or active["timers"]):
+        reason = f"the state's timers were {'removed' if active['timers'] else 'added'}"
+        hint = _NEW_CLASSES_HINT if active["timers"] else _NEW_VERSION_HINT
+        return f"{reason}. {hint.format(next_version)}"
     was_transactional = "transactional" in active
-    if was_transactional != ("transactional" in own) and (is_exact or was_transactional):
-        why = f"the base class typed.State was {'removed' if was_transactional else 'added'}"
-        return f"{why}. {(_NEW_CLASSES if was_transactional else _NEW_VERSION).format(following)}"
+    if was_transactional != ("transactional" in local) and (is_exact or was_transactional):
+        reason = f"the base class typed.State was {'removed' if was_transactional else 'added'}"
+        hint = _NEW_CLASSES_HINT if was_transactional else _NEW_VERSION_HINT
+        return f"{reason}. {hint.format(next_version)}"
     for name, command in active["commands"].items():
-        if name in own["commands"]:
-            why = _command_change(name, command, own["commands"][name], is_exact, following)
-            if why:
-                return why
+        if name in local["commands"]:
+            reason = _command_change(name, command, local["commands"][name], is_exact, next_version)
+            if reason:
+                return reason
     return ""
 
 
 def _command_change(
-    name: str, active: Description, own: Description, is_exact: bool, following: int
+    name: str, active: Description, local: Description, is_exact: bool, next_version: int
 ) -> str:
-    if why := conflict(active["fields"], own["fields"], name, removals_ok=True):
-        return f"{why}. {_SAME_FIELDS}"
+    if reason := conflict(active["fields"], local["fields"], name, removals_ok=True):
+        return f"{reason}. {_SAME_FIELDS_HINT}"
     path = f"{name}'s result"
-    if why := conflict(active["result"], own["result"], path):
-        return f"{why}. {_NEW_CLASSES.format(following)}"
-    if is_exact and (why := differences(active["result"], own["result"], path)):
-        return f"{why}. {_NEW_VERSION.format(following)}"
-    if why := reordered(active["result"], own["result"], path):
-        return f"{why}. Restore the order"
-    if active["needs"] != own["needs"] and (is_exact or active["needs"]):
-        why = f"{name}.needs was {'removed' if active['needs'] else 'added'}"
-        return f"{why}. {(_NEW_CLASSES if active['needs'] else _NEW_VERSION).format(following)}"
+    if reason := conflict(active["result"], local["result"], path):
+        return f"{reason}. {_NEW_CLASSES_HINT.format(next_version)}"
+    if is_exact and (reason := differences(active["result"], local["result"], path)):
+        return f"{reason}. {_NEW_VERSION_HINT.format(next_version)}"
+    if reason := find_reordering(active["result"], local["result"], path):
+        return f"{reason}. Restore the order"
+    if active["needs"] != local["needs"] and (is_exact or active["needs"]):
+        reason = f"{name}.needs was {'removed' if active['needs'] else 'added'}"
+        hint = _NEW_CLASSES_HINT if active["needs"] else _NEW_VERSION_HINT
+        return f"{reason}. {hint.format(next_version)}"
     return ""
 
 
-def common(
-    version: int, described: Sequence[bytes], active: bytes, may_widen: bool
+def common_schema(
+    version: int, descriptions: Sequence[bytes], active: bytes, may_widen: bool
 ) -> bytes | None:
-    """Return the schema that all members can run; see ``Described.common_schema``."""
+    """Return the schema that all members can run; see ``HasSchema.common_schema``."""
     try:
-        members = [_generation(json.loads(each), version) for each in described]
-        found = _common(version, members, json.loads(active) if active else None, may_widen)
-    except UNREADABLE:
+        members = [_generation(json.loads(each), version) for each in descriptions]
+        schema = _common_schema(version, members, json.loads(active) if active else None, may_widen)
+    except PARSE_ERRORS:
         return None  # a member's machine is not typed, or its description is of a later release
-    return None if found is None else encode(found)
+    return None if schema is None else encode(schema)
 
 
 def _generation(generations: Iterable[Description], version: int) -> Description:
-    (found,) = (each for each in generations if each["first"] <= version <= each["last"])
-    return found
+    (generation,) = (each for each in generations if each["first"] <= version <= each["last"])
+    return generation
 
 
-def _common(
+def _common_schema(
     version: int, members: list[Description], active: Description | None, may_widen: bool
 ) -> Description | None:
     # Classes that also serve a later version may have commands that need its migrated state.
@@ -112,29 +115,29 @@ def _common(
     base = active or exact
     if base is None:
         return None
-    known = dict(base["commands"])
+    commands = dict(base["commands"])
     if active is not None and exact is not None and may_widen:
         for name, command in exact["commands"].items():
-            known[name] = {**known.get(name, command), "fields": command["fields"]}
-    found = {
+            commands[name] = {**commands.get(name, command), "fields": command["fields"]}
+    schema = {
         "state": base["state"],
         "timers": base["timers"],
         **({"transactional": True} if "transactional" in base else {}),
-        "commands": dict(_common_commands(known, members, version)),
+        "commands": dict(_common_commands(commands, members, version)),
     }
-    return None if any(incompatibility(found, each, version) for each in members) else found
+    return None if any(incompatibility(schema, each, version) for each in members) else schema
 
 
 def _common_commands(
-    known: Description, members: list[Description], version: int
+    commands: Description, members: list[Description], version: int
 ) -> Iterator[tuple[str, Description]]:
-    for name in sorted(known):
+    for name in sorted(commands):
         if any(name not in each["commands"] for each in members):
             continue
-        fields = known[name]["fields"]
+        fields = commands[name]["fields"]
         for each in members:
             fields = fields and intersect(fields, each["commands"][name]["fields"])
-        command = {**known[name], "fields": fields}
+        command = {**commands[name], "fields": fields}
         if fields is not None and not any(
             _command_change(name, command, each["commands"][name], each["last"] == version, 0)
             for each in members

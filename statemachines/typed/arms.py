@@ -46,9 +46,9 @@ def arms_of(schema: Schema) -> list[Schema]:
     return [schema]
 
 
-def join(given: Iterable[Schema]) -> Schema | None:
+def join(schemas: Iterable[Schema]) -> Schema | None:
     """Return the canonical schema that accepts any of the given ones, or None if there are none."""
-    arms = [arm for each in given for arm in arms_of(each)]
+    arms = [arm for each in schemas for arm in arms_of(each)]
     if all(each in arms for each in _BOOLEANS):
         arms.append("bool")
     arms = [arm for arm in arms if not any(arm != other and covers(other, arm) for other in arms)]

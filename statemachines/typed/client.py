@@ -15,7 +15,7 @@ from statemachines.common.client import Level, MachineClient
 from statemachines.common.requests import AnswerInvalid
 from statemachines.typed.encoding import Mismatch
 from statemachines.typed.names import wire_name
-from statemachines.typed.rejections import as_raised
+from statemachines.typed.rejections import decode_rejection
 from statemachines.typed.requests import (
     NO_FORMAT_2,
     NOT_KNOWN,
@@ -24,8 +24,8 @@ from statemachines.typed.requests import (
     Query,
     Request,
     Watch,
+    decode_request_result,
     encode,
-    result_of,
 )
 
 R = TypeVar("R")
@@ -44,7 +44,7 @@ class RequestNotKnown(RequestFailed):
     """
 
 
-class _Calls:
+class _ClientBase:
     """The parts of a call that do not wait, which both clients share."""
 
     def __init__(self, client: Any, machine: str) -> None:
@@ -61,12 +61,14 @@ class _Calls:
             fallbacks = self._fallbacks.get(kind)
             return Encoding.EXACT if fallbacks is None else next(fallbacks, Encoding.EXACT)
         is_class = isinstance(request, type)
-        made: Any = request if is_class else type(request)
-        actual = next((each for each in _METHODS if issubclass(made, each)), None)
+        cls: Any = request if is_class else type(request)
+        actual = next((each for each in _METHODS if issubclass(cls, each)), None)
         if actual is None:
             raise TypeError(f"{_METHODS[kind]}() takes a typed.{kind.__name__}, not {request!r}")
-        what = "a class, not an instance" if is_class else f"a {actual.__name__}"
-        raise TypeError(f"{made.__name__} is {what}: call {_METHODS[actual]}({made.__name__}(...))")
+        description = "a class, not an instance" if is_class else f"a {actual.__name__}"
+        raise TypeError(
+            f"{cls.__name__} is {description}: call {_METHODS[actual]}({cls.__name__}(...))"
+        )
 
     def _with_timeout(self, name: str) -> Any:
         """Return a method that takes a timeout, which only built-in connections must have."""
@@ -98,15 +100,17 @@ class _Calls:
         if kind is Command and encoding is Encoding.EXACT:
             self._is_upgraded = True
         try:
-            return result_of(request, reply[1] if isinstance(reply, tuple | list) else reply.data)
-        except Mismatch as fault:
+            return decode_request_result(
+                request, reply[1] if isinstance(reply, tuple | list) else reply.data
+            )
+        except Mismatch as error:
             name = type(request).__name__
             raise AnswerInvalid(
-                f"cannot decode the result of {name}; the replicas run a different release: {fault}"
+                f"cannot decode the result of {name}; the replicas run a different release: {error}"
             ) from None
 
     def _next_encoding(
-        self, request: Request, kind: type, tried: Encoding, failure: CommandFailed
+        self, request: Request, kind: type, attempted: Encoding, failure: CommandFailed
     ) -> Encoding:
         """Return how to send a request that a cluster below feature level 8 could not decode.
 
@@ -117,10 +121,12 @@ class _Calls:
         is_denied = isinstance(failure, RequestForbidden)
         if reason.startswith(f"{UNKNOWN_MACHINE} {self._machine!r}"):
             hint = "Either the name is wrong, or not every member runs code that has it yet"
-            raise _not_known(f"{reason}. Nothing was applied. {hint}", reason, failure) from None
+            raise _unknown_request_error(
+                f"{reason}. Nothing was applied. {hint}", reason, failure
+            ) from None
         if not is_denied and not reason.startswith(NOT_KNOWN):
-            raise as_raised(failure) from failure.__cause__
-        if tried is Encoding.EXACT:
+            raise decode_rejection(failure) from failure.__cause__
+        if attempted is Encoding.EXACT:
             is_explicit_safe = is_denied or kind is not Command or reason.endswith(NO_FORMAT_2)
             if (
                 (is_denied and not self._is_upgraded)
@@ -130,7 +136,7 @@ class _Calls:
                 encoding = Encoding.EXPLICIT if is_explicit_safe else Encoding.COMPACT
                 self._fallbacks[kind] = repeat(encoding, FALLBACK_CALLS)
                 return encoding
-        if tried is Encoding.EXPLICIT and encode(request, tried) != encode(
+        if attempted is Encoding.EXPLICIT and encode(request, attempted) != encode(
             request, Encoding.COMPACT
         ):
             return Encoding.COMPACT
@@ -138,9 +144,9 @@ class _Calls:
         if is_denied:
             raise failure
         name, wire = type(request).__name__, wire_name(type(request))
-        stored = "" if wire == name else f" (wire name {wire!r})"
-        raise _not_known(
-            f"state machine {self._machine!r} does not know {name}{stored}"
+        wire_hint = "" if wire == name else f" (wire name {wire!r})"
+        raise _unknown_request_error(
+            f"state machine {self._machine!r} does not know {name}{wire_hint}"
             f"{reason.removeprefix(NOT_KNOWN)}. Nothing was applied. Either {name} is not listed in"
             " typed.Machine(...), or not every member runs code that knows it and its fields yet",
             reason,
@@ -148,13 +154,13 @@ class _Calls:
         ) from None
 
 
-def _not_known(message: str, reason: str, failure: Exception) -> RequestNotKnown:
+def _unknown_request_error(message: str, reason: str, failure: Exception) -> RequestNotKnown:
     error = RequestNotKnown(message, getattr(failure, "slot", 0))
     error.reason = reason
     return error
 
 
-class Client(_Calls):
+class Client(_ClientBase):
     """An async client (trio or asyncio) for a typed state machine.
 
     Every method raises ``RequestInvalid`` before sending if a field does not match its annotation,
@@ -236,7 +242,7 @@ class BlockingMachineClient(Protocol):
         ...
 
 
-class BlockingClient(_Calls):
+class BlockingClient(_ClientBase):
     """A synchronous version of ``Client``. Each method blocks until the request finishes.
 
     Args:

@@ -23,9 +23,9 @@ from statemachines.typed.arms import (
 from statemachines.typed.encoding import Mismatch, from_bytes, to_bytes
 from statemachines.typed.validation import validator
 
-_OF_ONE = ("items", "set", "state_list")
-_OF_SEVERAL = ("tuple", "map", "state_dict")
-_OF_NAMES = ("enum", "flags")
+_SINGLE_ITEM_KINDS = ("items", "set", "state_list")
+_MULTI_ITEM_KINDS = ("tuple", "map", "state_dict")
+_ENUM_KINDS = ("enum", "flags")
 
 
 def describe(schema: Schema) -> str:
@@ -40,10 +40,10 @@ def describe(schema: Schema) -> str:
         return ascii(literal_of(schema))
     if kind == "tagged":
         return str(content[0])
-    if kind in _OF_ONE:
+    if kind in _SINGLE_ITEM_KINDS:
         name = {"items": "tuple[{}, ...]", "set": "set[{}]", "state_list": "list[{}]"}[kind]
         return name.format(describe(content))
-    if kind in _OF_SEVERAL:
+    if kind in _MULTI_ITEM_KINDS:
         return f"{'tuple' if kind == 'tuple' else 'dict'}[{', '.join(map(describe, content))}]"
     return f"{'record' if kind == 'fields' else kind}({', '.join(content)})"
 
@@ -71,11 +71,11 @@ def _children(old: Schema, new: Schema, path: str) -> list[tuple[Schema, Schema,
     kind, before, after = kind_of(old), content_of(old), content_of(new)
     if kind != kind_of(new):
         return None
-    if kind in _OF_ONE:
+    if kind in _SINGLE_ITEM_KINDS:
         return [(before, after, f"{path}[]")]
     if kind == "tagged" and before[0] == after[0]:
         return [(before[1], after[1], f"{path}<{before[0]}>")]
-    if kind in _OF_SEVERAL and len(before) == len(after):
+    if kind in _MULTI_ITEM_KINDS and len(before) == len(after):
         suffixes = range(len(before)) if kind == "tuple" else ("key", "")
         return [(a, b, f"{path}[{s}]") for a, b, s in zip(before, after, suffixes, strict=True)]
     return None
@@ -110,7 +110,7 @@ def _intersect_arms(a: Schema, b: Schema) -> Schema | None:
     kind, first, second = kind_of(a), content_of(a), content_of(b)
     if kind == kind_of(b) == "fields":
         return _intersect_fields(first, second)
-    if kind == kind_of(b) and kind in _OF_NAMES:
+    if kind == kind_of(b) and kind in _ENUM_KINDS:
         names = [name for name in first if name in second]
         return {kind: names} if names or kind == "flags" else None
     children = _children(a, b, "")
@@ -119,7 +119,7 @@ def _intersect_arms(a: Schema, b: Schema) -> Schema | None:
         return None
     if kind == "tagged":
         return {kind: [first[0], inner[0]]}
-    return {kind: inner[0] if kind in _OF_ONE else inner}
+    return {kind: inner[0] if kind in _SINGLE_ITEM_KINDS else inner}
 
 
 def _intersect_fields(a: dict[str, Any], b: dict[str, Any]) -> Schema | None:
@@ -165,29 +165,29 @@ def conflict(old: Schema, new: Schema, path: str, *, removals_ok: bool = False) 
 
 def changed_default(old: Schema, new: Schema, path: str) -> str:
     """Return the first conflict that is a changed default, or ``""``."""
-    found = _conflicts(old, new, path, True)
-    return next((each for each in found if each.startswith("the default of ")), "")
+    messages = _conflicts(old, new, path, True)
+    return next((each for each in messages if each.startswith("the default of ")), "")
 
 
 def _conflicts(old: Schema, new: Schema, path: str, removals_ok: bool) -> Iterator[str]:
     before, after = arms_of(old), arms_of(new)
     readers = [(arm, _readers(arm, before, after)) for arm in before]
-    is_kept = any(found for arm, found in readers if arm != NONE)
-    for arm, found in readers:
-        if len(found) > 1 and any(
-            not any(_arm_conflicts(arm, each, path, False)) for each in found
+    has_reader = any(matches for arm, matches in readers if arm != NONE)
+    for arm, matches in readers:
+        if len(matches) > 1 and any(
+            not any(_arm_conflicts(arm, each, path, False)) for each in matches
         ):
             continue  # one arm accepts all of its values, and the arms of a union are disjoint
-        for each in found:
+        for each in matches:
             yield from _arm_conflicts(arm, each, path, removals_ok)
-        if found:
+        if matches:
             continue
         if any(_is_retagged(arm, each) for each in after if each not in before):
             yield (
                 f"{path} stores {describe(arm)} differently: an alternative is stored with its"
                 " class name only if it could be mistaken for another one"
             )
-        elif not is_kept:
+        elif not has_reader:
             yield _type_changed(old, new, path)
         elif not removals_ok:
             yield f"{path} no longer accepts {describe(arm)}"
@@ -195,8 +195,8 @@ def _conflicts(old: Schema, new: Schema, path: str, removals_ok: bool) -> Iterat
 
 def _readers(arm: Schema, before: list[Schema], after: list[Schema]) -> list[Schema]:
     """Return the new arms that could decode an old arm's values, or else its replacement."""
-    if found := [each for each in after if overlap(arm, each)]:
-        return found
+    if matches := [each for each in after if overlap(arm, each)]:
+        return matches
     kind = kind_of(arm)
     if kind not in ("fields", "enum"):
         return []
@@ -217,7 +217,7 @@ def _arm_conflicts(old: Schema, new: Schema, path: str, removals_ok: bool) -> It
     kind, before, after = kind_of(old), content_of(old), content_of(new)
     if kind == kind_of(new) == "fields":
         yield from _field_conflicts(before, after, path, removals_ok)
-    elif kind == kind_of(new) and kind in _OF_NAMES:
+    elif kind == kind_of(new) and kind in _ENUM_KINDS:
         if not removals_ok:
             yield from (f"{path} no longer has the member {n}" for n in before if n not in after)
     elif (children := _children(old, _as_tuple(new, old), path)) is not None:
@@ -253,10 +253,10 @@ def differences(old: Schema, new: Schema, path: str) -> str:
     return next(_differences(old, new, path), "")
 
 
-def reordered(old: Schema, new: Schema, path: str) -> str:
+def find_reordering(old: Schema, new: Schema, path: str) -> str:
     """Return the first difference in the order of the fields that both have, or ``""``."""
-    found = _differences(old, new, path)
-    return next((each for each in found if each.startswith("the fields of ")), "")
+    messages = _differences(old, new, path)
+    return next((each for each in messages if each.startswith("the fields of ")), "")
 
 
 def _differences(old: Schema, new: Schema, path: str) -> Iterator[str]:
@@ -272,7 +272,7 @@ def _differences(old: Schema, new: Schema, path: str) -> Iterator[str]:
             yield from _differences(each, match, path)
     elif same_kind and kind == "fields":
         yield from _field_differences(before, after, path)
-    elif same_kind and kind in _OF_NAMES:
+    elif same_kind and kind in _ENUM_KINDS:
         yield from (f"{path} no longer has the member {n}" for n in before if n not in after)
         yield from (f"{path} has the new member {n}" for n in after if n not in before)
     elif (children := _children(old, new, path)) is not None:

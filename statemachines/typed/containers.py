@@ -40,7 +40,7 @@ class Container:
 
     __slots__ = ("_guard", "_items", "_load", "_normalize_key", "_store", "field")
     __hash__: ClassVar[None] = None  # type: ignore[assignment]
-    _plain: ClassVar[type]
+    _builtin_type: ClassVar[type]
     _items: Any
     _guard: Guard
     _normalize_key: Convert
@@ -50,10 +50,10 @@ class Container:
 
     def __new__(cls, *arguments: Any) -> Any:
         """Return a plain container, for code like ``dataclasses.asdict`` that calls ``type(x)``."""
-        return cls._plain(*arguments)
+        return cls._builtin_type(*arguments)
 
     @classmethod
-    def of(cls, field: StateField, guard: Guard, stored: Any) -> Self:
+    def wrap(cls, field: StateField, guard: Guard, stored: Any) -> Self:
         """Return a container that takes over ``stored``, whose values are in their stored form."""
         self = object.__new__(cls)
         self.field, self._guard, self._items = field, guard, stored
@@ -64,20 +64,22 @@ class Container:
 
     @property  # type: ignore[misc]
     def __class__(self) -> type:
-        return self._plain
+        return self._builtin_type
 
     def __repr__(self) -> str:
         # ``json.dumps(field, default=str)`` would silently write this text instead of the items.
         callers = islice(walk_stack(sys._getframe(1)), 3)
         if any(frame.f_globals.get("__name__") == "json.encoder" for frame, _ in callers):
-            raise TypeError(f"Object of type {self._plain.__name__} is not JSON serializable")
+            raise TypeError(
+                f"Object of type {self._builtin_type.__name__} is not JSON serializable"
+            )
         return repr(self.copy())
 
     def __eq__(self, other: object) -> bool:
         return bool(self.copy() == (other.copy() if isinstance(other, Container) else other))
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return self._plain, (self.copy(),)
+        return self._builtin_type, (self.copy(),)
 
     def copy(self) -> Any:
         """Return the items in a plain container."""
@@ -86,7 +88,7 @@ class Container:
     def discard_pending(self) -> None:
         """Forget the changes that wait for the commit."""
 
-    def _loaded(self, stored: Iterator[Any]) -> Iterator[Any]:
+    def _load_all(self, stored: Iterator[Any]) -> Iterator[Any]:
         return stored if self._load is None else map(self._load, stored)
 
 
@@ -98,7 +100,7 @@ class StateDict(Container, MutableMapping[Any, Any]):
     """
 
     __slots__ = ("_added", "_is_copy", "_removed")
-    _plain = dict
+    _builtin_type = dict
 
     def __len__(self) -> int:
         return len(self._items) - len(self._removed) + len(self._added)
@@ -115,14 +117,14 @@ class StateDict(Container, MutableMapping[Any, Any]):
         return self._keys(reversed)
 
     def __getitem__(self, key: Any) -> Any:
-        stored = (self._holder(key) if self._removed else self._items)[key]
+        stored = (self._dict_for(key) if self._removed else self._items)[key]
         return stored if self._load is None else self._load(stored)
 
     def __setitem__(self, key: Any, value: Any) -> None:
         guard = self._guard
         if not guard.is_writing:
             guard.check(self.field.attribute)
-        items = self._holder(key) if self._removed else self._items
+        items = self._dict_for(key) if self._removed else self._items
         try:
             stored = self._store(value)
             if key in items:
@@ -130,8 +132,8 @@ class StateDict(Container, MutableMapping[Any, Any]):
             else:
                 key = self._normalize_key(key)
                 guard.undo.append((dict.pop, items, key, None))
-        except Mismatch as fault:
-            raise StateError(f"{self.field.path}[{key!r}]: {fault}") from None
+        except Mismatch as error:
+            raise StateError(f"{self.field.path}[{key!r}]: {error}") from None
         items[key] = stored
 
     def __delitem__(self, key: Any) -> None:
@@ -149,14 +151,14 @@ class StateDict(Container, MutableMapping[Any, Any]):
 
     def get(self, key: Any, default: Any = None) -> Any:
         """Like ``dict.get``."""
-        items = self._holder(key) if self._removed else self._items
+        items = self._dict_for(key) if self._removed else self._items
         if self._load is None:
             return items.get(key, default)
         return self._load(items[key]) if key in items else default
 
     def pop(self, key: Any, default: Any = _MISSING) -> Any:
         """Like ``dict.pop``."""
-        items = self._holder(key) if self._removed else self._items
+        items = self._dict_for(key) if self._removed else self._items
         if default is not _MISSING and key not in items:
             return default
         stored, guard = items[key], self._guard
@@ -179,7 +181,7 @@ class StateDict(Container, MutableMapping[Any, Any]):
     def clear(self) -> None:
         """Like ``dict.clear``."""
         self._guard.check(self.field.attribute)
-        self._continue_on({})
+        self._switch_to_copy({})
 
     def keys(self) -> KeysView[Any]:
         """Like ``dict.keys``."""
@@ -201,11 +203,11 @@ class StateDict(Container, MutableMapping[Any, Any]):
 
     def stored(self, in_place: bool = False) -> dict[Any, Any]:
         """Return the items in their stored form. Between transactions, they need not be copied."""
-        return self._merged(self._items if in_place else self._items.copy())
+        return self._apply_pending(self._items if in_place else self._items.copy())
 
     def commit(self) -> None:
         """Make the changes that have waited."""
-        self._merged(self._items)
+        self._apply_pending(self._items)
         self.discard_pending()
 
     def discard_pending(self) -> None:
@@ -214,17 +216,17 @@ class StateDict(Container, MutableMapping[Any, Any]):
         self._removed: dict[Any, None] = {}
         self._is_copy = False
 
-    def _merged(self, items: dict[Any, Any]) -> dict[Any, Any]:
+    def _apply_pending(self, items: dict[Any, Any]) -> dict[Any, Any]:
         for key in self._removed:
             del items[key]
         items |= self._added
         return items
 
-    def _holder(self, key: Any) -> Any:
+    def _dict_for(self, key: Any) -> Any:
         """Return the dictionary that has a key or would get it, while deletions are pending."""
         return self._items if key in self._items and key not in self._removed else self._added
 
-    def _continue_on(self, items: dict[Any, Any]) -> None:
+    def _switch_to_copy(self, items: dict[Any, Any]) -> None:
         """Keep ``_items`` for a rollback, and use a copy whose keys can be deleted at once."""
         self._guard.undo.append((setattr, self, "_items", self._items))
         self._guard.pending.append(self)
@@ -234,7 +236,7 @@ class StateDict(Container, MutableMapping[Any, Any]):
     def _keys(self, order: Callable[[Any], Iterator[Any]]) -> Iterator[Any]:
         # Each iteration skips the removed keys, so draining a queue would take quadratic time.
         if len(self._removed) ** 2 > len(self._items):
-            self._continue_on(self.stored())
+            self._switch_to_copy(self.stored())
         if not self._removed:
             return order(self._items)
         old, new = filterfalse(self._removed.__contains__, order(self._items)), order(self._added)
@@ -243,7 +245,7 @@ class StateDict(Container, MutableMapping[Any, Any]):
     def _values(self) -> Iterator[Any]:
         if self._removed:
             return map(self.__getitem__, self)
-        return self._loaded(iter(self._items.values()))
+        return self._load_all(iter(self._items.values()))
 
 
 class _Keys(KeysView[Any]):
@@ -280,16 +282,16 @@ class StateList(Container, MutableSequence[Any]):
     """A ``list`` field. Every change replaces a slice, and records what was there."""
 
     __slots__ = ()
-    _plain = list
+    _builtin_type = list
 
     def __len__(self) -> int:
         return len(self._items)
 
     def __iter__(self) -> Iterator[Any]:
-        return self._loaded(iter(self._items))
+        return self._load_all(iter(self._items))
 
     def __reversed__(self) -> Iterator[Any]:
-        return self._loaded(reversed(self._items))
+        return self._load_all(reversed(self._items))
 
     def __getitem__(self, index: Any) -> Any:
         stored = self._items[index]
@@ -299,12 +301,12 @@ class StateList(Container, MutableSequence[Any]):
 
     def __setitem__(self, index: Any, value: Any) -> None:
         if type(index) is not slice:
-            self._replace(self._slice_at(index), self._validated([value]))
+            self._replace(self._slice_at(index), self._validate_items([value]))
         elif index.step in (None, 1):
-            self._replace(index, self._validated(value))
+            self._replace(index, self._validate_items(value))
         else:
             items = self._items.copy()
-            items[index] = self._validated(value)
+            items[index] = self._validate_items(value)
             self._replace(slice(None), items)
 
     def __delitem__(self, index: Any) -> None:
@@ -346,11 +348,11 @@ class StateList(Container, MutableSequence[Any]):
 
     def insert(self, index: int, value: Any) -> None:
         """Like ``list.insert``."""
-        self._replace(slice(as_index(index), index), self._validated([value]))
+        self._replace(slice(as_index(index), index), self._validate_items([value]))
 
     def extend(self, values: Iterable[Any]) -> None:
         """Like ``list.extend``."""
-        self._replace(slice(len(self._items), None), self._validated(values))
+        self._replace(slice(len(self._items), None), self._validate_items(values))
 
     def clear(self) -> None:
         """Like ``list.clear``."""
@@ -379,15 +381,15 @@ class StateList(Container, MutableSequence[Any]):
         start = range(len(self._items))[index]  # raises IndexError
         return slice(start, start + 1)
 
-    def _validated(self, values: Iterable[Any]) -> list[Any]:
+    def _validate_items(self, values: Iterable[Any]) -> list[Any]:
         try:
             return list(map(self._store, values))
-        except Mismatch as fault:
-            raise StateError(f"{self.field.path}[]: {fault}") from None
+        except Mismatch as error:
+            raise StateError(f"{self.field.path}[]: {error}") from None
 
-    def _replace(self, where: slice, stored: list[Any]) -> None:
+    def _replace(self, span: slice, stored: list[Any]) -> None:
         self._guard.check(self.field.attribute)
         items = self._items
-        start = where.indices(len(items))[0]
-        self._guard.undo.append((setitem, items, slice(start, start + len(stored)), items[where]))
-        items[where] = stored
+        start = span.indices(len(items))[0]
+        self._guard.undo.append((setitem, items, slice(start, start + len(stored)), items[span]))
+        items[span] = stored

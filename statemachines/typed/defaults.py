@@ -16,49 +16,51 @@ from statemachines.typed.encoding import Mismatch, from_bytes, to_bytes
 from statemachines.typed.forms import Convert
 from statemachines.typed.validation import validator
 
-MARK = "\0"
+DEFAULT_PREFIX = "\0"
 """Precedes the wire name of a field that has the sender's default. Wire names are printable."""
 
 _Fields = list[tuple[str, Convert, bytes | None]]
 """The wire name, the conversion and the encoded default of each field of a record."""
 
 
-def adder(schema: Schema, mark: str = MARK) -> Convert:
-    """Return a function that adds the omitted fields to plain data, with ``mark`` as a prefix."""
+def make_default_adder(schema: Schema, prefix: str = DEFAULT_PREFIX) -> Convert:
+    """Return a function that adds the omitted fields to plain data, with ``prefix`` as a prefix."""
 
-    def of_record(fields: _Fields) -> Convert:
-        nested = [(name, convert) for name, convert, _ in fields if convert is not _same]
-        defaults = [(n, mark + n, convert(from_bytes(data))) for n, convert, data in fields if data]
+    def compile_record(fields: _Fields) -> Convert:
+        nested = [(name, convert) for name, convert, _ in fields if convert is not _identity]
+        defaults = [
+            (n, prefix + n, convert(from_bytes(data))) for n, convert, data in fields if data
+        ]
 
         def add(plain: dict[str, Any]) -> Any:
             added = plain | {
                 name: convert(plain[name]) for name, convert in nested if name in plain
             }
-            for name, marked, default in defaults:
+            for name, prefixed, default in defaults:
                 if name not in plain:
-                    added[marked] = default
+                    added[prefixed] = default
             return added
 
-        return add if nested or defaults else _same
+        return add if nested or defaults else _identity
 
-    return _compile(schema, of_record, is_valid_before=True)
+    return _compile(schema, compile_record, validate_input=True)
 
 
-def resolver(schema: Schema) -> Convert:
+def make_default_resolver(schema: Schema) -> Convert:
     """Return a function that converts a sender's plain data to what the receiver would have packed.
 
     Data that does not match the schema passes through, for the decoder to reject.
     """
 
-    def of_record(fields: _Fields) -> Convert:
-        known = {name: (convert, default) for name, convert, default in fields}
+    def compile_record(fields: _Fields) -> Convert:
+        by_name = {name: (convert, default) for name, convert, default in fields}
 
         def resolve(plain: dict[Any, Any]) -> Any:
             resolved = {}
             for key, value in plain.items():
-                name = key.removeprefix(MARK) if type(key) is str else key
-                if name in known:
-                    convert, default = known[name]
+                name = key.removeprefix(DEFAULT_PREFIX) if type(key) is str else key
+                if name in by_name:
+                    convert, default = by_name[name]
                     value = convert(value)
                     if default is None or to_bytes(value) != default:
                         resolved[name] = value
@@ -68,25 +70,25 @@ def resolver(schema: Schema) -> Convert:
 
         return resolve
 
-    return _compile(schema, of_record, is_valid_before=False)
+    return _compile(schema, compile_record, validate_input=False)
 
 
-def _same(plain: Any) -> Any:
+def _identity(plain: Any) -> Any:
     return plain
 
 
 def _compile(
-    schema: Schema, of_record: Callable[[_Fields], Convert], *, is_valid_before: bool
+    schema: Schema, compile_record: Callable[[_Fields], Convert], *, validate_input: bool
 ) -> Convert:
-    """Return a function that converts each record in plain data, or ``_same`` if none changes."""
-    inner = partial(_compile, of_record=of_record, is_valid_before=is_valid_before)
+    """Return a converter for each record in plain data, or ``_identity`` if none changes."""
+    inner = partial(_compile, compile_record=compile_record, validate_input=validate_input)
     kind, content = kind_of(schema), content_of(schema)
     if kind == "fields":
         fields = [
             (name, inner(each), None if default is None else bytes.fromhex(default))
             for name, (each, default) in content.items()
         ]
-        return _if_type(dict, of_record(fields))
+        return _if_type(dict, compile_record(fields))
     if kind in ("items", "set"):
         return _items(inner(content))
     if kind == "map":
@@ -94,50 +96,58 @@ def _compile(
     if kind == "tuple":
         return _tuple([inner(each) for each in content])
     if kind == "tagged":
-        pair = _tuple([_same, inner(content[1])])
-        return _same if pair is _same else _if_type(dict, partial(_tagged, pair))
+        pair = _tuple([_identity, inner(content[1])])
+        return _identity if pair is _identity else _if_type(dict, partial(_tagged, pair))
     if kind in ("optional", "union"):
         arms = [(arm, inner(arm)) for arm in arms_of(schema) if not is_plain(arm)]
-        if all(convert is _same for _, convert in arms):
-            return _same
-        return arms[0][1] if len(arms) == 1 else _union(arms, is_valid_before)
-    return _same
+        if all(convert is _identity for _, convert in arms):
+            return _identity
+        return arms[0][1] if len(arms) == 1 else _union(arms, validate_input)
+    return _identity
 
 
 def _if_type(kind: type, convert: Convert) -> Convert:
-    if convert is _same:
-        return _same
+    if convert is _identity:
+        return _identity
     return lambda plain: convert(plain) if type(plain) is kind else plain
 
 
 def _items(convert: Convert) -> Convert:
-    return _same if convert is _same else _if_type(tuple, lambda plain: tuple(map(convert, plain)))
+    return (
+        _identity
+        if convert is _identity
+        else _if_type(tuple, lambda plain: tuple(map(convert, plain)))
+    )
 
 
-def _tuple(converts: list[Convert]) -> Convert:
-    def each(plain: tuple[Any, ...]) -> Any:
-        if len(plain) != len(converts):
+def _tuple(converters: list[Convert]) -> Convert:
+    def convert_all(plain: tuple[Any, ...]) -> Any:
+        if len(plain) != len(converters):
             return plain
-        return tuple([convert(item) for convert, item in zip(converts, plain, strict=True)])
+        return tuple([convert(item) for convert, item in zip(converters, plain, strict=True)])
 
-    return _same if all(convert is _same for convert in converts) else _if_type(tuple, each)
+    return (
+        _identity
+        if all(convert is _identity for convert in converters)
+        else _if_type(tuple, convert_all)
+    )
 
 
 def _tagged(pair: Convert, plain: dict[str, Any]) -> Any:
     return plain | {TAG_KEY: pair(plain[TAG_KEY])} if TAG_KEY in plain else plain
 
 
-def _union(arms: list[tuple[Schema, Convert]], is_valid_before: bool) -> Convert:
-    checked = [(validator(arm), convert) for arm, convert in arms]
+def _union(arms: list[tuple[Schema, Convert]], validate_input: bool) -> Convert:
+    candidates = [(validator(arm), convert) for arm, convert in arms]
 
-    def first(plain: Any) -> Any:
-        for check, convert in checked:
+    def convert_first_match(plain: Any) -> Any:
+        for check, convert in candidates:
             converted = convert(plain)
             try:
-                check(plain if is_valid_before else converted, "")
+                check(plain if validate_input else converted, "")
             except Mismatch:
                 continue
             return converted
         return plain
 
-    return first
+    return convert_first_match

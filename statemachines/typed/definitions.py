@@ -28,12 +28,12 @@ def check_state(layout: Layout, requests: Iterable[type]) -> None:
 
     A plain dataclass is refused only if the attribute is evidently not a constant or a cache.
     """
-    made, is_strict = layout.made, layout.is_transactional
-    name = made.__qualname__
-    if is_strict and made.__dataclass_params__.frozen:
+    cls, is_strict = layout.cls, layout.is_transactional
+    name = cls.__qualname__
+    if is_strict and cls.__dataclass_params__.frozen:
         raise TypeError(f"{name} is frozen, but commands must change it: remove frozen=True")
-    annotations = annotations_of(made)
-    for attribute, value in _class_attributes(made):
+    annotations = annotations_of(cls)
+    for attribute, value in _class_attributes(cls):
         annotation = annotations.get(attribute)
         if attribute in layout.attributes or (get_origin(annotation) or annotation) in (
             ClassVar,
@@ -55,7 +55,7 @@ def check_state(layout: Layout, requests: Iterable[type]) -> None:
             is_lost = is_variable or not attribute.isupper()
         else:
             is_lost = not attribute.startswith("_") and (
-                is_variable or _is_assigned(attribute, [made, *requests])
+                is_variable or _is_assigned(attribute, [cls, *requests])
             )
         if is_lost:
             fix = (
@@ -65,7 +65,7 @@ def check_state(layout: Layout, requests: Iterable[type]) -> None:
                 f"{name}.{attribute} is not a field, so a restart would lose its value: {fix}. If"
                 " it is a constant, annotate it with ClassVar"
             )
-    for attribute in layout.undeclared(layout.new()) if is_strict else ():
+    for attribute in layout.undeclared_attributes(layout.factory()) if is_strict else ():
         raise TypeError(
             f"the constructor of {name} sets {attribute}, which is not a field: declare it with a"
             " type annotation, or compute it in a @property"
@@ -100,8 +100,10 @@ def check_request(request: type, states: list[type]) -> None:
     declared = type_arguments(request)[0]
     if isinstance(declared, type) and dataclasses.is_dataclass(declared) and declared not in states:
         # A class with the same fields will do, such as a copy for another version.
-        own = {each.name for each in dataclasses.fields(states[0])}
-        missing = [each.name for each in dataclasses.fields(declared) if each.name not in own]
+        field_names = {each.name for each in dataclasses.fields(states[0])}
+        missing = [
+            each.name for each in dataclasses.fields(declared) if each.name not in field_names
+        ]
         if missing and not hasattr(states[0], missing[0]):
             raise TypeError(
                 f"{name} is declared for the state {declared.__qualname__}, but this machine's"
@@ -118,8 +120,8 @@ def check_synchronous(function: Any, name: str, *, may_yield: bool = False) -> N
         raise TypeError(f"{name} cannot be a generator: replace `yield` with `return`")
 
 
-def _class_attributes(made: type) -> Iterator[tuple[str, object]]:
-    for each in made.__mro__:
+def _class_attributes(cls: type) -> Iterator[tuple[str, object]]:
+    for each in cls.__mro__:
         for name, value in vars(each).items():
             if not name.startswith(("__", "_is_protocol", "_is_runtime_protocol")):
                 yield name, value
@@ -127,7 +129,7 @@ def _class_attributes(made: type) -> Iterator[tuple[str, object]]:
 
 def _is_assigned(attribute: str, classes: list[type]) -> bool:
     """Whether a method of these classes assigns to an attribute of this name."""
-    members = (value for made in classes for each in made.__mro__ for value in vars(each).values())
+    members = (value for cls in classes for each in cls.__mro__ for value in vars(each).values())
     return any(_assigns(each.__code__, attribute) for each in members if inspect.isfunction(each))
 
 

@@ -55,7 +55,7 @@ def packer() -> Callable[[Any], bytes]:
 
 
 def to_bytes(plain: Any) -> bytes:
-    """Encode plain data, such as the output of ``Form.pack``."""
+    """Encode plain data, such as the output of ``Serializer.pack``."""
     try:
         pack = _idle_packers.pop()
     except IndexError:
@@ -76,12 +76,12 @@ def from_bytes(data: bytes, items_max: int | None = None) -> Any:
     Raises:
         Mismatch: The data is malformed, or a tuple is too long.
     """
-    most = len(data) if items_max is None else min(len(data), items_max)
+    limit = len(data) if items_max is None else min(len(data), items_max)
     try:
         return unpackb(
             data,
             use_list=False,
-            max_array_len=most,
+            max_array_len=limit,
             ext_hook=_unpack_extension,
             unicode_errors="surrogatepass",
         )

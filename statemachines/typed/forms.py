@@ -13,12 +13,12 @@ from typing import Any, NamedTuple
 
 from statemachines.typed.arms import TAG_KEY, Schema, arms_of, is_plain, join, overlap, plain_types
 from statemachines.typed.encoding import SCALARS, Mismatch, to_bytes
-from statemachines.typed.names import valid_name, wire_name
+from statemachines.typed.names import validate_name, wire_name
 
 Convert = Callable[[Any], Any]
 
 
-class Form(NamedTuple):
+class Serializer(NamedTuple):
     """A serializer that converts values of one annotation to and from plain data."""
 
     pack: Convert
@@ -31,12 +31,12 @@ class Form(NamedTuple):
     """Names a mutable type within the annotation, and its alternative. Empty if there is none."""
 
 
-def first_mutable(forms: Iterable[Form]) -> str:
-    """Return the first non-empty ``Form.mutable``."""
-    return next((form.mutable for form in forms if form.mutable), "")
+def first_mutable(serializers: Iterable[Serializer]) -> str:
+    """Return the first non-empty ``Serializer.mutable``."""
+    return next((serializer.mutable for serializer in serializers if serializer.mutable), "")
 
 
-def _joined(schemas: Iterable[Schema]) -> Schema:
+def _join_schemas(schemas: Iterable[Schema]) -> Schema:
     schema = join(schemas)
     if schema is None:
         raise TypeError("an empty union cannot be replicated")
@@ -46,7 +46,7 @@ def _joined(schemas: Iterable[Schema]) -> Schema:
 # --- single values --------------------------------------------------------------------------------
 
 
-def scalar(kind: type) -> Form:
+def scalar(kind: type) -> Serializer:
     """Return the serializer for a type in ``SCALARS``."""
     name, types = kind.__name__, SCALARS[kind]
 
@@ -55,10 +55,10 @@ def scalar(kind: type) -> Form:
             return value
         raise Mismatch(f"{value!r} is not {name}")
 
-    return Form(check, check, name)
+    return Serializer(check, check, name)
 
 
-def literal(values: Sequence[Any]) -> Form:
+def literal(values: Sequence[Any]) -> Serializer:
     """Return the serializer for a ``Literal`` of strings, bytes, integers and booleans."""
     allowed = [(type(value), value) for value in values]  # True == 1, but they are different values
 
@@ -67,39 +67,41 @@ def literal(values: Sequence[Any]) -> Form:
             return value
         raise Mismatch(f"{value!r} is not one of {', '.join(map(repr, values))}")
 
-    return Form(check, check, _joined({"literal": [to_bytes(each).hex()]} for each in values))
+    return Serializer(
+        check, check, _join_schemas({"literal": [to_bytes(each).hex()]} for each in values)
+    )
 
 
-def enum(kind: type[Enum], members: Iterable[Enum]) -> Form:
+def enum(kind: type[Enum], members: Iterable[Enum]) -> Serializer:
     """Return the serializer for members of an enum, which are stored by name.
 
     Values are not stored, because inserting a member renumbers those that use ``auto()``.
     """
-    named = {member.name: member for member in members}
+    by_name = {member.name: member for member in members}
 
     def pack(value: Any) -> Any:
-        if type(value) is kind and value.name in named:
+        if type(value) is kind and value.name in by_name:
             return value.name
-        raise Mismatch(f"{value!r} is not a member of {kind.__name__}: {', '.join(named)}")
+        raise Mismatch(f"{value!r} is not a member of {kind.__name__}: {', '.join(by_name)}")
 
     def unpack(plain: Any) -> Any:
-        if type(plain) is str and plain in named:
-            return named[plain]
+        if type(plain) is str and plain in by_name:
+            return by_name[plain]
         raise Mismatch(f"{plain!r} is not a member of {kind.__name__}")
 
-    return Form(pack, unpack, {"enum": sorted(named)})
+    return Serializer(pack, unpack, {"enum": sorted(by_name)})
 
 
-def flags(kind: type[Flag]) -> Form:
+def flags(kind: type[Flag]) -> Serializer:
     """Return the serializer for a ``Flag``, which is stored as the sorted names of its bits."""
     bits = dict(sorted((str(member.name), member.value) for member in kind))
-    known = sum(bits.values())
+    mask = sum(bits.values())
     for name, member in kind.__members__.items():
-        if member.value & ~known:
+        if member.value & ~mask:
             raise TypeError(f"{kind.__qualname__}.{name} includes a bit that has no member")
 
     def pack(value: Any) -> Any:
-        if type(value) is kind and not value.value & ~known:
+        if type(value) is kind and not value.value & ~mask:
             return tuple([name for name, bit in bits.items() if value.value & bit])
         raise Mismatch(f"{value!r} is not a combination of members of {kind.__name__}")
 
@@ -108,41 +110,46 @@ def flags(kind: type[Flag]) -> Form:
             return kind(sum({bits[name] for name in plain}))
         raise Mismatch(f"{plain!r} is not a combination of members of {kind.__name__}")
 
-    return Form(pack, unpack, {"flags": list(bits)})
+    return Serializer(pack, unpack, {"flags": list(bits)})
 
 
 # --- collections ----------------------------------------------------------------------------------
 
 
-def _each(convert: Convert, value: Any) -> Any:
+def _convert_items(convert: Convert, value: Any) -> Any:
     if type(value) is tuple:
         return tuple(map(convert, value))
     raise Mismatch(f"{value!r} is not a tuple")
 
 
-def row(item: Form) -> Form:
+def variadic_tuple(item: Serializer) -> Serializer:
     """Return the serializer for ``tuple[X, ...]``."""
     schema = {"items": item.schema}
-    return Form(partial(_each, item.pack), partial(_each, item.unpack), schema, item.mutable)
+    return Serializer(
+        partial(_convert_items, item.pack),
+        partial(_convert_items, item.unpack),
+        schema,
+        item.mutable,
+    )
 
 
-def fixed_tuple(items: Sequence[Form]) -> Form:
+def fixed_tuple(items: Sequence[Serializer]) -> Serializer:
     """Return the serializer for a fixed-length tuple."""
 
-    def each(converts: Sequence[Convert], value: Any) -> Any:
-        if type(value) is tuple and len(value) == len(converts):
-            return tuple([convert(item) for convert, item in zip(converts, value, strict=True)])
-        raise Mismatch(f"{value!r} is not a tuple of {len(converts)} items")
+    def convert_all(converters: Sequence[Convert], value: Any) -> Any:
+        if type(value) is tuple and len(value) == len(converters):
+            return tuple([convert(item) for convert, item in zip(converters, value, strict=True)])
+        raise Mismatch(f"{value!r} is not a tuple of {len(converters)} items")
 
-    return Form(
-        partial(each, [item.pack for item in items]),
-        partial(each, [item.unpack for item in items]),
+    return Serializer(
+        partial(convert_all, [item.pack for item in items]),
+        partial(convert_all, [item.unpack for item in items]),
         {"tuple": [item.schema for item in items]},
         first_mutable(items),
     )
 
 
-def list_of(item: Form) -> Form:
+def list_of(item: Serializer) -> Serializer:
     """Return the serializer for ``list[X]``, which has the same encoding as ``tuple[X, ...]``."""
 
     def pack(value: Any) -> Any:
@@ -150,15 +157,15 @@ def list_of(item: Form) -> Form:
             return tuple(map(item.pack, value))
         raise Mismatch(f"{value!r} is not a list")
 
-    return Form(
+    return Serializer(
         pack,
-        lambda plain: list(_each(item.unpack, plain)),
+        lambda plain: list(_convert_items(item.unpack, plain)),
         {"items": item.schema},
         "a list is mutable: use tuple[X, ...]",
     )
 
 
-def set_of(kind: type[Any], item: Form) -> Form:
+def set_of(kind: type[Any], item: Serializer) -> Serializer:
     """Return the serializer for a set or frozenset, whose items are sorted by their bytes."""
     if item.mutable:
         raise TypeError(f"the items of a set must be immutable, but {item.mutable}")
@@ -168,15 +175,15 @@ def set_of(kind: type[Any], item: Form) -> Form:
             return tuple(sorted(map(item.pack, value), key=to_bytes))
         raise Mismatch(f"{value!r} is not a {kind.__name__}")
 
-    return Form(
+    return Serializer(
         pack,
-        lambda plain: kind(_each(item.unpack, plain)),
+        lambda plain: kind(_convert_items(item.unpack, plain)),
         {"set": item.schema},
         "a set is mutable: use frozenset[X]" if kind is set else "",
     )
 
 
-def dict_of(key: Form, item: Form) -> Form:
+def dict_of(key: Serializer, item: Serializer) -> Serializer:
     """Return the serializer for ``dict[K, V]``, which is stored as pairs in insertion order."""
     if key.mutable:
         raise TypeError(f"the keys of a dict must be immutable, but {key.mutable}")
@@ -187,9 +194,9 @@ def dict_of(key: Form, item: Form) -> Form:
             return tuple([(pack_key(k), pack_item(v)) for k, v in value.items()])
         raise Mismatch(f"{value!r} is not a dict")
 
-    return Form(
+    return Serializer(
         pack,
-        lambda plain: dict(_each(pair.unpack, plain)),
+        lambda plain: dict(_convert_items(pair.unpack, plain)),
         {"map": [key.schema, item.schema]},
         "a dict is mutable: use tuple[tuple[K, V], ...], or a top-level dict with tuples as keys",
     )
@@ -198,18 +205,18 @@ def dict_of(key: Form, item: Form) -> Form:
 # --- unions ---------------------------------------------------------------------------------------
 
 
-def optional(form: Form) -> Form:
+def optional(serializer: Serializer) -> Serializer:
     """Return the serializer for ``X | None``."""
-    pack, unpack = form.pack, form.unpack
-    return Form(
+    pack, unpack = serializer.pack, serializer.unpack
+    return Serializer(
         lambda value: None if value is None else pack(value),
         lambda plain: None if plain is None else unpack(plain),
-        _joined([form.schema, "NoneType"]),
-        form.mutable,
+        _join_schemas([serializer.schema, "NoneType"]),
+        serializer.mutable,
     )
 
 
-def union(plain_forms: Sequence[Form], classes: dict[type, Form], text: str) -> Form:
+def union(scalars: Sequence[Serializer], classes: dict[type, Serializer], text: str) -> Serializer:
     """Return the serializer for a union.
 
     A value is encoded as it would be outside the union, so adding an arm keeps stored data
@@ -217,37 +224,41 @@ def union(plain_forms: Sequence[Form], classes: dict[type, Form], text: str) -> 
     name. The order of the arms has no effect: ``typing`` caches ``A | B`` and ``B | A`` as one.
 
     Args:
-        plain_forms: The serializers for the scalar and literal arms, which are never tagged.
+        scalars: The serializers for the scalar and literal arms, which are never tagged.
         classes: The serializer for each other arm, by the class of its values.
         text: Names the union in errors.
     """
-    plain_arms = [arm for form in plain_forms for arm in arms_of(form.schema) if is_plain(arm)]
-    packs: dict[type, list[Convert]] = {}
-    unpacks: dict[type, list[Convert]] = {}
+    plain_arms = [
+        arm for serializer in scalars for arm in arms_of(serializer.schema) if is_plain(arm)
+    ]
+    packers: dict[type, list[Convert]] = {}
+    unpackers: dict[type, list[Convert]] = {}
     tagged: dict[str, Convert] = {}
     schemas = list(plain_arms)
-    for form in plain_forms:
-        for kind in dict.fromkeys(t for arm in arms_of(form.schema) for t in plain_types(arm)):
-            packs.setdefault(kind, []).append(form.pack)
-            unpacks.setdefault(kind, []).append(form.unpack)
-    for kind, form in classes.items():
+    for serializer in scalars:
+        for kind in dict.fromkeys(
+            t for arm in arms_of(serializer.schema) for t in plain_types(arm)
+        ):
+            packers.setdefault(kind, []).append(serializer.pack)
+            unpackers.setdefault(kind, []).append(serializer.unpack)
+    for kind, serializer in classes.items():
         others = [*plain_arms, *(each.schema for k, each in classes.items() if k is not kind)]
-        if any(overlap(form.schema, other) for other in others):
-            tag = valid_name(wire_name(kind))
+        if any(overlap(serializer.schema, other) for other in others):
+            tag = validate_name(wire_name(kind))
             if tag in tagged:
                 raise TypeError(f"{text} has two classes named {tag}: set __wire_name__ in one")
-            tagged[tag] = form.unpack
-            packs[kind] = [partial(_tag, tag, form.pack)]
-            schemas.append({"tagged": [tag, form.schema]})
+            tagged[tag] = serializer.unpack
+            packers[kind] = [partial(_tag, tag, serializer.pack)]
+            schemas.append({"tagged": [tag, serializer.schema]})
         else:
-            packs[kind] = [form.pack]
-            unpacks.setdefault(plain_types(form.schema)[0], []).append(form.unpack)
-            schemas.append(form.schema)
+            packers[kind] = [serializer.pack]
+            unpackers.setdefault(plain_types(serializer.schema)[0], []).append(serializer.unpack)
+            schemas.append(serializer.schema)
 
-    def first(converts: Sequence[Convert], value: Any) -> Any:
-        if len(converts) == 1:
-            return converts[0](value)  # its error names the field that is wrong
-        for convert in converts:
+    def convert_first_match(converters: Sequence[Convert], value: Any) -> Any:
+        if len(converters) == 1:
+            return converters[0](value)  # its error names the field that is wrong
+        for convert in converters:
             try:
                 return convert(value)
             except Mismatch:
@@ -256,19 +267,23 @@ def union(plain_forms: Sequence[Form], classes: dict[type, Form], text: str) -> 
 
     def pack(value: Any) -> Any:
         kind = type(value)
-        if kind not in packs and isinstance(value, dict | list):
+        if kind not in packers and isinstance(value, dict | list):
             kind = dict if isinstance(value, dict) else list
-        return first(packs.get(kind, ()), value)
+        return convert_first_match(packers.get(kind, ()), value)
 
     def unpack(plain: Any) -> Any:
         if type(plain) is dict and len(plain) == 1 and TAG_KEY in plain:
             match plain[TAG_KEY]:
                 case (str(tag), inner) if tag in tagged:
                     return tagged[tag](inner)
-        return first(unpacks.get(type(plain), ()), plain)
+        return convert_first_match(unpackers.get(type(plain), ()), plain)
 
-    return Form(pack, unpack, _joined(schemas), first_mutable(classes.values()))
+    return Serializer(pack, unpack, _join_schemas(schemas), first_mutable(classes.values()))
 
 
 def _tag(tag: str, pack: Convert, value: Any) -> Any:
     return {TAG_KEY: (tag, pack(value))}
+
+
+# Names from earlier releases.
+Form = Serializer

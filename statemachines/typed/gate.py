@@ -11,20 +11,20 @@ from typing import Any
 from paxos.core.errors import CommandUnreadable
 from statemachines.typed.arms import Schema
 from statemachines.typed.compatibility import conflict, intersect
-from statemachines.typed.defaults import adder, resolver
+from statemachines.typed.defaults import make_default_adder, make_default_resolver
 from statemachines.typed.encoding import Mismatch
 from statemachines.typed.generation import Generation
-from statemachines.typed.requests import check_fields, unknown_name
+from statemachines.typed.requests import check_fields, unknown_request_error
 from statemachines.typed.validation import validator
 
-_RETIRE = (
+_REMOVAL_HINT = (
     "To rename a class or field, keep its wire name with name=. To remove one, stop using it, and"
     " run `paxos snapshot` on every node with the previous code first. If you are rolling back,"
     " deploy the newer code again"
 )
 
 
-class Gate:
+class SchemaGate:
     """Validates commands against the schema in force.
 
     Args:
@@ -32,25 +32,27 @@ class Gate:
         commands: The member ``commands`` of the schema in force.
 
     Attributes:
-        is_open: Whether the classes decode exactly what the cluster accepts. This is the usual
-            case, in which ``check`` need not be called.
+        matches_cluster: Whether the classes decode exactly what the cluster accepts. This is the
+            usual case, in which ``check`` need not be called.
         disabled: The commands and fields that the classes have and the cluster does not accept.
         add_result_defaults: For each command, adds the schema's defaults to a result. The classes
             may have more fields, for a later version, and every replica must send the same bytes.
     """
 
     def __init__(self, generation: Generation, commands: Mapping[str, Any]) -> None:
-        own = generation.commands
+        local = generation.commands
         accepted: dict[str, Schema] = {name: each["fields"] for name, each in commands.items()}
-        self.add_result_defaults = {name: adder(each["result"]) for name, each in commands.items()}
-        self._resolvers = {name: resolver(schema) for name, schema in accepted.items()}
-        self._accepted = {name: validator(schema) for name, schema in accepted.items()}
-        self._own = {name: validator(schema) for name, schema in own.items()}
+        self.add_result_defaults = {
+            name: make_default_adder(each["result"]) for name, each in commands.items()
+        }
+        self._resolvers = {name: make_default_resolver(schema) for name, schema in accepted.items()}
+        self._cluster_validators = {name: validator(schema) for name, schema in accepted.items()}
+        self._local_validators = {name: validator(schema) for name, schema in local.items()}
         self.disabled = [
-            each for name in own for each in _disabled(name, own[name], accepted.get(name))
+            each for name in local for each in _disabled(name, local[name], accepted.get(name))
         ]
-        self.is_open = not self.disabled and all(
-            name in own and not conflict(schema, own[name], name)
+        self.matches_cluster = not self.disabled and all(
+            name in local and not conflict(schema, local[name], name)
             for name, schema in accepted.items()
         )
 
@@ -66,32 +68,32 @@ class Gate:
             CommandFailed: The cluster does not accept it.
             CommandUnreadable: The cluster accepts it, but the classes cannot decode it.
         """
-        if name not in self._accepted:
-            raise unknown_name(is_exact)
+        if name not in self._cluster_validators:
+            raise unknown_request_error(is_exact)
         resolved = self._resolvers[name](fields)
-        check_fields(self._accepted[name], name, resolved if is_exact else fields)
+        check_fields(self._cluster_validators[name], name, resolved if is_exact else fields)
         try:
-            self._own[name](resolved, name)
+            self._local_validators[name](resolved, name)
         except KeyError:
-            raise _missing(f"there is no command named {name!r}") from None
+            raise _unreadable_error(f"there is no command named {name!r}") from None
         except Mismatch as mismatch:
-            raise _missing(str(mismatch)) from None
+            raise _unreadable_error(str(mismatch)) from None
         return resolved
 
 
-def _missing(why: str) -> CommandUnreadable:
-    return CommandUnreadable(f"the cluster applied a command there, but {why}. {_RETIRE}")
+def _unreadable_error(reason: str) -> CommandUnreadable:
+    return CommandUnreadable(f"the cluster applied a command there, but {reason}. {_REMOVAL_HINT}")
 
 
-def _disabled(name: str, own: Any, accepted: Any) -> list[str]:
+def _disabled(name: str, local: Any, accepted: Any) -> list[str]:
     if accepted is None:
         return [name]
-    if not conflict(own, accepted, name):
+    if not conflict(local, accepted, name):
         return []
     fields = accepted["fields"]
-    found = [
+    paths = [
         f"{name}.{field}"
-        for field, (schema, _) in own["fields"].items()
+        for field, (schema, _) in local["fields"].items()
         if field not in fields or intersect(schema, schema) != fields[field][0]
     ]
-    return found or [name]
+    return paths or [name]

@@ -34,7 +34,7 @@ class Generation:
         requests: The request classes.
         first: The first version.
         last: The last version.
-        before: The generation of version ``first - 1``, if the code still has it.
+        previous: The generation of version ``first - 1``, if the code still has it.
         migrate: The migration to each version, or a single one if there is only one step.
 
     Raises:
@@ -47,34 +47,36 @@ class Generation:
         requests: Iterable[Any],
         first: int,
         last: int,
-        before: Generation | None,
+        previous: Generation | None,
         migrate: Migration | Mapping[int, Migration] | None,
     ) -> None:
         self.first, self.last = first, last
         self.layout = Layout(state)
         self.requests = index_requests(requests)
-        self._states: list[type] = [self.layout.made, *(before._states if before else ())]
+        self._states: list[type] = [self.layout.cls, *(previous._states if previous else ())]
         classes = [each for group in self.requests for each in group.values()]
         check_state(self.layout, classes)
         for each in classes:
             check_request(each, self._states)
-        self.hooks = Hooks(self.layout.made, self.requests)
+        self.hooks = Hooks(self.layout.cls, self.requests)
         self.commands = {name: schema_of(each) for name, each in self.requests.commands.items()}
         """The schema of each command's fields."""
-        self._migrations = _by_version(migrate, range(first if before else first + 1, last + 1))
-        if before is not None:
-            self._check_succession(before)
+        self._migrations = _by_version(migrate, range(first if previous else first + 1, last + 1))
+        if previous is not None:
+            self._check_upgrade(previous)
 
-    def _check_succession(self, before: Generation) -> None:
-        name = self.layout.made.__qualname__
-        why = conflict(before.layout.schema(), self.layout.schema(), name)
-        if why and self.first not in self._migrations:
-            raise TypeError(f"{why}, so version {self.first} needs migrate=, to convert the state")
-        for old, new in zip(before.requests, self.requests, strict=True):
+    def _check_upgrade(self, previous: Generation) -> None:
+        name = self.layout.cls.__qualname__
+        reason = conflict(previous.layout.schema(), self.layout.schema(), name)
+        if reason and self.first not in self._migrations:
+            raise TypeError(
+                f"{reason}, so version {self.first} needs migrate=, to convert the state"
+            )
+        for old, new in zip(previous.requests, self.requests, strict=True):
             for wire in old.keys() & new.keys():
-                if why := changed_default(schema_of(old[wire]), schema_of(new[wire]), wire):
+                if reason := changed_default(schema_of(old[wire]), schema_of(new[wire]), wire):
                     raise TypeError(
-                        f"{why} in version {self.first}. Clients omit a field that equals its"
+                        f"{reason} in version {self.first}. Clients omit a field that equals its"
                         " default, so their requests would change meaning during the rollout. Keep"
                         " the default, or give the request a new wire name"
                     )
@@ -101,7 +103,7 @@ class Generation:
         """Whether ``version`` takes over the items of a transactional state as they are."""
         return self.layout.is_transactional and version not in self._migrations
 
-    def migrated(self, store: Store, at: Stamp) -> Store:
+    def migrate_store(self, store: Store, at: Stamp) -> Store:
         """Return the store for ``at.version``. That of the version before stays unchanged."""
         layout = self.layout
         # An earlier version of these classes may have been deployed without ``State``.
@@ -112,8 +114,8 @@ class Generation:
         kind = TransactionalStore if is_transactional else PlainStore
         migration = self._migrations.get(at.version)
         if migration is not None:
-            return store.trial(lambda state: kind(layout, self._migrate(migration, state, at)))
-        if store.layout.made is layout.made:
+            return store.dry_run(lambda state: kind(layout, self._migrate(migration, state, at)))
+        if store.layout.cls is layout.cls:
             return store if isinstance(store, kind) else kind(layout, store.state)
         if isinstance(store, TransactionalStore):
             if is_transactional:
@@ -124,9 +126,9 @@ class Generation:
     def _migrate(self, migration: Migration, state: Any, at: Stamp) -> Any:
         new = migration(state, at)
         new = state if new is None else new
-        if not isinstance(new, made := self.layout.made):
-            expected, found = (f"{c.__module__}.{c.__qualname__}" for c in (made, type(new)))
-            raise TypeError(f"the migration must return a {expected}, not a {found}")
+        if not isinstance(new, cls := self.layout.cls):
+            expected, actual = (f"{c.__module__}.{c.__qualname__}" for c in (cls, type(new)))
+            raise TypeError(f"the migration must return a {expected}, not a {actual}")
         return new
 
 

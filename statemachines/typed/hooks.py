@@ -17,10 +17,10 @@ from statemachines.typed.names import wire_name
 from statemachines.typed.requests import Requests
 from statemachines.typed.state import State
 
-_NEEDS = "define needs(self, state) on each command, query or watch"
+_PERMISSIONS_HINT = "define needs(self, state) on each command, query or watch"
 _HAND_WRITTEN = {
-    "command_needs": (None, _NEEDS),
-    "query_needs": (None, _NEEDS),
+    "command_needs": (None, _PERMISSIONS_HINT),
+    "query_needs": (None, _PERMISSIONS_HINT),
     "apply_all": (["commands", "at"], "define apply on each typed.Command"),
     "watch": (["query"], "define a typed.Watch class"),
     "stirs": ([], "define a typed.Watch class, which is polled after each batch"),
@@ -33,7 +33,7 @@ class Hooks:
 
     Attributes:
         has_timers: Whether the state has ``due()`` and ``pass_time(at)``.
-        has_numbers: Whether the state has ``skip_numbers(least)``.
+        has_skip_numbers: Whether the state has ``skip_numbers(least)``.
         guarded_commands: The commands that have ``needs(state)``, by wire name.
         guarded_reads: The queries and watches that have it.
 
@@ -46,28 +46,30 @@ class Hooks:
         classes = [each for group in requests for each in group.values()]
         for each in (state, *classes):
             _reject_hand_written(each)
-        ignored = _refuse if issubclass(state, State) else _warn
-        self.has_timers = _has_timers(state, ignored)
-        self.has_numbers = _is_hook(state, "skip_numbers", 1)
-        if not self.has_numbers and _signature(state, "skip_numbers") is not None:
-            ignored(state, "skip_numbers", "it must be skip_numbers(self, least)")
+        report_unused = _reject if issubclass(state, State) else _warn
+        self.has_timers = _has_timers(state, report_unused)
+        self.has_skip_numbers = _is_hook(state, "skip_numbers", 1)
+        if not self.has_skip_numbers and _signature(state, "skip_numbers") is not None:
+            report_unused(state, "skip_numbers", "it must be skip_numbers(self, least)")
         guarded = {}
         for each in classes:
             if _is_hook(each, "needs", 1):
                 guarded[wire_name(each)] = each
             elif _signature(each, "needs") is not None:
-                ignored(each, "needs", "to declare permissions, it must be needs(self, state)")
+                report_unused(
+                    each, "needs", "to declare permissions, it must be needs(self, state)"
+                )
         self.guarded_commands = {n: each for n, each in guarded.items() if n in requests.commands}
         self.guarded_reads = {n: each for n, each in guarded.items() if n not in requests.commands}
 
 
-def _signature(made: type, name: str) -> inspect.Signature | None:
+def _signature(cls: type, name: str) -> inspect.Signature | None:
     """Return a method's signature as an instance sees it, or None if there is no such method."""
-    if any(field.name == name for field in dataclasses.fields(made)):
+    if any(field.name == name for field in dataclasses.fields(cls)):
         return None
-    member = inspect.getattr_static(made, name, None)
+    member = inspect.getattr_static(cls, name, None)
     if isinstance(member, staticmethod | classmethod):
-        return inspect.signature(getattr(made, name))
+        return inspect.signature(getattr(cls, name))
     if not inspect.isfunction(member):
         return None
     signature = inspect.signature(member)
@@ -77,19 +79,19 @@ def _signature(made: type, name: str) -> inspect.Signature | None:
     return signature.replace(parameters=parameters)
 
 
-def _is_hook(made: type, name: str, arguments: int) -> bool:
-    signature = _signature(made, name)
+def _is_hook(cls: type, name: str, arguments: int) -> bool:
+    signature = _signature(cls, name)
     if signature is None:
         return False
     try:
         signature.bind(*[None] * arguments)
     except TypeError:
         return False
-    check_synchronous(getattr(made, name), f"{made.__qualname__}.{name}", may_yield=name == "needs")
+    check_synchronous(getattr(cls, name), f"{cls.__qualname__}.{name}", may_yield=name == "needs")
     return True
 
 
-def _has_timers(state: type, ignored: Callable[[type, str, str], None]) -> bool:
+def _has_timers(state: type, report_unused: Callable[[type, str, str], None]) -> bool:
     advice = "timers need both due(self) and pass_time(self, at)"
     due = _signature(state, "due")
     if due is not None and _is_hook(state, "pass_time", 1) and _is_hook(state, "due", 0):
@@ -100,30 +102,30 @@ def _has_timers(state: type, ignored: Callable[[type, str, str], None]) -> bool:
             )
         return True
     if _signature(state, "pass_time") is not None:
-        ignored(state, "pass_time", advice)
+        report_unused(state, "pass_time", advice)
     elif due is not None and not due.parameters:
         returns = str(due.return_annotation).removeprefix("typing.")
         if due.return_annotation is due.empty or returns in ("int | None", "Optional[int]"):
-            ignored(state, "due", advice)
+            report_unused(state, "due", advice)
     return False
 
 
-def _refuse(made: type, name: str, advice: str) -> None:
+def _reject(cls: type, name: str, advice: str) -> None:
     raise TypeError(
-        f"the replica would never call {made.__qualname__}.{name}: {advice}. If it is a helper,"
+        f"the replica would never call {cls.__qualname__}.{name}: {advice}. If it is a helper,"
         " rename it"
     )
 
 
-def _warn(made: type, name: str, advice: str) -> None:
+def _warn(cls: type, name: str, advice: str) -> None:
     # With a plain state this is not an error, because released programs may have such a helper.
-    warnings.warn(f"the replica never calls {made.__qualname__}.{name}: {advice}", stacklevel=2)
+    warnings.warn(f"the replica never calls {cls.__qualname__}.{name}: {advice}", stacklevel=2)
 
 
-def _reject_hand_written(made: type) -> None:
-    for name, (parameters, instead) in _HAND_WRITTEN.items():
-        signature = _signature(made, name)
+def _reject_hand_written(cls: type) -> None:
+    for name, (parameters, advice) in _HAND_WRITTEN.items():
+        signature = _signature(cls, name)
         if signature is not None and parameters in (None, list(signature.parameters)):
             raise TypeError(
-                f"{made.__qualname__}.{name} is never called in a typed machine: {instead}"
+                f"{cls.__qualname__}.{name} is never called in a typed machine: {advice}"
             )

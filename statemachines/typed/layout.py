@@ -9,9 +9,9 @@ from typing import Any, NamedTuple, get_args, get_origin
 from paxos.core.errors import ConfigurationInvalid
 from statemachines.typed.arms import SCALAR_TYPES, Schema, arms_of, content_of, is_plain, kind_of
 from statemachines.typed.encoding import from_bytes, to_bytes
-from statemachines.typed.forms import Convert, Form
+from statemachines.typed.forms import Convert, Serializer
 from statemachines.typed.names import declared_fields
-from statemachines.typed.serialization import form_of, unwrapped
+from statemachines.typed.serialization import form_of, unwrap_annotation
 from statemachines.typed.state import State
 
 CHUNK_BYTES_MAX = 16 * 1024
@@ -20,14 +20,14 @@ CHUNK_BYTES_MAX = 16 * 1024
 _CHANGED_BY_ENCODING = ("Decimal", "time", "datetime")  # a time zone becomes an offset
 
 
-class Item(NamedTuple):
+class ValueCodec(NamedTuple):
     """How a transactional state keeps the values of one annotation.
 
     Scalars and tuples of them are kept as they are. Records are kept encoded, which saves memory
     and makes snapshots cheap. Either way, a value reads the same before and after a restart.
     """
 
-    form: Form
+    serializer: Serializer
     normalize: Convert
     """Validates a value, and returns it as it would come back from a snapshot."""
     store: Convert
@@ -46,9 +46,9 @@ class StateField(NamedTuple):
     kind: type | None
     """``dict``, ``list``, or None for a single value."""
     schema: Schema
-    key: Item
+    key: ValueCodec
     """The keys of a dictionary."""
-    value: Item
+    value: ValueCodec
     default_bytes: bytes | None = None
     """The encoded default of a single value. A snapshot omits a value that equals it."""
 
@@ -57,11 +57,11 @@ class Layout:
     """A validated state class.
 
     Args:
-        new: The class.
+        factory: The class.
 
     Attributes:
-        new: The constructor argument.
-        made: The class of its instances.
+        factory: The constructor argument.
+        cls: The class of its instances.
         is_transactional: Whether the class derives from ``State``.
         fields: The fields by wire name.
         attributes: The names of the fields in the source.
@@ -70,22 +70,24 @@ class Layout:
         TypeError: The class has a field that cannot be replicated.
     """
 
-    def __init__(self, new: Callable[..., Any]) -> None:
-        state, twin = new(), new()
-        self.new = new
-        self.made = made = type(state)
+    def __init__(self, factory: Callable[..., Any]) -> None:
+        state, other = factory(), factory()
+        self.factory = factory
+        self.cls = cls = type(state)
         self.is_transactional = isinstance(state, State)
-        if not dataclasses.is_dataclass(made):
-            raise TypeError(f"{made.__qualname__} is not a dataclass: add @dataclass")
+        if not dataclasses.is_dataclass(cls):
+            raise TypeError(f"{cls.__qualname__} is not a dataclass: add @dataclass")
         self.fields: dict[str, StateField] = {}
-        for name, wire, annotation, *_ in declared_fields(made):
-            path = f"{made.__qualname__}.{name}"
+        for name, wire, annotation, *_ in declared_fields(cls):
+            path = f"{cls.__qualname__}.{name}"
             try:
                 if not hasattr(state, name):
                     raise TypeError("it needs a default")
-                field = _field(name, path, unwrapped(annotation), getattr(state, name))
+                field = _field(name, path, unwrap_annotation(annotation), getattr(state, name))
                 default = field.default_bytes
-                if default and default != to_bytes(field.value.form.pack(getattr(twin, name))):
+                if default and default != to_bytes(
+                    field.value.serializer.pack(getattr(other, name))
+                ):
                     raise TypeError(
                         "its default would differ between replicas: set it in a command"
                     )
@@ -103,14 +105,14 @@ class Layout:
             }
         }
 
-    def undeclared(self, state: object) -> list[str]:
+    def undeclared_attributes(self, state: object) -> list[str]:
         """Return the attributes of an instance that are not fields."""
         return [name for name in getattr(state, "__dict__", ()) if name not in self.attributes]
 
-    def mismatch(self, name: str) -> ConfigurationInvalid:
+    def mismatch_error(self, name: str) -> ConfigurationInvalid:
         """Return the error for a snapshot whose field this class lacks, or cannot decode."""
         return ConfigurationInvalid(
-            f"the snapshot's field {name!r} does not match {self.made.__qualname__}:"
+            f"the snapshot's field {name!r} does not match {self.cls.__qualname__}:"
             " it was written by another version of the state machine"
         )
 
@@ -125,28 +127,28 @@ def _field(name: str, path: str, annotation: Any, value: Any) -> StateField:
     if kind in (dict, list) and (type(value) is not kind or value):
         raise TypeError(f"declare it as field(default_factory={kind.__name__})")
     if kind is dict and len(inner) == 2:
-        key, item = map(_item, inner)
-        schema = {"state_dict": [key.form.schema, item.form.schema]}
+        key, item = map(_value_codec, inner)
+        schema = {"state_dict": [key.serializer.schema, item.serializer.schema]}
         return StateField(name, path, annotation, dict, schema, key, item)
     if kind is list and len(inner) == 1:
-        item = _item(inner[0])
+        item = _value_codec(inner[0])
         return StateField(
-            name, path, annotation, list, {"state_list": item.form.schema}, item, item
+            name, path, annotation, list, {"state_list": item.serializer.schema}, item, item
         )
-    item = _item(annotation)
-    default = to_bytes(item.form.pack(value))
-    return StateField(name, path, annotation, None, item.form.schema, item, item, default)
+    item = _value_codec(annotation)
+    default = to_bytes(item.serializer.pack(value))
+    return StateField(name, path, annotation, None, item.serializer.schema, item, item, default)
 
 
-def _item(annotation: Any) -> Item:
-    form = form_of(annotation)
-    if form.mutable:
+def _value_codec(annotation: Any) -> ValueCodec:
+    serializer = form_of(annotation)
+    if serializer.mutable:
         name = annotation.__name__ if isinstance(annotation, type) else annotation
         raise TypeError(
             f"{name} cannot be replicated here, because it could change while a snapshot is"
-            f" written; {form.mutable}"
+            f" written; {serializer.mutable}"
         )
-    pack, unpack = form.pack, form.unpack
+    pack, unpack = serializer.pack, serializer.unpack
 
     def encode(value: Any) -> bytes:
         return to_bytes(pack(value))
@@ -157,13 +159,13 @@ def _item(annotation: Any) -> Item:
     def round_trip(value: Any) -> Any:
         return decode(encode(value))
 
-    leaves = _leaves(form.schema)
+    leaves = _leaves(serializer.schema)
     if not all(map(is_plain, leaves)):
-        return Item(form, round_trip, encode, decode)
+        return ValueCodec(serializer, round_trip, encode, decode)
     normalize = round_trip if any(each in _CHANGED_BY_ENCODING for each in leaves) else pack
-    if kind_of(form.schema) == "tuple" and normalize is pack:
-        normalize = _tuple_check(content_of(form.schema), pack)
-    return Item(form, normalize, normalize, None)
+    if kind_of(serializer.schema) == "tuple" and normalize is pack:
+        normalize = _tuple_check(content_of(serializer.schema), pack)
+    return ValueCodec(serializer, normalize, normalize, None)
 
 
 def _tuple_check(schemas: list[Schema], pack: Convert) -> Convert:
@@ -176,12 +178,12 @@ def _tuple_check(schemas: list[Schema], pack: Convert) -> Convert:
 
 def _leaves(schema: Schema) -> list[Schema]:
     """Return the types in a schema, looking through unions and tuples."""
-    found: list[Schema] = []
+    leaves: list[Schema] = []
     for arm in arms_of(schema):
         if kind_of(arm) == "items":
-            found += _leaves(content_of(arm))
+            leaves += _leaves(content_of(arm))
         elif kind_of(arm) == "tuple":
-            found += [leaf for each in content_of(arm) for leaf in _leaves(each)]
+            leaves += [leaf for each in content_of(arm) for leaf in _leaves(each)]
         else:
-            found.append(arm)
-    return found
+            leaves.append(arm)
+    return leaves

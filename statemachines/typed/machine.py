@@ -16,14 +16,14 @@ from paxos.core.state_machine import (
     CHECKED_BYTES,
     FROM_FEATURE_EXACT,
     CommandFailed,
-    Need,
     Ownership,
+    RequiredPermission,
     Stamp,
 )
 from statemachines.typed import active_schema
 from statemachines.typed.encoding import Mismatch, to_bytes
 from statemachines.typed.forms import Convert
-from statemachines.typed.gate import Gate
+from statemachines.typed.gate import SchemaGate
 from statemachines.typed.generation import Generation, Migration, Store
 from statemachines.typed.layout import CHUNK_BYTES_MAX
 from statemachines.typed.plain_store import PlainStore
@@ -35,8 +35,8 @@ from statemachines.typed.transactional_store import TransactionalStore
 
 S = TypeVar("S")
 
-_WHOLE_COMMAND = (Need("write"),)
-_WHOLE_QUERY = (Need("read"),)
+_DEFAULT_COMMAND_PERMISSIONS = (RequiredPermission("write"),)
+_DEFAULT_QUERY_PERMISSIONS = (RequiredPermission("read"),)
 
 
 class Machine(Generic[S]):
@@ -79,13 +79,13 @@ class Machine(Generic[S]):
     ) -> None:
         first = _first_version(version, previous, oldest_version)
         earlier: list[Generation] = [] if previous is None else previous._generations
-        before = earlier[-1] if earlier else None
-        self._generation = Generation(state, requests, first, version, before, migrate)
+        predecessor = earlier[-1] if earlier else None
+        self._generation = Generation(state, requests, first, version, predecessor, migrate)
         self._generations: list[Generation] = [*earlier, self._generation]
         self.machine_version = version
         self.oldest_version = self._generations[0].first
         self._store = _new_store(self._generation)
-        self._switch(version)
+        self._switch_version(version)
 
     @property
     def state(self) -> S:
@@ -111,7 +111,7 @@ class Machine(Generic[S]):
         if at.version != self._version:  # only without a node, for example in a unit test
             at = at.at_version(self._version)
         try:
-            request = self._command(name, fields, is_exact)
+            request = self._decode_command(name, fields, is_exact)
             add_defaults = None
             if is_exact and self._gate is not None:
                 add_defaults = self._gate.add_result_defaults[name]
@@ -119,16 +119,16 @@ class Machine(Generic[S]):
                 add_defaults = codec_of(type(request)).add_result_defaults
             store = self._store
             if isinstance(store, PlainStore):  # no extra frame: old logs may depend on the depth
-                return _encoded(request, request.apply(store.state, at), add_defaults)
+                return _encode_result(request, request.apply(store.state, at), add_defaults)
             return store.write(_apply, request, at, add_defaults)
         except CommandFailed as error:
             if is_exact:
                 raise_with_class(error)
             raise
 
-    def _command(self, name: str, fields: Any, is_exact: bool) -> Any:
+    def _decode_command(self, name: str, fields: Any, is_exact: bool) -> Any:
         gate = self._gate
-        if gate is not None and not gate.is_open:
+        if gate is not None and not gate.matches_cluster:
             fields = gate.check(name, fields, is_exact)
         try:
             return decode(name, fields, is_exact, self._commands)
@@ -147,10 +147,10 @@ class Machine(Generic[S]):
         """Poll a watch. Return its encoded event, or None if there is none yet."""
         return self._read(query, self._watches)
 
-    def _read(self, data: bytes, known: Mapping[str, Any]) -> bytes | None:
+    def _read(self, data: bytes, classes: Mapping[str, Any]) -> bytes | None:
         name, fields, is_exact = parse(data)
         try:
-            return self._store.read(_answer, decode(name, fields, is_exact, known), is_exact)
+            return self._store.read(_run_query, decode(name, fields, is_exact, classes), is_exact)
         except CommandFailed as error:
             if is_exact:
                 raise_with_class(error)
@@ -181,17 +181,17 @@ class Machine(Generic[S]):
 
     def _fork(self) -> Machine[S]:
         """Return a machine with a copy of the state."""
-        twin = copy.copy(self)
-        twin._store = self._store.copy()
-        return twin
+        clone = copy.copy(self)
+        clone._store = self._store.copy()
+        return clone
 
     def _blank(self) -> Machine[S] | None:
-        """Return an instance with no state; see ``paxos.core.hooks.blank_copies``."""
+        """Return an instance with no state; see ``paxos.core.hooks.empty_copies``."""
         if not self._is_transactional:
             return None
-        twin = copy.copy(self)
-        twin._store = _new_store(self._generation)
-        return twin
+        clone = copy.copy(self)
+        clone._store = _new_store(self._generation)
+        return clone
 
     def _take_state(self, other: Machine[S]) -> None:
         self._store = other._store
@@ -212,50 +212,54 @@ class Machine(Generic[S]):
 
     def skip_numbers(self, least: int) -> None:
         """Call the state's ``skip_numbers``, if it has one."""
-        if self._generation.hooks.has_numbers:
+        if self._generation.hooks.has_skip_numbers:
             self._store.write(methodcaller("skip_numbers", least))
 
-    def command_needs(self, command: bytes) -> Iterable[Need | Ownership]:
+    def command_needs(self, command: bytes) -> Iterable[RequiredPermission | Ownership]:
         """Return the permissions that a command requires."""
-        parsed = _parse_if_in(command, self._guarded)
+        parsed = _parse_if_known(command, self._guarded_commands)
         if parsed is None:
-            return _WHOLE_COMMAND
-        needs = partial(self._needs, partial(self._command, *parsed), _WHOLE_COMMAND)
-        return _from_feature_exact(needs) if parsed[2] else needs()
+            return _DEFAULT_COMMAND_PERMISSIONS
+        permissions = partial(
+            self._permissions, partial(self._decode_command, *parsed), _DEFAULT_COMMAND_PERMISSIONS
+        )
+        return _require_exact_feature(permissions) if parsed[2] else permissions()
 
-    def query_needs(self, query: bytes) -> Iterable[Need]:
+    def query_needs(self, query: bytes) -> Iterable[RequiredPermission]:
         """Return the permissions that a query or watch requires."""
-        known = self._generation.hooks.guarded_reads
-        parsed = _parse_if_in(query, known)
+        classes = self._generation.hooks.guarded_reads
+        parsed = _parse_if_known(query, classes)
         if parsed is None:
-            return _WHOLE_QUERY
-        return self._needs(partial(decode, *parsed, known), _WHOLE_QUERY)
+            return _DEFAULT_QUERY_PERMISSIONS
+        return self._permissions(partial(decode, *parsed, classes), _DEFAULT_QUERY_PERMISSIONS)
 
-    def _needs(self, create: Callable[[], Any], whole: Iterable[Need]) -> Iterable[Any]:
+    def _permissions(
+        self, create: Callable[[], Any], default: Iterable[RequiredPermission]
+    ) -> Iterable[Any]:
         try:
             request = create()
         except (MemoryError, CommandUnreadable):
             raise
         except Exception:  # noqa: BLE001 - once authorized, the request is decoded again and fails
-            return whole
+            return default
         if isinstance(self._store, PlainStore):
-            return _needs(self._store.state, request)
+            return _permissions(self._store.state, request)
         # ``needs`` may be a generator, which must finish within the transaction.
-        return self._store.read(lambda state: list(_needs(state, request)))
+        return self._store.read(lambda state: list(_permissions(state, request)))
 
-    # --- versions; see ``paxos.core.state_machine.Described`` ---
+    # --- versions; see ``paxos.core.state_machine.HasSchema`` ---
 
     def _generation_of(self, version: int) -> Generation:
         return next(each for each in self._generations if version <= each.last)
 
-    def _switch(self, version: int) -> None:
+    def _switch_version(self, version: int) -> None:
         """Run the classes of ``version``, with all their commands and hooks."""
         self._version = version
         self._generation = self._generation_of(version)
         self._commands, self._queries, self._watches = self._generation.requests
         self._has_timers = self._generation.hooks.has_timers
-        self._guarded = self._generation.hooks.guarded_commands
-        self._gate: Gate | None = None
+        self._guarded_commands = self._generation.hooks.guarded_commands
+        self._gate: SchemaGate | None = None
 
     def describe(self) -> bytes:
         """Return the schemas of all supported versions."""
@@ -265,7 +269,7 @@ class Machine(Generic[S]):
         self, version: int, described: Sequence[bytes], active: bytes, may_widen: bool
     ) -> bytes | None:
         """Return the schema of ``version`` that all members support, or None if they conflict."""
-        return active_schema.common(version, described, active, may_widen)
+        return active_schema.common_schema(version, described, active, may_widen)
 
     def adopt(self, version: int, schema: bytes) -> None:
         """Run ``version`` under the cluster's schema.
@@ -276,16 +280,16 @@ class Machine(Generic[S]):
         generation = self._generation_of(version)
         if generation is not self._generation or version > self._version:
             self._store = _new_store(generation)  # the machine is new, or is about to be restored
-        self._switch(version)
+        self._switch_version(version)
         if not schema:
             # Releases before feature level 6 ignore these hooks, and may still be members.
-            self._has_timers, self._guarded = False, {}
+            self._has_timers, self._guarded_commands = False, {}
             self._use_store(PlainStore)
             return
         try:
             active = json.loads(schema)
             self._enforce(active)
-        except active_schema.UNREADABLE as error:
+        except active_schema.PARSE_ERRORS as error:
             raise MachineIncompatible(
                 f"its schema cannot be read ({error!r}). Upgrade multipaxos on this node to the"
                 " release that the other members run"
@@ -302,12 +306,14 @@ class Machine(Generic[S]):
 
     def _enforce(self, active: active_schema.Description) -> None:
         generation = self._generation
-        if why := active_schema.incompatibility(active, generation.describe(), self._version):
-            raise MachineIncompatible(why)
+        if reason := active_schema.incompatibility(active, generation.describe(), self._version):
+            raise MachineIncompatible(reason)
         commands = active["commands"]
         self._has_timers = active["timers"]
-        self._guarded = {n: c for n, c in self._guarded.items() if commands.get(n, {}).get("needs")}
-        self._gate = Gate(generation, commands)
+        self._guarded_commands = {
+            n: c for n, c in self._guarded_commands.items() if commands.get(n, {}).get("needs")
+        }
+        self._gate = SchemaGate(generation, commands)
 
     def disabled(self) -> Sequence[str]:
         """Return the commands and fields that this code knows, but the cluster does not accept."""
@@ -315,8 +321,8 @@ class Machine(Generic[S]):
 
     def migrate(self, at: Stamp) -> None:
         """Convert the state to ``at.version``, and run that version."""
-        self._store = self._generation_of(at.version).migrated(self._store, at)
-        self._switch(at.version)
+        self._store = self._generation_of(at.version).migrate_store(self._store, at)
+        self._switch_version(at.version)
 
     def rehearse(self, version: int, at: Stamp) -> Iterable[bytes]:
         """Migrate a copy of the state to ``version``, and return its lazily encoded snapshot."""
@@ -351,23 +357,27 @@ class Machine(Generic[S]):
             name, fields, is_exact = parse(command)
             if is_exact or type(fields) is not dict:  # format 2 fails below feature level 8
                 return ""
-            before = {} if previous is None else defaults_used(previous[name], fields, name)
+            old_defaults = {} if previous is None else defaults_used(previous[name], fields, name)
         except (CommandFailed, KeyError, TypeError, ValueError):
             return ""  # the previous code rejected it too
         if name not in self._generations[0].commands:
             is_query = previous is None and name in self._generations[0].requests.queries
             return "" if is_query else f"there is no command named {name!r}"
         try:
-            now = defaults_used(self._generations[0].commands[name], fields, name)
+            new_defaults = defaults_used(self._generations[0].commands[name], fields, name)
         except Mismatch as mismatch:
             return str(mismatch)
-        changed = [path for path, default in before.items() if now.get(path, default) != default]
+        changed = [
+            path
+            for path, default in old_defaults.items()
+            if new_defaults.get(path, default) != default
+        ]
         return f"the default of {changed[0]} has changed" if changed else ""
 
 
 def _new_store(generation: Generation) -> Store:
     layout = generation.layout
-    return (TransactionalStore if layout.is_transactional else PlainStore)(layout, layout.new())
+    return (TransactionalStore if layout.is_transactional else PlainStore)(layout, layout.factory())
 
 
 # These run inside the transaction, so a result that cannot be encoded undoes the command.
@@ -376,42 +386,47 @@ _due: Callable[[Any], int | None] = methodcaller("due")
 
 
 def _apply(state: Any, command: Any, at: Stamp, add_defaults: Convert | None) -> bytes:
-    return _encoded(command, command.apply(state, at), add_defaults)
+    return _encode_result(command, command.apply(state, at), add_defaults)
 
 
-def _answer(state: Any, request: Any, is_exact: bool) -> bytes | None:
+def _run_query(state: Any, request: Any, is_exact: bool) -> bytes | None:
     result = request.answer(state)
     if result is None and isinstance(request, Watch):
         return None
-    return _encoded(
+    return _encode_result(
         request, result, codec_of(type(request)).add_result_defaults if is_exact else None
     )
 
 
-def _encoded(request: Any, result: object, add_defaults: Convert | None) -> bytes:
+def _encode_result(request: Any, result: object, add_defaults: Convert | None) -> bytes:
     try:
         plain = codec_of(type(request)).result.pack(result)
         return to_bytes(plain if add_defaults is None else add_defaults(plain))
-    except Mismatch as fault:
-        raise Mismatch(f"the result of {type(request).__name__}: {fault}") from None
+    except Mismatch as error:
+        raise Mismatch(f"the result of {type(request).__name__}: {error}") from None
 
 
-def _needs(state: Any, request: Any) -> Iterable[Any]:
-    needs: Iterable[Any] = request.needs(state)
-    return (needs,) if hasattr(needs, "_fields") else needs  # a single Need is a tuple too
+def _permissions(state: Any, request: Any) -> Iterable[Any]:
+    permissions: Iterable[Any] = request.needs(state)
+    return (
+        (permissions,) if hasattr(permissions, "_fields") else permissions
+    )  # a single Need is a tuple too
 
 
-def _from_feature_exact(needs: Callable[[], Iterable[Any]]) -> Iterator[Need | Ownership]:
+def _require_exact_feature(
+    permissions: Callable[[], Iterable[Any]],
+) -> Iterator[RequiredPermission | Ownership]:
     yield FROM_FEATURE_EXACT
-    yield from needs()  # below that level, no user code runs, as on members of earlier releases
+    # Below that level, no user code runs, as on members of earlier releases.
+    yield from permissions()
 
 
-def _parse_if_in(data: bytes, known: Mapping[str, Any]) -> tuple[str, Any, bool] | None:
+def _parse_if_known(data: bytes, classes: Mapping[str, Any]) -> tuple[str, Any, bool] | None:
     try:
-        parsed = parse(data) if known else None
+        parsed = parse(data) if classes else None
     except CommandFailed:
         return None
-    return parsed if parsed is not None and parsed[0] in known else None
+    return parsed if parsed is not None and parsed[0] in classes else None
 
 
 def _first_version(version: int, previous: object, oldest_version: int | None) -> int:

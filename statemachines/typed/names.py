@@ -28,24 +28,24 @@ def field(
         options: Other arguments of ``dataclasses.field``.
     """
     if name is not None:
-        options["metadata"] = {**(options.get("metadata") or {}), _KEY: valid_name(name)}
+        options["metadata"] = {**(options.get("metadata") or {}), _KEY: validate_name(name)}
     return dataclasses.field(default=default, default_factory=default_factory, **options)
 
 
-def valid_name(name: object) -> str:
+def validate_name(name: object) -> str:
     """Return a wire name, or raise TypeError if it is invalid."""
     if type(name) is not str or not name or not name.isprintable():
         raise TypeError(f"a wire name must be a non-empty printable string, not {name!r}")
     return name
 
 
-def wire_name(made: type) -> str:
+def wire_name(cls: type) -> str:
     """Return the wire name of a class. A subclass does not inherit it."""
-    name: str = vars(made).get("__wire_name__", made.__name__)
+    name: str = vars(cls).get("__wire_name__", cls.__name__)
     return name
 
 
-class Declared(NamedTuple):
+class DeclaredField(NamedTuple):
     """A field of a record, as its source declares it."""
 
     name: str
@@ -56,50 +56,50 @@ class Declared(NamedTuple):
     init: bool = True
 
 
-def is_named_tuple(made: type) -> bool:
+def is_named_tuple(cls: type) -> bool:
     """Return whether a class is a named tuple."""
-    return issubclass(made, tuple) and hasattr(made, "_field_defaults")
+    return issubclass(cls, tuple) and hasattr(cls, "_field_defaults")
 
 
-def is_model(made: type) -> bool:
+def is_model(cls: type) -> bool:
     """Return whether a class is a pydantic model, without importing pydantic."""
-    return hasattr(made, "__pydantic_validator__") and hasattr(made, "model_fields")
+    return hasattr(cls, "__pydantic_validator__") and hasattr(cls, "model_fields")
 
 
-def is_record(made: type) -> bool:
+def is_record(cls: type) -> bool:
     """Return whether a class is stored as a map of its fields."""
-    return dataclasses.is_dataclass(made) or is_named_tuple(made) or is_model(made)
+    return dataclasses.is_dataclass(cls) or is_named_tuple(cls) or is_model(cls)
 
 
-def declared_fields(made: Any) -> list[Declared]:
+def declared_fields(cls: Any) -> list[DeclaredField]:
     """Return the fields of a dataclass, named tuple or pydantic model, in source order.
 
     Raises:
         TypeError: An annotation is missing or undefined, or two fields have the same wire name.
     """
-    if is_model(made):
-        annotations = {n: each.rebuild_annotation() for n, each in made.model_fields.items()}
-        fields = {name: _model_field(each) for name, each in made.model_fields.items()}
-    elif is_named_tuple(made):
-        annotations = annotations_of(made, include_extras=True)
-        defaults = made._field_defaults
-        fields = {n: field(default=defaults.get(n, dataclasses.MISSING)) for n in made._fields}
+    if is_model(cls):
+        annotations = {n: each.rebuild_annotation() for n, each in cls.model_fields.items()}
+        fields = {name: _model_field(each) for name, each in cls.model_fields.items()}
+    elif is_named_tuple(cls):
+        annotations = annotations_of(cls, include_extras=True)
+        defaults = cls._field_defaults
+        fields = {n: field(default=defaults.get(n, dataclasses.MISSING)) for n in cls._fields}
     else:
-        annotations = annotations_of(made, include_extras=True)
-        fields = {each.name: each for each in dataclasses.fields(made)}
-    found: dict[str, Declared] = {}
+        annotations = annotations_of(cls, include_extras=True)
+        fields = {each.name: each for each in dataclasses.fields(cls)}
+    by_wire_name: dict[str, DeclaredField] = {}
     for name, each in fields.items():
-        path = f"{made.__qualname__}.{name}"
+        path = f"{cls.__qualname__}.{name}"
         if name not in annotations:
             raise TypeError(f"{path} has no type annotation")
         annotation = annotations[name]
         wire = each.metadata.get(_KEY) or _annotated_name(annotation, path) or name
-        if wire in found:
-            raise TypeError(f"{path} has the same wire name as {found[wire].name}: {wire!r}")
-        found[wire] = Declared(
+        if wire in by_wire_name:
+            raise TypeError(f"{path} has the same wire name as {by_wire_name[wire].name}: {wire!r}")
+        by_wire_name[wire] = DeclaredField(
             name, wire, annotation, each.default, each.default_factory, each.init
         )
-    return list(found.values())
+    return list(by_wire_name.values())
 
 
 def _model_field(info: Any) -> Any:

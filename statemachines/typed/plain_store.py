@@ -18,7 +18,7 @@ from statemachines.common.snapshot_records import cut_records, read_records
 from statemachines.typed.containers import Container
 from statemachines.typed.definitions import DATA_TYPES
 from statemachines.typed.encoding import Mismatch, from_bytes, to_bytes
-from statemachines.typed.forms import Form, fixed_tuple
+from statemachines.typed.forms import Serializer, fixed_tuple
 from statemachines.typed.layout import CHUNK_BYTES_MAX, Layout, StateField
 
 R = TypeVar("R")
@@ -45,7 +45,7 @@ class PlainStore:
 
     read = write
 
-    def trial(self, function: Callable[[Any], R]) -> R:
+    def dry_run(self, function: Callable[[Any], R]) -> R:
         """Call a function that may change the state, and discard its changes."""
         return function(self.copy().state)
 
@@ -58,7 +58,7 @@ class PlainStore:
 
     def _values(self, in_place: bool = False) -> dict[str, Any]:
         values = {name: getattr(self.state, name) for name in self.layout.attributes}
-        return values if in_place else {name: _copied(each) for name, each in values.items()}
+        return values if in_place else {name: _shallow_copy(each) for name, each in values.items()}
 
     def snapshot(self, in_place: bool = False) -> Iterable[bytes]:
         """Return chunks that are encoded lazily. Unless ``in_place``, capture the state first.
@@ -70,12 +70,12 @@ class PlainStore:
         return cut_records(self._records(self._values(in_place)), CHUNK_BYTES_MAX)
 
     def _check_undeclared(self) -> None:
-        state, made = self.state, self.layout.made
+        state, cls = self.state, self.layout.cls
         names = [
             name
-            for name in self.layout.undeclared(state)
+            for name in self.layout.undeclared_attributes(state)
             if _is_data(name, getattr(state, name))
-            and not isinstance(getattr(made, name, None), cached_property)
+            and not isinstance(getattr(cls, name, None), cached_property)
         ]
         if not names:
             return
@@ -83,14 +83,14 @@ class PlainStore:
         for name in names:
             if not hasattr(restored, name) or getattr(restored, name) != getattr(state, name):
                 raise Mismatch(
-                    f"{made.__qualname__}.{name} is not a field, so a restart would lose it:"
+                    f"{cls.__qualname__}.{name} is not a field, so a restart would lose it:"
                     " declare it with a type annotation in a new version, or correct its spelling."
                     " If it is only a cache, start its name with an underscore"
                 )
 
     def _records(self, values: dict[str, Any]) -> Iterator[tuple[str, bytes]]:
         for name, field in self.layout.fields.items():
-            value, pack = values[field.attribute], snapshot_form(field).pack
+            value, pack = values[field.attribute], snapshot_serializer(field).pack
             try:
                 if field.kind is not None and not isinstance(value, field.kind):
                     raise Mismatch(f"{value!r} is not a {field.kind.__name__}")
@@ -99,8 +99,8 @@ class PlainStore:
                     data = to_bytes(pack(item))
                     if data != field.default_bytes:
                         yield name, data
-            except Mismatch as fault:
-                raise Mismatch(f"{field.path}: {fault}") from None
+            except Mismatch as error:
+                raise Mismatch(f"{field.path}: {error}") from None
 
     @classmethod
     def restore(cls, layout: Layout, chunks: Iterable[bytes]) -> PlainStore:
@@ -110,31 +110,35 @@ class PlainStore:
             ConfigurationInvalid: The class lacks a field of the snapshot, or its type differs.
             SnapshotDamaged: The chunks are not a valid snapshot.
         """
-        unpacks = {name: snapshot_form(field).unpack for name, field in layout.fields.items()}
-        found: dict[str, list[Any]] = {name: [] for name in unpacks}
+        unpackers = {
+            name: snapshot_serializer(field).unpack for name, field in layout.fields.items()
+        }
+        decoded: dict[str, list[Any]] = {name: [] for name in unpackers}
         for name, data, *batch in read_records(chunks):
             try:
-                found[name].append(unpacks[name](from_bytes(data)))
+                decoded[name].append(unpackers[name](from_bytes(data)))
             except (KeyError, Mismatch):
-                raise layout.mismatch(name) from None
+                raise layout.mismatch_error(name) from None
             if batch:
-                raise layout.mismatch(name)
+                raise layout.mismatch_error(name)
         values = {
-            field.attribute: field.kind(found[name]) if field.kind else found[name][0]
+            field.attribute: field.kind(decoded[name]) if field.kind else decoded[name][0]
             for name, field in layout.fields.items()
-            if found[name]
+            if decoded[name]
         }
         return cls(layout, _instance(layout, values))
 
 
-def snapshot_form(field: StateField) -> Form:
+def snapshot_serializer(field: StateField) -> Serializer:
     """Return the serializer for a field's records: a value, a list item, or a (key, value) pair."""
     return (
-        fixed_tuple([field.key.form, field.value.form]) if field.kind is dict else field.value.form
+        fixed_tuple([field.key.serializer, field.value.serializer])
+        if field.kind is dict
+        else field.value.serializer
     )
 
 
-def _copied(value: Any) -> Any:
+def _shallow_copy(value: Any) -> Any:
     return value.copy() if isinstance(value, dict | list) else value
 
 
@@ -147,17 +151,19 @@ def _is_data(name: str, value: object) -> bool:
 
 def _instance(layout: Layout, values: dict[str, Any]) -> Any:
     """Return a state with exactly these values, whatever its constructor does to its arguments."""
-    state = layout.new()
-    if hasattr(state, "__post_init__") or layout.undeclared(state):
+    state = layout.factory()
+    if hasattr(state, "__post_init__") or layout.undeclared_attributes(state):
         # The constructor may derive other attributes from the fields, such as an index.
         defaults = {name: getattr(state, name) for name in layout.attributes}
-        parameters = inspect.signature(layout.new).parameters
-        takes_all = any(each.kind is each.VAR_KEYWORD for each in parameters.values())
-        given = {n: _copied(v) for n, v in values.items() if takes_all or n in parameters}
+        parameters = inspect.signature(layout.factory).parameters
+        accepts_kwargs = any(each.kind is each.VAR_KEYWORD for each in parameters.values())
+        kwargs = {
+            n: _shallow_copy(v) for n, v in values.items() if accepts_kwargs or n in parameters
+        }
         try:
-            state = layout.new(**given)
+            state = layout.factory(**kwargs)
         except Exception:
-            if layout.undeclared(state):
+            if layout.undeclared_attributes(state):
                 raise  # otherwise it only validates, and a stored state is not validated again
         values = defaults | values
     for name, value in values.items():

@@ -12,7 +12,7 @@ from typing import Any
 
 from statemachines.typed.names import is_model, is_named_tuple
 
-Build = Callable[[dict[str, Any]], Any]
+RecordFactory = Callable[[dict[str, Any]], Any]
 """Creates a record from the fields that differ from their defaults, by attribute name."""
 
 
@@ -27,32 +27,34 @@ class Decoding(Enum):
     """It can do both. Logged commands of request format 1 must replay this way."""
 
 
-def builder(made: Any, defaults: dict[str, Any], decoding: Decoding, *, is_mutable: bool) -> Build:
+def builder(
+    cls: Any, defaults: dict[str, Any], decoding: Decoding, *, is_mutable: bool
+) -> RecordFactory:
     """Return the function that creates records of a class.
 
     Args:
-        made: The class.
+        cls: The class.
         defaults: The values of the fields that the data may omit.
         decoding: What the class's constructor may do. That of a pydantic model never runs.
         is_mutable: Whether a field can hold a list, set or dictionary.
     """
-    if is_model(made):
-        return lambda values: _model(made, defaults | values, set(values))
-    if decoding is Decoding.CONVERTING or not _has_own_constructor(made):
-        return lambda values: made(**values)
+    if is_model(cls):
+        return lambda values: _model(cls, defaults | values, set(values))
+    if decoding is Decoding.CONVERTING or not _has_own_constructor(cls):
+        return lambda values: cls(**values)
 
-    def build(given: dict[str, Any]) -> Any:
+    def build(provided: dict[str, Any]) -> Any:
         # The constructor still runs, because it may derive attributes that are not fields.
         try:
-            record = made(**(deepcopy(given) if is_mutable else given))
+            record = cls(**(deepcopy(provided) if is_mutable else provided))
         except Exception as error:
             if decoding is Decoding.SENT or isinstance(error, MemoryError):
                 raise
             record = None
-        values = defaults | given
-        if is_named_tuple(made):
-            return tuple.__new__(made, [values[name] for name in made._fields])
-        record = object.__new__(made) if record is None else record
+        values = defaults | provided
+        if is_named_tuple(cls):
+            return tuple.__new__(cls, [values[name] for name in cls._fields])
+        record = object.__new__(cls) if record is None else record
         for name, value in values.items():
             object.__setattr__(record, name, value)
         return record
@@ -60,22 +62,22 @@ def builder(made: Any, defaults: dict[str, Any], decoding: Decoding, *, is_mutab
     return build
 
 
-def _has_own_constructor(made: Any) -> bool:
-    if is_named_tuple(made):
-        return "_fields" not in vars(made)  # only a subclass can override ``__new__``
+def _has_own_constructor(cls: Any) -> bool:
+    if is_named_tuple(cls):
+        return "_fields" not in vars(cls)  # only a subclass can override ``__new__``
     # The ``__init__`` that is generated for a frozen dataclass refers to this variable.
-    variables = getattr(getattr(made.__init__, "__code__", None), "co_freevars", ())
+    variables = getattr(getattr(cls.__init__, "__code__", None), "co_freevars", ())
     is_generated = "__dataclass_builtins_object__" in variables
-    return hasattr(made, "__post_init__") or not is_generated
+    return hasattr(cls, "__post_init__") or not is_generated
 
 
-def _model(made: Any, values: dict[str, Any], given: set[str]) -> Any:
+def _model(cls: Any, values: dict[str, Any], provided: set[str]) -> Any:
     # Unpickling takes this path too. ``model_construct`` would run ``model_post_init``.
-    model = object.__new__(made)
+    model = object.__new__(cls)
     model.__setstate__(
         {
-            "__dict__": {name: values[name] for name in made.model_fields},
-            "__pydantic_fields_set__": given,
+            "__dict__": {name: values[name] for name in cls.model_fields},
+            "__pydantic_fields_set__": provided,
             "__pydantic_extra__": None,
             "__pydantic_private__": None,
         }

@@ -21,7 +21,7 @@ from statemachines.typed.state import StateError
 SEPARATOR = "\x1f"
 """Separates the message from the encoded class."""
 
-_LIBRARY = ("paxos.", "statemachines.")
+_LIBRARY_PREFIXES = ("paxos.", "statemachines.")
 
 
 def raise_with_class(error: CommandFailed) -> None:
@@ -29,13 +29,13 @@ def raise_with_class(error: CommandFailed) -> None:
     names = tuple(each.__name__ for each in type(error).__mro__ if _is_rejection(each))
     if not names:
         return
-    own = {} if isinstance(error, RequestFailed) else {"args": error.args, **vars(error)}
-    attributes = {name: value for name, value in own.items() if _is_plain(value)}
+    fields = {} if isinstance(error, RequestFailed) else {"args": error.args, **vars(error)}
+    attributes = {name: value for name, value in fields.items() if _is_plain(value)}
     text = f"{error}{SEPARATOR}{b64encode(to_bytes((names, attributes))).decode()}"
     raise CommandFailed(text) from error
 
 
-def as_raised(failure: CommandFailed) -> CommandFailed:
+def decode_rejection(failure: CommandFailed) -> CommandFailed:
     """Return the client's exception for a failure. It is a ``RequestFailed`` too."""
     reason, separator, encoded = str(getattr(failure, "reason", failure)).rpartition(SEPARATOR)
     try:
@@ -44,22 +44,22 @@ def as_raised(failure: CommandFailed) -> CommandFailed:
             return failure
     except (TypeError, ValueError):
         return failure  # an ordinary message
-    known = [each for each in _subclasses(CommandFailed) if _is_rejection(each)]
+    classes = [each for each in _subclasses(CommandFailed) if _is_rejection(each)]
     # Each version of a machine may have its own copy of a class, so derive from all of that name.
-    found = ([each for each in known if each.__name__ == name] for name in names)
-    made = _combined(tuple(dict.fromkeys(next(filter(None, found), []))))
-    error: CommandFailed = made.__new__(made, reason)
-    if type(arguments := attributes.pop("args", None)) is tuple and made.__module__ == __name__:
+    matches = ([each for each in classes if each.__name__ == name] for name in names)
+    cls = _combine_classes(tuple(dict.fromkeys(next(filter(None, matches), []))))
+    error: CommandFailed = cls.__new__(cls, reason)
+    if type(arguments := attributes.pop("args", None)) is tuple and cls.__module__ == __name__:
         BaseException.__init__(error, *arguments)
-    own = {"_message": reason, "reason": reason, "slot": getattr(failure, "slot", 0)}
-    vars(error).update(own | attributes)
+    fields = {"_message": reason, "reason": reason, "slot": getattr(failure, "slot", 0)}
+    vars(error).update(fields | attributes)
     return error
 
 
-def _is_rejection(made: type) -> bool:
+def _is_rejection(cls: type) -> bool:
     """Whether a class is one that the user's code can raise, and the client would not know."""
-    is_own = not made.__module__.startswith(_LIBRARY) or made is StateError
-    return is_own and issubclass(made, CommandFailed)
+    is_user_class = not cls.__module__.startswith(_LIBRARY_PREFIXES) or cls is StateError
+    return is_user_class and issubclass(cls, CommandFailed)
 
 
 def _is_plain(value: object) -> bool:
@@ -70,14 +70,14 @@ def _is_plain(value: object) -> bool:
     return False
 
 
-def _subclasses(made: type[CommandFailed]) -> Iterator[type]:
-    for each in made.__subclasses__():
+def _subclasses(cls: type[CommandFailed]) -> Iterator[type]:
+    for each in cls.__subclasses__():
         yield each
         yield from _subclasses(each)
 
 
 @cache
-def _combined(classes: tuple[type, ...]) -> Any:
+def _combine_classes(classes: tuple[type, ...]) -> Any:
     """Return a class that derives from ``classes`` and from ``RequestFailed``."""
     bases = [*classes, RequestFailed]
     bases = [a for a in bases if not any(a is not b and issubclass(b, a) for b in bases)]
@@ -92,4 +92,4 @@ def _combined(classes: tuple[type, ...]) -> Any:
     try:
         return type(classes[0].__name__, tuple(bases), members)
     except TypeError:  # classes of the same name that cannot be combined
-        return _combined(classes[1:])
+        return _combine_classes(classes[1:])

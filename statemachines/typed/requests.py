@@ -2,10 +2,10 @@
 
 A request is encoded as the wire name of its class and a map of its fields, and a result as its
 value. In format 1, both omit the fields that equal their defaults, and the replica's constructors
-convert the fields again. Format 2 adds the key ``MARK`` to the map, and delivers exactly what was
-sent: the request and its result include the sender's defaults (see ``defaults``), constructors
-cannot change a field (see ``records``), and a rejection includes its class (see ``rejections``).
-Commands need feature level 8 for format 2.
+convert the fields again. Format 2 adds the key ``DEFAULT_PREFIX`` to the map, and delivers exactly
+what was sent: the request and its result include the sender's defaults (see ``defaults``),
+constructors cannot change a field (see ``records``), and a rejection includes its class (see
+``rejections``). Commands need feature level 8 for format 2.
 """
 
 from __future__ import annotations
@@ -18,12 +18,12 @@ from typing import Any, Generic, NamedTuple, TypeVar, get_args, get_origin
 
 from paxos.core.state_machine import CommandFailed, Stamp
 from statemachines.common.requests import RequestInvalid
-from statemachines.typed.defaults import MARK, adder, resolver
+from statemachines.typed.defaults import DEFAULT_PREFIX, make_default_adder, make_default_resolver
 from statemachines.typed.encoding import ITEMS_MAX, Mismatch, from_bytes, to_bytes
-from statemachines.typed.forms import Form
-from statemachines.typed.names import valid_name, wire_name
+from statemachines.typed.forms import Serializer
+from statemachines.typed.names import validate_name, wire_name
 from statemachines.typed.records import Decoding
-from statemachines.typed.serialization import form_of, record_form
+from statemachines.typed.serialization import form_of, record_serializer
 from statemachines.typed.validation import validator
 
 S = TypeVar("S")
@@ -44,7 +44,7 @@ class _Request(ABC):  # noqa: B024 - each subclass has its own abstract method
         super().__init_subclass__(**options)
         # ``dataclass(slots=True)`` recreates the class without ``name``, but copies its attributes.
         if name is not None:
-            cls.__wire_name__ = valid_name(name)  # type: ignore[attr-defined]
+            cls.__wire_name__ = validate_name(name)  # type: ignore[attr-defined]
 
 
 class Command(_Request, Generic[S, R]):
@@ -54,8 +54,8 @@ class Command(_Request, Generic[S, R]):
     ``class AddStock(Command[Inventory, int], name="Restock")``.
 
     In a cluster with ACLs, a command requires ``write`` permission on the whole state machine. To
-    require other permissions, define ``needs(self, state)``, which returns or yields ``paxos.Need``
-    and ``paxos.Ownership`` values.
+    require other permissions, define ``needs(self, state)``, which returns or yields
+    ``paxos.RequiredPermission`` and ``paxos.Ownership`` values.
     """
 
     @abstractmethod
@@ -97,9 +97,9 @@ Request = Command[Any, Any] | Query[Any, Any] | Watch[Any, Any]
 
 KINDS = (Command, Query, Watch)
 
-_FORMAT_2 = {MARK: None}
+_FORMAT_2 = {DEFAULT_PREFIX: None}
 
-NO_FORMAT_2 = f" has no field {MARK!a}"
+NO_FORMAT_2 = f" has no field {DEFAULT_PREFIX!a}"
 """Ends the error for a command in format 2 at feature levels 6 and 7. Earlier ones say nothing."""
 
 
@@ -118,15 +118,15 @@ class Encoding(Enum):
 class Codec:
     """The serializers for one request class and its results."""
 
-    def __init__(self, made: type) -> None:
-        self.name = wire_name(made)
-        self.form = record_form(made)
-        self.unpack_exact = record_form(made, Decoding.SENT).unpack
-        self.result = result_form(made)
-        self.add_defaults = adder(self.form.schema)
-        self.resolve = resolver(self.form.schema)
-        self.add_result_defaults = adder(self.result.schema)
-        self.resolve_result = resolver(self.result.schema)
+    def __init__(self, cls: type) -> None:
+        self.name = wire_name(cls)
+        self.serializer = record_serializer(cls)
+        self.unpack_exact = record_serializer(cls, Decoding.SENT).unpack
+        self.result = result_serializer(cls)
+        self.add_defaults = make_default_adder(self.serializer.schema)
+        self.resolve = make_default_resolver(self.serializer.schema)
+        self.add_result_defaults = make_default_adder(self.result.schema)
+        self.resolve_result = make_default_resolver(self.result.schema)
 
 
 codec_of: Callable[[type], Codec] = cache(Codec)
@@ -150,25 +150,27 @@ def request_bytes(request: Request) -> bytes:
 
 def encode(request: Request, encoding: Encoding) -> bytes:
     """Encode a request, or raise RequestInvalid if a field does not match its annotation."""
-    made = type(request)
+    cls = type(request)
     try:
         if encoding is Encoding.EXACT:
-            codec = codec_of(made)
-            data = to_bytes((codec.name, _FORMAT_2 | codec.add_defaults(codec.form.pack(request))))
+            codec = codec_of(cls)
+            data = to_bytes(
+                (codec.name, _FORMAT_2 | codec.add_defaults(codec.serializer.pack(request)))
+            )
         else:
-            form = record_form(made)
-            fields = form.pack(request)
+            serializer = record_serializer(cls)
+            fields = serializer.pack(request)
             if encoding is Encoding.EXPLICIT:
-                fields = adder(form.schema, "")(fields)
-            data = to_bytes((wire_name(made), fields))
-    except Mismatch as fault:
-        raise RequestInvalid(str(fault)) from None
+                fields = make_default_adder(serializer.schema, "")(fields)
+            data = to_bytes((wire_name(cls), fields))
+    except Mismatch as error:
+        raise RequestInvalid(str(error)) from None
     if len(data) > ITEMS_MAX:  # each item takes at least one byte
         try:
             from_bytes(data, ITEMS_MAX)
         except Mismatch:
             raise RequestInvalid(
-                f"{made.__name__} has a collection of more than {ITEMS_MAX:,} items"
+                f"{cls.__name__} has a collection of more than {ITEMS_MAX:,} items"
             ) from None
     return data
 
@@ -186,33 +188,37 @@ def parse(data: bytes) -> tuple[str, Any, bool]:
     if type(plain) is not tuple or len(plain) != 2 or type(plain[0]) is not str:
         raise CommandFailed(NOT_KNOWN)
     name, fields = plain
-    return name, fields, type(fields) is dict and MARK in fields
+    return name, fields, type(fields) is dict and DEFAULT_PREFIX in fields
 
 
-def decode(name: str, fields: Any, is_exact: bool, known: Mapping[str, Any]) -> Any:
-    """Create a request of one of the ``known`` classes from the output of ``parse``.
+def decode(name: str, fields: Any, is_exact: bool, classes: Mapping[str, Any]) -> Any:
+    """Create a request of one of the ``classes`` classes from the output of ``parse``.
 
     Raises:
         CommandFailed: No class matches. The text starts with ``NOT_KNOWN``.
     """
-    if name not in known:
-        raise unknown_name(is_exact)
-    codec = codec_of(known[name])
+    if name not in classes:
+        raise unknown_request_error(is_exact)
+    codec = codec_of(classes[name])
     try:
-        return codec.unpack_exact(codec.resolve(fields)) if is_exact else codec.form.unpack(fields)
+        return (
+            codec.unpack_exact(codec.resolve(fields))
+            if is_exact
+            else codec.serializer.unpack(fields)
+        )
     except Mismatch:
         if not is_exact:
             raise CommandFailed(NOT_KNOWN) from None
-    check_fields(validator(codec.form.schema), name, codec.resolve(fields))
-    raise unknown_name(is_exact)
+    check_fields(validator(codec.serializer.schema), name, codec.resolve(fields))
+    raise unknown_request_error(is_exact)
 
 
-def request_of(data: bytes, known: Mapping[str, Any]) -> Any:
-    """Decode a request of one of the ``known`` classes, or raise ``CommandFailed(NOT_KNOWN)``."""
-    return decode(*parse(data), known)
+def decode_request(data: bytes, classes: Mapping[str, Any]) -> Any:
+    """Decode a request of one of the ``classes`` classes, or raise ``CommandFailed(NOT_KNOWN)``."""
+    return decode(*parse(data), classes)
 
 
-def unknown_name(is_exact: bool) -> CommandFailed:
+def unknown_request_error(is_exact: bool) -> CommandFailed:
     """Return the error for a request without a class.
 
     In format 2 it never is the bare ``NOT_KNOWN``, which tells the client to use format 1.
@@ -228,7 +234,7 @@ def check_fields(validate: Callable[[Any, str], None], name: str, fields: Any) -
         raise CommandFailed(f"{NOT_KNOWN}: {mismatch}") from None
 
 
-def result_of(request: Request, data: bytes) -> Any:
+def decode_request_result(request: Request, data: bytes) -> Any:
     """Decode the result of a request, in either format. Raise ``Mismatch`` if it does not match."""
     codec = codec_of(type(request))
     return codec.result.unpack(codec.resolve_result(from_bytes(data)))
@@ -250,7 +256,7 @@ def result_annotation(request: type) -> Any:
     return type_arguments(request)[1]
 
 
-def _find_result_form(request: type) -> Form:
+def _make_result_serializer(request: type) -> Serializer:
     annotation = result_annotation(request)
     try:
         return form_of(annotation)
@@ -258,7 +264,7 @@ def _find_result_form(request: type) -> Form:
         raise TypeError(f"the result of {request.__qualname__}: {error}") from None
 
 
-result_form: Callable[[type], Form] = cache(_find_result_form)
+result_serializer: Callable[[type], Serializer] = cache(_make_result_serializer)
 """Returns the serializer for the results of a request class."""
 
 
@@ -276,23 +282,23 @@ def index_requests(classes: Iterable[Any]) -> Requests:
     Raises:
         TypeError: A class is not a request, cannot be replicated, or shares its wire name.
     """
-    found = Requests({}, {}, {})
-    named: dict[str, type] = {}
+    index = Requests({}, {}, {})
+    by_name: dict[str, type] = {}
     for each in classes:
         is_class = isinstance(each, type)
         groups = [
-            g for g, kind in zip(found, KINDS, strict=True) if is_class and issubclass(each, kind)
+            g for g, kind in zip(index, KINDS, strict=True) if is_class and issubclass(each, kind)
         ]
         if len(groups) != 1:
             raise TypeError(
                 f"each request must be a Command or a Query or a Watch class, but {each!r} is not"
             )
         name = wire_name(each)
-        if name in named:
+        if name in by_name:
             raise TypeError(
-                f"each request needs a unique name, but {named[name].__qualname__} and"
+                f"each request needs a unique name, but {by_name[name].__qualname__} and"
                 f" {each.__qualname__} are both stored as {name!r}"
             )
         codec_of(each)  # validate now, not at the first request
-        named[name] = groups[0][name] = each
-    return found
+        by_name[name] = groups[0][name] = each
+    return index

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from paxos.errors import CommandCrashed
 
-_SHOWN_MAX = 500  # characters of an error, which may quote a large value
+_MESSAGE_LENGTH_MAX = 500  # characters of an error, which may quote a large value
 
 
 class StateError(CommandCrashed):
@@ -18,7 +18,9 @@ class StateError(CommandCrashed):
 
     def __init__(self, reason: str) -> None:
         super().__init__(reason, 0)
-        self.args = (reason if len(reason) <= _SHOWN_MAX else f"{reason[:_SHOWN_MAX]}...",)
+        self.args = (
+            reason if len(reason) <= _MESSAGE_LENGTH_MAX else f"{reason[:_MESSAGE_LENGTH_MAX]}...",
+        )
 
 
 class Guard:

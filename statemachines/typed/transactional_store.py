@@ -21,7 +21,7 @@ from statemachines.common.snapshot_records import cut_records, read_records
 from statemachines.typed.containers import StateDict, StateList
 from statemachines.typed.encoding import Mismatch, from_bytes, packer, to_bytes
 from statemachines.typed.layout import CHUNK_BYTES_MAX, Layout, StateField
-from statemachines.typed.plain_store import snapshot_form
+from statemachines.typed.plain_store import snapshot_serializer
 from statemachines.typed.state import Guard, StateError
 
 R = TypeVar("R")
@@ -48,7 +48,7 @@ class TransactionalStore:
 
     def __init__(self, layout: Layout, source: Any) -> None:
         self.layout = layout
-        self.state = state = layout.new()
+        self.state = state = layout.factory()
         self._guard = Guard(state)
         self._fields = tuple(layout.fields.values())
         # With two more names, the getter returns a tuple for any number of fields.
@@ -56,13 +56,13 @@ class TransactionalStore:
         self._attribute_count = len(vars(state))
         self._check_declared(source)
         object.__setattr__(state, "__guard__", self._guard)
-        self._set((f, _stored(f, getattr(source, f.attribute))) for f in self._fields)
+        self._set((f, _to_stored(f, getattr(source, f.attribute))) for f in self._fields)
 
     def _set(self, stored: Iterable[tuple[StateField, Any]]) -> None:
         for field, value in stored:
             if field.kind is not None:
                 kind = StateDict if field.kind is dict else StateList
-                value = kind.of(field, self._guard, value)
+                value = kind.wrap(field, self._guard, value)
             object.__setattr__(self.state, field.attribute, value)
         self._committed: tuple[Any, ...] = self._get(self.state)
 
@@ -127,7 +127,7 @@ class TransactionalStore:
         """Call a function with the state, and raise StateError if it changes anything."""
         return self.write(function, *arguments, may_change=False)
 
-    def trial(self, function: Callable[[Any], R]) -> R:
+    def dry_run(self, function: Callable[[Any], R]) -> R:
         """Call a function that may change the state, and discard its changes."""
         return self.copy().write(function)
 
@@ -156,10 +156,12 @@ class TransactionalStore:
             return False
         kind = dict if match[2] == "dict" else list
         containers = [each for each in self._committed if isinstance(each, StateDict | StateList)]
-        left = [c for c in containers if c.field.kind is kind and c.field.attribute not in copies]
-        if not left:
+        candidates = [
+            c for c in containers if c.field.kind is kind and c.field.attribute not in copies
+        ]
+        if not candidates:
             return False
-        smallest = min(left, key=len)
+        smallest = min(candidates, key=len)
         copies[smallest.field.attribute] = smallest.copy()
         for name, items in copies.items():
             object.__setattr__(self.state, name, items.copy())
@@ -179,7 +181,7 @@ class TransactionalStore:
                 continue
             if field.kind is None:
                 self._guard.check(field.attribute)
-                committed[position] = _stored(field, value)
+                committed[position] = _to_stored(field, value)
             else:  # copy them all first, because the call may have swapped two containers
                 assigned.append((committed[position], _container(field, value).copy()))
         for container, items in assigned:
@@ -188,9 +190,9 @@ class TransactionalStore:
         self._reset_attributes()
 
     def _check_declared(self, state: object) -> None:
-        for name in self.layout.undeclared(state):
+        for name in self.layout.undeclared_attributes(state):
             raise StateError(
-                f"{self.layout.made.__qualname__}.{name} is not a field: declare it with a type"
+                f"{self.layout.cls.__qualname__}.{name} is not a field: declare it with a type"
                 " annotation, or correct its spelling"
             )
 
@@ -209,10 +211,10 @@ class TransactionalStore:
             if field.kind is list:
                 yield from _batches(name, iter(value))
             elif field.kind is dict:
-                keys = value if field.key.load is None else map(field.key.form.pack, value)
+                keys = value if field.key.load is None else map(field.key.serializer.pack, value)
                 pairs = zip(keys, value.values(), strict=True)
                 yield from _batches(name, chain.from_iterable(pairs))
-            elif (data := to_bytes(field.value.form.pack(value))) != field.default_bytes:
+            elif (data := to_bytes(field.value.serializer.pack(value))) != field.default_bytes:
                 yield name, data
 
     @classmethod
@@ -224,25 +226,27 @@ class TransactionalStore:
             SnapshotDamaged: The chunks are not a valid snapshot.
         """
         fields = layout.fields
-        unpacks = {name: snapshot_form(field).unpack for name, field in fields.items()}
-        found: dict[str, Any] = {name: field.kind() for name, field in fields.items() if field.kind}
+        unpackers = {name: snapshot_serializer(field).unpack for name, field in fields.items()}
+        decoded: dict[str, Any] = {
+            name: field.kind() for name, field in fields.items() if field.kind
+        }
         for name, data, *batch in read_records(chunks):
             try:
                 field = fields[name]
                 if batch:
-                    _restore_batch(field, found[name], data, batch[0])
+                    _restore_batch(field, decoded[name], data, batch[0])
                     continue
-                value = unpacks[name](from_bytes(data))
+                value = unpackers[name](from_bytes(data))
             except (KeyError, TypeError):
-                raise layout.mismatch(name) from None
+                raise layout.mismatch_error(name) from None
             if field.kind is dict:
-                found[name][value[0]] = field.value.store(value[1])
+                decoded[name][value[0]] = field.value.store(value[1])
             elif field.kind is list:
-                found[name].append(field.value.store(value))
+                decoded[name].append(field.value.store(value))
             else:
-                found[name] = value
-        store = cls(layout, layout.new())
-        store._set((fields[name], value) for name, value in found.items())
+                decoded[name] = value
+        store = cls(layout, layout.factory())
+        store._set((fields[name], value) for name, value in decoded.items())
         return store
 
 
@@ -253,7 +257,7 @@ def _container(field: StateField, value: Any) -> Any:
     return value
 
 
-def _stored(field: StateField, value: Any) -> Any:
+def _to_stored(field: StateField, value: Any) -> Any:
     """Validate the value of a field. Return a container's items in their stored form."""
     if isinstance(value, StateDict | StateList) and value.field.annotation == field.annotation:
         return value.stored()
@@ -264,24 +268,24 @@ def _stored(field: StateField, value: Any) -> Any:
         if field.kind is list:
             return list(map(store, _container(field, value)))
         return field.value.normalize(value)
-    except Mismatch as fault:
-        raise StateError(f"{field.path}: {fault}") from None
+    except Mismatch as error:
+        raise StateError(f"{field.path}: {error}") from None
 
 
-def _assign(container: Any, items: Any, before: Any) -> None:
-    """Replace a container's items. ``before`` is its plain copy, if the call was given one."""
+def _assign(container: Any, items: Any, original: Any) -> None:
+    """Replace a container's items. ``original`` is its plain copy, if the call was given one."""
     if isinstance(items, dict):
-        new, old = (chain(each, each.values()) for each in (items, before or {}))
-        if before is None or len(items) != len(before) or any(map(is_not, new, old)):
+        new, old = (chain(each, each.values()) for each in (items, original or {}))
+        if original is None or len(items) != len(original) or any(map(is_not, new, old)):
             container.clear()
             container.update(items)
-    elif before is None:
+    elif original is None:
         container[:] = items
     else:
-        for position in compress(count(), map(is_not, items, before)):
+        for position in compress(count(), map(is_not, items, original)):
             container[position] = items[position]
-        if len(items) != len(before):
-            container[min(len(items), len(before)) :] = items[len(before) :]
+        if len(items) != len(original):
+            container[min(len(items), len(original)) :] = items[len(original) :]
 
 
 def _batches(name: str, values: Iterator[Any]) -> Iterator[tuple[str, bytes, int]]:
@@ -299,10 +303,10 @@ def _batches(name: str, values: Iterator[Any]) -> Iterator[tuple[str, bytes, int
 def _restore_batch(field: StateField, items: Any, data: bytes, length: int) -> None:
     values = from_bytes(_ARRAY_32 + length.to_bytes(4, "big") + data)
     # The schema in force vouches for the rest, and decoding every item is what a batch avoids.
-    (field.value.load or field.value.form.unpack)(values[-1])
+    (field.value.load or field.value.serializer.unpack)(values[-1])
     if field.kind is list:
         items += values
         return
-    field.key.form.unpack(values[0])
-    keys = values[::2] if field.key.load is None else map(field.key.form.unpack, values[::2])
+    field.key.serializer.unpack(values[0])
+    keys = values[::2] if field.key.load is None else map(field.key.serializer.unpack, values[::2])
     items.update(zip(keys, values[1::2], strict=True))

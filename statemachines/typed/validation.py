@@ -22,7 +22,7 @@ _Defaults = dict[str, str] | None
 _Check = Callable[[Any, str, _Defaults], None]
 """Validates plain data at a path. Adds the defaults of omitted fields to a dictionary, if given."""
 
-_SHOWN_MAX = 60  # characters of a name from a request that an error repeats
+_DISPLAY_LENGTH_MAX = 60  # characters of a name from a request that an error repeats
 
 
 def validator(schema: Schema) -> Callable[[Any, str], None]:
@@ -50,8 +50,8 @@ def _wrong_type(path: str) -> Mismatch:
     return Mismatch(f"{path} has a different type")
 
 
-def _shown(value: str | bytes) -> str:
-    return ascii(value[:_SHOWN_MAX])  # repr() depends on the interpreter's Unicode version
+def _short_repr(value: str | bytes) -> str:
+    return ascii(value[:_DISPLAY_LENGTH_MAX])  # repr() depends on the interpreter's Unicode version
 
 
 def _compile(schema: Schema) -> _Check:
@@ -89,13 +89,13 @@ def _literal(encoded: Sequence[str]) -> _Check:
 
 
 def _enum(names: Sequence[str]) -> _Check:
-    known = frozenset(names)
+    members = frozenset(names)
 
     def check(plain: Any, path: str, defaults: _Defaults) -> None:
         if type(plain) is not str:
             raise _wrong_type(path)
-        if plain not in known:
-            raise Mismatch(f"{path} has no member {_shown(plain)}")
+        if plain not in members:
+            raise Mismatch(f"{path} has no member {_short_repr(plain)}")
 
     return check
 
@@ -131,7 +131,7 @@ def _fields(fields: dict[str, Any]) -> _Check:
             raise _wrong_type(path)
         for name in plain:
             if name not in fields:
-                raise Mismatch(f"{path} has no field {_shown(name)}")
+                raise Mismatch(f"{path} has no field {_short_repr(name)}")
         for name, inner, default in checks:
             if name in plain:
                 inner(plain[name], f"{path}.{name}", defaults)
@@ -173,7 +173,7 @@ def _union(arms: Sequence[Schema]) -> _Check:
             return
         if (tag := _tag_of(plain)) is not None:
             if tag not in tagged:
-                raise Mismatch(f"{path} has no alternative {_shown(tag)}")
+                raise Mismatch(f"{path} has no alternative {_short_repr(tag)}")
             tagged[tag](plain[TAG_KEY][1], f"{path}<{tag}>", defaults)
             return
         candidates = untagged.get(type(plain), ())

@@ -29,35 +29,35 @@ class Bridge:
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._context = contextvars.copy_context()
-        self._context.run(to_worker_loop.set, self._in_trio)
+        self._context.run(to_worker_loop.set, self._run_in_trio)
         self._token: Future[trio.lowlevel.TrioToken] = Future()
 
     async def run(self, main: Callable[[], Awaitable[None]]) -> None:
         """Run ``main`` in the trio thread. If cancelled, cancel it and wait for it to end."""
         scope = trio.CancelScope()
-        ended: Future[None] = Future()
+        done: Future[None] = Future()
 
         async def serve() -> None:
             with scope:
                 self._token.set_result(trio.lowlevel.current_trio_token())
                 await main()
 
-        def in_thread() -> None:
+        def thread_main() -> None:
             try:
-                ended.set_result(trio.run(serve))
+                done.set_result(trio.run(serve))
             except BaseException as error:  # noqa: BLE001 - re-raised in the asyncio task
-                ended.set_exception(error)
+                done.set_exception(error)
 
-        threading.Thread(target=in_thread, name="paxos worker", daemon=True).start()
-        waiting = asyncio.wrap_future(ended)
+        threading.Thread(target=thread_main, name="paxos worker", daemon=True).start()
+        future = asyncio.wrap_future(done)
         try:
-            await asyncio.shield(waiting)
+            await asyncio.shield(future)
         except asyncio.CancelledError:
-            self.soon_in_trio(scope.cancel)
-            await asyncio.shield(waiting)
+            self.call_soon_in_trio(scope.cancel)
+            await asyncio.shield(future)
             raise
 
-    def soon_in_trio(self, function: Callable[[], object]) -> None:
+    def call_soon_in_trio(self, function: Callable[[], object]) -> None:
         """Schedule ``function`` in the trio thread, unless that has ended. This is thread-safe."""
 
         def schedule(token: Future[trio.lowlevel.TrioToken]) -> None:
@@ -66,32 +66,34 @@ class Bridge:
 
         self._token.add_done_callback(schedule)
 
-    def soon_in_asyncio(self, function: Callable[..., object], *args: object) -> None:
+    def call_soon_in_asyncio(self, function: Callable[..., object], *args: object) -> None:
         """Schedule ``function`` in the asyncio loop, with the context of the worker's creator."""
         self._loop.call_soon_threadsafe(function, *args, context=self._context.copy())
 
-    async def in_asyncio(self, function: Callable[..., Awaitable[R]], *args: Any, **kw: Any) -> R:
+    async def run_in_asyncio(
+        self, function: Callable[..., Awaitable[R]], *args: Any, **kw: Any
+    ) -> R:
         """Await an asyncio function from trio. If cancelled, cancel it and wait for it to end."""
         result: Future[R] = Future()
-        ended, tasks = trio.Event(), list[asyncio.Task[None]]()
+        done, tasks = trio.Event(), list[asyncio.Task[None]]()
 
         def start() -> None:
             tasks.append(self._loop.create_task(_capture(partial(function, *args, **kw), result)))
-            tasks[0].add_done_callback(lambda _: self.soon_in_trio(ended.set))
+            tasks[0].add_done_callback(lambda _: self.call_soon_in_trio(done.set))
 
-        self.soon_in_asyncio(start)
+        self.call_soon_in_asyncio(start)
         try:
-            await ended.wait()
+            await done.wait()
         except trio.Cancelled:
-            self.soon_in_asyncio(lambda: tasks[0].cancel())
+            self.call_soon_in_asyncio(lambda: tasks[0].cancel())
             with trio.CancelScope(shield=True):
-                await ended.wait()
+                await done.wait()
             raise
         if not result.done():  # the loop is shutting down, and cancelled the task before it ran
             raise asyncio.CancelledError
         return result.result()
 
-    async def _in_trio(self, function: Callable[[], Awaitable[R]]) -> R:
+    async def _run_in_trio(self, function: Callable[[], Awaitable[R]]) -> R:
         """Await a trio function from asyncio."""
         result: Future[R] = Future()
         result.set_running_or_notify_cancel()  # so that the waiter cannot cancel it
@@ -105,7 +107,7 @@ class Bridge:
         try:
             return await asyncio.wrap_future(result)
         except asyncio.CancelledError:
-            self.soon_in_trio(scope.cancel)
+            self.call_soon_in_trio(scope.cancel)
             raise
 
     def proxy(self, target: Any) -> Any:
@@ -130,7 +132,7 @@ class _Proxy:
         self._target = target
 
     def __getattr__(self, name: str) -> Any:
-        found = getattr(self._target, name)
-        if inspect.iscoroutinefunction(found):
-            return partial(self._bridge.in_asyncio, found)
-        return found
+        attribute = getattr(self._target, name)
+        if inspect.iscoroutinefunction(attribute):
+            return partial(self._bridge.run_in_asyncio, attribute)
+        return attribute

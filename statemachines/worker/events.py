@@ -60,30 +60,30 @@ The callback runs synchronously in the worker. If it raises an exception, the wo
 """
 
 
-class Contact:
+class ConnectivityTracker:
     """A tracker of whether the cluster responded to the most recent request.
 
     Args:
-        observe: Called with an event when the connectivity changes.
+        on_event: Called with an event when the connectivity changes.
     """
 
-    def __init__(self, observe: Observer) -> None:
+    def __init__(self, on_event: Observer) -> None:
         self.connected = True
-        self._observe = observe
+        self._on_event = on_event
 
-    def note_cut(self, error: PaxosError) -> None:
+    def mark_disconnected(self, error: PaxosError) -> None:
         """Record that a request got no response."""
         if self.connected:
             self.connected = False
-            self._observe(WorkerEvent("cut off", detail=str(error)))
+            self._on_event(WorkerEvent("cut off", detail=str(error)))
 
-    def note_back(self) -> None:
+    def mark_connected(self) -> None:
         """Record that the cluster responded."""
         if not self.connected:
             self.connected = True
-            self._observe(WorkerEvent("back"))
+            self._on_event(WorkerEvent("back"))
 
-    async def reach(self, ask: Callable[..., Awaitable[T]], *arguments: object) -> T:
+    async def call_with_retry(self, request: Callable[..., Awaitable[T]], *arguments: object) -> T:
         """Retry a request until the cluster responds. The request must be idempotent.
 
         Raises:
@@ -91,16 +91,16 @@ class Contact:
         """
         while True:
             try:
-                answer = await ask(*arguments)
+                response = await request(*arguments)
             except CommandFailed:
-                self.note_back()
+                self.mark_connected()
                 raise
             except PaxosError as error:
-                self.note_cut(error)
+                self.mark_disconnected(error)
                 await trio.sleep(RETRY_S)
             else:
-                self.note_back()
-                return answer
+                self.mark_connected()
+                return response
 
 
 class Notifier:

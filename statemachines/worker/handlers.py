@@ -106,7 +106,7 @@ class Work:
 
     def __init__(self, job: Job, tell: Callable[[bytes], Awaitable[bool]]) -> None:
         self.job = job
-        self._tell = tell
+        self._report_progress = tell
 
     async def progress(self, data: bytes) -> bool:
         """Publish the task's progress to watchers, and wait until it is replicated.
@@ -117,7 +117,7 @@ class Work:
         Raises:
             TaskFailed: ``data`` exceeds the task log's size limit.
         """
-        return await _in_worker_loop(self._tell, data)
+        return await _in_worker_loop(self._report_progress, data)
 
     def progress_from_thread(self, data: bytes) -> bool:
         """Like ``progress``, for a function that runs under ``in_thread``.
@@ -125,7 +125,7 @@ class Work:
         Raises:
             trio.Cancelled: The claim was lost. Let this exception propagate.
         """
-        return trio.from_thread.run(self._tell, data)
+        return trio.from_thread.run(self._report_progress, data)
 
 
 Handler = Callable[[Work], Awaitable[bytes]]
@@ -193,18 +193,18 @@ def in_executor(executor: Executor, function: Callable[[Job], bytes]) -> Handler
 
 async def wait_future(future: Future[R]) -> R:
     """Await a ``concurrent.futures.Future`` without blocking a thread."""
-    ended = trio.Event()
+    done = trio.Event()
     loop = trio.lowlevel.current_trio_token()
 
-    def note(_: Future[R]) -> None:
+    def on_done(_: Future[R]) -> None:
         try:
-            loop.run_sync_soon(ended.set)
+            loop.run_sync_soon(done.set)
         except trio.RunFinishedError:
             pass  # the worker has exited, so nothing is waiting
 
-    future.add_done_callback(note)
+    future.add_done_callback(on_done)
     try:
-        await ended.wait()
+        await done.wait()
     finally:
         future.cancel()  # no effect if the future has finished
     if future.cancelled():

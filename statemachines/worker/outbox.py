@@ -39,7 +39,7 @@ REWRITE_BYTES: Final = 1024 * 1024
 _HEADER: Final = struct.Struct(">4sIQI")
 _DONE: Final = 1
 _FAILED: Final = 2
-_SETTLED: Final = 3
+_ACKNOWLEDGED: Final = 3
 
 
 class OutboxFailed(PaxosError):
@@ -100,7 +100,7 @@ class MemoryOutbox:
     def write(self, reports: Sequence[Report], settled: Iterable[int] = ()) -> None:
         """Store ``reports``, and remove the reports whose tokens are in ``settled``."""
         _check_new(self._pending, reports)
-        _change(self._pending, reports, settled)
+        _apply_write(self._pending, reports, settled)
 
 
 class FileOutbox:
@@ -157,11 +157,13 @@ class FileOutbox:
         tokens = tuple(settled)
         _check_new(self._pending, reports)
         with self._fatal_errors():
-            _change(self._pending, reports, tokens)
+            _apply_write(self._pending, reports, tokens)
             if self._end >= self._rewrite_at:
-                self._begin_file()
+                self._rewrite_file()
             else:
-                self._append([*map(_fields, reports), *((_SETTLED, token) for token in tokens)])
+                self._append(
+                    [*map(_fields, reports), *((_ACKNOWLEDGED, token) for token in tokens)]
+                )
 
     def close(self) -> None:
         """Close the file and unlock the directory. Stored reports remain on disk."""
@@ -181,47 +183,47 @@ class FileOutbox:
         if data is not None:
             try:
                 self._recover(data)
-            except _Unreadable as error:
+            except _ParseError as error:
                 raise OutboxDamaged(
                     f"{path}: {error}; move the file away to continue without it. Tasks whose"
                     " results it contained will run again when their leases expire"
                 ) from None
         # Never append to a recovered file, because it may end with a torn write.
         with self._fatal_errors():
-            self._begin_file()
+            self._rewrite_file()
 
     def _recover(self, data: bytes) -> None:
         batches = list(_batches(data))
         if not batches:
-            raise _Unreadable("the file is not an outbox, or its first batch is corrupt")
+            raise _ParseError("the file is not an outbox, or its first batch is corrupt")
         _, end = batches[-1]
-        if _has_batch_behind(data, end):
-            raise _Unreadable(f"the file is corrupt at byte {end}")
-        about, *records = (record for body, _ in batches for record in _unpack(body))
-        self._check_owner(about)
+        if _has_batch_after(data, end):
+            raise _ParseError(f"the file is corrupt at byte {end}")
+        header, *records = (record for body, _ in batches for record in _unpack(body))
+        self._check_owner(header)
         for record in records:
             _replay(self._pending, record)
 
-    def _check_owner(self, about: Any) -> None:
-        if type(about) is not tuple or len(about) != 2 or about[0] != FORMAT:
-            raise _Unreadable(f"unsupported format; this version reads format {FORMAT}")
-        if about[1] != self._owner:
-            raise _Unreadable(f"the file belongs to {about[1]}, not to {self._owner}")
+    def _check_owner(self, header: Any) -> None:
+        if type(header) is not tuple or len(header) != 2 or header[0] != FORMAT:
+            raise _ParseError(f"unsupported format; this version reads format {FORMAT}")
+        if header[1] != self._owner:
+            raise _ParseError(f"the file belongs to {header[1]}, not to {self._owner}")
 
     # --- writing ---------------------------------------------------------------------------------
 
-    def _begin_file(self) -> None:
+    def _rewrite_file(self) -> None:
         """Atomically replace the outbox file with one that holds only the pending reports."""
-        fresh = self._directory / FRESH_NAME
+        temp_path = self._directory / FRESH_NAME
         if FRESH_NAME in self._disk.names(self._directory):
-            self._disk.remove(fresh)  # left by a crash before the rename
-        before, self._file = self._file, self._disk.create(fresh)
-        if before is not None:
-            before.close()
+            self._disk.remove(temp_path)  # left by a crash before the rename
+        old_file, self._file = self._file, self._disk.create(temp_path)
+        if old_file is not None:
+            old_file.close()
         self._end = self._batches = 0
         self._append([(FORMAT, self._owner), *map(_fields, self._pending.values())])
         self._rewrite_at = max(REWRITE_BYTES, 2 * self._end)
-        self._disk.rename(fresh, self._directory / FILE_NAME)
+        self._disk.rename(temp_path, self._directory / FILE_NAME)
         self._disk.sync_directory(self._directory)
 
     def _append(self, records: list[tuple[object, ...]]) -> None:
@@ -230,9 +232,9 @@ class FileOutbox:
         body: bytes = packb(records)
         rest = _frame(self._batches, body)
         while rest:
-            taken = self._file.write_durably((rest,), self._end)
-            self._end += taken
-            rest = rest[taken:]
+            written = self._file.write_durably((rest,), self._end)
+            self._end += written
+            rest = rest[written:]
         self._batches += 1
 
     @contextmanager
@@ -250,7 +252,7 @@ class FileOutbox:
             raise
 
 
-class _Unreadable(Exception):
+class _ParseError(Exception):
     """The outbox file cannot be parsed. The message gives the reason."""
 
 
@@ -260,9 +262,11 @@ def _check_new(pending: Mapping[int, Report], reports: Sequence[Report]) -> None
             raise ValueError(f"token {report.token} of task {report.task} is already pending")
 
 
-def _change(pending: dict[int, Report], reports: Sequence[Report], settled: Iterable[int]) -> None:
+def _apply_write(
+    pending: dict[int, Report], reports: Sequence[Report], acknowledged: Iterable[int]
+) -> None:
     pending.update((report.token, report) for report in reports)
-    for token in settled:
+    for token in acknowledged:
         pending.pop(token, None)
 
 
@@ -284,7 +288,7 @@ def _replay(pending: dict[int, Report], record: Any) -> None:
         case (3, int(token)):
             pending.pop(token, None)
         case _:
-            raise _Unreadable("the file contains an unknown record type")
+            raise _ParseError("the file contains an unknown record type")
 
 
 def _frame(number: int, body: bytes) -> bytes:
@@ -308,15 +312,15 @@ def _batch_at(data: bytes, start: int, number: int | None = None) -> bytes | Non
     """Return the body of the batch at ``start``, or None if it is invalid or misnumbered."""
     if len(data) - start < _HEADER.size:
         return None
-    magic, length, said, checksum = _HEADER.unpack_from(data, start)
-    if magic != MAGIC or number not in (None, said):
+    magic, length, stored_number, checksum = _HEADER.unpack_from(data, start)
+    if magic != MAGIC or number not in (None, stored_number):
         return None
     begin = start + _HEADER.size
     body = data[begin : begin + length]
-    return body if len(body) == length and _checksum(said, body) == checksum else None
+    return body if len(body) == length and _checksum(stored_number, body) == checksum else None
 
 
-def _has_batch_behind(data: bytes, start: int) -> bool:
+def _has_batch_after(data: bytes, start: int) -> bool:
     """Return whether a valid batch begins at or after the offset ``start``.
 
     Such a batch proves that the bytes before it were durable, so they cannot be a torn write.
@@ -334,5 +338,5 @@ def _unpack(body: bytes) -> Sequence[Any]:
     except (UnpackException, ValueError, TypeError, OverflowError, RecursionError):
         records = None
     if type(records) is not tuple:
-        raise _Unreadable("a batch is not a list of records")
+        raise _ParseError("a batch is not a list of records")
     return records

@@ -15,7 +15,7 @@ from typing import Final, TypedDict, Unpack
 from msgpack import UnpackException, packb, unpackb
 
 from paxos.core.errors import PaxosError
-from statemachines.common.requests import names
+from statemachines.common.requests import as_name_tuple
 from statemachines.task_log import format as form
 from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.format import Task, TaskChange, TaskSpec
@@ -181,9 +181,9 @@ def pipeline(log: TaskLogClient, name: str, steps: Sequence[Step]) -> list[TaskS
     """
     specs: list[TaskSpec] = []
     ids: dict[str, str] = {}
-    before: Sequence[str] = ()
+    previous: Sequence[str] = ()
     for step in steps:
-        after = before if step.after is None else names(step.after)
+        after = previous if step.after is None else as_name_tuple(step.after)
         for other in after:
             if other not in ids:
                 raise RequestInvalid(
@@ -201,7 +201,7 @@ def pipeline(log: TaskLogClient, name: str, steps: Sequence[Step]) -> list[TaskS
                 **step.options,
             )
         )
-        before = (step.name,)
+        previous = (step.name,)
     return specs
 
 
@@ -245,20 +245,20 @@ def edge_to_cloud(
         sent_bytes: The estimated size of the reduced data.
     """
     return [
-        _placed(process, "edge", source, raw_bytes),
-        _placed(transfer, "cloud", source, sent_bytes),
-        _placed(compute, "cloud", "", 0),
+        _with_placement(process, "edge", source, raw_bytes),
+        _with_placement(transfer, "cloud", source, sent_bytes),
+        _with_placement(compute, "cloud", "", 0),
     ]
 
 
-def _placed(step: Step, node_kind: NodeKind, data_node: str, data_bytes: int) -> Step:
-    where: TaskOptions = {
+def _with_placement(step: Step, node_kind: NodeKind, data_node: str, data_bytes: int) -> Step:
+    options: TaskOptions = {
         "node_kind": node_kind,
         "data_node": data_node,
         "data_bytes": data_bytes,
         **step.options,
     }
-    return Step(step.name, step.kind, step.payload, step.after, where)
+    return Step(step.name, step.kind, step.payload, step.after, options)
 
 
 # --- references -----------------------------------------------------------------------------------

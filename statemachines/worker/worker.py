@@ -26,7 +26,7 @@ import trio
 
 from paxos.core.errors import PaxosError
 from paxos.core.state_machine import CommandFailed
-from paxos.exception_groups import plain_errors
+from paxos.exception_groups import unwrap_groups
 from statemachines.task_log import format as form
 from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.format import NodeSpec
@@ -38,7 +38,13 @@ from statemachines.task_log.responses import (
     TaskUnknown,
     TokenInvalid,
 )
-from statemachines.worker.events import RETRY_S, Contact, Notifier, Observer, WorkerEvent
+from statemachines.worker.events import (
+    RETRY_S,
+    ConnectivityTracker,
+    Notifier,
+    Observer,
+    WorkerEvent,
+)
 from statemachines.worker.handlers import (
     Handler,
     Job,
@@ -49,7 +55,7 @@ from statemachines.worker.handlers import (
     in_trio,
 )
 from statemachines.worker.outbox import Done, Failed, MemoryOutbox, Outbox, Report
-from statemachines.worker.reporter import GivenBack, Reports
+from statemachines.worker.reporter import ReportSender, TaskReleased
 
 SLOTS: Final = 64
 """The default number of concurrent tasks. The node's capacity limits them too."""
@@ -101,7 +107,7 @@ def _ignore(_event: WorkerEvent) -> None:
 
 
 @dataclass(slots=True)
-class _Run:
+class _RunningClaim:
     """A claim whose task is running."""
 
     claim: Claim
@@ -141,40 +147,42 @@ class TaskWorker:
         self._handlers = dict(handlers)
         self._slots = slots
         self._load = load
-        self._observe = observe
+        self._on_event = observe
         self._limits = log.limits
-        self._beat_s = node.lease / form.MICRO / BEATS_PER_LEASE
+        self._heartbeat_s = node.lease / form.MICRO / BEATS_PER_LEASE
         self._registration = 0  # 0 if not registered
         self._declared = False  # whether the task log knows the kinds, which needs feature level 8
         # Whether one of this worker's register commands had an unknown outcome.
-        self._registration_in_doubt = False
+        self._registration_uncertain = False
         # Running claims by token. When its handler ends, a claim moves to the pending reports until
         # the task log responds. Leases are extended in both stages.
-        self._running: dict[int, _Run] = {}
-        self._contact = Contact(observe)
-        self._reports = Reports(
+        self._running: dict[int, _RunningClaim] = {}
+        self._connectivity = ConnectivityTracker(observe)
+        self._reports = ReportSender(
             log,
             outbox if outbox is not None else MemoryOutbox(),
-            self._contact,
-            self._note_report,
-            self._note_change,
+            self._connectivity,
+            self._on_report,
+            self._notify_waiters,
         )
         self._due_at = math.inf  # when the task log's next timer is due, on trio's clock
         self._stopped = False
-        self._idle = trio.CancelScope()  # stop() cancels this scope; it wraps waits, not commands
-        self._work_wait = trio.CancelScope()  # cancelled if the registration is lost
+        self._idle_scope = (
+            trio.CancelScope()
+        )  # stop() cancels this scope; it wraps waits, not commands
+        self._work_wait_scope = trio.CancelScope()  # cancelled if the registration is lost
         self._slot_freed = Notifier()
         self._work_ended = Notifier()
         self._due_changed = Notifier()
-        self._broken: BrokenExecutor | None = None
-        self._unable = ""  # why this node cannot run tasks now; empty if it can
-        self._tries = 0  # consecutive pauses after NodeUnable; while this is above 0,
+        self._executor_error: BrokenExecutor | None = None
+        self._pause_reason = ""  # why this node cannot run tasks now; empty if it can
+        self._pause_count = 0  # consecutive pauses after NodeUnable; while this is above 0,
         # the worker claims one task at a time
         self._failures = 0  # consecutive task failures
         self._has_run = False
         self._nursery: trio.Nursery | None = None
         self._outbox = outbox
-        self._stop_in_thread: Callable[[], None] = lambda: None  # see ``_run_beside_asyncio``
+        self._stop_in_thread: Callable[[], None] = lambda: None  # see ``_run_from_asyncio``
 
     def stop(self) -> None:
         """Stop claiming tasks.
@@ -183,7 +191,7 @@ class TaskWorker:
         """
         self._stopped = True
         self._stop_in_thread()
-        self._idle.cancel()
+        self._idle_scope.cancel()
         self._slot_freed.notify()
 
     async def run(self) -> None:
@@ -205,27 +213,29 @@ class TaskWorker:
             raise RuntimeError("a worker can run only once; create a new one")
         self._has_run = True
         if not in_trio():
-            await self._run_beside_asyncio()
+            await self._run_from_asyncio()
             return
-        with plain_errors():
+        with unwrap_groups():
             async with trio.open_nursery() as nursery:
                 self._nursery = nursery
                 nursery.start_soon(self._reports.run)
                 # Deliver the reports left by the previous process first, because registering
                 # invalidates that process's claims.
-                await self._wait_quiet()
+                await self._wait_idle()
                 await self._register()
-                nursery.start_soon(self._keep_leases)
-                nursery.start_soon(self._keep_time)
+                nursery.start_soon(self._renew_leases)
+                nursery.start_soon(self._drive_timers)
                 nursery.start_soon(self._rebalance)
                 await self._claim_until_stopped()
-                await self._wait_quiet()
-                await self._leave()
+                await self._wait_idle()
+                await self._deregister()
                 nursery.cancel_scope.cancel()
-        if self._broken is not None:
-            raise WorkerBroken(f"an executor is broken: {self._broken}") from self._broken
+        if self._executor_error is not None:
+            raise WorkerBroken(
+                f"an executor is broken: {self._executor_error}"
+            ) from self._executor_error
 
-    async def _run_beside_asyncio(self) -> None:
+    async def _run_from_asyncio(self) -> None:
         """Run a second worker in a trio thread, with this worker's log, handlers and observer."""
         from statemachines.worker.asyncio_bridge import Bridge  # lazy: trio needs no asyncio
 
@@ -233,37 +243,37 @@ class TaskWorker:
         worker = TaskWorker(
             bridge.proxy(self._log),
             self._node,
-            {kind: partial(bridge.in_asyncio, each) for kind, each in self._handlers.items()},
+            {kind: partial(bridge.run_in_asyncio, each) for kind, each in self._handlers.items()},
             outbox=self._outbox,
             slots=self._slots,
             load=self._load,
-            observe=partial(bridge.soon_in_asyncio, self._observe),
+            observe=partial(bridge.call_soon_in_asyncio, self._on_event),
         )
-        self._stop_in_thread = partial(bridge.soon_in_trio, worker.stop)
+        self._stop_in_thread = partial(bridge.call_soon_in_trio, worker.stop)
         if self._stopped:
             worker.stop()
         await bridge.run(worker.run)
 
-    def _note_change(self) -> None:
+    def _notify_waiters(self) -> None:
         """Wake the coroutines that wait for a free slot or for all work to end."""
         self._slot_freed.notify()
         self._work_ended.notify()
 
-    def _note_report(self, event: WorkerEvent) -> None:
+    def _on_report(self, event: WorkerEvent) -> None:
         if event.what == "done":
             self._failures = 0
         elif event.what == "failed":
             self._failures += 1
-            self._note_due(0)  # report now, to learn when the retry is due
-        self._observe(event)
+            self._set_next_due(0)  # report now, to learn when the retry is due
+        self._on_event(event)
 
-    def _note_due(self, after_us: int | None) -> None:
+    def _set_next_due(self, after_us: int | None) -> None:
         """Record the microseconds until the task log's next timer, or None if there is none."""
         after_s = math.inf if after_us is None else after_us / form.MICRO
         self._due_at = trio.current_time() + after_s
         self._due_changed.notify()
 
-    async def _wait_quiet(self) -> None:
+    async def _wait_idle(self) -> None:
         while self._running or self._reports.pending:
             await self._work_ended.wait()
 
@@ -277,21 +287,21 @@ class TaskWorker:
             except CommandFailed:
                 raise
             except PaxosError as error:
-                self._registration_in_doubt = True
-                self._contact.note_cut(error)
-                await self._until_stop(trio.sleep, RETRY_S)
+                self._registration_uncertain = True
+                self._connectivity.mark_disconnected(error)
+                await self._run_until_stopped(trio.sleep, RETRY_S)
             else:
-                self._contact.note_back()
+                self._connectivity.mark_connected()
                 self._registration = registered.registration
-                self._note_due(0)
-                self._observe(WorkerEvent("registered", token=registered.registration))
+                self._set_next_due(0)
+                self._on_event(WorkerEvent("registered", token=registered.registration))
                 return
 
     async def _declare(self, registration: int) -> Registered | None:
         """Register with the task kinds. Return None if the cluster does not support that yet."""
         # With too many kinds to declare, the task log learns the missing ones from failures.
-        takes_any = ANY_KIND in self._handlers or len(self._handlers) > form.KINDS_MAX
-        kinds = None if takes_any else list(self._handlers)
+        accepts_any = ANY_KIND in self._handlers or len(self._handlers) > form.KINDS_MAX
+        kinds = None if accepts_any else list(self._handlers)
         try:
             registered = await self._log.declare(self._node, registration, kinds, self._slots)
         except SchedulerUnavailable:
@@ -299,15 +309,15 @@ class TaskWorker:
         self._declared = True
         return registered
 
-    async def _register_again(self) -> None:
+    async def _reregister(self) -> None:
         """Replace a registration that has ended.
 
         The claims made under the old registration have ended too. The next lease extension detects
         the lost claims, and cancels their handlers.
         """
-        if not self._registration_in_doubt:
-            await self._until_stop(self._check_not_replaced)
-        self._registration_in_doubt = False
+        if not self._registration_uncertain:
+            await self._run_until_stopped(self._check_not_replaced)
+        self._registration_uncertain = False
         await self._register()
 
     async def _check_not_replaced(self) -> None:
@@ -316,7 +326,7 @@ class TaskWorker:
         Raises:
             WorkerReplaced: The node has a newer live registration.
         """
-        for node in (await self._contact.reach(self._log.nodes)).nodes:
+        for node in (await self._connectivity.call_with_retry(self._log.nodes)).nodes:
             if node.spec.name != self._node.name or node.state != form.LIVE:
                 continue
             if node.registration > self._registration:
@@ -325,18 +335,18 @@ class TaskWorker:
                     " another worker; give each worker a unique node name"
                 )
 
-    async def _leave(self) -> None:
+    async def _deregister(self) -> None:
         if self._registration:
             try:
                 await self._log.leave(self._node.name, self._registration)
             except PaxosError:
                 pass  # the registration has ended, or will expire
             self._registration = 0
-        await self._reports.forget_settled()
+        await self._reports.flush_acknowledged()
 
-    async def _keep_leases(self) -> None:
+    async def _renew_leases(self) -> None:
         """Renew the registration and all claims, ``BEATS_PER_LEASE`` times per lease period."""
-        wait_s = self._beat_s
+        wait_s = self._heartbeat_s
         while True:
             await trio.sleep(wait_s)
             registration = self._registration
@@ -351,37 +361,37 @@ class TaskWorker:
                 # command succeeds.
                 if registration == self._registration:
                     for token in self._running:
-                        self._lose(token)
-                    self._work_wait.cancel()
+                        self._cancel_claim(token)
+                    self._work_wait_scope.cancel()
             except CommandFailed:
                 raise
             except PaxosError as error:
-                self._contact.note_cut(error)
-                wait_s = min(RETRY_S, self._beat_s)
+                self._connectivity.mark_disconnected(error)
+                wait_s = min(RETRY_S, self._heartbeat_s)
             else:
-                self._contact.note_back()
-                wait_s = self._beat_s
+                self._connectivity.mark_connected()
+                wait_s = self._heartbeat_s
 
     async def _extend(self, registration: int) -> None:
-        await self._report(registration)
-        for claims in _pieces(self._held(), self._limits.claim_tasks_max):
+        await self._send_heartbeat(registration)
+        for claims in _batches(self._active_claims(), self._limits.claim_tasks_max):
             extended = await self._log.extend(
                 self._node.name, registration, claims, self._node.lease
             )
-            for (_, token), held in zip(claims, extended.held, strict=True):
-                if not held:
-                    self._lose(token)
+            for (_, token), is_held in zip(claims, extended.held, strict=True):
+                if not is_held:
+                    self._cancel_claim(token)
         if self._running and not self._declared:  # the cluster may have been upgraded
             await self._declare(registration)
 
-    async def _report(self, registration: int) -> None:
+    async def _send_heartbeat(self, registration: int) -> None:
         capacity, excess = self._node.capacity, max(0, self._failures - FAILURES_TOLERATED)
         load = max(self._load(), capacity - (capacity >> excess))
-        reported = await self._log.report(self._node.name, registration, load)
-        now, due = reported.until - self._node.lease, reported.next_due
-        self._note_due(None if due is None or self._declared else due - now)
+        response = await self._log.report(self._node.name, registration, load)
+        now, due = response.until - self._node.lease, response.next_due
+        self._set_next_due(None if due is None or self._declared else due - now)
 
-    async def _keep_time(self) -> None:
+    async def _drive_timers(self) -> None:
         """Send a heartbeat whenever a timer in the task log is due.
 
         The task log's time advances only with commands. Without these heartbeats, a retry that is
@@ -396,15 +406,15 @@ class TaskWorker:
             if not self._registration:
                 continue
             try:
-                await self._report(self._registration)
+                await self._send_heartbeat(self._registration)
             except RegistrationInvalid:
                 pass  # the next lease extension gets the same error and handles it
             except CommandFailed:
                 raise
             except PaxosError as error:
-                self._contact.note_cut(error)
+                self._connectivity.mark_disconnected(error)
 
-    def _held(self) -> list[tuple[str, int]]:
+    def _active_claims(self) -> list[tuple[str, int]]:
         running = [(run.claim.task.id, token) for token, run in self._running.items()]
         return running + [(each.task, token) for token, each in self._reports.pending.items()]
 
@@ -414,37 +424,37 @@ class TaskWorker:
         Placed tasks move only on request, so a new or fast node would otherwise stay idle. The
         interval backs off exponentially while replans move nothing.
         """
-        wait_s, after = self._beat_s, 0
+        wait_s, after = self._heartbeat_s, 0
         while not self._declared:
             await trio.sleep(wait_s)
             try:
                 busy = self._running or self._stopped or not self._registration
-                if busy or not await self._others_wait():
-                    wait_s, after = self._beat_s, 0
+                if busy or not await self._others_have_backlog():
+                    wait_s, after = self._heartbeat_s, 0
                     continue
                 replanned = await self._log.replan(after)
             except CommandFailed:
                 raise
             except PaxosError as error:
-                self._contact.note_cut(error)
+                self._connectivity.mark_disconnected(error)
             else:
                 after = replanned.next_after or 0
                 if replanned.moved:
-                    wait_s = self._beat_s
+                    wait_s = self._heartbeat_s
                 elif not after:
                     wait_s = min(2 * wait_s, REPLAN_S_MAX)
 
-    async def _others_wait(self) -> bool:
+    async def _others_have_backlog(self) -> bool:
         nodes = (await self._log.nodes("session")).nodes
-        ours = [node for node in nodes if node.spec.name == self._node.name]
+        own_nodes = [node for node in nodes if node.spec.name == self._node.name]
         others = [node for node in nodes if node.spec.name != self._node.name]
-        open_and_empty = all(not node.drained and not node.queued for node in ours)
+        open_and_empty = all(not node.drained and not node.queued for node in own_nodes)
         return open_and_empty and any(node.queued for node in others)
 
     # --- claims ----------------------------------------------------------------------------------
 
-    def _room(self) -> int:
-        slots = 1 if self._tries else self._slots
+    def _free_slots(self) -> int:
+        slots = 1 if self._pause_count else self._slots
         # A slot is free once its report is sent. The next claim then follows the report into the
         # same batch, and finds the capacity that the report releases.
         used = len(self._running) + self._reports.unsent
@@ -452,92 +462,98 @@ class TaskWorker:
         return min(free, self._limits.claim_tasks_max)
 
     async def _claim_until_stopped(self) -> None:
-        more = False  # whether the last claim was full, so that more tasks may be queued
+        has_more = False  # whether the last claim was full, so that more tasks may be queued
         while not self._stopped:
-            if self._unable:
+            if self._pause_reason:
                 await self._pause()
                 continue
-            room = self._room()
-            if room < 1:
+            free_slots = self._free_slots()
+            if free_slots < 1:
                 await self._slot_freed.wait()
                 continue
             registration = self._registration
             try:
-                if not more and not await self._until_stop(self._wait_work, registration):
+                if not has_more and not await self._run_until_stopped(
+                    self._wait_work, registration
+                ):
                     return
                 claimed = await self._log.claim(
-                    self._node.name, registration, room, self._node.lease
+                    self._node.name, registration, free_slots, self._node.lease
                 )
             except RegistrationInvalid:
-                await self._register_again()
+                await self._reregister()
             except CommandFailed:
                 raise
             except PaxosError as error:
                 # If the command was applied, its claims are never extended, and expire.
-                self._contact.note_cut(error)
-                await self._until_stop(trio.sleep, RETRY_S)
+                self._connectivity.mark_disconnected(error)
+                await self._run_until_stopped(trio.sleep, RETRY_S)
             else:
-                self._contact.note_back()
-                more = len(claimed.claims) == room
+                self._connectivity.mark_connected()
+                has_more = len(claimed.claims) == free_slots
                 for claim in claimed.claims:
-                    self._begin(claim)
+                    self._start_task(claim)
 
     async def _pause(self) -> None:
         """Deregister so that other nodes take the tasks, pause, then register again."""
-        await self._wait_quiet()
-        await self._leave()
-        pause_s = min(PAUSE_S_FIRST * 2**self._tries, PAUSE_S_MAX)
-        self._tries += 1
-        self._observe(WorkerEvent("unable", detail=f"{self._unable}; next try in {pause_s:g} s"))
-        await self._until_stop(trio.sleep, pause_s)
-        self._unable = ""
-        await self._until_stop(self._check_not_replaced)
+        await self._wait_idle()
+        await self._deregister()
+        pause_s = min(PAUSE_S_FIRST * 2**self._pause_count, PAUSE_S_MAX)
+        self._pause_count += 1
+        self._on_event(
+            WorkerEvent("unable", detail=f"{self._pause_reason}; next try in {pause_s:g} s")
+        )
+        await self._run_until_stopped(trio.sleep, pause_s)
+        self._pause_reason = ""
+        await self._run_until_stopped(self._check_not_replaced)
         await self._register()
 
     async def _wait_work(self, registration: int) -> None:
         """Wait until this node's next claim would either get a task or be rejected."""
-        with trio.CancelScope() as self._work_wait:
+        with trio.CancelScope() as self._work_wait_scope:
             await self._log.wait_work(self._node.name, registration)
 
-    async def _until_stop(self, wait: Callable[..., Awaitable[None]], *arguments: object) -> bool:
+    async def _run_until_stopped(
+        self, wait: Callable[..., Awaitable[None]], *arguments: object
+    ) -> bool:
         """Run ``wait`` until it finishes or the worker is stopped. Return True if it finished."""
         if self._stopped:
             return False
-        with trio.CancelScope() as self._idle:
+        with trio.CancelScope() as self._idle_scope:
             await wait(*arguments)
-        return not self._idle.cancelled_caught
+        return not self._idle_scope.cancelled_caught
 
-    def _begin(self, claim: Claim) -> None:
-        self._observe(WorkerEvent("claimed", claim.task.id, claim.token))
-        run = self._running[claim.token] = _Run(claim)
+    def _start_task(self, claim: Claim) -> None:
+        self._on_event(WorkerEvent("claimed", claim.task.id, claim.token))
+        run = self._running[claim.token] = _RunningClaim(claim)
         assert self._nursery is not None
         self._nursery.start_soon(self._run, run)
 
     # --- running ---------------------------------------------------------------------------------
 
-    async def _run(self, run: _Run) -> None:
+    async def _run(self, run: _RunningClaim) -> None:
         token = run.claim.token
-        report: Report | GivenBack | None = None
+        report: Report | TaskReleased | None = None
         try:
             with run.scope:
-                report = await self._outcome(run)
+                report = await self._run_handler(run)
         finally:
             del self._running[token]
         if report is None:
-            self._observe(WorkerEvent("lost", run.claim.task.id, token, "cancelled"))
+            self._on_event(WorkerEvent("lost", run.claim.task.id, token, "cancelled"))
         else:
             self._reports.add(report)
-            if not isinstance(report, GivenBack):
-                self._tries = 0  # the node can run tasks again
-        self._note_change()
+            if not isinstance(report, TaskReleased):
+                self._pause_count = 0  # the node can run tasks again
+        self._notify_waiters()
 
-    async def _outcome(self, run: _Run) -> Report | GivenBack:
+    async def _run_handler(self, run: _RunningClaim) -> Report | TaskReleased:
         """Run a task's handler, and convert its result or exception to a report."""
         spec, token = run.claim.task, run.claim.token
         handler = self._handlers.get(spec.kind) or self._handlers.get(ANY_KIND)
         try:
             if handler is None:
-                raise TaskFailed(form.no_handler(self._node.name, spec.kind))
+                raise TaskFailed(form.no_handler_reason(self._node.name, spec.kind))
             job = Job(
                 id=spec.id,
                 kind=spec.kind,
@@ -547,77 +563,80 @@ class TaskWorker:
                 node=self._node.name,
                 inputs=await self._inputs(run),
             )
-            with plain_errors():  # a handler's own nursery raises exception groups
+            with unwrap_groups():  # a handler's own nursery raises exception groups
                 result: object = await handler(Work(job, partial(self._report_progress, run)))
             if type(result) is not bytes:
-                what = type(result).__name__
-                raise TaskFailed(f"the result is not bytes but {what}", retry=False)
-            most = self._limits.payload_bytes_max
-            if len(result) > most:
+                type_name = type(result).__name__
+                raise TaskFailed(f"the result is not bytes but {type_name}", retry=False)
+            limit = self._limits.payload_bytes_max
+            if len(result) > limit:
                 raise TaskFailed(
-                    f"the result is too long: {len(result)} bytes, the limit is {most}", retry=False
+                    f"the result is too long: {len(result)} bytes, the limit is {limit}",
+                    retry=False,
                 )
         except NodeUnable as error:
-            self._unable = str(error)
+            self._pause_reason = str(error)
             self._slot_freed.notify()
-            return GivenBack(spec.id, token, self._reason(str(error)))
+            return TaskReleased(spec.id, token, self._sanitize_reason(str(error)))
         except BrokenExecutor as error:
             # The executor will reject every other task too, so this is not the task's failure.
-            self._broken = error
+            self._executor_error = error
             self.stop()
-            return GivenBack(spec.id, token, self._reason(f"the executor broke: {error}"))
+            return TaskReleased(
+                spec.id, token, self._sanitize_reason(f"the executor broke: {error}")
+            )
         except TaskFailed as error:
-            return Failed(spec.id, token, self._reason(error.reason), error.retry)
+            return Failed(spec.id, token, self._sanitize_reason(error.reason), error.retry)
         except BaseException as error:  # even SystemExit ends only the attempt
-            if _interrupts(error):
+            if _is_interrupt(error):
                 raise
             if isinstance(error, BaseExceptionGroup) and (
-                interrupts := error.subgroup(_interrupts)
+                interrupts := error.subgroup(_is_interrupt)
             ):
                 # The handler's nursery raised other errors during cleanup. Drop those errors.
                 raise interrupts from None
-            return Failed(spec.id, token, self._reason(describe(error)), True)
+            return Failed(spec.id, token, self._sanitize_reason(describe(error)), True)
         return Done(spec.id, token, result)
 
-    def _reason(self, text: str) -> str:
+    def _sanitize_reason(self, text: str) -> str:
         """Return ``text`` as a valid failure reason: UTF-8 encodable and within the limit."""
-        most = self._limits.reason_chars_max
+        limit = self._limits.reason_chars_max
         clean = text.encode("utf-8", "replace").decode()
-        return clean if len(clean) <= most else clean[: most - 1] + "…"
+        return clean if len(clean) <= limit else clean[: limit - 1] + "…"
 
-    async def _inputs(self, run: _Run) -> dict[str, bytes]:
+    async def _inputs(self, run: _RunningClaim) -> dict[str, bytes]:
         """Return the results of the task's dependencies."""
         inputs: dict[str, bytes] = {}
         for name in run.claim.task.depends_on:
-            task = (await self._contact.reach(self._log.get, name, "session")).task
+            task = (await self._connectivity.call_with_retry(self._log.get, name, "session")).task
             if task is None or task.result is None:
                 raise TaskFailed(f"the result of {name} is no longer kept", retry=False)
             inputs[name] = task.result
         return inputs
 
-    async def _report_progress(self, run: _Run, data: bytes) -> bool:
-        most = self._limits.progress_bytes_max
-        if len(data) > most:
+    async def _report_progress(self, run: _RunningClaim, data: bytes) -> bool:
+        limit = self._limits.progress_bytes_max
+        if len(data) > limit:
             raise TaskFailed(
-                f"the progress is too long: {len(data)} bytes, the limit is {most}", retry=False
+                f"the progress is too long: {len(data)} bytes, the limit is {limit}", retry=False
             )
         await trio.lowlevel.checkpoint()
-        if not self._contact.connected or run.scope.cancel_called:
+        if not self._connectivity.connected or run.scope.cancel_called:
             return False
         try:
             await self._log.progress(run.claim.task.id, run.claim.token, data)
         except (TokenInvalid, TaskUnknown):
-            self._lose(run.claim.token)
+            self._cancel_claim(run.claim.token)
             await trio.lowlevel.checkpoint()  # cancels the handler if it is the caller
             return False
         except CommandFailed:
             raise
         except PaxosError as error:
-            self._contact.note_cut(error)
+            self._connectivity.mark_disconnected(error)
             return False
         return True
 
-    def _lose(self, token: int) -> None:
+    def _cancel_claim(self, token: int) -> None:
         """Cancel the handler of a lost claim, if it is still running.
 
         A pending report is still sent, and the task log decides whether to accept it.
@@ -627,14 +646,16 @@ class TaskWorker:
             run.scope.cancel()
 
 
-def _interrupts(error: BaseException) -> bool:
+def _is_interrupt(error: BaseException) -> bool:
     """Return whether ``error`` is Ctrl-C, or the cancellation of the current task."""
     if isinstance(error, trio.Cancelled):
         return trio.current_effective_deadline() == -math.inf
     return isinstance(error, KeyboardInterrupt)
 
 
-def _pieces(claims: Sequence[tuple[str, int]], most: int) -> Iterator[tuple[tuple[str, int], ...]]:
+def _batches(
+    claims: Sequence[tuple[str, int]], limit: int
+) -> Iterator[tuple[tuple[str, int], ...]]:
     rest = iter(claims)
-    while piece := tuple(islice(rest, most)):
-        yield piece
+    while batch := tuple(islice(rest, limit)):
+        yield batch

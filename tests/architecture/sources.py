@@ -62,19 +62,19 @@ def functions(tree: ast.AST) -> Iterator[ast.FunctionDef | ast.AsyncFunctionDef]
             yield node
 
 
-def dotted(node: ast.expr) -> str:
+def dotted_name(node: ast.expr) -> str:
     """Return ``a.b.c`` for a chain of names, or an empty string for anything else."""
     if isinstance(node, ast.Name):
         return node.id
     if isinstance(node, ast.Attribute):
-        value = dotted(node.value)
+        value = dotted_name(node.value)
         return f"{value}.{node.attr}" if value else ""
     return ""
 
 
 def is_type_checking(node: ast.AST) -> bool:
     """Whether ``node`` is an ``if TYPE_CHECKING:``, whose body never runs."""
-    return isinstance(node, ast.If) and dotted(node.test) in {
+    return isinstance(node, ast.If) and dotted_name(node.test) in {
         "TYPE_CHECKING",
         "typing.TYPE_CHECKING",
     }

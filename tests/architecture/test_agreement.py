@@ -14,7 +14,7 @@ from tests.architecture.sources import Source, load_below, snippet
 from tests.architecture.test_imports import imports
 
 AGREEMENT = "paxos.core.agreement"
-OUTSIDE = frozenset(
+FORBIDDEN_MODULES = frozenset(
     {
         "administration",
         "barrier",
@@ -30,7 +30,7 @@ OUTSIDE = frozenset(
 )
 
 
-def needed_by(module: str, sources: Iterable[Source]) -> set[str]:
+def transitive_imports(module: str, sources: Iterable[Source]) -> set[str]:
     """Return the names of all modules that ``module`` imports, itself or through others."""
     by_name = {source.module: source for source in sources}
     needed: set[str] = set()
@@ -50,21 +50,21 @@ def is_in(imported: str, module: str) -> bool:
 
 
 @pytest.mark.slow
-def test_agreement_needs_nothing_of_what_is_built_around_it() -> None:
-    needed = needed_by(AGREEMENT, load_below("paxos.core"))
+def test_agreement_does_not_import_election_or_serving_modules() -> None:
+    needed = transitive_imports(AGREEMENT, load_below("paxos.core"))
     assert {"acceptor", "learner", "proposer", "config", "records"} <= needed
-    assert needed & OUTSIDE == set()
+    assert needed & FORBIDDEN_MODULES == set()
 
 
-def test_what_is_outside_exists() -> None:
+def test_forbidden_modules_exist() -> None:
     names = {source.module.rpartition(".")[2] for source in load_below("paxos.core")}
-    assert names >= OUTSIDE
+    assert names >= FORBIDDEN_MODULES
 
 
-def test_import_over_two_steps_crosses_the_line() -> None:
+def test_transitive_import_of_a_forbidden_module_is_detected() -> None:
     sources = [
         snippet("from paxos.core.value import Value", AGREEMENT),
         snippet("from paxos.core import elector", "paxos.core.value"),
         snippet("", "paxos.core.elector"),
     ]
-    assert needed_by(AGREEMENT, sources) & OUTSIDE == {"elector"}
+    assert transitive_imports(AGREEMENT, sources) & FORBIDDEN_MODULES == {"elector"}

@@ -48,21 +48,21 @@ def loaded_after(modules: list[str], of: tuple[str, ...]) -> list[str]:
     return found
 
 
-def test_core_imported_whole_leaves_the_world_unloaded() -> None:
+def test_importing_the_core_loads_no_heavy_modules() -> None:
     modules = [source.module for source in load_below("paxos.core")]
     assert "paxos.core.acceptor" in modules
     assert loaded_after(modules, HEAVY) == []
 
 
-def test_package_imported_alone_leaves_the_world_unloaded() -> None:
+def test_importing_the_top_level_package_loads_no_heavy_modules() -> None:
     assert loaded_after(["paxos"], HEAVY) == []
 
 
 @pytest.mark.slow
-def test_simulator_imported_whole_leaves_trio_unloaded() -> None:
+def test_importing_the_simulator_loads_no_async_or_logging_library() -> None:
     modules = [source.module for source in load_below("jepsen_like.sim")]
     assert loaded_after(modules, ("trio", "structlog", "asyncio")) == []
 
 
-def test_probe_of_what_is_loaded_sees_every_heavy_module() -> None:
+def test_import_probe_detects_every_heavy_module() -> None:
     assert loaded_after(list(HEAVY), HEAVY) == list(HEAVY)

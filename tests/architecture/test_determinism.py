@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 
 import pytest
 
-from tests.architecture.sources import Source, dotted, functions, load_below, snippet
+from tests.architecture.sources import Source, dotted_name, functions, load_below, snippet
 
 DETERMINISTIC = ("paxos.core", "jepsen_like.sim", "jepsen_like.workload", "statemachines")
 
@@ -40,7 +40,7 @@ SET_TYPES = frozenset({"AbstractSet", "MutableSet", "Set", "frozenset", "set"})
 SET_METHODS = frozenset({"copy", "difference", "intersection", "symmetric_difference", "union"})
 
 
-def name_offences(source: Source) -> list[str]:
+def name_violations(source: Source) -> list[str]:
     """Return every clock, global generator, object identity and hash that ``source`` names."""
     offences = []
     hashers = {
@@ -51,11 +51,11 @@ def name_offences(source: Source) -> list[str]:
     }
     for node in ast.walk(source.tree):
         if isinstance(node, ast.Call) and node not in hashers:
-            name = dotted(node.func)
+            name = dotted_name(node.func)
             if name in BANNED_CALLS:
                 offences.append(source.offence(node, f"calls {name}()"))
         if isinstance(node, ast.Attribute):
-            name = dotted(node)
+            name = dotted_name(node)
             if name.startswith(BANNED_NAMES) and name not in ALLOWED_NAMES:
                 offences.append(source.offence(node, f"names {name}"))
         if isinstance(node, ast.ImportFrom) and node.module in {"os", "random", "time", "uuid"}:
@@ -79,11 +79,11 @@ class SetNames:
         found, otherwise = cls(), cls()
         for node in (node for source in sources for node in ast.walk(source.tree)):
             if isinstance(node, ast.AnnAssign):
-                name = dotted(node.target).rpartition(".")[2]
+                name = dotted_name(node.target).rpartition(".")[2]
                 (found if is_set_type(node.annotation) else otherwise).attributes.add(name)
             elif isinstance(node, ast.FunctionDef):
                 into = found if is_set_type(node.returns) else otherwise
-                is_property = any(dotted(each) == "property" for each in node.decorator_list)
+                is_property = any(dotted_name(each) == "property" for each in node.decorator_list)
                 (into.attributes if is_property else into.callables).add(node.name)
         return cls(found.attributes - otherwise.attributes, found.callables - otherwise.callables)
 
@@ -94,10 +94,10 @@ def is_set_type(annotation: ast.expr | None) -> bool:
         return is_set_type(annotation.value)
     if isinstance(annotation, ast.BinOp):
         return is_set_type(annotation.left) or is_set_type(annotation.right)
-    return annotation is not None and dotted(annotation).rpartition(".")[2] in SET_TYPES
+    return annotation is not None and dotted_name(annotation).rpartition(".")[2] in SET_TYPES
 
 
-def set_offences(source: Source, names: SetNames) -> list[str]:
+def set_violations(source: Source, names: SetNames) -> list[str]:
     """Return every place where ``source`` iterates over a set in hash order."""
     walker = _SetWalker(source, names)
     walker.walk_scope(source.tree)
@@ -200,7 +200,7 @@ class _SetWalker(ast.NodeVisitor):
 
     def visit_Call(self, node: ast.Call) -> None:
         """Allow order-independent reductions; reject ``list(a_set)``, ``pop`` and ``join``."""
-        name = node.func.attr if isinstance(node.func, ast.Attribute) else dotted(node.func)
+        name = node.func.attr if isinstance(node.func, ast.Attribute) else dotted_name(node.func)
         keyed = name in {"max", "min"} and any(each.arg == "key" for each in node.keywords)
         if name in ORDER_FREE and not keyed and isinstance(node.func, ast.Name):
             for argument in node.args:
@@ -229,18 +229,18 @@ class _SetWalker(ast.NodeVisitor):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("package", DETERMINISTIC)
-def test_names_in_deterministic_packages_hold_no_clock_randomness_or_hash(package: str) -> None:
+def test_deterministic_packages_use_no_clock_randomness_or_hash(package: str) -> None:
     sources = load_below(package)
     assert sources
-    assert [offence for source in sources for offence in name_offences(source)] == []
+    assert [offence for source in sources for offence in name_violations(source)] == []
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("package", DETERMINISTIC)
-def test_sets_in_deterministic_packages_are_never_walked_in_their_own_order(package: str) -> None:
+def test_deterministic_packages_never_iterate_over_unsorted_sets(package: str) -> None:
     sources = load_below(package)
     names = SetNames.of([*sources, *load_below("paxos.core")])
-    assert [offence for source in sources for offence in set_offences(source, names)] == []
+    assert [offence for source in sources for offence in set_violations(source, names)] == []
 
 
 @pytest.mark.parametrize(
@@ -259,8 +259,8 @@ def test_sets_in_deterministic_packages_are_never_walked_in_their_own_order(pack
         "name = uuid.uuid4()",
     ],
 )
-def test_names_that_differ_between_runs_are_offences(text: str) -> None:
-    assert name_offences(snippet(text))
+def test_nondeterministic_names_are_flagged(text: str) -> None:
+    assert name_violations(snippet(text))
 
 
 @pytest.mark.parametrize(
@@ -272,8 +272,8 @@ def test_names_that_differ_between_runs_are_offences(text: str) -> None:
         "x = self.time.start",
     ],
 )
-def test_names_that_only_look_alike_are_no_offences(text: str) -> None:
-    assert name_offences(snippet(text)) == []
+def test_deterministic_lookalike_names_are_not_flagged(text: str) -> None:
+    assert name_violations(snippet(text)) == []
 
 
 @pytest.mark.parametrize(
@@ -313,9 +313,9 @@ def test_names_that_only_look_alike_are_no_offences(text: str) -> None:
         "def f(a: set[int]):\n    def g():\n        for x in a: pass",
     ],
 )
-def test_sets_walked_in_their_own_order_are_offences(text: str) -> None:
+def test_order_dependent_set_use_is_flagged(text: str) -> None:
     source = snippet(text)
-    assert len(set_offences(source, SetNames.of([source]))) == 1
+    assert len(set_violations(source, SetNames.of([source]))) == 1
 
 
 @pytest.mark.parametrize(
@@ -333,6 +333,6 @@ def test_sets_walked_in_their_own_order_are_offences(text: str) -> None:
         "def f():\n    a = {1}\ndef g(a):\n    for x in a: pass",
     ],
 )
-def test_sets_used_without_order_are_no_offences(text: str) -> None:
+def test_order_independent_set_use_is_not_flagged(text: str) -> None:
     source = snippet(text)
-    assert set_offences(source, SetNames.of([source])) == []
+    assert set_violations(source, SetNames.of([source])) == []

@@ -16,13 +16,13 @@ import pytest
 
 from tests.architecture.sources import PRODUCT, Source, is_type_checking, load_below, snippet
 
-REAL_WORLD = frozenset(
+NONDETERMINISTIC_MODULES = frozenset(
     {"asyncio", "datetime", "secrets", "socket", "ssl", "threading", "time", "trio", "uuid"}
 )
 
 
 @dataclass(frozen=True)
-class Line:
+class ImportBoundary:
     """What the modules of one package may import.
 
     Attributes:
@@ -42,8 +42,8 @@ class Line:
     apart: tuple[str, ...] = ()
 
 
-LINES = (
-    Line(
+BOUNDARIES = (
+    ImportBoundary(
         "paxos.core",
         ours=("paxos.core",),
         others=frozenset(
@@ -72,7 +72,7 @@ LINES = (
             }
         ),
     ),
-    Line(
+    ImportBoundary(
         "statemachines",
         ours=(
             "paxos._compat",
@@ -91,7 +91,7 @@ LINES = (
             "paxos.input",
             "statemachines",
         ),
-        refused=REAL_WORLD | {"multiprocessing", "os", "random"},
+        refused=NONDETERMINISTIC_MODULES | {"multiprocessing", "os", "random"},
         # Typed machines serialize these. test_determinism.py rejects calls that read a clock.
         value_types=(
             *(f"datetime.{name}" for name in ("date", "datetime", "time", "timedelta", "timezone")),
@@ -100,7 +100,7 @@ LINES = (
         # Workers are clients of the task log and do not run on replicas.
         apart=("statemachines.worker",),
     ),
-    Line(
+    ImportBoundary(
         "jepsen_like.sim",
         ours=(
             "jepsen_like",
@@ -113,7 +113,7 @@ LINES = (
             "paxos.runtime.log_writer",
             "statemachines",
         ),
-        refused=REAL_WORLD,
+        refused=NONDETERMINISTIC_MODULES,
     ),
 )
 
@@ -138,7 +138,7 @@ def imports(tree: ast.AST, *, typing_only: bool = False) -> Iterator[Import]:
             yield from imports(node, typing_only=typing_only or is_type_checking(node))
 
 
-def import_offences(source: Source, line: Line) -> list[str]:
+def import_violations(source: Source, line: ImportBoundary) -> list[str]:
     """Return the runtime imports of ``source`` that cross the boundary."""
     return [
         source.offence(each.node, f"{source.module} may not import {each.name}")
@@ -147,7 +147,7 @@ def import_offences(source: Source, line: Line) -> list[str]:
     ]
 
 
-def may_import(name: str, line: Line) -> bool:
+def may_import(name: str, line: ImportBoundary) -> bool:
     """Whether a module inside the boundary may import ``name``."""
     top = name.partition(".")[0]
     if top in PRODUCT:
@@ -157,11 +157,11 @@ def may_import(name: str, line: Line) -> bool:
     return top not in line.refused and (line.others is None or top in line.others)
 
 
-@pytest.mark.parametrize("line", LINES, ids=lambda line: line.inside)
-def test_package_within_its_line_imports_nothing_from_beyond(line: Line) -> None:
+@pytest.mark.parametrize("line", BOUNDARIES, ids=lambda line: line.inside)
+def test_package_imports_only_allowed_modules(line: ImportBoundary) -> None:
     sources = [each for each in load_below(line.inside) if not each.module.startswith(line.apart)]
     assert len(sources) > 5
-    assert [text for source in sources for text in import_offences(source, line)] == []
+    assert [text for source in sources for text in import_violations(source, line)] == []
 
 
 @pytest.mark.parametrize(
@@ -179,6 +179,6 @@ def test_package_within_its_line_imports_nothing_from_beyond(line: Line) -> None
         ("jepsen_like.sim", "from paxos.runtime.node import Node"),
     ],
 )
-def test_import_across_a_line_is_an_offence(inside: str, text: str) -> None:
-    (line,) = (each for each in LINES if each.inside == inside)
-    assert len(import_offences(snippet(text), line)) == 1
+def test_forbidden_import_is_flagged(inside: str, text: str) -> None:
+    (line,) = (each for each in BOUNDARIES if each.inside == inside)
+    assert len(import_violations(snippet(text), line)) == 1

@@ -15,25 +15,33 @@ from collections.abc import Iterable
 
 import pytest
 
-from tests.architecture.sources import PRODUCT, Source, dotted, functions, load, load_below, snippet
+from tests.architecture.sources import (
+    PRODUCT,
+    Source,
+    dotted_name,
+    functions,
+    load,
+    load_below,
+    snippet,
+)
 
-TIMELESS = ("paxos.core.acceptor", "paxos.core.learner")
+CLOCK_FREE_MODULES = ("paxos.core.acceptor", "paxos.core.learner")
 TIME_WORDS = frozenset({"now", "deadline", "timeout", "instant", "elapsed"})
 TIME_TYPES = frozenset({"Instant"})
 
 VOTES = frozenset({"Prepare", "Promise", "Accepted"})
-MAKERS = ("paxos.codec", "paxos.testing", "jepsen_like", "tests")
+VOTE_CREATORS = ("paxos.codec", "paxos.testing", "jepsen_like", "tests")
 """Outside the core, only the decoder and test code may create votes."""
 
 
-def time_offences(source: Source) -> list[str]:
+def time_violations(source: Source) -> list[str]:
     """Return every parameter that is a time, by its name or its type."""
     offences = []
     for function in functions(source.tree):
         arguments = function.args
         for each in (*arguments.posonlyargs, *arguments.args, *arguments.kwonlyargs):
             named = TIME_WORDS & set(each.arg.split("_"))
-            typed = each.annotation is not None and dotted(each.annotation) in TIME_TYPES
+            typed = each.annotation is not None and dotted_name(each.annotation) in TIME_TYPES
             if named or typed:
                 offences.append(source.offence(function, f"{function.name} takes {each.arg}"))
     return offences
@@ -77,7 +85,9 @@ class VoteFlow:
 
     def _is_vote(self, node: ast.AST, carriers: set[str]) -> bool:
         if isinstance(node, ast.Call):
-            name = node.func.attr if isinstance(node.func, ast.Attribute) else dotted(node.func)
+            name = (
+                node.func.attr if isinstance(node.func, ast.Attribute) else dotted_name(node.func)
+            )
             return name in VOTES or name in self._makers
         return isinstance(node, ast.Name) and node.id in carriers and not _is_stored(node)
 
@@ -101,8 +111,8 @@ class VoteFlow:
                 targets = parent.targets if isinstance(parent, ast.Assign) else [parent.target]
                 carriers |= {each.id for each in targets if isinstance(each, ast.Name)}
                 return all(isinstance(each, ast.Name) for each in targets)
-            if isinstance(parent, ast.Call) and _grows_a_name(parent, child):
-                carriers.add(dotted(parent.func).partition(".")[0])
+            if isinstance(parent, ast.Call) and _appends_to_variable(parent, child):
+                carriers.add(dotted_name(parent.func).partition(".")[0])
                 return True
             if isinstance(parent, ast.Call) and parent.func is child:
                 return True  # then.append(...): its argument is checked
@@ -116,30 +126,30 @@ def _is_stored(node: ast.Name) -> bool:
 
 def _is_then(call: ast.Call, child: ast.AST) -> bool:
     """Whether ``child`` is the ``then`` of a Persist: its second argument, or the keyword."""
-    if dotted(call.func) != "Persist":
+    if dotted_name(call.func) != "Persist":
         return False
     in_second = len(call.args) > 1 and call.args[1] is child
     return in_second or any(each is child and each.arg == "then" for each in call.keywords)
 
 
-def _grows_a_name(call: ast.Call, child: ast.AST) -> bool:
+def _appends_to_variable(call: ast.Call, child: ast.AST) -> bool:
     """Whether the call is ``name.append(child)`` or ``name.extend(child)``."""
-    name, _, method = dotted(call.func).partition(".")
+    name, _, method = dotted_name(call.func).partition(".")
     return bool(name) and method in {"append", "extend"} and child in call.args
 
 
-def makers_offences(source: Source) -> list[str]:
+def vote_creation_violations(source: Source) -> list[str]:
     """Return every vote made in a module that neither decides on one nor tests one."""
-    if source.module.startswith(("paxos.core.", *MAKERS)):
+    if source.module.startswith(("paxos.core.", *VOTE_CREATORS)):
         return []
     return [
-        source.offence(node, f"makes a {dotted(node.func)}")
+        source.offence(node, f"makes a {dotted_name(node.func)}")
         for node in ast.walk(source.tree)
-        if isinstance(node, ast.Call) and dotted(node.func).rpartition(".")[2] in VOTES
+        if isinstance(node, ast.Call) and dotted_name(node.func).rpartition(".")[2] in VOTES
     ]
 
 
-def assert_offences(source: Source) -> list[str]:
+def assert_violations(source: Source) -> list[str]:
     """Return every assert that does more than narrow a type."""
     return [
         source.offence(node, f"asserts {ast.unparse(node.test)}; use ensure()")
@@ -152,31 +162,31 @@ def _narrows(test: ast.expr) -> bool:
     if isinstance(test, ast.BoolOp) and isinstance(test.op, ast.And):
         return all(_narrows(each) for each in test.values)
     if isinstance(test, ast.Call):
-        return dotted(test.func) == "isinstance"
+        return dotted_name(test.func) == "isinstance"
     return isinstance(test, ast.Compare) and ast.unparse(test).endswith(("is None", "is not None"))
 
 
-@pytest.mark.parametrize("module", TIMELESS)
-def test_acceptor_and_learner_signatures_take_no_time(module: str) -> None:
+@pytest.mark.parametrize("module", CLOCK_FREE_MODULES)
+def test_acceptor_and_learner_have_no_time_parameters(module: str) -> None:
     (source,) = load_below(module)
-    assert time_offences(source) == []
+    assert time_violations(source) == []
 
 
 @pytest.mark.slow
-def test_votes_in_the_core_leave_only_behind_a_write() -> None:
+def test_core_sends_votes_only_after_a_durable_write() -> None:
     sources = load_below("paxos.core")
     made = {name for source in sources for name in _votes_made(source)}
     assert made == VOTES
     assert VoteFlow(sources).offences() == []
 
 
-def test_votes_outside_the_core_are_made_by_nobody_but_the_codec_and_tests() -> None:
-    assert [text for source in load(*PRODUCT) for text in makers_offences(source)] == []
+def test_only_core_codec_and_test_code_create_votes() -> None:
+    assert [text for source in load(*PRODUCT) for text in vote_creation_violations(source)] == []
 
 
 def _votes_made(source: Source) -> set[str]:
     calls = (node for node in ast.walk(source.tree) if isinstance(node, ast.Call))
-    return {name for call in calls if (name := dotted(call.func)) in VOTES}
+    return {name for call in calls if (name := dotted_name(call.func)) in VOTES}
 
 
 @pytest.mark.parametrize(
@@ -188,8 +198,8 @@ def _votes_made(source: Source) -> set[str]:
         "class A:\n    def handle(self, deadline): ...",
     ],
 )
-def test_times_in_a_signature_are_offences(text: str) -> None:
-    assert len(time_offences(snippet(text))) == 1
+def test_time_parameter_is_flagged(text: str) -> None:
+    assert len(time_violations(snippet(text))) == 1
 
 
 @pytest.mark.parametrize(
@@ -206,7 +216,7 @@ def test_times_in_a_signature_are_offences(text: str) -> None:
         "def f():\n    message = Promise(1)\n    other = message\n    send(other)",
     ],
 )
-def test_votes_that_leave_without_a_write_are_offences(text: str) -> None:
+def test_vote_sent_without_a_durable_write_is_flagged(text: str) -> None:
     assert VoteFlow([snippet(text)]).offences()
 
 
@@ -224,20 +234,20 @@ def test_votes_that_leave_without_a_write_are_offences(text: str) -> None:
         "def f(message):\n    if isinstance(message, Accepted): pass",
     ],
 )
-def test_votes_behind_a_write_are_no_offences(text: str) -> None:
+def test_vote_sent_after_a_durable_write_is_not_flagged(text: str) -> None:
     assert VoteFlow([snippet(text)]).offences() == []
 
 
-def test_votes_made_in_the_shell_are_offences() -> None:
-    assert makers_offences(snippet("x = messages.Promise(1)", "paxos.runtime.node"))
+def test_vote_created_in_the_runtime_is_flagged() -> None:
+    assert vote_creation_violations(snippet("x = messages.Promise(1)", "paxos.runtime.node"))
 
 
 @pytest.mark.slow
-def test_asserts_in_the_product_only_narrow_types() -> None:
-    assert [text for source in load(*PRODUCT) for text in assert_offences(source)] == []
+def test_production_asserts_only_narrow_types() -> None:
+    assert [text for source in load(*PRODUCT) for text in assert_violations(source)] == []
 
 
-def test_assert_that_guards_something_is_an_offence() -> None:
+def test_assert_used_as_a_runtime_check_is_flagged() -> None:
     narrowing = "assert x is not None and isinstance(y, int)"
-    assert assert_offences(snippet(narrowing)) == []
-    assert len(assert_offences(snippet("assert x > 1\nassert isinstance(x, int) and x > 1"))) == 2
+    assert assert_violations(snippet(narrowing)) == []
+    assert len(assert_violations(snippet("assert x > 1\nassert isinstance(x, int) and x > 1"))) == 2

@@ -34,7 +34,7 @@ from paxos.core.messages import (
 # which also applies the previous slot. Client: from the commands to the frame, and from the reply
 # frame to the outcomes. Socket I/O and polling are excluded. Counted on Python 3.11; 3.12 and 3.13
 # inline comprehensions and make one or two fewer Python calls.
-FIGURES = {
+CALL_BUDGETS = {
     # path, machine: {commands: (Python calls, C calls)}
     ("leader", MINIMAL): {1: (284, 196), 8: (292, 212), 40: (324, 277)},
     ("leader", CONFIG): {1: (293, 207), 8: (329, 276), 40: (489, 565)},
@@ -42,7 +42,7 @@ FIGURES = {
     ("follower", CONFIG): {1: (156, 99), 8: (191, 166), 40: (351, 454)},
     ("client", "any"): {1: (49, 44), 8: (70, 93), 40: (166, 318)},
 }
-DEARER = 1.03
+BUDGET_TOLERANCE = 1.03
 GROWTH = 1.1
 
 SLOTS = 20
@@ -53,7 +53,7 @@ Calls = tuple[float, float]
 """Python calls and C calls per slot."""
 
 
-def counted(run: Callable[[], object], slots: int = SLOTS) -> Calls:
+def count_calls(run: Callable[[], object], slots: int = SLOTS) -> Calls:
     with CallCounter(hot_path.__file__, __file__) as counter:
         run()
     return counter.python / slots, counter.c / slots
@@ -62,7 +62,7 @@ def counted(run: Callable[[], object], slots: int = SLOTS) -> Calls:
 def leader_calls(machine: str, commands: int) -> Calls:
     leading = Leading(Load(machine, KEYS, 1, 1, commands))
     leading.run(leading.prepare(WARM_UP))
-    return counted(partial(leading.run, leading.prepare(SLOTS)))
+    return count_calls(partial(leading.run, leading.prepare(SLOTS)))
 
 
 def follower_calls(machine: str, commands: int) -> Calls:
@@ -75,7 +75,7 @@ def follower_calls(machine: str, commands: int) -> Calls:
         for accepts in taken:
             leading.follow(accepts)
 
-    return counted(follow)
+    return count_calls(follow)
 
 
 def client_calls(_machine: str, commands: int) -> Calls:
@@ -112,25 +112,25 @@ def client_calls(_machine: str, commands: int) -> Calls:
         for answer in answers[WARM_UP:]:
             write(answer)
 
-    return counted(write_all)
+    return count_calls(write_all)
 
 
 PATHS = {"leader": leader_calls, "follower": follower_calls, "client": client_calls}
 
 
 @pytest.mark.parametrize("commands", [1, 8, 40])
-@pytest.mark.parametrize(("path", "machine"), FIGURES)
-def test_slot_costs_the_calls_that_the_table_says(path: str, machine: str, commands: int) -> None:
-    figures = FIGURES[path, machine][commands]
+@pytest.mark.parametrize(("path", "machine"), CALL_BUDGETS)
+def test_function_calls_per_slot_stay_within_budget(path: str, machine: str, commands: int) -> None:
+    figures = CALL_BUDGETS[path, machine][commands]
     for kind, figure, calls in zip(
         ("Python", "C"), figures, PATHS[path](machine, commands), strict=True
     ):
-        assert calls <= figure * DEARER, (
+        assert calls <= figure * BUDGET_TOLERANCE, (
             f"{calls} {kind} calls for a slot of {commands}, not {figure}"
         )
 
 
-def test_writes_whose_calls_are_counted_are_done_and_a_follower_applies_them_too() -> None:
+def test_benchmarked_writes_succeed_and_are_applied_by_the_follower() -> None:
     leading = Leading(Load(CONFIG, KEYS, 2, 3, 4))
     for accepts in leading.run(leading.prepare(SLOTS)):
         leading.follow(accepts)
@@ -170,7 +170,7 @@ def test_write_costs_the_same_at_a_hundred_times_as_many_keys(machine: str) -> N
         while leading.node.saving:
             leading.run(leading.prepare(1))
         leading.run(leading.prepare(WARM_UP))
-        return counted(partial(leading.run, leading.prepare(SLOTS)))
+        return count_calls(partial(leading.run, leading.prepare(SLOTS)))
 
     assert_flat(calls(few), calls(many))
 
@@ -180,7 +180,7 @@ def test_write_costs_the_same_however_many_sessions_there_are() -> None:
     def calls(sessions: int) -> Calls:
         leading = Leading(Load(MINIMAL, KEYS, sessions, 1, 8))
         leading.run(leading.prepare(2 * sessions))  # a session's second write evicts its first
-        return counted(partial(leading.run, leading.prepare(SLOTS)))
+        return count_calls(partial(leading.run, leading.prepare(SLOTS)))
 
     assert_flat(calls(1), calls(1_000))
 
@@ -189,6 +189,6 @@ def test_write_costs_the_same_however_many_sessions_there_are() -> None:
 def test_write_costs_the_same_however_long_the_log() -> None:
     leading = Leading(Load(MINIMAL, KEYS, 1, 1, 8))
     leading.run(leading.prepare(WARM_UP))
-    short = counted(partial(leading.run, leading.prepare(SLOTS)))
+    short = count_calls(partial(leading.run, leading.prepare(SLOTS)))
     leading.run(leading.prepare(2_000))
-    assert_flat(short, counted(partial(leading.run, leading.prepare(SLOTS))))
+    assert_flat(short, count_calls(partial(leading.run, leading.prepare(SLOTS))))

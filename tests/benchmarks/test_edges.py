@@ -10,7 +10,7 @@ from benchmarks import edge_tree, edges
 
 
 @pytest.mark.slow
-def test_change_leaves_the_replica_once_for_each_branch_of_a_tree() -> None:
+def test_relay_tree_divides_replica_traffic_by_the_edges_per_branch() -> None:
     flat, tree = (
         trio.run(edge_tree.simulate, 60, fan_out, clock=MockClock(autojump_threshold=0))
         for fan_out in (0, 6)
@@ -20,7 +20,7 @@ def test_change_leaves_the_replica_once_for_each_branch_of_a_tree() -> None:
 
 @pytest.mark.slow
 @pytest.mark.processes
-def test_real_edges_all_have_each_change_and_are_gone_at_the_end(
+def test_edge_benchmark_with_real_processes_finishes_and_prints_its_report(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(edges, "SETTLE_S", 0.5)

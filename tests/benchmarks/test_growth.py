@@ -17,7 +17,7 @@ SMALL = Cost("keys", 1_000, MINIMAL, 6.0, 4.0, 0.1, (2.0, 9.0, 2.5), 2.0, 2.0, 0
 
 @pytest.mark.slow
 @pytest.mark.processes
-def test_leader_in_a_process_of_its_own_counts_the_same_each_time(tmp_path: Path) -> None:
+def test_leader_subprocess_reports_equal_call_counts_for_both_sizes(tmp_path: Path) -> None:
     shapes = [
         Shape("keys", 100, MINIMAL, keys=100, entries=2_000, submissions=2, slots=10),
         Shape("keys", 300, MINIMAL, keys=300, entries=2_000, submissions=2, slots=10),
@@ -43,7 +43,7 @@ def test_cost_that_grows_is_not_flat() -> None:
     assert [row[-1] for row in judge([SMALL, large])] == ["NOT FLAT", "NOT FLAT"]
 
 
-def test_only_ends_of_one_part_and_machine_are_compared() -> None:
+def test_costs_of_different_parts_or_machines_are_not_compared() -> None:
     assert judge([SMALL, replace(SMALL, part="sessions"), replace(SMALL, machine=CONFIG)]) == []
 
 

@@ -103,7 +103,7 @@ def test_page_written_from_a_run_keeps_the_prose_and_shows_medians(tmp_path: Pat
 
 
 @pytest.mark.parametrize("text", ["no marks", END + BEGIN, 2 * (BEGIN + END)])
-def test_page_without_one_place_for_the_figures_is_refused(text: str) -> None:
+def test_page_without_exactly_one_marker_pair_is_rejected(text: str) -> None:
     with pytest.raises(page.PageInvalid):
         page.replaced(text, "peers", "figures")
 
@@ -116,7 +116,7 @@ def test_target_compares_with_the_best_peer_and_is_unknown_without_one_of_them()
     assert measured(costs, TWICE._replace(row=CPU)) == 0.75
 
 
-def test_more_is_better_of_rates_only() -> None:
+def test_rate_targets_are_minimums_and_pause_targets_are_maximums() -> None:
     assert WRITES in RATES
     assert is_met(TWICE, 2.0)
     assert not is_met(TWICE, 1.9)

@@ -24,7 +24,7 @@ from benchmarks.peers.servers import Servers, cores
     ("available", "servers", "load"),
     [({3}, {3}, {3}), ({0, 1}, {0, 1}, {0, 1}), ({0, 2, 5, 7}, {0, 2, 5}, {7})],
 )
-def test_load_has_a_processor_of_its_own_where_there_are_more_than_two(
+def test_load_generator_gets_a_dedicated_core_with_more_than_two_cores(
     monkeypatch: pytest.MonkeyPatch, available: set[int], servers: set[int], load: set[int]
 ) -> None:
     monkeypatch.setattr(os, "sched_getaffinity", lambda _: available)
@@ -51,7 +51,7 @@ def test_report_covers_the_operations_since_the_previous_report(
     assert tally.report()["done"] == 0
 
 
-def test_systems_take_turns_and_what_fails_is_noted_beside_what_was_found(
+def test_systems_alternate_and_failures_are_recorded_with_the_samples(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     order: list[str] = []
@@ -133,7 +133,9 @@ def test_delay_applies_to_both_directions_of_an_open_connection() -> None:
 
 @pytest.mark.slow
 @pytest.mark.processes
-def test_replicas_of_ours_are_loaded_restarted_and_lose_their_leader(tmp_path: Path) -> None:
+def test_multipaxos_cluster_completes_load_restart_and_failover_measurements(
+    tmp_path: Path,
+) -> None:
     with children("ours", tmp_path) as owned:
         servers = Servers(Ours(owned.directory), owned)
         for load in (Load("write", 16, shared_client=True), Load("read", 16)):
@@ -146,7 +148,7 @@ def test_replicas_of_ours_are_loaded_restarted_and_lose_their_leader(tmp_path: P
 @pytest.mark.slow
 @pytest.mark.processes
 @pytest.mark.skipif(not hasattr(os, "RWF_DSYNC"), reason="the comparison runs on Linux only")
-def test_floor_is_written_to_and_read_from_by_one_load_after_another(tmp_path: Path) -> None:
+def test_baseline_server_handles_write_and_read_loads(tmp_path: Path) -> None:
     with children("floor", tmp_path) as owned:
         servers = Servers(Floor(owned.directory), owned)
         for load in (Load("write", 16, shared_client=True), Load("read", 16)):

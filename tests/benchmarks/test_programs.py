@@ -8,7 +8,7 @@ from pkgutil import walk_packages
 import benchmarks
 
 
-def test_every_benchmark_finds_what_it_uses_of_the_product() -> None:
+def test_every_benchmark_module_imports() -> None:
     modules = [found.name for found in walk_packages(benchmarks.__path__, "benchmarks.")]
     assert {"benchmarks.growth", "benchmarks.peers.ours"} <= set(modules)
     for module in modules:

@@ -93,13 +93,13 @@ def test_changing_a_grant_copies_none_of_the_others() -> None:
     assert min(peak_bytes(grant, -number) for number in range(1, 5)) < 10_000
 
 
-def test_revoked_leases_leave_no_expiry_entries_behind_a_lease_that_expires_earlier() -> None:
+def test_revoked_leases_do_not_accumulate_in_the_expiry_heap() -> None:
     leases = Leases()
     leases.grant(10, 0)
     for _ in range(1000):
         leases.end(leases.grant(1000, 0))
         assert leases.due() == 10
-    assert len(leases.ends) < 100
+    assert len(leases.expiry_heap) < 100
 
 
 @pytest.mark.parametrize(

@@ -12,11 +12,11 @@ from typing import Any, NamedTuple
 
 from jepsen_like.history import Entry
 
-NO = object()
+IMPOSSIBLE = object()
 """The result of an operation that is impossible in the given state."""
 
 
-class Asked(NamedTuple):
+class Invocation(NamedTuple):
     """An operation: open from ``begin`` to ``end`` (None: its outcome is unknown)."""
 
     begin: int
@@ -33,7 +33,7 @@ def register(state: Any, f: str, argument: Any) -> tuple[Any, Any]:
         return argument, "any"
     if f == "delete":
         return None, "any"
-    return (argument[1], "any") if same(state, argument[0]) else (state, NO)
+    return (argument[1], "any") if same(state, argument[0]) else (state, IMPOSSIBLE)
 
 
 def text(state: Any, f: str, argument: Any) -> tuple[Any, Any]:
@@ -65,13 +65,13 @@ def queue(state: Any, f: str, argument: Any) -> tuple[Any, Any]:
 def mutex(state: Any, f: str, argument: Any) -> tuple[Any, Any]:
     holder, last = state
     if f == "acquire":
-        return (state, NO) if holder is not None else (["?", last], "token")
+        return (state, IMPOSSIBLE) if holder is not None else (["?", last], "token")
     if holder is None or argument < last or (holder not in ("?", argument)):
-        return state, NO
+        return state, IMPOSSIBLE
     return [None, argument], "any"
 
 
-TWINS: dict[str, tuple[Any, Callable[[Any, str, Any], tuple[Any, Any]]]] = {
+REFERENCE_MODELS: dict[str, tuple[Any, Callable[[Any, str, Any], tuple[Any, Any]]]] = {
     "cas-register": (None, register),
     "kv": (None, register),
     "kv-append": ("", text),
@@ -88,9 +88,9 @@ def same(left: Any, right: Any) -> bool:
     return json.dumps(left, sort_keys=True) == json.dumps(right, sort_keys=True)
 
 
-def operations(history: Sequence[Entry]) -> dict[str | None, list[Asked]]:
+def operations(history: Sequence[Entry]) -> dict[str | None, list[Invocation]]:
     """Return the operations by key, without those that failed."""
-    by_key: dict[str | None, list[Asked]] = {}
+    by_key: dict[str | None, list[Invocation]] = {}
     for position, entry in enumerate(history):
         if entry.type != "invoke" or entry.process == "nemesis":
             continue
@@ -98,21 +98,21 @@ def operations(history: Sequence[Entry]) -> dict[str | None, list[Asked]]:
         end = next((at for at in later if history[at].process == entry.process), None)
         group = by_key.setdefault(entry.key, [])
         if end is None or history[end].type == "info":
-            group.append(Asked(position, None, entry.f, entry.value, None))
+            group.append(Invocation(position, None, entry.f, entry.value, None))
         elif history[end].type == "ok":
-            group.append(Asked(position, end, entry.f, entry.value, history[end].value))
+            group.append(Invocation(position, end, entry.f, entry.value, history[end].value))
     return by_key
 
 
 def is_linearizable(history: Sequence[Entry], model: str) -> bool:
     """Try every order of each key."""
-    initial, apply = TWINS[model]
+    initial, apply = REFERENCE_MODELS[model]
     groups = operations(history).values()
-    return all(_extends(tuple(group), initial, apply, model) for group in groups)
+    return all(_can_linearize(tuple(group), initial, apply, model) for group in groups)
 
 
-def _extends(
-    left: tuple[Asked, ...], state: Any, apply: Callable[..., tuple[Any, Any]], model: str
+def _can_linearize(
+    left: tuple[Invocation, ...], state: Any, apply: Callable[..., tuple[Any, Any]], model: str
 ) -> bool:
     """Return whether the remaining operations can be linearized."""
     if all(each.end is None for each in left):
@@ -122,18 +122,18 @@ def _extends(
         if each.begin > first_end:
             continue  # another operation completed before this one was invoked
         rest = tuple(other for other in left if other is not each)
-        for after in _answers(each, state, apply, model):
-            if _extends(rest, after, apply, model):
+        for after in _next_states(each, state, apply, model):
+            if _can_linearize(rest, after, apply, model):
                 return True
     return False
 
 
-def _answers(
-    asked: Asked, state: Any, apply: Callable[..., tuple[Any, Any]], model: str
+def _next_states(
+    asked: Invocation, state: Any, apply: Callable[..., tuple[Any, Any]], model: str
 ) -> list[Any]:
     """Return the state after the operation, or no state if its result is impossible."""
     after, answer = apply(state, asked.f, asked.argument)
-    if answer is NO:
+    if answer is IMPOSSIBLE:
         return []
     if model == "mutex" and asked.f == "acquire":
         if asked.end is None:

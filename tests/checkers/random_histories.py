@@ -10,7 +10,7 @@ from random import Random
 from typing import Any
 
 from jepsen_like.history import Entry
-from tests.checkers.brute_force import NO, TWINS
+from tests.checkers.brute_force import IMPOSSIBLE, REFERENCE_MODELS
 
 OPERATIONS: dict[str, tuple[str, ...]] = {
     "cas-register": ("read", "read", "write", "cas"),
@@ -24,7 +24,7 @@ OPERATIONS: dict[str, tuple[str, ...]] = {
 }
 
 
-class Recording:
+class HistoryGenerator:
     """Makes one history."""
 
     def __init__(
@@ -33,7 +33,7 @@ class Recording:
         self.history: list[Entry] = []
         self._model, self._rng = model, rng
         self._unique, self._spoil, self._lose = unique, spoil, lose
-        self._state, self._apply = TWINS[model]
+        self._state, self._apply = REFERENCE_MODELS[model]
         self._processes = list(range(clients))
         self._next_process = clients
         self._next_value = 0
@@ -92,19 +92,19 @@ class Recording:
             return
         before = self._state
         self._state, answer = self._apply(before, f, argument)
-        if answer is not NO and self._model == "mutex" and f == "acquire":
+        if answer is not IMPOSSIBLE and self._model == "mutex" and f == "acquire":
             self._token += 1
             answer = self._token
             self._state = [answer, answer]
         if lost:
             waiting[4] = ("info", None)
-        elif answer is NO:
+        elif answer is IMPOSSIBLE:
             waiting[4] = ("fail", argument)
         elif isinstance(answer, tuple):
             waiting[4] = ("ok", self._rng.sample(answer[1], len(answer[1])))
         else:
             waiting[4] = ("ok", argument if answer == "any" else answer)
-        if answer not in (NO, "any") and answer is not None:
+        if answer not in (IMPOSSIBLE, "any") and answer is not None:
             self._values.append(waiting[4][1])
 
     def _answer(self, waiting: list[Any]) -> None:
@@ -127,7 +127,7 @@ class Recording:
 
 def random_history(model: str, rng: Random) -> list[Entry]:
     """Return a history of up to nine operations; about half of them are linearizable."""
-    recording = Recording(
+    recording = HistoryGenerator(
         model,
         rng,
         clients=rng.randint(1, 4),

@@ -16,7 +16,7 @@ from random import Random
 from typing import Any
 
 from jepsen_like.history import Entry, EntryType
-from tests.checkers.brute_force import NO, TWINS
+from tests.checkers.brute_force import IMPOSSIBLE, REFERENCE_MODELS
 from tests.checkers.random_histories import OPERATIONS
 
 FAULTS = {
@@ -34,7 +34,7 @@ READS = frozenset({"read", "get"})
 MILLISECOND = 1_000_000
 
 
-class Play:
+class HistorySimulator:
     """Clients and one object for each key, on virtual time."""
 
     def __init__(self, model: str, fault: str | None, seed: int, keys: int) -> None:
@@ -44,7 +44,7 @@ class Play:
         self._now = 0
         self._queue: list[tuple[int, int, Callable[[], None]]] = []
         self._tickets, self._processes, self._values = count(), count(), count(1)
-        initial, self._apply = TWINS[model]
+        initial, self._apply = REFERENCE_MODELS[model]
         self._keys: list[str | None] = [None] if keys == 1 else [f"k{n}" for n in range(keys)]
         self._states = dict.fromkeys(self._keys, initial)
         self._lagging = dict.fromkeys(self._keys, initial)
@@ -105,11 +105,11 @@ class Play:
         if self._fault == "shared" and f == "acquire" and self._rng.random() < 0.1:
             before = [None, before[1]]
         after, answer = self._apply(before, f, argument)
-        if answer is not NO and f == "acquire":
+        if answer is not IMPOSSIBLE and f == "acquire":
             self._tokens[key] += 1
             answer = self._tokens[key]
             after = [answer, answer]
-        if f not in READS and answer is not NO and not self._forgets():
+        if f not in READS and answer is not IMPOSSIBLE and not self._forgets():
             self._states[key] = after
             if self._fault == "twice" and self._rng.random() < 0.1:
                 self._states[key] = self._apply(after, f, argument)[0]
@@ -126,7 +126,7 @@ class Play:
         self._later(self._ask, 2)
 
     def _answer(self, me: int, f: str, key: str | None, argument: Any, value: Any) -> None:
-        if value is NO:
+        if value is IMPOSSIBLE:
             error = None if f == "cas" else "refused"
             self._record(me, "fail", f, key, argument, error)
         else:
@@ -141,5 +141,7 @@ def record() -> dict[tuple[str, str | None], list[Entry]]:
         keys = 1 if model in ("cas-register", "queue") else 3
         for fault in (None, *FAULTS[model]):
             seed = number + (200 if fault else 100)
-            histories[model, fault] = Play(model, fault, seed, keys).run(clients=6, operations=80)
+            histories[model, fault] = HistorySimulator(model, fault, seed, keys).run(
+                clients=6, operations=80
+            )
     return histories

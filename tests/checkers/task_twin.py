@@ -25,7 +25,7 @@ SHOWN = {
 }
 
 
-class One(NamedTuple):
+class TaskState(NamedTuple):
     """A task: ``phase`` is a key of SHOWN, or "absent"."""
 
     phase: str = "absent"
@@ -38,18 +38,18 @@ class Log(NamedTuple):
     """A task log: its counter and its tasks, in the order of IDS."""
 
     revision: int = 0
-    tasks: tuple[One, ...] = (One(), One())
+    tasks: tuple[TaskState, ...] = (TaskState(), TaskState())
 
-    def of(self, id_: str) -> One:
+    def of(self, id_: str) -> TaskState:
         return self.tasks[IDS.index(id_)]
 
-    def put(self, id_: str, task: One, revision: int | None = None) -> Log:
+    def put(self, id_: str, task: TaskState, revision: int | None = None) -> Log:
         at = IDS.index(id_)
         tasks = (*self.tasks[:at], task, *self.tasks[at + 1 :])
         return Log(self.revision if revision is None else revision, tasks)
 
 
-class Asked(NamedTuple):
+class Invocation(NamedTuple):
     """An operation; ``end`` and ``answer`` are None where its outcome is unknown."""
 
     begin: int
@@ -62,21 +62,21 @@ class Asked(NamedTuple):
 # --- trying every order ---------------------------------------------------------------------------
 
 
-def explains(history: Sequence[Entry]) -> bool:
+def is_linearizable(history: Sequence[Entry]) -> bool:
     """Return whether some order consistent with real time produces every response."""
-    return _extends(frozenset(_operations(history)), Log(), {})
+    return _can_linearize(frozenset(_operations(history)), Log(), {})
 
 
-def _operations(history: Sequence[Entry]) -> Iterator[Asked]:
+def _operations(history: Sequence[Entry]) -> Iterator[Invocation]:
     for position, entry in enumerate(history):
         if entry.type == "invoke":
             later = range(position + 1, len(history))
             end = next((at for at in later if history[at].process == entry.process), None)
             if end is None or history[end].type == "info":
-                yield Asked(position, None, entry.f, _frozen(entry.value), None)
+                yield Invocation(position, None, entry.f, _frozen(entry.value), None)
             else:
                 answer = _frozen(history[end].value)
-                yield Asked(position, end, entry.f, _frozen(entry.value), answer)
+                yield Invocation(position, end, entry.f, _frozen(entry.value), answer)
 
 
 def _frozen(value: Any) -> Any:
@@ -85,23 +85,23 @@ def _frozen(value: Any) -> Any:
     return tuple(map(_frozen, value)) if isinstance(value, list) else value
 
 
-def _extends(left: frozenset[Asked], log: Log, known: dict[Any, bool]) -> bool:
+def _can_linearize(left: frozenset[Invocation], log: Log, known: dict[Any, bool]) -> bool:
     if all(each.end is None for each in left):
         return True
     if (left, log) not in known:
         known[left, log] = False
         first_end = min(each.end for each in left if each.end is not None)
         known[left, log] = any(
-            _extends(left - {each}, after, known)
+            _can_linearize(left - {each}, after, known)
             for each in left
             if each.begin < first_end
-            for before in _by_itself(log)
-            for after in _answers(each, before)
+            for before in _spontaneous_transitions(log)
+            for after in _next_states(each, before)
         )
     return known[left, log]
 
 
-def _by_itself(log: Log) -> Iterator[Log]:
+def _spontaneous_transitions(log: Log) -> Iterator[Log]:
     """Yield the spontaneous transitions: each task is unchanged, released or dead."""
     firsts, seconds = (
         [task]
@@ -117,7 +117,7 @@ def _by_itself(log: Log) -> Iterator[Log]:
             yield Log(log.revision + changed, (first, second))
 
 
-def _answers(asked: Asked, log: Log) -> list[Log]:
+def _next_states(asked: Invocation, log: Log) -> list[Log]:
     """Return the possible logs after the operation, or none if its response is impossible."""
     value = dict(asked.value)
     answer = None if asked.answer is None else dict(asked.answer)
@@ -138,7 +138,7 @@ def _answers(asked: Asked, log: Log) -> list[Log]:
             return [] if same else [log.put(value["id"], after)]
         if same:
             return [log]
-        after = One("done", task.token, task.attempt, value["result"])
+        after = TaskState("done", task.token, task.attempt, value["result"])
         return _after(mine, value["id"], after, revision, log)
     if asked.f == "fail":
         mine = task.phase == "held" and task.token == value["token"]
@@ -151,10 +151,10 @@ def _answers(asked: Asked, log: Log) -> list[Log]:
         return [log]
     if asked.f == "cancel":
         return _after(may, value["id"], task._replace(phase="gone"), revision, log)
-    return _after(may, value["id"], One("open", task.token), revision, log)  # retry
+    return _after(may, value["id"], TaskState("open", task.token), revision, log)  # retry
 
 
-def _after(may: bool, id_: str, task: One, revision: int | None, log: Log) -> list[Log]:
+def _after(may: bool, id_: str, task: TaskState, revision: int | None, log: Log) -> list[Log]:
     if not may or (revision is not None and revision <= log.revision):
         return []
     return [log.put(id_, task, log.revision + 1 if revision is None else revision)]
@@ -164,7 +164,7 @@ def _submit(id_: str, answer: Any, log: Log) -> list[Log]:
     if log.of(id_).phase != "absent":
         return [log]  # each id is submitted once here
     created = None if answer is None else dict(answer["created"])[id_]
-    return _after(True, id_, One("open"), created, log)
+    return _after(True, id_, TaskState("open"), created, log)
 
 
 def _claim(answer: Any, log: Log) -> list[Log]:
@@ -172,11 +172,11 @@ def _claim(answer: Any, log: Log) -> list[Log]:
         task = log.of(id_)
         if task.phase != "open" or token <= log.revision or attempt <= task.attempt:
             return []
-        log = log.put(id_, One("held", token, attempt), token)
+        log = log.put(id_, TaskState("held", token, attempt), token)
     return [log]
 
 
-def _show(id_: str, task: One, answer: Any, log: Log) -> list[Log]:
+def _show(id_: str, task: TaskState, answer: Any, log: Log) -> list[Log]:
     seen, revision = answer["task"], answer["revision"]
     if revision < log.revision:
         return []
@@ -199,7 +199,7 @@ def random_log_history(rng: Random, operations: int) -> list[Entry]:
     while begun < operations or waiting:
         if free and begun < operations and rng.random() < 0.6:
             process = free.pop(rng.randrange(len(free)))
-            f, value = _draw(rng, log, submitted)
+            f, value = _random_operation(rng, log, submitted)
             history.append(Entry(process, "invoke", f, None, value, 0))
             begun += 1
             log, answer = _run(rng, log, f, value)
@@ -212,10 +212,10 @@ def random_log_history(rng: Random, operations: int) -> list[Entry]:
             else:
                 history.append(Entry(process, "ok", f, None, answer, 0))
             free.append(process)
-    return _changed(rng, history) if rng.random() < 0.7 else history
+    return _corrupt_history(rng, history) if rng.random() < 0.7 else history
 
 
-def _draw(rng: Random, log: Log, submitted: set[str]) -> tuple[str, Any]:
+def _random_operation(rng: Random, log: Log, submitted: set[str]) -> tuple[str, Any]:
     id_ = rng.choice(IDS)
     if id_ not in submitted:
         submitted.add(id_)
@@ -241,12 +241,12 @@ def _run(rng: Random, log: Log, f: str, value: Any) -> tuple[Log, Any]:
     revision = log.revision + 1
     if f == "submit":
         id_ = value["tasks"][0]["id"]
-        return log.put(id_, One("open"), revision), {"created": {id_: revision}}
+        return log.put(id_, TaskState("open"), revision), {"created": {id_: revision}}
     if f == "claim":
         claims = []
         for id_, task in zip(IDS, log.tasks, strict=True):
             if task.phase == "open" and rng.random() < 0.8:
-                log = log.put(id_, One("held", log.revision + 1, task.attempt + 1))
+                log = log.put(id_, TaskState("held", log.revision + 1, task.attempt + 1))
                 log = log._replace(revision=log.revision + 1)
                 claims.append([id_, log.revision, task.attempt + 1])
         return log, {"claims": claims}
@@ -262,15 +262,15 @@ def _run(rng: Random, log: Log, f: str, value: Any) -> tuple[Log, Any]:
         if task.phase != "held" or task.token != value["token"]:
             return log, {"refused": "stale"}
         phase, result = ("done", value["result"]) if f == "complete" else ("open", None)
-        after = One(phase, task.token, task.attempt, result)
+        after = TaskState(phase, task.token, task.attempt, result)
         return log.put(id_, after, revision), {"revision": revision}
     if task.phase in ("absent", "done"):
         return log, {"refused": "no"}
-    after = task._replace(phase="gone") if f == "cancel" else One("open", task.token)
+    after = task._replace(phase="gone") if f == "cancel" else TaskState("open", task.token)
     return log.put(id_, after, revision), {}
 
 
-def _changed(rng: Random, history: list[Entry]) -> list[Entry]:
+def _corrupt_history(rng: Random, history: list[Entry]) -> list[Entry]:
     """Change the value or the time of one response."""
     ends = [at for at, entry in enumerate(history) if entry.type == "ok"]
     if not ends:
@@ -281,11 +281,11 @@ def _changed(rng: Random, history: list[Entry]) -> list[Entry]:
         begin = max(i for i in range(at) if history[i].process == entry.process)
         rest = history[:at] + history[at + 1 :]
         return [*rest[: begin + 1], entry, *rest[begin + 1 :]]
-    value = _another(rng, entry)
+    value = _corrupt_response(rng, entry)
     return [*history[:at], entry._replace(value=value), *history[at + 1 :]]
 
 
-def _another(rng: Random, entry: Entry) -> Any:
+def _corrupt_response(rng: Random, entry: Entry) -> Any:
     value = entry.value
     step = rng.choice((-2, -1, 1, 2))
     if entry.f == "submit":

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from jepsen_like.checkers.leases import check_elections, check_leases
-from jepsen_like.checkers.staleness import ARRIVED, check_ages, check_outboxes
+from jepsen_like.checkers.staleness import UPLOADS_ENTRY, check_outboxes, check_staleness
 from jepsen_like.history import NEMESIS, Entry
 
 
@@ -19,7 +19,7 @@ def history(*operations):
     return sorted(entries, key=lambda entry: entry.time)
 
 
-def said(judgement):
+def verdict_text(judgement):
     return f"{judgement.verdict}: {judgement.reason}"
 
 
@@ -44,9 +44,9 @@ def read(at, revision, value, age=9.0, max_age=9.0, edge=None):
         ([read(3, 2, 20, edge=0), read(4, 1, 10, edge=0)], "no: edge 0 went back"),
     ],
 )
-def test_read_is_judged_by_the_age_that_it_says(more, wanted):
+def test_read_is_checked_against_its_reported_staleness(more, wanted):
     writes = [(1, "write", 10, {"revision": 1}), (2, "write", 20, {"revision": 2})]
-    assert said(check_ages(history(*writes, *more))).startswith(wanted)
+    assert verdict_text(check_staleness(history(*writes, *more))).startswith(wanted)
 
 
 @pytest.mark.parametrize(
@@ -60,12 +60,12 @@ def test_read_is_judged_by_the_age_that_it_says(more, wanted):
         ([1, 3], [], "no: write 3 ended as fail"),
     ],
 )
-def test_write_at_an_edge_must_arrive_once(applied, kept, wanted):
+def test_acknowledged_edge_write_must_arrive_exactly_once(applied, kept, wanted):
     ends = {1: {"number": 1}, 2: "info", 3: "fail"}
     offers = history(*((n, "offer", {"number": n}, end) for n, end in ends.items()))
     assert check_outboxes(offers).verdict == "unknown"
-    note = Entry(NEMESIS, "info", ARRIVED, None, {"applied": applied, "kept": kept}, 10**10)
-    assert said(check_outboxes([*offers, note])).startswith(wanted)
+    note = Entry(NEMESIS, "info", UPLOADS_ENTRY, None, {"applied": applied, "kept": kept}, 10**10)
+    assert verdict_text(check_outboxes([*offers, note])).startswith(wanted)
 
 
 LEASE, OVER, RENEWED = {"lease": 7}, {"over": True}, {"revision": 1}
@@ -83,9 +83,9 @@ LEASE, OVER, RENEWED = {"lease": 7}, {"over": True}, {"revision": 1}
         ([(11, "renew", LEASE, OVER), (12, "renew", LEASE, RENEWED)], "no: lease 7 was renewed"),
     ],
 )
-def test_lease_must_last_while_it_is_believed_in_and_end_for_good(more, wanted):
+def test_lease_must_not_expire_early_or_be_renewed_after_expiry(more, wanted):
     granted = (0, "grant", {"seconds": 10}, LEASE)
-    assert said(check_leases(history(granted, *more))).startswith(wanted)
+    assert verdict_text(check_leases(history(granted, *more))).startswith(wanted)
 
 
 @pytest.mark.parametrize(
@@ -98,9 +98,11 @@ def test_lease_must_last_while_it_is_believed_in_and_end_for_good(more, wanted):
         (3, {"who": "a", "token": 2}, "no: both b and a lead in term 2"),
     ],
 )
-def test_onlooker_must_see_the_one_leader_of_the_latest_term(at, seen, wanted):
+def test_observer_must_see_the_single_leader_of_the_latest_term(at, seen, wanted):
     terms = [
         (term, "take", {"who": who}, {"revision": term, "done": True})
         for term, who in enumerate("ab", 1)
     ]
-    assert said(check_elections(history(*terms, (at, "leader", None, seen)))).startswith(wanted)
+    assert verdict_text(check_elections(history(*terms, (at, "leader", None, seen)))).startswith(
+        wanted
+    )

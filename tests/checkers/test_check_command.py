@@ -15,7 +15,7 @@ import pytest
 from jepsen_like.checkers.linearizability import MODELS
 from jepsen_like.cli import program
 from jepsen_like.history import write_history
-from tests.checkers.hand import Hand
+from tests.checkers.hand import HistoryBuilder
 from tests.checkers.record_histories import record
 
 FIELDS = [
@@ -68,7 +68,7 @@ def bad(tmp_path: Path) -> Path:
     return path
 
 
-def test_check_of_two_files_prints_one_object_each_in_order_and_nothing_else() -> None:
+def test_check_prints_one_json_object_per_file_in_order() -> None:
     status, lines, errors = run_check("--model", "counter", YES, NO)
     assert status == 1
     assert errors == ""
@@ -80,10 +80,10 @@ def test_check_of_two_files_prints_one_object_each_in_order_and_nothing_else() -
     assert lines[1]["reason"].startswith("line ")
 
 
-def test_check_of_task_histories_says_what_it_says_of_others(tmp_path: Path) -> None:
+def test_check_of_task_histories_prints_the_standard_fields(tmp_path: Path) -> None:
     paths = [tmp_path / "yes.jsonl", tmp_path / "no.jsonl"]
     for path, result in zip(paths, (7, 8), strict=True):
-        log = Hand().done(0, "submit", {"tasks": [{"id": "a"}]}, {})
+        log = HistoryBuilder().done(0, "submit", {"tasks": [{"id": "a"}]}, {})
         log.done(0, "claim", CLAIM, {"claims": [["a", 3, 1]]})
         log.done(0, "complete", {"id": "a", "token": 3, "result": 7}, {})
         log.done(1, "show", {"id": "a"}, {"task": ["done", 3, 1, result]})
@@ -100,7 +100,7 @@ def test_check_of_task_histories_says_what_it_says_of_others(tmp_path: Path) -> 
     assert lines[1]["reason"].endswith("cannot be linearized")
 
 
-def test_check_exits_with_the_worst_of_all_files(empty: Path, bad: Path) -> None:
+def test_check_exits_with_the_worst_status_of_all_files(empty: Path, bad: Path) -> None:
     for files, expected in (
         ([YES], 0),
         ([YES, NO], 1),
@@ -114,7 +114,7 @@ def test_check_exits_with_the_worst_of_all_files(empty: Path, bad: Path) -> None
         assert len(lines) == len(files)
 
 
-def test_check_as_a_process_exits_and_prints_as_it_does_inside_one() -> None:
+def test_check_in_a_subprocess_prints_the_verdict_and_sets_the_exit_status() -> None:
     done = subprocess.run(
         [sys.executable, "-m", "jepsen_like", "check", "--model", "counter", str(NO)],
         capture_output=True,
@@ -133,7 +133,7 @@ def test_check_of_an_empty_history_is_unknown(empty: Path) -> None:
     assert "empty" in line["reason"]
 
 
-def test_check_of_a_bad_file_says_file_and_line_and_answers_for_the_others(bad: Path) -> None:
+def test_check_reports_location_in_invalid_file_and_checks_the_other_files(bad: Path) -> None:
     status, lines, errors = run_check("--model", "counter", bad, YES)
     assert status == 3
     assert errors.startswith(f"error: {bad}:1: not JSON")
@@ -148,7 +148,7 @@ def test_check_of_a_missing_file_is_bad_input(tmp_path: Path) -> None:
     assert line["linearizable"] == "unknown"
 
 
-def test_check_by_a_model_without_the_operation_is_bad_input_with_the_line() -> None:
+def test_check_reports_the_line_of_an_operation_that_the_model_lacks() -> None:
     status, _, errors = run_check("--model", "queue", YES)
     assert status == 3
     assert f"{YES}:1: queue has no operation" in errors
@@ -164,7 +164,7 @@ def test_check_by_a_model_without_the_operation_is_bad_input_with_the_line() -> 
         ("queue", "enqueue", "null"),
     ],
 )
-def test_check_of_an_argument_that_the_model_cannot_take_is_bad_input(
+def test_check_rejects_an_argument_that_is_invalid_for_the_model(
     tmp_path: Path, model: str, f: str, value: str
 ) -> None:
     path = tmp_path / "history.jsonl"
@@ -178,20 +178,20 @@ def test_check_of_an_argument_that_the_model_cannot_take_is_bad_input(
     assert line["linearizable"] == "unknown"
 
 
-def test_check_with_no_time_still_answers_unknown_or_what_it_saw_at_once() -> None:
+def test_check_with_zero_time_limit_still_prints_a_verdict() -> None:
     status, lines, _ = run_check("--model", "counter", "--time", "0s", YES)
     assert status in (0, 2)
     assert len(lines) == 1
 
 
-def test_check_with_a_format_reads_a_file_of_any_name(tmp_path: Path) -> None:
+def test_format_option_overrides_the_file_extension(tmp_path: Path) -> None:
     path = tmp_path / "history.data"
     path.write_bytes(YES.read_bytes())
     assert run_check("--model", "counter", path)[0] == 3
     assert run_check("--model", "counter", "--format", "jsonl", path)[0] == 0
 
 
-def test_check_asked_for_help_names_every_model_and_exit_status() -> None:
+def test_check_help_lists_every_model_and_exit_status() -> None:
     done = subprocess.run(
         [sys.executable, "-m", "jepsen_like", "check", "--help"],
         capture_output=True,

@@ -10,14 +10,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from jepsen_like.checkers.depth_first import depth_first
-from jepsen_like.checkers.fast_paths import DECIDERS, spans_of
+from jepsen_like.checkers.fast_paths import FAST_PATHS, spans_of
 from jepsen_like.checkers.linearizability import MODELS, check
-from jepsen_like.checkers.memory_limit import Account, Meter
-from jepsen_like.checkers.operations import Recorded
-from jepsen_like.checkers.search_frames import Frames
-from jepsen_like.checkers.transition_cache import Table
+from jepsen_like.checkers.memory_limit import MemoryAccount, MemoryMeter
+from jepsen_like.checkers.operations import ParsedHistory
+from jepsen_like.checkers.search_frames import SearchSpace
+from jepsen_like.checkers.transition_cache import TransitionTable
 from jepsen_like.history import Entry
-from tests.checkers.brute_force import TWINS, is_linearizable
+from tests.checkers.brute_force import REFERENCE_MODELS, is_linearizable
 from tests.checkers.random_histories import random_history
 
 SEEDS = range(250)
@@ -29,7 +29,7 @@ def history_of(model: str, seed: int) -> list[Entry]:
 
 
 @cache
-def can_be_explained(model: str, seed: int) -> bool:
+def brute_force_verdict(model: str, seed: int) -> bool:
     """Return the brute-force verdict, cached across tests."""
     return is_linearizable(history_of(model, seed), model)
 
@@ -43,33 +43,35 @@ EXACT = ("cas-register", "kv")
 """Models without lookahead, whose search alone locates the first violation."""
 
 
-def recorded(history: list[Entry], model: str) -> tuple[Recorded, Table, Meter]:
-    meter = Meter(10**9)
+def recorded(
+    history: list[Entry], model: str
+) -> tuple[ParsedHistory, TransitionTable, MemoryMeter]:
+    meter = MemoryMeter(10**9)
     made = MODELS[model]()
-    table = Table(made, meter)
-    return Recorded(history, made, table), table, meter
+    table = TransitionTable(made, meter)
+    return ParsedHistory(history, made, table), table, meter
 
 
-def searched(history: list[Entry], model: str) -> int | None:
+def search_violation(history: list[Entry], model: str) -> int | None:
     """Return where depth-first search finds a violation, or None."""
     operations, table, meter = recorded(history, model)
     refuted = []
     for each in operations.keys.values():
-        ground = Frames(each, table, Account(meter))
-        steps = depth_first(ground, Account(meter))
+        ground = SearchSpace(each, table, MemoryAccount(meter))
+        steps = depth_first(ground, MemoryAccount(meter))
         try:
             while True:
                 next(steps)
         except StopIteration as stop:
-            if not stop.value.possible:
-                refuted.append(each.answered[stop.value.answer])
+            if not stop.value.linearizable:
+                refuted.append(each.completed[stop.value.answer])
     return min(refuted, default=None)
 
 
-def decided(history: list[Entry], model: str) -> bool | None:
+def fast_path_verdict(history: list[Entry], model: str) -> bool | None:
     """Return the verdict of the fast path."""
     operations, table, _ = recorded(history, model)
-    decide = DECIDERS[type(table.model)]
+    decide = FAST_PATHS[type(table.model)]
     answers = [decide(spans_of(each, table)) for each in operations.keys.values()]
     return False if False in answers else None if None in answers else True
 
@@ -93,8 +95,8 @@ def first_impossible(history: list[Entry], model: str) -> int | None:
     return None
 
 
-@pytest.mark.parametrize("model", TWINS)
-def test_checker_on_random_histories_agrees_with_trying_every_order(model: str) -> None:
+@pytest.mark.parametrize("model", REFERENCE_MODELS)
+def test_checker_matches_brute_force_on_random_histories(model: str) -> None:
     verdicts = set()
     for seed in SEEDS:
         history = history_of(model, seed)
@@ -108,29 +110,29 @@ def test_checker_on_random_histories_agrees_with_trying_every_order(model: str) 
     assert verdicts == {"yes", "no"}
 
 
-@pytest.mark.parametrize("model", TWINS)
-def test_search_alone_on_random_histories_agrees_with_trying_every_order(model: str) -> None:
+@pytest.mark.parametrize("model", REFERENCE_MODELS)
+def test_depth_first_search_matches_brute_force_on_random_histories(model: str) -> None:
     for seed in SEEDS:
-        found = searched(history_of(model, seed), model)
-        assert (found is None) == can_be_explained(model, seed)
+        found = search_violation(history_of(model, seed), model)
+        assert (found is None) == brute_force_verdict(model, seed)
         if model in EXACT:
             assert found == first_refuted(model, seed)
 
 
-@pytest.mark.parametrize("model", [name for name, make in MODELS.items() if make in DECIDERS])
-def test_answer_without_search_on_random_histories_agrees_with_trying_every_order(
+@pytest.mark.parametrize("model", [name for name, make in MODELS.items() if make in FAST_PATHS])
+def test_fast_paths_match_brute_force_on_random_histories(
     model: str,
 ) -> None:
     answers = set()
     for seed in SEEDS:
-        answer = decided(history_of(model, seed), model)
-        assert answer in (None, can_be_explained(model, seed))
+        answer = fast_path_verdict(history_of(model, seed), model)
+        assert answer in (None, brute_force_verdict(model, seed))
         answers.add(answer)
     assert answers >= {True, False}
 
 
-@given(st.sampled_from(sorted(TWINS)), st.integers(0, 2**64))
-def test_checker_on_drawn_histories_agrees_with_trying_every_order(model: str, seed: int) -> None:
+@given(st.sampled_from(sorted(REFERENCE_MODELS)), st.integers(0, 2**64))
+def test_checker_matches_brute_force_on_hypothesis_seeds(model: str, seed: int) -> None:
     history = random_history(model, Random(seed))
     result = check(history, model)
     if result.verdict != "unknown":

@@ -14,64 +14,72 @@ import pytest
 from benchmarks.checker import random_register_history
 from jepsen_like.checkers.linearizability import MODELS, Budget, check
 from jepsen_like.history import NEMESIS, Entry
-from tests.checkers.hand import Hand
+from tests.checkers.hand import HistoryBuilder
 
 
-def verdict(hand: Hand, model: str) -> str:
+def verdict(hand: HistoryBuilder, model: str) -> str:
     return check(hand.history, model).verdict
 
 
-def test_write_of_unknown_outcome_seen_much_later_is_kept_open() -> None:
-    hand = Hand().invoke(1, "write", 1).info(1).done(2, "write", 2).done(2, "read", None, 2)
+def test_indeterminate_write_may_take_effect_much_later() -> None:
+    hand = (
+        HistoryBuilder().invoke(1, "write", 1).info(1).done(2, "write", 2).done(2, "read", None, 2)
+    )
     assert verdict(hand.done(2, "read", None, 1), "cas-register") == "yes"
     assert verdict(hand.done(2, "read", None, 2), "cas-register") == "no"
 
 
-def test_write_of_unknown_outcome_never_seen_need_not_have_happened() -> None:
-    hand = Hand().invoke(1, "write", 1).info(1).done(2, "read", None, None)
+def test_indeterminate_write_may_never_take_effect() -> None:
+    hand = HistoryBuilder().invoke(1, "write", 1).info(1).done(2, "read", None, None)
     assert verdict(hand, "cas-register") == "yes"
 
 
-def test_invoke_without_answer_seen_later_counts_as_unknown_outcome() -> None:
-    hand = Hand().invoke(1, "write", 1).done(2, "read", None, 1)
+def test_invocation_without_response_counts_as_indeterminate() -> None:
+    hand = HistoryBuilder().invoke(1, "write", 1).done(2, "read", None, 1)
     result = check(hand.history, "cas-register")
     assert (result.verdict, result.operations, result.unknown_outcome) == ("yes", 2, 1)
 
 
-def test_operation_of_unknown_outcome_before_its_invoke_has_no_effect() -> None:
-    hand = Hand().done(2, "read", None, 1).invoke(1, "write", 1).info(1)
+def test_indeterminate_write_cannot_take_effect_before_its_invocation() -> None:
+    hand = HistoryBuilder().done(2, "read", None, 1).invoke(1, "write", 1).info(1)
     assert verdict(hand, "cas-register") == "no"
 
 
-def test_write_that_failed_seen_by_a_read_is_refuted() -> None:
-    hand = Hand().invoke(1, "write", 1).fail(1, "not leader").done(2, "read", None, 1)
+def test_read_of_a_failed_write_is_a_violation() -> None:
+    hand = HistoryBuilder().invoke(1, "write", 1).fail(1, "not leader").done(2, "read", None, 1)
     assert verdict(hand, "cas-register") == "no"
 
 
-def test_compare_and_set_answered_no_is_not_asked_for_its_reason() -> None:
-    hand = Hand().done(1, "write", 1).invoke(1, "cas", [1, 2]).fail(1).done(1, "read", None, 1)
+def test_failed_compare_and_set_does_not_imply_a_mismatch() -> None:
+    hand = (
+        HistoryBuilder()
+        .done(1, "write", 1)
+        .invoke(1, "cas", [1, 2])
+        .fail(1)
+        .done(1, "read", None, 1)
+    )
     assert verdict(hand, "cas-register") == "yes"
 
 
-def test_read_that_timed_out_as_failed_is_dropped() -> None:
-    hand = Hand().done(1, "write", 1).invoke(2, "read").fail(2, "timed out")
+def test_read_that_failed_with_a_timeout_is_ignored() -> None:
+    hand = HistoryBuilder().done(1, "write", 1).invoke(2, "read").fail(2, "timed out")
     assert verdict(hand.done(2, "read", None, 1), "cas-register") == "yes"
 
 
-def test_intervals_that_touch_are_concurrent() -> None:
+def test_barely_overlapping_operations_are_concurrent() -> None:
     """The read is invoked in the entry before the write's answer, and answered after it."""
-    hand = Hand().invoke(1, "write", 1).invoke(2, "read").ok(1).ok(2, None)
+    hand = HistoryBuilder().invoke(1, "write", 1).invoke(2, "read").ok(1).ok(2, None)
     assert verdict(hand, "cas-register") == "yes"
-    apart = Hand().invoke(1, "write", 1).ok(1).invoke(2, "read").ok(2, None)
+    apart = HistoryBuilder().invoke(1, "write", 1).ok(1).invoke(2, "read").ok(2, None)
     assert verdict(apart, "cas-register") == "no"
 
 
-def test_intervals_that_touch_are_concurrent_to_a_search_too() -> None:
+def test_barely_overlapping_operations_are_concurrent_without_the_fast_path() -> None:
     """Writing a value twice disables the fast path."""
-    hand = Hand().done(1, "write", 1).done(1, "write", 2)
+    hand = HistoryBuilder().done(1, "write", 1).done(1, "write", 2)
     hand.invoke(1, "write", 1).invoke(2, "read").ok(1).ok(2, 2)
     assert verdict(hand, "cas-register") == "yes"
-    apart = Hand().done(1, "write", 1).done(1, "write", 2)
+    apart = HistoryBuilder().done(1, "write", 1).done(1, "write", 2)
     apart.invoke(1, "write", 1).ok(1).invoke(2, "read").ok(2, 2)
     assert verdict(apart, "cas-register") == "no"
 
@@ -88,24 +96,24 @@ def test_intervals_that_touch_are_concurrent_to_a_search_too() -> None:
         ("queue", "dequeue", None),
     ],
 )
-def test_first_read_of_each_model_sees_its_initial_value_and_no_other(
+def test_first_read_must_return_the_initial_value_of_the_model(
     model: str, f: str, first: Any
 ) -> None:
     values: tuple[Any, ...] = (None, "", [], 0, False)
     for value in values:
         expected = "yes" if value == first and type(value) is type(first) else "no"
-        assert verdict(Hand().done(1, f, None, value), model) == expected
+        assert verdict(HistoryBuilder().done(1, f, None, value), model) == expected
 
 
-def test_value_that_python_takes_for_equal_is_another_one() -> None:
-    hand = Hand().done(1, "write", 1)
-    assert verdict(Hand().done(1, "write", 1).done(1, "read", None, True), "kv") == "no"
+def test_values_are_compared_as_json_so_true_differs_from_1() -> None:
+    hand = HistoryBuilder().done(1, "write", 1)
+    assert verdict(HistoryBuilder().done(1, "write", 1).done(1, "read", None, True), "kv") == "no"
     assert verdict(hand.done(1, "read", None, 1.0), "kv") == "yes"
 
 
 def hard_history() -> list[Entry]:
     """Return a queue history that is very slow to check: every value occurs three times."""
-    hand = Hand()
+    hand = HistoryBuilder()
     for process in range(60):
         hand.invoke(process, "enqueue", process % 20)
     for process in range(60):
@@ -115,21 +123,23 @@ def hard_history() -> list[Entry]:
     return hand.done(99, "dequeue", None, 1).history
 
 
-def test_hard_history_with_a_tiny_budget_of_time_is_unknown() -> None:
+def test_verdict_is_unknown_when_the_time_limit_is_exceeded() -> None:
     result = check(hard_history(), "queue", Budget(seconds=0.0))
     assert result.verdict == "unknown"
     assert "time" in result.reason
 
 
-def test_hard_history_with_a_tiny_budget_of_memory_is_unknown() -> None:
+def test_verdict_is_unknown_when_the_memory_limit_is_exceeded() -> None:
     result = check(hard_history(), "queue", Budget(memory_bytes=100_000))
     assert result.verdict == "unknown"
     assert "memory" in result.reason
 
 
-def test_hard_key_beside_a_wrong_one_does_not_keep_it_from_being_refuted() -> None:
+def test_expensive_key_does_not_hide_a_violation_on_another_key() -> None:
     hard = [entry._replace(key="hard") for entry in hard_history()]
-    twice = Hand().done(1, "enqueue", 1).done(1, "enqueue", 1)  # so that it takes a search
+    twice = (
+        HistoryBuilder().done(1, "enqueue", 1).done(1, "enqueue", 1)
+    )  # so that it takes a search
     wrong = [
         entry._replace(key="wrong", process=99)
         for entry in twice.done(1, "dequeue", None, 2).history
@@ -140,64 +150,71 @@ def test_hard_key_beside_a_wrong_one_does_not_keep_it_from_being_refuted() -> No
 
 
 @pytest.mark.parametrize("model", MODELS)
-def test_history_in_which_nothing_was_answered_is_unknown(model: str) -> None:
+def test_verdict_is_unknown_without_successful_operations(model: str) -> None:
     assert check([], model).verdict == "unknown"
     f = min(MODELS[model]().functions)
     argument: Any = "x" if model == "kv-append" else [0, 1] if f == "cas" else 1
-    hand = Hand().invoke(1, f, argument).fail(1, "overloaded").invoke(1, f, argument).info(1)
+    hand = (
+        HistoryBuilder().invoke(1, f, argument).fail(1, "overloaded").invoke(1, f, argument).info(1)
+    )
     assert verdict(hand, model) == "unknown"
 
 
-def test_keys_whose_operations_failed_or_ended_unknown_are_counted() -> None:
-    hand = Hand().done(1, "write", 1, None, "a").invoke(1, "write", 1, "b").fail(1, "overloaded")
+def test_key_count_includes_failed_and_indeterminate_operations() -> None:
+    hand = (
+        HistoryBuilder()
+        .done(1, "write", 1, None, "a")
+        .invoke(1, "write", 1, "b")
+        .fail(1, "overloaded")
+    )
     hand.invoke(1, "read", None, "c").fail(1, "timeout").invoke(1, "read", None, "d").info(1)
     assert check(hand.history, "kv").keys == 4
 
 
-def test_history_of_the_nemesis_alone_is_unknown() -> None:
+def test_verdict_is_unknown_with_only_nemesis_entries() -> None:
     result = check([Entry(NEMESIS, "info", "kill", None, "n1", 0)], "counter")
     assert (result.verdict, result.operations) == ("unknown", 0)
 
 
-def test_set_read_with_an_element_twice_is_refuted() -> None:
-    hand = Hand().done(1, "add", 1).done(1, "add", 2)
+def test_set_read_with_a_duplicate_is_a_violation() -> None:
+    hand = HistoryBuilder().done(1, "add", 1).done(1, "add", 2)
     assert verdict(hand, "set") == "yes"
     assert verdict(hand.done(1, "read", None, [2, 1]), "set") == "yes"
     assert verdict(hand.done(1, "read", None, [1, 2, 1]), "set") == "no"
 
 
-def test_list_read_with_an_element_twice_is_refuted() -> None:
-    hand = Hand().done(1, "append", 1).done(1, "append", 2)
+def test_list_read_with_a_duplicate_is_a_violation() -> None:
+    hand = HistoryBuilder().done(1, "append", 1).done(1, "append", 2)
     assert verdict(hand, "append") == "yes"
     assert verdict(hand.done(1, "read", None, [1, 2, 2]), "append") == "no"
 
 
-def test_set_read_without_an_element_added_before_is_refuted() -> None:
-    assert verdict(Hand().done(1, "add", 1).done(1, "read", None, []), "set") == "no"
+def test_set_read_missing_an_added_element_is_a_violation() -> None:
+    assert verdict(HistoryBuilder().done(1, "add", 1).done(1, "read", None, []), "set") == "no"
 
 
-def test_lock_granted_to_two_holders_is_refuted() -> None:
-    hand = Hand().done(1, "acquire", None, 1)
+def test_lock_granted_to_two_holders_is_a_violation() -> None:
+    hand = HistoryBuilder().done(1, "acquire", None, 1)
     assert verdict(hand, "mutex") == "yes"
     assert verdict(hand.done(2, "acquire", None, 2), "mutex") == "no"
 
 
-def test_lock_granted_with_a_token_that_does_not_rise_is_refuted() -> None:
-    hand = Hand().done(1, "acquire", None, 5).done(1, "release", 5)
+def test_lock_token_that_does_not_increase_is_a_violation() -> None:
+    hand = HistoryBuilder().done(1, "acquire", None, 5).done(1, "release", 5)
     assert verdict(hand, "mutex") == "yes"
     assert verdict(hand.done(2, "acquire", None, 5), "mutex") == "no"
 
 
-def test_nemesis_between_operations_changes_nothing() -> None:
-    hand = Hand().invoke(1, "write", 1)
+def test_nemesis_entries_are_ignored() -> None:
+    hand = HistoryBuilder().invoke(1, "write", 1)
     hand.history.append(Entry(NEMESIS, "invoke", "kill", None, "n1", 0))
     hand.history.append(Entry(NEMESIS, "info", "kill", None, "n1", 0))
     result = check(hand.ok(1).history, "cas-register")
     assert (result.verdict, result.operations, result.unknown_outcome) == ("yes", 1, 0)
 
 
-def test_refuted_history_names_the_key_and_the_first_impossible_answer() -> None:
-    hand = Hand().done(1, "write", 1, None, "a").done(1, "write", 2, None, "b")
+def test_violation_reports_the_key_and_the_first_impossible_response() -> None:
+    hand = HistoryBuilder().done(1, "write", 1, None, "a").done(1, "write", 2, None, "b")
     hand.done(1, "read", None, 2, "a").done(1, "read", None, 1, "b")
     result = check(hand.history, "kv")
     assert (result.verdict, result.key, result.entry) == ("no", "a", 5)
@@ -207,7 +224,7 @@ def test_refuted_history_names_the_key_and_the_first_impossible_answer() -> None
 
 def text_history(clients: int, seed: int) -> list[Entry]:
     """Return a linearizable history of one text that many clients append to, and few replace."""
-    rng, hand, text = Random(seed), Hand(), ""
+    rng, hand, text = Random(seed), HistoryBuilder(), ""
     waiting: dict[int, list[Any]] = {}
     for number in range(800):
         process = rng.randrange(clients)
@@ -229,7 +246,7 @@ def text_history(clients: int, seed: int) -> list[Entry]:
 
 
 @pytest.mark.parametrize("clients", [5, 15])
-def test_text_of_many_clients_is_explained_and_refuted_when_one_read_is_spoiled(
+def test_one_corrupt_read_is_located_in_a_concurrent_append_history(
     clients: int,
 ) -> None:
     for seed in range(2):
@@ -242,7 +259,7 @@ def test_text_of_many_clients_is_explained_and_refuted_when_one_read_is_spoiled(
         assert (result.verdict, result.entry) == ("no", spoiled)
 
 
-def test_large_concurrent_history_is_explained_and_refuted_when_one_read_is_spoiled() -> None:
+def test_one_corrupt_read_is_located_in_a_large_register_history() -> None:
     history = random_register_history(3000, clients=12, keys=2, seed=7)
     assert check(history, "cas-register").verdict == "yes"
     rng = Random(1)

@@ -39,7 +39,7 @@ ENTRIES = st.builds(
 )
 
 
-def written(tmp_path: Path, text: str, name: str = "history.jsonl") -> Path:
+def write_file(tmp_path: Path, text: str, name: str = "history.jsonl") -> Path:
     path = tmp_path / name
     path.write_bytes(text.encode())
     return path
@@ -47,13 +47,13 @@ def written(tmp_path: Path, text: str, name: str = "history.jsonl") -> Path:
 
 @pytest.mark.slow
 @given(ENTRIES)
-def test_entry_written_and_read_is_the_same(entry: Entry) -> None:
+def test_entry_round_trips(entry: Entry) -> None:
     line = entry_line(entry)
     assert line.count("\n") == 1
     assert parse_line(line) == entry
 
 
-def test_history_written_and_read_is_the_same(tmp_path: Path) -> None:
+def test_history_round_trips(tmp_path: Path) -> None:
     entries = [
         Entry("nemesis", "info", "kill", None, {"node": 1}, 1),
         Entry(3, "invoke", "write", "Zürich\u2028/ключ", "π", 2),
@@ -65,15 +65,15 @@ def test_history_written_and_read_is_the_same(tmp_path: Path) -> None:
     assert '"error"' not in path.read_text(encoding="utf-8").splitlines()[0]
 
 
-def test_history_without_last_newline_and_with_blank_lines_is_read(tmp_path: Path) -> None:
-    file = read_file(written(tmp_path, f"\n{INVOKE}\r\n\n{OK}"))
+def test_blank_lines_and_missing_final_newline_are_accepted(tmp_path: Path) -> None:
+    file = read_file(write_file(tmp_path, f"\n{INVOKE}\r\n\n{OK}"))
     assert [entry.value for entry in file.entries] == [None, [1]]
     assert file.lines == [2, 4]
 
 
-def test_process_used_again_after_fail_or_ok_is_read(tmp_path: Path) -> None:
+def test_process_id_can_be_reused_after_ok_or_fail(tmp_path: Path) -> None:
     failed = OK.replace('"ok"', '"fail"')
-    path = written(tmp_path, f"{INVOKE}\n{OK}\n{INVOKE}\n{failed}\n{INVOKE}")
+    path = write_file(tmp_path, f"{INVOKE}\n{OK}\n{INVOKE}\n{failed}\n{INVOKE}")
     assert len(read_history(path)) == 5
 
 
@@ -86,18 +86,18 @@ def test_process_used_again_after_fail_or_ok_is_read(tmp_path: Path) -> None:
         ', "type": "info", "f": "kill", "key": ["n1"], "time": "noon", "error": 3',
     ],
 )
-def test_line_of_the_nemesis_of_any_shape_is_read_and_skipped(tmp_path: Path, fields: str) -> None:
-    path = written(tmp_path, f'{{"process": "nemesis"{fields}}}\n{INVOKE}\n{OK}')
+def test_nemesis_line_may_have_arbitrary_fields(tmp_path: Path, fields: str) -> None:
+    path = write_file(tmp_path, f'{{"process": "nemesis"{fields}}}\n{INVOKE}\n{OK}')
     nemesis, *entries = read_history(path)
     assert nemesis._replace(f="", value=None) == Entry("nemesis", "info", "", None, None, 0)
     assert [entry.type for entry in entries] == ["invoke", "ok"]
     assert check([nemesis, *entries], "append").operations == 1
 
 
-def test_time_of_a_single_client_that_goes_back_leaves_the_order_to_the_file(
+def test_single_client_keeps_file_order_when_timestamps_decrease(
     tmp_path: Path,
 ) -> None:
-    path = written(tmp_path, INVOKE + "\n" + OK.replace('"time": 6', '"time": 1'))
+    path = write_file(tmp_path, INVOKE + "\n" + OK.replace('"time": 6', '"time": 1'))
     assert [entry.time for entry in read_history(path)] == [5, 1]
 
 
@@ -123,17 +123,17 @@ def test_time_of_a_single_client_that_goes_back_leaves_the_order_to_the_file(
         ([INVOKE, OK.replace('"read"', '"write"')], 2, "is for"),
     ],
 )
-def test_history_that_no_run_can_have_recorded_is_refused_with_its_line(
+def test_invalid_history_is_rejected_with_the_line_number(
     tmp_path: Path, lines: list[str], number: int, text: str
 ) -> None:
-    path = written(tmp_path, "\n".join(lines))
+    path = write_file(tmp_path, "\n".join(lines))
     with pytest.raises(HistoryError) as caught:
         read_history(path)
     assert str(caught.value).startswith(f"{path}:{number}: ")
     assert text in str(caught.value)
 
 
-def test_history_that_is_not_utf8_is_refused_with_its_line(tmp_path: Path) -> None:
+def test_invalid_utf8_is_rejected_with_the_line_number(tmp_path: Path) -> None:
     path = tmp_path / "history.jsonl"
     path.write_bytes(INVOKE.encode() + b"\n\xff\xfe\n")
     with pytest.raises(HistoryError, match=r":2: .*not UTF-8"):
@@ -149,8 +149,8 @@ INFO  jepsen.util - 1\t:info\t:cas\t:timed-out
 INFO  jepsen.util - 1\t:invoke\t:write\t3"""
 
 
-def test_jepsen_log_is_read_with_its_errors_and_processes_that_go_on(tmp_path: Path) -> None:
-    entries = read_file(written(tmp_path, LOG, "x.log")).entries
+def test_jepsen_log_is_parsed_with_errors_and_reused_process_ids(tmp_path: Path) -> None:
+    entries = read_file(write_file(tmp_path, LOG, "x.log")).entries
     assert entries == [
         Entry(0, "invoke", "read", None, None, 0),
         Entry(1, "invoke", "cas", None, [1, -2], 0),
@@ -171,34 +171,34 @@ def test_jepsen_log_is_read_with_its_errors_and_processes_that_go_on(tmp_path: P
         ("INFO jepsen.util - 0\t:invoke\t:cas\t[1 2", "not closed"),
     ],
 )
-def test_jepsen_log_with_a_wrong_line_is_refused(tmp_path: Path, line: str, text: str) -> None:
+def test_jepsen_log_with_an_invalid_line_is_rejected(tmp_path: Path, line: str, text: str) -> None:
     with pytest.raises(HistoryError, match=":1: ") as caught:
-        read_file(written(tmp_path, line, "x.log"))
+        read_file(write_file(tmp_path, line, "x.log"))
     assert text in str(caught.value)
 
 
-def test_kv_log_is_read_with_keys_and_escaped_texts(tmp_path: Path) -> None:
+def test_kv_log_is_parsed_with_keys_and_escaped_strings(tmp_path: Path) -> None:
     text = (
         '{:process 5, :type :invoke, :f :append, :key "1", :value "x \\"5\\" y"}\n'
         '{:process 5, :type :ok, :f :append, :key "1", :value "x \\"5\\" y"}'
     )
-    entries = read_file(written(tmp_path, text, "x.txt")).entries
+    entries = read_file(write_file(tmp_path, text, "x.txt")).entries
     assert entries[0] == Entry(5, "invoke", "append", "1", 'x "5" y', 0)
-    assert read_file(written(tmp_path, text, "x.edn"), "kv-log").entries == entries
+    assert read_file(write_file(tmp_path, text, "x.edn"), "kv-log").entries == entries
 
 
 def test_kv_log_without_a_key_is_refused(tmp_path: Path) -> None:
-    path = written(tmp_path, "{:process 5, :type :invoke, :f :get, :value nil}", "x.txt")
+    path = write_file(tmp_path, "{:process 5, :type :invoke, :f :get, :value nil}", "x.txt")
     with pytest.raises(HistoryError, match="field :key is missing"):
         read_file(path)
 
 
-def test_file_of_unknown_extension_is_refused_with_those_that_are_known(tmp_path: Path) -> None:
+def test_unknown_extension_error_lists_the_supported_formats(tmp_path: Path) -> None:
     with pytest.raises(HistoryError, match=r"jsonl.*jepsen-log.*kv-log"):
-        read_file(written(tmp_path, "", "x.csv"))
+        read_file(write_file(tmp_path, "", "x.csv"))
 
 
-def test_edn_of_every_kind_becomes_values_of_json() -> None:
+def test_edn_values_are_converted_to_json_values() -> None:
     text = '[nil true false -3 2.5 "a\\n" :k #{1} (2) {:a [1, 2]}]'
     assert parse_edn(text) == [
         None,
@@ -215,6 +215,6 @@ def test_edn_of_every_kind_becomes_values_of_json() -> None:
 
 
 @pytest.mark.parametrize("text", ["", "[", "]", "[1}", "1 2", "{:a}", "foo", '"a', "[" * 500])
-def test_edn_that_is_none_is_refused_with_a_value_error(text: str) -> None:
+def test_invalid_edn_raises_value_error(text: str) -> None:
     with pytest.raises(ValueError, match=r"value|closed|deep|closing bracket"):
         parse_edn(text)

@@ -26,7 +26,7 @@ ONE = [
 TWO = [line(2, "invoke", "write", 2, 3000), line(2, "ok", "write", 2, 4000)]
 
 
-def test_lines_of_clients_joined_one_after_another_are_sorted_by_time(tmp_path: Path) -> None:
+def test_concatenated_client_histories_are_sorted_by_time(tmp_path: Path) -> None:
     path = tmp_path / "history.jsonl"
     path.write_text("".join(ONE + TWO), encoding="utf-8")
     file = read_file(path)
@@ -38,7 +38,7 @@ def test_lines_of_clients_joined_one_after_another_are_sorted_by_time(tmp_path: 
     assert read_history(path) == file.entries
 
 
-def test_time_of_one_of_several_clients_that_goes_back_is_refused_with_its_line(
+def test_decreasing_timestamp_is_rejected_if_there_are_several_clients(
     tmp_path: Path,
 ) -> None:
     path = tmp_path / "history.jsonl"
@@ -47,7 +47,7 @@ def test_time_of_one_of_several_clients_that_goes_back_is_refused_with_its_line(
         read_file(path)
 
 
-def test_what_may_have_been_at_once_counts_as_at_once(tmp_path: Path) -> None:
+def test_operations_with_equal_timestamps_count_as_concurrent(tmp_path: Path) -> None:
     lines = [
         line(1, "invoke", "write", 1, 10),
         line(1, "ok", "write", 1, 20),
@@ -63,20 +63,20 @@ def test_what_may_have_been_at_once_counts_as_at_once(tmp_path: Path) -> None:
     assert check(file.entries, "kv").verdict == "yes"
 
 
-def test_line_of_the_nemesis_out_of_order_is_no_reason_to_sort(tmp_path: Path) -> None:
+def test_out_of_order_nemesis_line_does_not_trigger_sorting(tmp_path: Path) -> None:
     path = tmp_path / "history.jsonl"
     path.write_text("".join([*ONE, line("nemesis", "info", "kill", None, 3)]), encoding="utf-8")
     assert read_file(path).lines == [1, 2, 3, 4, 5]
 
 
-def test_member_that_stands_twice_in_a_line_is_refused(tmp_path: Path) -> None:
+def test_duplicate_json_key_is_rejected(tmp_path: Path) -> None:
     path = tmp_path / "history.jsonl"
     path.write_text(ONE[0].replace('"time"', '"value": 2, "time"'), encoding="utf-8")
     with pytest.raises(HistoryError, match=r":1: duplicate key 'value'"):
         read_file(path)
 
 
-def test_line_longer_than_the_limit_is_refused_with_the_limit(tmp_path: Path) -> None:
+def test_oversized_line_error_reports_the_limit(tmp_path: Path) -> None:
     path = tmp_path / "history.jsonl"
     path.write_bytes(b'{"a": "' + b"x" * (17 << 20) + b'"}\n')
     with pytest.raises(HistoryError, match=r":1: the line is longer than 16 MiB"):

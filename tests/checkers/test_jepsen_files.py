@@ -40,7 +40,7 @@ LOG = (
         if "\t" in line
     )
 )
-FORMS = {
+SAMPLE_FILES = {
     "history.txt": COLUMNS,
     "padded.txt": COLUMNS.expandtabs(16),
     "history.edn": MAPS,
@@ -50,15 +50,15 @@ FORMS = {
 }
 
 
-def written(tmp_path: Path, text: str, name: str) -> Path:
+def write_file(tmp_path: Path, text: str, name: str) -> Path:
     path = tmp_path / name
     path.write_bytes(text.encode())
     return path
 
 
-@pytest.mark.parametrize("name", FORMS)
-def test_history_in_each_form_of_jepsen_is_read_and_judged(tmp_path: Path, name: str) -> None:
-    file = read_file(written(tmp_path, FORMS[name], name))
+@pytest.mark.parametrize("name", SAMPLE_FILES)
+def test_each_jepsen_format_is_parsed_and_checked(tmp_path: Path, name: str) -> None:
+    file = read_file(write_file(tmp_path, SAMPLE_FILES[name], name))
     told = [entry[:5] for entry in file.entries if entry.process != NEMESIS]
     assert told == [
         (0, "invoke", "write", None, 3),
@@ -74,11 +74,11 @@ def test_history_in_each_form_of_jepsen_is_read_and_judged(tmp_path: Path, name:
     assert (result.verdict, result.entry) == ("no", 4)
 
 
-def test_line_of_each_operation_is_kept_where_operations_go_over_several(tmp_path: Path) -> None:
-    assert read_file(written(tmp_path, RECORDS, "x.edn")).lines == [1, 3, 5, 7, 9, 11, 13]
+def test_multiline_operations_keep_their_line_numbers(tmp_path: Path) -> None:
+    assert read_file(write_file(tmp_path, RECORDS, "x.edn")).lines == [1, 3, 5, 7, 9, 11, 13]
 
 
-def test_history_of_independent_keys_is_judged_key_by_key(tmp_path: Path) -> None:
+def test_independent_keys_are_checked_separately(tmp_path: Path) -> None:
     text = """{:process 0, :type :invoke, :f :write, :value ["x" 1], :index 0}
 {:process 0, :type :ok, :f :write, :value ["x" 1], :index 1}
 {:process 1, :type :invoke, :f :read, :value [7 nil], :index 2}
@@ -86,20 +86,20 @@ def test_history_of_independent_keys_is_judged_key_by_key(tmp_path: Path) -> Non
 {:process 2, :type :invoke, :f :cas, :value ["x" [1 2]], :index 4}
 {:process 2, :type :info, :f :cas, :value :timed-out, :index 5}
 """
-    entries = read_file(written(tmp_path, text, "history.edn")).entries
+    entries = read_file(write_file(tmp_path, text, "history.edn")).entries
     assert [entry.key for entry in entries] == ["x", "x", "7", "7", "x", "x"]
     assert entries[4].value == [1, 2]
     assert check(entries, "cas-register").verdict == "yes"
 
 
-def test_pairs_that_are_compared_and_set_are_no_keys(tmp_path: Path) -> None:
+def test_compare_and_set_pair_is_not_parsed_as_key_and_value(tmp_path: Path) -> None:
     text = "0\t:invoke\t:cas\t[1 2]\n0\t:ok\t:cas\t[1 2]\n"
-    assert read_file(written(tmp_path, text, "x.txt")).entries[0].value == [1, 2]
+    assert read_file(write_file(tmp_path, text, "x.txt")).entries[0].value == [1, 2]
 
 
-def test_index_tells_the_order_where_the_clock_went_back(tmp_path: Path) -> None:
+def test_index_determines_the_order_when_timestamps_decrease(tmp_path: Path) -> None:
     text = MAPS.replace(":time 13", ":time 11")
-    file = read_file(written(tmp_path, text, "x.edn"))
+    file = read_file(write_file(tmp_path, text, "x.edn"))
     assert file.lines == [1, 2, 3, 4, 5, 6, 7]
     assert file.entries[3].time == 12
 
@@ -116,27 +116,27 @@ def test_index_tells_the_order_where_the_clock_went_back(tmp_path: Path) -> None
         ("x.txt", COLUMNS.replace("0\t:ok", "0\t:maybe"), r":3: type is ':maybe'"),
     ],
 )
-def test_file_that_is_not_what_jepsen_writes_is_refused_with_its_line(
+def test_invalid_jepsen_file_is_rejected_with_the_line_number(
     tmp_path: Path, name: str, text: str, said: str
 ) -> None:
     with pytest.raises(HistoryError, match=said):
-        read_file(written(tmp_path, text, name))
+        read_file(write_file(tmp_path, text, name))
 
 
-@pytest.mark.parametrize("name", FORMS)
-def test_history_from_standard_input_or_compressed_is_known_by_its_first_line(
+@pytest.mark.parametrize("name", SAMPLE_FILES)
+def test_format_is_detected_for_stdin_and_gzip_input(
     tmp_path: Path, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    plain = read_file(written(tmp_path, FORMS[name], name))
+    plain = read_file(write_file(tmp_path, SAMPLE_FILES[name], name))
     packed = tmp_path / f"{name}.gz"
-    packed.write_bytes(gzip.compress(FORMS[name].encode()))
+    packed.write_bytes(gzip.compress(SAMPLE_FILES[name].encode()))
     assert read_file(packed) == plain
-    monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(FORMS[name].encode())))
+    monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(SAMPLE_FILES[name].encode())))
     assert read_file(Path("-")) == plain
 
 
-def test_value_with_more_digits_than_a_float_holds_stays_apart(tmp_path: Path) -> None:
+def test_decimal_too_precise_for_a_float_is_not_rounded(tmp_path: Path) -> None:
     text = "0\t:invoke\t:write\t1.00000000000000000001M\n0\t:ok\t:write\t1.0M\n"
-    entries = read_file(written(tmp_path, text, "x.txt")).entries
+    entries = read_file(write_file(tmp_path, text, "x.txt")).entries
     assert entries[0] == Entry(0, "invoke", "write", None, "1.00000000000000000001M", 0)
     assert entries[1].value == 1.0

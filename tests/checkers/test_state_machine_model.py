@@ -13,7 +13,7 @@ from jepsen_like.history import HistoryError
 from jepsen_like.workload.registers import Registers, operation
 from paxos.core.state_machine import CommandFailed, Stamp
 from tests.checkers.brute_force import is_linearizable
-from tests.checkers.hand import Hand
+from tests.checkers.hand import HistoryBuilder
 from tests.checkers.random_histories import random_history
 
 
@@ -59,7 +59,7 @@ def list_model() -> StateMachineModel:
 
 
 @pytest.mark.parametrize("seed", range(150))
-def test_model_of_a_machine_agrees_with_trying_every_order(seed: int) -> None:
+def test_state_machine_model_matches_brute_force(seed: int) -> None:
     history = random_history("append", Random(seed))
     result = check(history, list_model())
     if result.verdict != "unknown":
@@ -75,24 +75,24 @@ def registers_model() -> StateMachineModel:
     return StateMachineModel(Registers, verbs)
 
 
-def test_model_looks_at_the_answers_of_commands() -> None:
-    hand = Hand().done(1, "increment", "a", 1).done(1, "increment", "b", 1)
+def test_model_checks_command_results() -> None:
+    hand = HistoryBuilder().done(1, "increment", "a", 1).done(1, "increment", "b", 1)
     assert check(hand.done(1, "increment", "a", 2).history, registers_model()).verdict == "yes"
     assert check(hand.done(1, "increment", "a", 2).history, registers_model()).verdict == "no"
 
 
-def test_model_of_a_machine_that_loses_an_increment_refutes_it() -> None:
-    hand = Hand().invoke(1, "increment", "a").info(1).done(2, "increment", "a", 1)
+def test_model_detects_a_lost_increment() -> None:
+    hand = HistoryBuilder().invoke(1, "increment", "a").info(1).done(2, "increment", "a", 1)
     assert check(hand.done(2, "count", "a", 2).history, registers_model()).verdict == "yes"
     assert check(hand.done(2, "count", "a", 1).history, registers_model()).verdict == "no"
 
 
 @pytest.mark.parametrize("command", ["bad", "careless"])
-def test_command_that_the_machine_refuses_cannot_have_been_answered(command: str) -> None:
-    hand = Hand().done(1, "append", 1).done(1, "append", command)
+def test_success_of_a_command_that_the_machine_rejects_is_a_violation(command: str) -> None:
+    hand = HistoryBuilder().done(1, "append", 1).done(1, "append", command)
     assert check(hand.history, list_model()).verdict == "no"
 
 
-def test_argument_that_cannot_be_said_is_a_wrong_history() -> None:
+def test_unencodable_argument_raises_history_error() -> None:
     with pytest.raises(HistoryError, match="cannot encode"):
-        check(Hand().done(1, "increment", 7, 1).history, registers_model())
+        check(HistoryBuilder().done(1, "increment", 7, 1).history, registers_model())

@@ -10,9 +10,9 @@ import pytest
 
 from jepsen_like.checkers.tasks import check_tasks
 from jepsen_like.history import Entry
-from tests.checkers.task_twin import explains, random_log_history
+from tests.checkers.task_twin import is_linearizable, random_log_history
 
-FOUND_SHARE_MIN = 0.9
+DETECTION_RATE_MIN = 0.9
 """The fraction of brute-force violations that the checker must detect.
 
 It does not count spontaneous changes, so it misses histories with too few revisions for them.
@@ -21,20 +21,20 @@ It does not count spontaneous changes, so it misses histories with too few revis
 
 @pytest.mark.slow
 @pytest.mark.parametrize("operations", [4, 6, 8])
-def test_verdict_on_random_histories_is_that_of_trying_every_order(operations: int) -> None:
+def test_checker_finds_most_brute_force_violations_without_false_positives(operations: int) -> None:
     verdicts: Counter[tuple[bool, str]] = Counter()
     for seed in range(700):
         history = random_log_history(Random(f"{operations} {seed}"), operations)
-        explained, found = explains(history), check_tasks(history)
+        explained, found = is_linearizable(history), check_tasks(history)
         verdicts[explained, found.verdict] += 1
         assert found.verdict == "yes" or not explained, (seed, found)
     refutable = verdicts[False, "no"] + verdicts[False, "yes"]
     assert verdicts[True, "yes"] > 300
     assert refutable > 100
-    assert verdicts[False, "no"] >= FOUND_SHARE_MIN * refutable, verdicts
+    assert verdicts[False, "no"] >= DETECTION_RATE_MIN * refutable, verdicts
 
 
-def test_order_of_claims_on_random_queues_is_that_of_sorting_again() -> None:
+def test_claim_order_check_matches_a_reference_priority_queue() -> None:
     verdicts: Counter[bool] = Counter()
     for seed in range(400):
         history, kept = random_queue_history(Random(seed))

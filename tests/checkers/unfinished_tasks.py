@@ -20,9 +20,9 @@ def unfinished(history: Sequence[Entry]) -> list[str]:
     """
     left = []
     for id_, task in Records(history).tasks.items():
-        if any(each.interval.answered != inf for each in task.submits):
-            last = max(task.shows, key=lambda shown: shown.interval.answered, default=None)
-            done = any(told.taken for told in task.completes)
+        if any(each.interval.completed != inf for each in task.submissions):
+            last = max(task.reads, key=lambda shown: shown.interval.completed, default=None)
+            done = any(told.accepted for told in task.completions)
             if not done and (last is None or last.state not in ENDED):
                 left.append(id_)
     return left

@@ -20,7 +20,7 @@ from typing import Any
 from click.testing import CliRunner, Result
 
 from paxos.cli import main
-from paxos.cli.options import ENVIRONMENT
+from paxos.cli.options import CONFIG_ENV_VAR
 from paxos.testing.processes import free_base_port
 
 # These only guard against a hang on a busy machine; they are not guarantees.
@@ -34,10 +34,10 @@ STOP_TIMEOUT_S = 5.0
 
 def paxos(*arguments: str, env: dict[str, str] | None = None, stdin: bytes = b"") -> Result:
     """Run a command in this process; the environment names no cluster unless ``env`` does."""
-    return CliRunner().invoke(main, arguments, env={ENVIRONMENT: ""} | (env or {}), input=stdin)
+    return CliRunner().invoke(main, arguments, env={CONFIG_ENV_VAR: ""} | (env or {}), input=stdin)
 
 
-def objects(result: Result) -> list[dict[str, Any]]:
+def json_lines(result: Result) -> list[dict[str, Any]]:
     """Return what a command printed under ``--json``."""
     return [json.loads(line) for line in result.stdout.splitlines()]
 
@@ -67,14 +67,14 @@ class Replicas:
         port = str(free_base_port(replicas))
         made = paxos("init", str(directory), *arguments, "--base-port", port, "--json")
         assert made.exit_code == 0, made.output
-        self.founded = objects(made)[0]
+        self.founded = json_lines(made)[0]
         self.config = directory / "cluster.toml"
         self.nodes = tuple(range(1, replicas + 1))
         self.running: dict[int, subprocess.Popen[bytes]] = {}
 
     def __call__(self, *arguments: str, stdin: bytes = b"") -> Result:
         """Run a client command against this cluster."""
-        return paxos(*arguments, env={ENVIRONMENT: str(self.config)}, stdin=stdin)
+        return paxos(*arguments, env={CONFIG_ENV_VAR: str(self.config)}, stdin=stdin)
 
     def url(self, node: int) -> str:
         """Where a node listens."""
@@ -146,7 +146,7 @@ class Replicas:
 
     def status(self) -> dict[int, dict[str, Any]]:
         """Ask every node; return its row of the status document by node id."""
-        document = objects(self("status", "--json"))[0]
+        document = json_lines(self("status", "--json"))[0]
         return {row["node"]: row for row in document["nodes"]}
 
     def leader(self) -> int:
@@ -234,7 +234,7 @@ def flip_a_bit(data: Path, needle: bytes) -> Path:
     raise AssertionError(f"no file in {data} holds {needle!r}")
 
 
-def processes_that_name(text: str) -> list[int]:
+def find_processes(text: str) -> list[int]:
     """Return the IDs of other processes with ``text`` in their command line."""
     found = []
     for entry in Path("/proc").iterdir():

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 from click.testing import Result
 
-from paxos.cli.options import ENVIRONMENT
+from paxos.cli.options import CONFIG_ENV_VAR
 from paxos.testing.processes import free_base_port
-from tests.cli.replicas import Replicas, objects, paxos, replicas, wait_until
+from tests.cli.replicas import Replicas, json_lines, paxos, replicas, wait_until
 
 pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
 pytestmark = pytest.mark.processes
@@ -33,10 +33,10 @@ def secure(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Replicas]:
         yield cluster
 
 
-def somebody(cluster: Replicas, name: str, directory: Path) -> dict[str, str]:
+def issue_client(cluster: Replicas, name: str, directory: Path) -> dict[str, str]:
     """Issue a client certificate and return the environment that uses it."""
     assert cluster("cert", "issue", "client", name, str(directory)).exit_code == 0
-    return {ENVIRONMENT: str(directory / "cluster.toml")}
+    return {CONFIG_ENV_VAR: str(directory / "cluster.toml")}
 
 
 def test_path_with_a_leading_slash_is_granted_and_explained(secure: Replicas) -> None:
@@ -64,7 +64,7 @@ def test_impersonation_is_granted_and_explained_but_not_for_a_node(secure: Repli
 
 @pytest.mark.slow
 def test_client_does_what_was_granted_and_no_more(secure: Replicas, tmp_path: Path) -> None:
-    alice = somebody(secure, "alice", tmp_path / "alice")
+    alice = issue_client(secure, "alice", tmp_path / "alice")
     nothing = paxos("config", "put", "site-7/fps", "30", env=alice)
     assert nothing.exit_code == 1
     assert "alice has no rights in this cluster" in nothing.output
@@ -83,7 +83,7 @@ def test_client_does_what_was_granted_and_no_more(secure: Replicas, tmp_path: Pa
     assert not (tmp_path / "b").exists()
 
 
-def test_grant_that_would_allow_nothing_of_what_was_meant_is_refused(secure: Replicas) -> None:
+def test_grant_with_wildcard_name_list_or_unknown_machine_is_rejected(secure: Replicas) -> None:
     for words, why in [
         (("bob", "read", "site-7/*"), "no wildcards"),
         (("bob,eve", "read"), "WHO is one name"),
@@ -93,10 +93,10 @@ def test_grant_that_would_allow_nothing_of_what_was_meant_is_refused(secure: Rep
         assert (refused.exit_code, why in refused.output) == (2, True), refused.output
 
 
-def test_grant_for_keys_reveals_no_tasks_until_the_advice_is_followed(
+def test_key_grant_does_not_cover_tasks_and_error_suggests_the_task_grant(
     secure: Replicas, tmp_path: Path
 ) -> None:
-    dana = somebody(secure, "dana", tmp_path / "dana")
+    dana = issue_client(secure, "dana", tmp_path / "dana")
     assert secure("access", "grant", "dana", "read", "site-7").exit_code == 0
     denied = paxos("task", "list", "--kind", "site-7", env=dana)
     assert denied.exit_code == 1
@@ -106,10 +106,10 @@ def test_grant_for_keys_reveals_no_tasks_until_the_advice_is_followed(
     assert paxos("task", "list", "--kind", "site-7", env=dana).exit_code == 0
 
 
-def test_status_names_a_wide_grant_to_administrators_until_it_is_narrowed(
+def test_status_warns_administrators_of_an_all_machines_grant_until_narrowed(
     secure: Replicas, tmp_path: Path
 ) -> None:
-    fay, grant = somebody(secure, "fay", tmp_path / "fay"), ("fay", "read", "site-7")
+    fay, grant = issue_client(secure, "fay", tmp_path / "fay"), ("fay", "read", "site-7")
     assert secure("access", "grant", *grant, "--machine", "").exit_code == 0
     wait_until(lambda: "fay read site-7" in secure("status").output, "status names the grant")
     own = paxos("status", env=fay)
@@ -120,7 +120,7 @@ def test_status_names_a_wide_grant_to_administrators_until_it_is_narrowed(
     assert paxos("config", "get", "site-7/fps", env=fay).exit_code == 0
 
 
-def test_revoke_without_a_machine_removes_the_wide_grant_too(secure: Replicas) -> None:
+def test_revoke_without_machine_also_removes_the_all_machines_grant(secure: Replicas) -> None:
     grant = ("gil", "read", "site-7")
     for machine in ("", "config"):
         assert secure("access", "grant", *grant, "--machine", machine).exit_code == 0
@@ -128,8 +128,8 @@ def test_revoke_without_a_machine_removes_the_wide_grant_too(secure: Replicas) -
     assert secure("access", "explain", *grant).exit_code == 1
 
 
-def test_revoked_right_is_gone_at_once(secure: Replicas, tmp_path: Path) -> None:
-    eve = somebody(secure, "eve", tmp_path / "eve")
+def test_revocation_takes_effect_immediately(secure: Replicas, tmp_path: Path) -> None:
+    eve = issue_client(secure, "eve", tmp_path / "eve")
     assert secure("access", "grant", "group:readers", "read").exit_code == 0
     assert secure("access", "grant", "eve", "member", "readers").exit_code == 0
     assert paxos("config", "get", "site-7/fps", env=eve).exit_code == 0
@@ -140,12 +140,14 @@ def test_revoked_right_is_gone_at_once(secure: Replicas, tmp_path: Path) -> None
 
 
 @pytest.mark.slow
-def test_rights_are_listed_explained_and_have_authors(secure: Replicas, tmp_path: Path) -> None:
-    bob = somebody(secure, "bob", tmp_path / "bob")
+def test_grants_are_listed_explained_and_logged_with_their_author(
+    secure: Replicas, tmp_path: Path
+) -> None:
+    bob = issue_client(secure, "bob", tmp_path / "bob")
     assert secure("access", "grant", "bob", "submit", "resize").exit_code == 0
     bobs = {"who": "bob", "right": "submit", "machine": "", "path": "resize"}
-    assert bobs in objects(secure("access", "list", "--json"))
-    assert objects(paxos("access", "list", "--mine", "--json", env=bob)) == [bobs]
+    assert bobs in json_lines(secure("access", "list", "--json"))
+    assert json_lines(paxos("access", "list", "--mine", "--json", env=bob)) == [bobs]
     assert paxos("access", "list", env=bob).exit_code == 1
     asked = ("access", "explain", "bob", "read", "resize")
     assert secure(*asked, "--machine", "tasks").stdout == "yes: bob submit resize\n"
@@ -153,19 +155,19 @@ def test_rights_are_listed_explained_and_have_authors(secure: Replicas, tmp_path
     assert paxos("access", "explain", "bob", "submit", "resize", env=bob).exit_code == 0
     denied = secure("access", "explain", "bob", "write", "a", "--json")
     assert denied.exit_code == 1
-    assert objects(denied)[0]["allowed"] is False
-    last = objects(secure("access", "log", "--json"))[-1]
+    assert json_lines(denied)[0]["allowed"] is False
+    last = json_lines(secure("access", "log", "--json"))[-1]
     assert (last["by"], last["what"]) == ("admin", "grant bob submit resize")
     assert "admin  grant bob submit resize" in secure("access", "log").stdout
 
 
 @pytest.mark.slow
-def test_program_without_a_certificate_shows_a_token_until_it_is_revoked(
+def test_token_authenticates_a_client_until_revoked(
     secure: Replicas,
 ) -> None:
     made = secure("access", "token", "ci")
     assert made.exit_code == 0, made.output
-    shown = {ENVIRONMENT: str(secure.config), "PAXOS_TOKEN": made.stdout}  # with its line end
+    shown = {CONFIG_ENV_VAR: str(secure.config), "PAXOS_TOKEN": made.stdout}  # with its line end
     assert secure("access", "grant", "ci", "write", "builds").exit_code == 0
 
     def writes(key: str) -> Result:
@@ -178,9 +180,7 @@ def test_program_without_a_certificate_shows_a_token_until_it_is_revoked(
     assert writes("builds/7").exit_code in (1, 4)
 
 
-def test_restored_cluster_lists_its_rights_and_is_its_first_administrators(
-    secure: Replicas, tmp_path: Path
-) -> None:
+def test_restore_lists_the_restored_grants(secure: Replicas, tmp_path: Path) -> None:
     backup = str(tmp_path / "b")
     assert secure("backup", backup).exit_code == 0
     more = ("--replicas", "1", "--base-port", str(free_base_port(1)))
@@ -189,7 +189,7 @@ def test_restored_cluster_lists_its_rights_and_is_its_first_administrators(
     assert "    admin administer" in restored.output
 
 
-def test_right_that_cannot_be_is_refused_before_anything_is_asked(secure: Replicas) -> None:
+def test_invalid_permission_or_path_exits_2(secure: Replicas) -> None:
     for arguments, told in (
         (("grant", "alice", "raed"), "there is no right 'raed'"),
         (("grant", "alice", "read", "a//b"), "segments between single slashes"),
@@ -201,7 +201,7 @@ def test_right_that_cannot_be_is_refused_before_anything_is_asked(secure: Replic
 
 
 @pytest.mark.slow
-def test_plain_cluster_says_what_rights_need(tmp_path: Path) -> None:
+def test_access_on_a_plaintext_cluster_suggests_init_secure(tmp_path: Path) -> None:
     with replicas(tmp_path / "c", count=1) as cluster:
         cluster.start(1)
         refused = cluster("access", "list")

@@ -12,10 +12,10 @@ import pytest
 
 from paxos.cli import main
 from paxos.cli.access import command as access
-from paxos.cli.options import ENVIRONMENT
+from paxos.cli.options import CONFIG_ENV_VAR
 from paxos.client.grant_advice import with_valid_advice
-from paxos.core.acl import AccessControlList, Grant, Need, no_rights, refusal
-from tests.cli.replicas import objects, paxos
+from paxos.core.acl import AccessControlList, Grant, RequiredPermission, no_rights, refusal
+from tests.cli.replicas import json_lines, paxos
 from tests.docs.pages import ROOT
 
 VALUE = "VALUE"
@@ -57,7 +57,9 @@ def advised_commands():
                     command = match[match.lastindex]
                     # A string can also start with the product's name: "paxos backup format 1".
                     is_whole_string = match.start() == 0 and match.lastindex == 4
-                    if not is_whole_string or (command.split()[0] in main.lazy and "--" in command):
+                    if not is_whole_string or (
+                        command.split()[0] in main.lazy_commands and "--" in command
+                    ):
                         found.add(GRANT.sub("VALUE VALUE", command))
     return sorted(found)
 
@@ -90,7 +92,7 @@ def parse(text):
 
 
 @pytest.mark.slow
-def test_every_advised_command_parses():
+def test_every_command_suggested_in_a_message_parses():
     commands, rejected = advised_commands(), {}
     assert "member replace VALUE --url URL NEW_DIR" in commands
     assert len(commands) > 40
@@ -106,7 +108,7 @@ def test_every_advised_command_parses():
     "text",
     ["member swap", "status --all", "status VALUE", "init DIR --replicas 0", "cert issue node"],
 )
-def test_wrong_advice_would_be_found(text):
+def test_parse_check_rejects_invalid_commands(text):
     with pytest.raises(click.UsageError):
         parse(text)
 
@@ -115,17 +117,17 @@ def test_wrong_advice_would_be_found(text):
 def follow(tmp_path, monkeypatch):
     """Run advice up to the point where it would contact the cluster, and return its grants."""
     assert paxos("init", str(tmp_path / "c"), "--replicas", "1").exit_code == 0
-    monkeypatch.setattr(access, "_ask", lambda _target, _change: [])
+    monkeypatch.setattr(access, "_run_with_access", lambda _target, _change: [])
     monkeypatch.setattr(access, "key_machine", AsyncMock(return_value="config"))
 
     def run(message):
         advice = with_valid_advice(str(message))
         assert with_valid_advice(advice) == advice  # an edge passes its text on to a client
         words = shlex.split(advice.partition(": paxos access grant ")[2])
-        environment = {ENVIRONMENT: str(tmp_path / "c" / "cluster.toml")}
+        environment = {CONFIG_ENV_VAR: str(tmp_path / "c" / "cluster.toml")}
         done = paxos("access", "grant", "--json", *words, env=environment)
         assert done.exit_code == 0, done.output
-        (row,) = objects(done)
+        (row,) = json_lines(done)
         return Grant(row["who"], row["right"], row["machine"], row["path"])
 
     return run
@@ -151,9 +153,9 @@ def test_advised_grant_is_accepted_and_allows_the_request(follow, name, right, p
     grant = follow(refusal(name, Grant(name, right, "config", path)))
     assert (grant.who, grant.right, grant.path) == (name, right, granted)
     rights = AccessControlList()
-    rights._take({grant: None})
-    assert rights.why(name, "config", Need(right, path))
+    rights._replace_grants({grant: None})
+    assert rights.why(name, "config", RequiredPermission(right, path))
 
 
-def test_advice_for_a_name_without_rights_is_accepted(follow):
+def test_suggested_grant_for_a_user_without_permissions_is_accepted(follow):
     assert follow(no_rights("-alice")) == Grant("-alice", "read")

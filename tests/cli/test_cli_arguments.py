@@ -13,12 +13,12 @@ from click.testing import CliRunner, Result
 from paxos import cluster
 from paxos.cli import main
 from paxos.cli.help_examples import CommandWithExamples, GroupWithExamples
-from paxos.cli.options import ENVIRONMENT
+from paxos.cli.options import CONFIG_ENV_VAR
 from paxos.cli.program import COMMAND_GROUPS, LazyGroup
 
 
 def run(*arguments: str, env: dict[str, str] | None = None) -> Result:
-    return CliRunner().invoke(main, arguments, env={ENVIRONMENT: ""} | (env or {}))
+    return CliRunner().invoke(main, arguments, env={CONFIG_ENV_VAR: ""} | (env or {}))
 
 
 def leaves(command: click.Command, path: tuple[str, ...] = ()) -> list[tuple[str, ...]]:
@@ -46,7 +46,7 @@ def find(path: tuple[str, ...]) -> click.Command:
 ALL_COMMANDS = leaves(main)
 
 
-def test_help_of_the_program_imports_no_command() -> None:
+def test_top_level_help_avoids_heavy_imports() -> None:
     program = (
         "import sys\n"
         "from paxos.cli import main\n"
@@ -60,9 +60,9 @@ def test_help_of_the_program_imports_no_command() -> None:
     assert "LOADED []" in done.stdout
 
 
-def test_table_of_commands_agrees_with_the_commands_themselves() -> None:
+def test_lazy_command_summaries_match_the_command_help() -> None:
     assert isinstance(main, LazyGroup)
-    for name, (_, line) in main.lazy.items():
+    for name, (_, line) in main.lazy_commands.items():
         assert (find((name,)).help or "").partition("\n")[0] == line
 
 
@@ -76,7 +76,7 @@ def test_help_lists_each_command_once_under_its_heading() -> None:
 
 
 @pytest.mark.parametrize("path", ALL_COMMANDS, ids=" ".join)
-def test_help_of_each_command_teaches_with_an_example(path: tuple[str, ...]) -> None:
+def test_help_of_each_command_includes_examples(path: tuple[str, ...]) -> None:
     command = find(path)
     assert isinstance(command, CommandWithExamples | GroupWithExamples)
     assert command.examples
@@ -90,20 +90,20 @@ def test_help_of_each_command_teaches_with_an_example(path: tuple[str, ...]) -> 
 
 
 @pytest.mark.parametrize("path", ALL_COMMANDS, ids=" ".join)
-def test_options_of_each_command_all_have_a_help_text(path: tuple[str, ...]) -> None:
+def test_every_option_has_help_text(path: tuple[str, ...]) -> None:
     for parameter in find(path).params:
         if isinstance(parameter, click.Option):
             assert parameter.help, parameter.name
 
 
-def test_unknown_command_exits_2_and_names_those_there_are() -> None:
+def test_unknown_command_exits_2_with_a_suggestion() -> None:
     result = run("stauts")
     assert result.exit_code == 2
     assert "no command 'stauts'" in result.output
     assert "status" in result.output
 
 
-def test_command_that_is_interrupted_while_it_is_loaded_exits_130(
+def test_interrupt_while_loading_a_command_exits_130(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     def interrupted(name: str) -> None:
@@ -117,10 +117,10 @@ def test_unknown_option_exits_2() -> None:
     assert run("status", "--jsno").exit_code == 2
 
 
-def test_client_command_without_any_cluster_exits_2_and_says_the_three_ways() -> None:
+def test_missing_cluster_exits_2_and_lists_how_to_specify_one() -> None:
     result = run("status")
     assert result.exit_code == 2
-    for way in ("--config", "--endpoints", ENVIRONMENT):
+    for way in ("--config", "--endpoints", CONFIG_ENV_VAR):
         assert way in result.output
 
 
@@ -141,14 +141,14 @@ def test_client_command_with_config_and_endpoints_exits_2() -> None:
         (" , ", "names no URL"),
     ],
 )
-def test_endpoints_that_make_no_sense_exit_2_and_are_named(endpoints: str, culprit: str) -> None:
+def test_invalid_endpoints_exit_2_with_the_reason(endpoints: str, culprit: str) -> None:
     result = run("status", "--endpoints", endpoints)
     assert result.exit_code == 2
     assert culprit in result.output
 
 
 @pytest.mark.parametrize("timeout", ["0", "-1", "soon"])
-def test_timeout_that_makes_no_sense_exits_2(timeout: str) -> None:
+def test_invalid_timeout_exits_2(timeout: str) -> None:
     result = run("status", "--endpoints", "tcp://127.0.0.1:7001", "--timeout", timeout)
     assert result.exit_code == 2
     assert "--timeout" in result.output
@@ -164,13 +164,13 @@ def test_timeout_that_makes_no_sense_exits_2(timeout: str) -> None:
         ("update 1 --url bogus", "'bogus' must begin with one of"),
     ],
 )
-def test_member_change_that_makes_no_sense_exits_2_and_is_not_begun(
+def test_invalid_member_change_exits_2_without_side_effects(
     arguments: str, culprit: str, tmp_path: Path
 ) -> None:
-    file = cluster.found(
+    file = cluster.bootstrap_cluster(
         tmp_path / "c", replicas=1, machines={"config": "statemachines.edge_config:EdgeConfig"}
     )
-    done = run("member", *arguments.split(), env={ENVIRONMENT: str(file.path)})
+    done = run("member", *arguments.split(), env={CONFIG_ENV_VAR: str(file.path)})
     assert done.exit_code == 2, done.output
     assert culprit in done.stderr
     assert not (tmp_path / "a").exists()
@@ -183,8 +183,8 @@ def test_config_file_that_is_missing_exits_2_and_names_it(tmp_path: Path) -> Non
     assert "paxos init" in result.output
 
 
-def test_environment_names_the_config_file_that_is_used(tmp_path: Path) -> None:
-    result = run("status", env={ENVIRONMENT: str(tmp_path / "named.toml")})
+def test_config_path_is_read_from_the_environment(tmp_path: Path) -> None:
+    result = run("status", env={CONFIG_ENV_VAR: str(tmp_path / "named.toml")})
     assert result.exit_code == 2
     assert "named.toml" in result.output
 
@@ -192,14 +192,14 @@ def test_environment_names_the_config_file_that_is_used(tmp_path: Path) -> None:
 def test_endpoints_win_over_the_environment(tmp_path: Path) -> None:
     result = run(
         *("status", "--endpoints", "tcp://127.0.0.1:1", "--timeout", "0.2"),
-        env={ENVIRONMENT: str(tmp_path / "named.toml")},
+        env={CONFIG_ENV_VAR: str(tmp_path / "named.toml")},
     )
     assert result.exit_code == 4
     assert "tcp://127.0.0.1:1" in result.output
 
 
-def found(directory: Path) -> Path:
-    return cluster.found(
+def bootstrap(directory: Path) -> Path:
+    return cluster.bootstrap_cluster(
         directory, replicas=3, machines={"config": "statemachines.edge_config:EdgeConfig"}
     ).path
 
@@ -214,10 +214,10 @@ def found(directory: Path) -> Path:
         ("[machines]", "[machines", "in '[machines'"),
     ],
 )
-def test_config_file_with_a_mistake_exits_2_and_says_which(
+def test_invalid_config_file_exits_2_with_the_reason(
     tmp_path: Path, old: str, new: str, culprit: str
 ) -> None:
-    path = found(tmp_path / "cluster")
+    path = bootstrap(tmp_path / "cluster")
     text = path.read_text()
     assert old in text
     path.write_text(text.replace(old, new))
@@ -229,7 +229,7 @@ def test_config_file_with_a_mistake_exits_2_and_says_which(
 
 
 @pytest.mark.parametrize("timeout", ["nan", "soon", "-1", "0", "10 parsecs"])
-def test_timeout_that_is_no_duration_exits_2_and_is_named(timeout: str) -> None:
+def test_invalid_timeout_error_includes_the_value(timeout: str) -> None:
     result = run("status", "--endpoints", "tcp://127.0.0.1:1", "--timeout", timeout)
     assert result.exit_code == 2
     assert "--timeout" in result.output
@@ -237,7 +237,7 @@ def test_timeout_that_is_no_duration_exits_2_and_is_named(timeout: str) -> None:
 
 
 @pytest.mark.parametrize("timeout", ["10", "10s", "0.1", "1m30s", "inf"])
-def test_timeout_with_or_without_a_unit_is_taken(timeout: str) -> None:
+def test_timeout_is_accepted_with_or_without_a_unit(timeout: str) -> None:
     # Nothing listens on the port, so status 4 shows that the option was parsed.
     result = run("status", "--endpoints", "tcp://127.0.0.1:1", "--timeout", timeout)
     assert result.exit_code == 4

@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from paxos.client.admin.discovery import Survey
+from paxos.client.admin.discovery import DiscoveryResult
 from paxos.core.config import FEATURE, Configuration, Governing, Member
 from paxos.core.quorum import Quorums
 from paxos.testing.processes import free_base_port
-from tests.cli.replicas import Replicas, flip_a_bit, objects, paxos, replicas
+from tests.cli.replicas import Replicas, flip_a_bit, json_lines, paxos, replicas
 
 pytestmark = pytest.mark.processes
 
@@ -22,7 +22,7 @@ pytestmark = pytest.mark.processes
 def backup(tcp_cluster: Replicas, tmp_path_factory: pytest.TempPathFactory) -> Path:
     file = tmp_path_factory.mktemp("backup") / "b.backup"
     assert tcp_cluster("config", "put", "backup-test", "needle-in-the-backup").exit_code == 0
-    (told,) = objects(tcp_cluster("backup", str(file), "--json"))
+    (told,) = json_lines(tcp_cluster("backup", str(file), "--json"))
     assert told["cluster_id"] == tcp_cluster.founded["cluster_id"]
     assert told["through"] > 0
     return file
@@ -38,7 +38,7 @@ def damaged(backup: Path, tmp_path: Path) -> Path:
 
 
 @pytest.mark.parametrize("command", [["backup", "--verify"], ["restore", "--replicas", "1"]])
-def test_damaged_backup_ends_with_5_and_is_never_restored(
+def test_corrupt_backup_exits_5_and_is_not_restored(
     command: list[str], damaged: Path, tmp_path: Path
 ) -> None:
     where = [str(tmp_path / "new")] if command[0] == "restore" else []
@@ -48,7 +48,7 @@ def test_damaged_backup_ends_with_5_and_is_never_restored(
     assert not (tmp_path / "new").exists()
 
 
-def test_backup_is_not_written_over_a_file_and_a_missing_one_is_named(
+def test_backup_never_overwrites_and_verify_reports_a_missing_file(
     tcp_cluster: Replicas, backup: Path, tmp_path: Path
 ) -> None:
     before = backup.read_bytes()
@@ -61,7 +61,7 @@ def test_backup_is_not_written_over_a_file_and_a_missing_one_is_named(
     assert "none" in missing.stderr
 
 
-def test_backup_taken_by_endpoints_is_restored_like_another_cluster(
+def test_restoring_a_backup_taken_via_endpoints_requires_the_like_option(
     tcp_cluster: Replicas, tmp_path: Path
 ) -> None:
     file, new = tmp_path / "b", tmp_path / "new"
@@ -73,12 +73,12 @@ def test_backup_taken_by_endpoints_is_restored_like_another_cluster(
     assert "--like FILE" in refused.stderr
     done = paxos(*arguments, "--like", str(tcp_cluster.config), "--json")
     assert done.exit_code == 0, done.output
-    assert objects(done)[0]["cluster_id"] != tcp_cluster.founded["cluster_id"]
+    assert json_lines(done)[0]["cluster_id"] != tcp_cluster.founded["cluster_id"]
     assert paxos("scrub", str(new / "node-1")).exit_code == 0
 
 
 @pytest.mark.slow
-def test_recovery_is_refused_while_a_quorum_is_left_and_without_the_right_id(
+def test_recover_rejects_running_node_surviving_quorum_and_wrong_cluster_id(
     tmp_path: Path,
 ) -> None:
     with replicas(tmp_path / "c") as cluster:
@@ -98,36 +98,32 @@ def test_recovery_is_refused_while_a_quorum_is_left_and_without_the_right_id(
         wrong = paxos(*recover, "--from", one, "--yes-lose-data", "0" * 32, "--json")
         assert wrong.exit_code == 1
         assert cluster.founded["cluster_id"] in wrong.stderr
-        (left,) = objects(wrong)
+        (left,) = json_lines(wrong)
         assert (left["has_quorum"], left["may_lose"], left["missing"]) == (False, True, [2, 3])
         assert not Path(new).exists()
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("storage", ["segments", "sqlite"])
-def test_scrub_of_a_damaged_log_exits_5_and_says_where_and_what_to_do(
-    storage: str, tmp_path: Path
-) -> None:
+def test_scrub_of_a_corrupt_log_exits_5_with_location_and_fix(storage: str, tmp_path: Path) -> None:
     with replicas(tmp_path / "c", count=1, storage=storage) as cluster:
         cluster.start(1)
         for key in range(3):
             assert cluster("config", "put", f"k{key}", f"needle-{key}-" + 3000 * "x").exit_code == 0
-        (online,) = objects(cluster("scrub", "--node", "1", "--json"))
+        (online,) = json_lines(cluster("scrub", "--node", "1", "--json"))
         assert online["sound"]
         assert online["in_use_by"] == cluster.running[1].pid
         cluster.end(1)
         damaged = flip_a_bit(cluster.data(1), b"needle-1-")
         told = paxos("scrub", str(cluster.data(1)), "--json")
         assert told.exit_code == 5, told.output
-        (found,) = objects(told)
+        (found,) = json_lines(told)
         assert found["unknown"] or found["hides_promise"]
         assert any(damaged.name in line for line in found["findings"])
         assert "Start the node" in told.stderr or "paxos member replace 1" in told.stderr
 
 
-def test_scrub_of_a_directory_whose_snapshots_are_gone_says_that_the_state_is(
-    backup: Path, tmp_path: Path
-) -> None:
+def test_scrub_reports_missing_snapshots(backup: Path, tmp_path: Path) -> None:
     new = tmp_path / "new"
     assert paxos("restore", str(backup), str(new), "--replicas", "1").exit_code == 0
     for snapshot in (new / "node-1").glob("*.snap"):
@@ -145,19 +141,19 @@ def test_scrub_needs_either_a_directory_or_a_node(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_upgrade_asks_every_member_and_refuses_while_one_is_silent(tmp_path: Path) -> None:
+def test_upgrade_fails_while_a_member_is_unreachable(tmp_path: Path) -> None:
     with replicas(tmp_path / "c") as cluster:
         cluster.start(1, 2)
         cluster.leader()
         told = cluster("upgrade")
         assert told.exit_code == 1
         assert "node 3 did not respond" in told.stderr
-        (shown,) = objects(cluster("upgrade", "--show", "--json"))
+        (shown,) = json_lines(cluster("upgrade", "--show", "--json"))
         assert [row["feature_known"] for row in shown["members"]] == [FEATURE, FEATURE, None]
         assert shown["feature"] == shown["feature_before"] == FEATURE
 
 
-def test_upgrade_holds_versions_only_from_feature_level_8(tmp_path: Path) -> None:
+def test_upgrade_hold_option_requires_feature_level_8(tmp_path: Path) -> None:
     with replicas(tmp_path / "c", count=1) as cluster:
         text = cluster.config.read_text()
         cluster.config.write_text(text.replace(f"feature = {FEATURE}", "feature = 7"))
@@ -167,12 +163,12 @@ def test_upgrade_holds_versions_only_from_feature_level_8(tmp_path: Path) -> Non
         told = cluster("upgrade", "--hold")
         assert told.exit_code == 1
         assert "paxos upgrade --to 8 --hold" in " ".join(told.stderr.split())
-        (held,) = objects(cluster("upgrade", "--to", "8", "--hold", "--json"))
+        (held,) = json_lines(cluster("upgrade", "--to", "8", "--hold", "--json"))
         assert (held["feature"], held["holds_versions"]) == (8, True)
         assert "on hold" in cluster("upgrade").stdout
 
 
-def test_upgrade_that_a_member_of_an_earlier_release_prevents_names_the_member(
+def test_upgrade_blocked_by_an_older_member_names_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     members = tuple(Member(node, node, url=f"tcp://h:{node}") for node in (1, 2))
@@ -181,14 +177,14 @@ def test_upgrade_that_a_member_of_an_earlier_release_prevents_names_the_member(
         member.url: {"node": member.node, "incarnation": member.incarnation, "feature_known": known}
         for member, known in zip(members, (2, 1), strict=True)
     }
-    survey = Survey(Governing(1, before), told, {})
+    survey = DiscoveryResult(Governing(1, before), told, {})
     monkeypatch.setattr("paxos.cli.cluster.upgrade.operate", lambda target, work: (survey, before))
     done = paxos("upgrade", "--endpoints", "tcp://h:1")
     assert "the cluster is at feature level 1; nothing was changed" in done.stdout
     assert "to raise it further, upgrade node 2 first" in done.stdout
 
 
-def test_snapshot_that_a_node_refuses_names_the_node_and_the_reason(tmp_path: Path) -> None:
+def test_rejected_snapshot_request_reports_node_and_reason(tmp_path: Path) -> None:
     with replicas(tmp_path / "c", count=1) as cluster:
         text = cluster.config.read_text()
         cluster.config.write_text(text.replace(f"feature = {FEATURE}", "feature = 1"))
@@ -196,17 +192,17 @@ def test_snapshot_that_a_node_refuses_names_the_node_and_the_reason(tmp_path: Pa
         assert cluster("config", "put", "k", "v").exit_code == 0
         told = cluster("snapshot", "--node", "1", "--json")
         assert told.exit_code == 1, told.output
-        (row,) = objects(told)
+        (row,) = json_lines(told)
         assert (row["node"], row["snapshot"]) == (1, None)
         assert "feature version knows no snapshots" in row["reason"]
         assert "node 1 took no snapshot" in told.stderr
 
 
-def test_restore_says_who_is_who_in_one_way_only(backup: Path, tmp_path: Path) -> None:
+def test_restore_requires_exactly_one_of_replicas_and_url(backup: Path, tmp_path: Path) -> None:
     new = str(tmp_path / "new")
     assert paxos("restore", str(backup), new).exit_code == 2
     both = paxos("restore", str(backup), new, "--replicas", "1", "--url", "tcp://127.0.0.1:1")
     assert both.exit_code == 2
     url = f"tcp://127.0.0.1:{free_base_port(1)}"
-    (made,) = objects(paxos("restore", str(backup), new, "--url", url, "--json"))
+    (made,) = json_lines(paxos("restore", str(backup), new, "--url", url, "--json"))
     assert [node["url"] for node in made["nodes"]] == [url]

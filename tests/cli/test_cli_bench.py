@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.cli.replicas import Replicas, objects
+from tests.cli.replicas import Replicas, json_lines
 
 pytestmark = pytest.mark.processes
 
@@ -43,7 +43,7 @@ def test_bench_over_real_replicas_reports_what_it_measured(
         *("--duration", "0.3", "--warmup", "0.1", "--json", *options),
     )
     assert measured.exit_code == 0, measured.output
-    (told,) = objects(measured)
+    (told,) = json_lines(measured)
     assert told.keys() == FIELDS
     assert told["ops"] > 8
     assert told["errors"] == told["unknown"] == 0
@@ -62,11 +62,11 @@ def test_bench_over_real_replicas_reports_what_it_measured(
 def test_bench_writes_values_of_the_size_asked_for(tcp_cluster: Replicas) -> None:
     done = tcp_cluster("bench", "--duration", "0.2", "--warmup", "0", "--value-size", "333")
     assert done.exit_code == 0
-    written = objects(tcp_cluster("config", "list", "bench/", "-k", "--json"))
+    written = json_lines(tcp_cluster("config", "list", "bench/", "-k", "--json"))
     assert 333 in {item["size"] for item in written}
 
 
-def test_bench_for_people_says_how_fast_it_was(tcp_cluster: Replicas) -> None:
+def test_bench_text_output_shows_throughput_and_latency(tcp_cluster: Replicas) -> None:
     done = tcp_cluster("bench", "--duration", "0.2", "--warmup", "0")
     assert "per second" in done.stdout
     assert "p99" in done.stdout

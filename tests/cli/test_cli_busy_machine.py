@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cli.replicas import Replicas, objects, replicas
+from tests.cli.replicas import Replicas, json_lines, replicas
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow]
 
@@ -40,12 +40,12 @@ def settled_ballot(cluster: Replicas) -> str:
     return ballot
 
 
-def test_leader_on_a_machine_whose_cores_are_all_busy_keeps_its_ballot(tmp_path: Path) -> None:
+def test_leader_keeps_its_ballot_under_cpu_contention(tmp_path: Path) -> None:
     with replicas(tmp_path / "c") as cluster:
         cluster.start(*cluster.nodes)
         cluster("bench", "--duration", "1", "--warmup", "0")  # let initial elections finish
         before = settled_ballot(cluster)
         with busy_machine():
-            loaded = objects(cluster("bench", "--duration", str(LOAD_S), "--json"))[0]
+            loaded = json_lines(cluster("bench", "--duration", str(LOAD_S), "--json"))[0]
         assert loaded["ops"] > 0
         assert settled_ballot(cluster) == before

@@ -9,13 +9,13 @@ from pathlib import Path
 import pytest
 
 from paxos import cluster
-from paxos.cli.options import ENVIRONMENT
+from paxos.cli.options import CONFIG_ENV_VAR
 from paxos.cluster.credentials import credentials_of
 from paxos.net.peer_identity import Role
 from paxos.security.authority import Authority
 from paxos.security.certificates import hosts_in
 from paxos.security.revocation import read_revoked
-from tests.cli.replicas import objects, paxos
+from tests.cli.replicas import json_lines, paxos
 
 pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
 
@@ -31,10 +31,10 @@ def cert(config: Path, *arguments: str) -> list[dict[str, str]]:
     """Run ``paxos cert`` on a cluster, and return what it printed."""
     done = paxos("cert", *arguments, "--config", str(config), "--json")
     assert done.exit_code == 0, done.output
-    return objects(done)
+    return json_lines(done)
 
 
-def test_secure_cluster_has_what_each_node_and_its_administrator_need(founded: Path) -> None:
+def test_secure_init_issues_node_and_administrator_certificates(founded: Path) -> None:
     file = cluster.load(founded)
     assert file.urls == {node: f"tls://127.0.0.1:700{node}" for node in (1, 2, 3)}
     shown = [credentials_of(file, node)().own for node in (None, 1, 2, 3)]
@@ -42,7 +42,7 @@ def test_secure_cluster_has_what_each_node_and_its_administrator_need(founded: P
     assert all(not each.fault and each.ends > time.time() + 364 * 86_400 for each in shown)
 
 
-def test_every_file_with_a_key_is_its_owners_alone(founded: Path) -> None:
+def test_private_key_files_have_mode_0600(founded: Path) -> None:
     holding = [path for path in founded.parent.rglob("*") if path.is_file()]
     keys = [path for path in holding if b"PRIVATE KEY" in path.read_bytes()]
     assert len(keys) == 5
@@ -55,7 +55,7 @@ def test_secure_cluster_over_websocket_listens_on_wss(tmp_path: Path) -> None:
     assert cluster.load(tmp_path / "cluster.toml").urls == {1: "wss://127.0.0.1:7001"}
 
 
-def test_init_without_the_package_names_the_way_out_and_leaves_nothing(
+def test_secure_init_without_cryptography_suggests_install_and_writes_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(sys.modules, "cryptography", None)
@@ -65,7 +65,9 @@ def test_init_without_the_package_names_the_way_out_and_leaves_nothing(
     assert list(tmp_path.iterdir()) == []
 
 
-def test_issued_directory_is_all_that_a_client_needs(founded: Path, tmp_path: Path) -> None:
+def test_issued_client_directory_is_complete_but_lacks_the_ca_key(
+    founded: Path, tmp_path: Path
+) -> None:
     (told,) = cert(founded, "issue", "client", "alice", str(tmp_path / "alice"), "--days", "10")
     assert (told["role"], told["name"], told["state"]) == ("client", "alice", "ends soon")
     file = cluster.load(tmp_path / "alice" / "cluster.toml")
@@ -78,7 +80,7 @@ def test_issued_directory_is_all_that_a_client_needs(founded: Path, tmp_path: Pa
     assert not (tmp_path / "n").exists()
 
 
-def test_issued_directory_holds_no_password_of_a_proxy(founded: Path, tmp_path: Path) -> None:
+def test_issued_directory_omits_the_proxy_password(founded: Path, tmp_path: Path) -> None:
     proxy = 'connect_proxy = "http://u:secret@proxy"'
     founded.write_text(founded.read_text().replace('# connect_proxy = ""', proxy))
     assert cluster.load(founded).serving.connect_proxy
@@ -86,7 +88,7 @@ def test_issued_directory_holds_no_password_of_a_proxy(founded: Path, tmp_path: 
     assert "secret" not in (tmp_path / "alice" / "cluster.toml").read_text()
 
 
-def test_renewed_certificates_replace_those_that_are_there(founded: Path, tmp_path: Path) -> None:
+def test_renew_replaces_existing_certificates(founded: Path, tmp_path: Path) -> None:
     before = Path(founded.parent / "tls" / "node-1.pem").read_bytes()
     told = cert(founded, "renew", "--days", "700")
     assert [each["name"] for each in told] == ["1", "2", "3", "admin"]
@@ -97,7 +99,9 @@ def test_renewed_certificates_replace_those_that_are_there(founded: Path, tmp_pa
     assert again["file"] == str(tmp_path / "w" / "tls" / "worker-w.pem")
 
 
-def test_revoked_certificates_are_those_of_that_name_only(founded: Path, tmp_path: Path) -> None:
+def test_revoke_affects_only_existing_certificates_of_that_name(
+    founded: Path, tmp_path: Path
+) -> None:
     cert(founded, "issue", "client", "alice", str(tmp_path / "alice"))
     cert(founded, "renew", "--in", str(tmp_path / "alice"))
     gone = cert(founded, "revoke", "client", "alice")
@@ -113,7 +117,7 @@ def test_revoked_certificates_are_those_of_that_name_only(founded: Path, tmp_pat
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
-def test_revocation_counts_behind_a_last_line_that_an_editor_left_open(
+def test_revoke_appends_to_a_list_without_a_trailing_newline(
     founded: Path, tmp_path: Path, encoding: str
 ) -> None:
     cert(founded, "issue", "client", "alice", str(tmp_path / "alice"))
@@ -125,7 +129,7 @@ def test_revocation_counts_behind_a_last_line_that_an_editor_left_open(
     assert revoked.stat().st_mode & 0o777 == 0o644
 
 
-def test_cluster_whose_file_is_in_utf_16_gets_certificates(tmp_path: Path) -> None:
+def test_certificates_can_be_added_to_a_utf_16_cluster_file(tmp_path: Path) -> None:
     assert paxos("init", str(tmp_path), "--replicas", "1").exit_code == 0
     config = tmp_path / "cluster.toml"
     config.write_text(config.read_text(), encoding="utf-16")
@@ -133,21 +137,21 @@ def test_cluster_whose_file_is_in_utf_16_gets_certificates(tmp_path: Path) -> No
     assert credentials_of(cluster.load(config))().own.name == "admin"
 
 
-def test_cert_of_a_cluster_without_an_authority_says_so(tmp_path: Path) -> None:
+def test_cert_list_without_a_ca_exits_2_with_a_hint(tmp_path: Path) -> None:
     assert paxos("init", str(tmp_path / "c"), "--replicas", "1").exit_code == 0
-    environment = {ENVIRONMENT: str(tmp_path / "c" / "cluster.toml")}
+    environment = {CONFIG_ENV_VAR: str(tmp_path / "c" / "cluster.toml")}
     listed = paxos("cert", "list", env=environment)
     assert listed.exit_code == 2
     assert "Run this where `paxos init --secure` ran" in listed.output
 
 
-def test_restored_cluster_is_as_secure_as_the_old_one(founded: Path, tmp_path: Path) -> None:
-    from paxos.cli.data.bootstrap_options import Wanted
+def test_restored_cluster_inherits_tls(founded: Path, tmp_path: Path) -> None:
+    from paxos.cli.data.bootstrap_options import ClusterSpec
 
     like = cluster.load(founded)
-    wanted = Wanted(tmp_path / "new", ("tcp://127.0.0.1:7001",), "segments")
-    assert wanted.founding(like).urls == ("tls://127.0.0.1:7001",)
-    assert wanted.founding(cluster.load(plain(tmp_path))).urls == ("tcp://127.0.0.1:7001",)
+    wanted = ClusterSpec(tmp_path / "new", ("tcp://127.0.0.1:7001",), "segments")
+    assert wanted.bootstrap_plan(like).urls == ("tls://127.0.0.1:7001",)
+    assert wanted.bootstrap_plan(cluster.load(plain(tmp_path))).urls == ("tcp://127.0.0.1:7001",)
 
 
 def plain(directory: Path) -> Path:
@@ -155,10 +159,10 @@ def plain(directory: Path) -> Path:
     return directory / "plain" / "cluster.toml"
 
 
-def test_certificate_never_counts_for_longer_than_its_authority(founded: Path) -> None:
+def test_certificate_never_outlives_its_ca(founded: Path) -> None:
     file = cluster.load(founded)
     made = Authority(founded.parent, file.cluster).issue(Role.CLIENT, "old", days=5000)
-    assert made.ends < time.time() + 3651 * 86_400
+    assert made.expires_at < time.time() + 3651 * 86_400
 
 
 @pytest.mark.parametrize(

@@ -16,9 +16,9 @@ import pytest
 
 from paxos import blocking
 from paxos.cli.config import reads
-from paxos.cli.options import ENVIRONMENT
+from paxos.cli.options import CONFIG_ENV_VAR
 from statemachines.edge_config.client import compact_command
-from tests.cli.replicas import Replicas, objects, paxos
+from tests.cli.replicas import Replicas, json_lines, paxos
 
 pytestmark = pytest.mark.processes
 
@@ -32,24 +32,24 @@ def prefix() -> str:
 
 
 def revision_of(cluster: Replicas, key: str) -> int:
-    revision: int = objects(cluster("config", "get", key, "--json"))[0]["revision"]
+    revision: int = json_lines(cluster("config", "get", key, "--json"))[0]["revision"]
     return revision
 
 
 def put(cluster: Replicas, key: str, value: str) -> int:
     done = cluster("config", "put", key, value, "--json")
     assert done.exit_code == 0, done.output
-    revision: int = objects(done)[0]["revision"]
+    revision: int = json_lines(done)[0]["revision"]
     return revision
 
 
 def test_config_put_and_get_over_a_real_cluster_round_trip(cluster: Replicas, prefix: str) -> None:
     done = cluster("config", "put", f"{prefix}fps", "25", "--json")
     assert done.exit_code == 0
-    (told,) = objects(done)
+    (told,) = json_lines(done)
     assert told.keys() == {"outcome", "revision", "slot"}
     assert told["outcome"] == "done"
-    (found,) = objects(cluster("config", "get", f"{prefix}fps", "--json"))
+    (found,) = json_lines(cluster("config", "get", f"{prefix}fps", "--json"))
     assert found == {
         "key": f"{prefix}fps",
         "value": "25",
@@ -61,7 +61,7 @@ def test_config_put_and_get_over_a_real_cluster_round_trip(cluster: Replicas, pr
     assert found["slot"] >= told["slot"] > 0
 
 
-def test_config_put_and_get_for_people_print_plain_text(tcp_cluster: Replicas, prefix: str) -> None:
+def test_config_put_and_get_print_plain_text_by_default(tcp_cluster: Replicas, prefix: str) -> None:
     done = tcp_cluster("config", "put", f"{prefix}fps", "25")
     assert done.stdout.startswith(f"put {prefix}fps (revision ")
     assert tcp_cluster("config", "get", f"{prefix}fps").stdout == "25\n"
@@ -82,7 +82,7 @@ def test_config_put_of_bytes_comes_back_as_base64_and_raw(
     (tmp_path / "logo").write_bytes(value)
     done = tcp_cluster("config", "put", f"{prefix}logo", "--file", str(tmp_path / "logo"))
     assert done.exit_code == 0
-    (found,) = objects(tcp_cluster("config", "get", f"{prefix}logo", "--json"))
+    (found,) = json_lines(tcp_cluster("config", "get", f"{prefix}logo", "--json"))
     assert base64.b64decode(found["value_base64"]) == value
     assert "value" not in found
     assert found["content_type"] == "application/octet-stream"
@@ -97,18 +97,18 @@ def test_config_get_of_an_absent_key_exits_1(cluster: Replicas, prefix: str) -> 
     assert f"{prefix}nothing" in absent.stderr
     told = cluster("config", "get", f"{prefix}nothing", "--json")
     assert told.exit_code == 1
-    (found,) = objects(told)
+    (found,) = json_lines(told)
     assert (found["value"], found["revision"]) == (None, 0)
 
 
-def test_config_put_under_a_condition_is_done_only_while_it_holds(
+def test_conditional_put_succeeds_only_if_the_condition_holds(
     tcp_cluster: Replicas, prefix: str
 ) -> None:
     key = f"{prefix}owner"
 
     def conditional(value: str, *condition: str) -> tuple[int, str]:
         done = tcp_cluster("config", "put", key, value, *condition, "--json")
-        return done.exit_code, objects(done)[0]["outcome"]
+        return done.exit_code, json_lines(done)[0]["outcome"]
 
     assert conditional("a", "--if-absent") == (0, "done")
     assert conditional("b", "--if-absent") == (1, "condition_false")
@@ -121,19 +121,17 @@ def test_config_put_under_a_condition_is_done_only_while_it_holds(
     assert tcp_cluster("config", "get", key).stdout == "e\n"
 
 
-def test_config_delete_is_done_once_and_absent_after_that(
-    tcp_cluster: Replicas, prefix: str
-) -> None:
+def test_second_config_delete_reports_the_key_absent(tcp_cluster: Replicas, prefix: str) -> None:
     put(tcp_cluster, f"{prefix}k", "v")
     done = tcp_cluster("config", "delete", f"{prefix}k", "--json")
     assert done.exit_code == 0
-    assert objects(done)[0].keys() == {"outcome", "revision", "slot"}
+    assert json_lines(done)[0].keys() == {"outcome", "revision", "slot"}
     again = tcp_cluster("config", "delete", f"{prefix}k", "--json")
     assert again.exit_code == 1
-    assert objects(again)[0]["outcome"] == "absent"
+    assert json_lines(again)[0]["outcome"] == "absent"
 
 
-def test_config_txn_runs_then_or_else_and_says_which(tcp_cluster: Replicas, prefix: str) -> None:
+def test_config_txn_reports_which_branch_ran(tcp_cluster: Replicas, prefix: str) -> None:
     transaction = json.dumps(
         {
             "if": [{"key": f"{prefix}owner", "absent": True}],
@@ -143,14 +141,14 @@ def test_config_txn_runs_then_or_else_and_says_which(tcp_cluster: Replicas, pref
     ).encode()
     done = tcp_cluster("config", "txn", "-", "--json", stdin=transaction)
     assert done.exit_code == 0, done.output
-    (told,) = objects(done)
+    (told,) = json_lines(done)
     assert told.keys() == {"outcome", "revision", "slot", "results"}
     assert told["outcome"] == "done"
     assert told["results"][0] is True
     assert told["results"][1]["value"] == "me"
     again = tcp_cluster("config", "txn", "-", "--json", stdin=transaction)
     assert again.exit_code == 1
-    (told,) = objects(again)
+    (told,) = json_lines(again)
     assert told["outcome"] == "condition_false"
     assert [result["value"] for result in told["results"]] == ["me"]
 
@@ -159,7 +157,7 @@ def test_config_list_pages_through_a_prefix_in_order(tcp_cluster: Replicas, pref
     document = {f"{prefix}{number:05d}": number for number in range(2500)}
     imported = tcp_cluster("config", "import", "-", stdin=json.dumps(document).encode())
     assert imported.exit_code == 0, imported.output
-    listed = objects(tcp_cluster("config", "list", prefix, "--json"))
+    listed = json_lines(tcp_cluster("config", "list", prefix, "--json"))
     assert [item["key"] for item in listed] == list(document)
     fields = {"key", "value", "content_type", "revision", "slot", "store_revision"}
     assert listed[7].keys() == fields
@@ -173,7 +171,7 @@ def test_config_list_pages_through_a_prefix_in_order(tcp_cluster: Replicas, pref
     assert within.stdout.split() == [f"{prefix}0000{number}" for number in (3, 4, 5)]
 
 
-def test_config_list_finishes_although_its_reader_outlasts_the_history(
+def test_config_list_survives_compaction_while_printing(
     tcp_cluster: Replicas, prefix: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     document = {f"{prefix}{number:05d}": number for number in range(1001)}
@@ -192,7 +190,7 @@ def test_config_list_finishes_although_its_reader_outlasts_the_history(
     assert printed == list(document)
 
 
-def test_config_read_at_an_old_revision_shows_what_was_then(
+def test_config_read_at_an_old_revision_returns_the_old_value(
     tcp_cluster: Replicas, prefix: str
 ) -> None:
     first = put(tcp_cluster, f"{prefix}k", "old")
@@ -208,7 +206,7 @@ def test_config_read_at_an_old_revision_shows_what_was_then(
 def test_config_history_shows_every_change_oldest_first(tcp_cluster: Replicas, prefix: str) -> None:
     revisions = [put(tcp_cluster, f"{prefix}k", value) for value in "ab"]
     tcp_cluster("config", "delete", f"{prefix}k")
-    events = objects(tcp_cluster("config", "history", f"{prefix}k", "--json"))
+    events = json_lines(tcp_cluster("config", "history", f"{prefix}k", "--json"))
     assert [(event["type"], event["value"]) for event in events] == [
         ("put", "a"),
         ("put", "b"),
@@ -216,7 +214,7 @@ def test_config_history_shows_every_change_oldest_first(tcp_cluster: Replicas, p
     ]
     assert [event["revision"] for event in events[:2]] == revisions
     later = tcp_cluster("config", "history", f"{prefix}k", "--after", str(revisions[0]), "--json")
-    assert objects(later) == events[1:]
+    assert json_lines(later) == events[1:]
     table = tcp_cluster("config", "history", f"{prefix}k").stdout.splitlines()
     assert table[0].split() == ["revision", "change", "value"]
     assert tcp_cluster("config", "history", f"{prefix}none").exit_code == 1
@@ -232,7 +230,7 @@ def test_config_watch_from_a_revision_shows_changes_in_order(
         *("config", "watch", prefix, "--from-revision", str(first), "--events", "3", "--json")
     )
     assert watched.exit_code == 0
-    events = objects(watched)
+    events = json_lines(watched)
     assert all(event.keys() >= {"revision", "type", "key", "value"} for event in events)
     assert [(event["type"], event["key"], event["value"]) for event in events] == [
         ("put", f"{prefix}a", "1"),
@@ -249,22 +247,22 @@ def test_config_watch_from_a_revision_shows_changes_in_order(
 def test_config_watch_never_splits_a_revision(tcp_cluster: Replicas, prefix: str) -> None:
     document = {f"{prefix}{letter}": letter for letter in "abc"}
     imported = tcp_cluster("config", "import", "-", "--json", stdin=json.dumps(document).encode())
-    revision = str(objects(imported)[0]["revision"])
+    revision = str(json_lines(imported)[0]["revision"])
     watched = tcp_cluster(
         *("config", "watch", prefix, "--from-revision", revision, "--events", "1", "--json")
     )
-    assert [event["key"] for event in objects(watched)] == list(document)
+    assert [event["key"] for event in json_lines(watched)] == list(document)
 
 
-def test_config_watch_of_what_is_present_goes_on_from_it_without_a_gap(
+def test_config_watch_present_prints_current_keys_then_changes_without_a_gap(
     tcp_cluster: Replicas, prefix: str
 ) -> None:
     first, second = put(tcp_cluster, f"{prefix}b", "1"), put(tcp_cluster, f"{prefix}a", "2")
-    (found,) = objects(tcp_cluster("config", "get", f"{prefix}a", "--json"))
-    listed = objects(tcp_cluster("config", "list", prefix, "--json"))
+    (found,) = json_lines(tcp_cluster("config", "get", f"{prefix}a", "--json"))
+    listed = json_lines(tcp_cluster("config", "list", prefix, "--json"))
     assert {found["store_revision"], *(each["store_revision"] for each in listed)} == {second}
     command = [sys.executable, "-m", "paxos.cli", "config", "watch", prefix, "--present", "--json"]
-    environment = os.environ | {ENVIRONMENT: str(tcp_cluster.config)}
+    environment = os.environ | {CONFIG_ENV_VAR: str(tcp_cluster.config)}
     with subprocess.Popen(
         [*command, "--events", "1"], stdout=subprocess.PIPE, env=environment
     ) as process:
@@ -279,14 +277,12 @@ def test_config_watch_of_what_is_present_goes_on_from_it_without_a_gap(
     ]
 
 
-def test_config_import_of_the_fleet_and_export_round_trip(
-    cluster: Replicas, tmp_path: Path
-) -> None:
+def test_config_import_and_export_round_trip(cluster: Replicas, tmp_path: Path) -> None:
     fleet = resources.files("paxos.cli.demo").joinpath("fleet.json")
     with resources.as_file(fleet) as path:
         imported = cluster("config", "import", str(path), "--json")
     assert imported.exit_code == 0, imported.output
-    (told,) = objects(imported)
+    (told,) = json_lines(imported)
     assert told["outcome"] == "done"
     assert told["entries"] > 100
     output = tmp_path / "out.json"
@@ -295,7 +291,7 @@ def test_config_import_of_the_fleet_and_export_round_trip(
     assert exported.keys() == set(cluster("config", "list", "site-1/", "-k").stdout.split())
     revision = revision_of(cluster, next(iter(exported)))
     assert cluster("config", "import", str(output)).exit_code == 0
-    (again,) = objects(cluster("config", "export", "site-1/", "--json"))
+    (again,) = json_lines(cluster("config", "export", "site-1/", "--json"))
     assert again == exported
     assert revision_of(cluster, next(iter(exported))) > revision
 
@@ -315,7 +311,7 @@ def test_config_import_dry_run_shows_what_would_change_and_writes_nothing(
         f"+ {prefix}new = 1",
         "1 new, 1 changed, 1 unchanged; nothing was written",
     ]
-    told = objects(tcp_cluster("config", "import", str(file), *below, "--dry-run", "--json"))
+    told = json_lines(tcp_cluster("config", "import", str(file), *below, "--dry-run", "--json"))
     assert {(each["key"], each["change"]) for each in told[:-1]} == {
         (f"{prefix}owner", "changed"),
         (f"{prefix}new", "new"),
@@ -326,14 +322,12 @@ def test_config_import_dry_run_shows_what_would_change_and_writes_nothing(
     assert tcp_cluster("config", "get", f"{prefix}owner").stdout == "alice\n"
 
 
-def test_config_compact_makes_older_reads_and_watches_refused(
-    tcp_cluster: Replicas, prefix: str
-) -> None:
+def test_reads_and_watches_of_compacted_revisions_fail(tcp_cluster: Replicas, prefix: str) -> None:
     first = put(tcp_cluster, f"{prefix}k", "old")
     last = put(tcp_cluster, f"{prefix}k", "new")
     done = tcp_cluster("config", "compact", str(last), "--json")
     assert done.exit_code == 0
-    assert objects(done)[0]["oldest_revision"] == last
+    assert json_lines(done)[0]["oldest_revision"] == last
     gone = tcp_cluster("config", "get", f"{prefix}k", "--at-revision", str(first))
     assert gone.exit_code == 1
     assert "no longer kept" in gone.stderr
@@ -346,12 +340,12 @@ def test_config_compact_makes_older_reads_and_watches_refused(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("level", ["linearizable", "session", "local"])
-def test_config_get_at_each_level_says_the_slot_it_reflects(
+def test_config_get_reports_its_slot_at_every_consistency_level(
     tcp_cluster: Replicas, prefix: str, level: str
 ) -> None:
     put(tcp_cluster, f"{prefix}k", "v")
     tcp_cluster.wait_equal()
-    (found,) = objects(tcp_cluster("config", "get", f"{prefix}k", "--level", level, "--json"))
+    (found,) = json_lines(tcp_cluster("config", "get", f"{prefix}k", "--level", level, "--json"))
     assert found["value"] == "v"
     assert found["slot"] > 0
 
@@ -379,7 +373,7 @@ def test_config_get_at_each_level_says_the_slot_it_reflects(
         (["export", "--output", "/"], b"", "'/'"),
     ],
 )
-def test_config_with_bad_input_exits_2_and_names_it_without_asking_a_node(
+def test_invalid_config_input_exits_2_without_connecting(
     arguments: list[str], stdin: bytes, culprit: str
 ) -> None:
     with socket.create_server(("127.0.0.1", 0)) as nobody:
@@ -393,16 +387,16 @@ def test_config_with_bad_input_exits_2_and_names_it_without_asking_a_node(
     assert "Traceback" not in refused.output
 
 
-def test_config_compact_of_a_revision_to_come_exits_1(tcp_cluster: Replicas) -> None:
+def test_config_compact_of_a_future_revision_exits_1(tcp_cluster: Replicas) -> None:
     refused = tcp_cluster("config", "compact", str(2**40), "--json")
     assert refused.exit_code == 1
-    (told,) = objects(refused)
+    (told,) = json_lines(refused)
     assert told["outcome"] == "refused"
     assert (told["revision"], told["slot"]) == (None, None)
     assert "has not come yet" in told["reason"]
 
 
-def test_config_of_a_machine_that_is_not_there_exits_1_and_names_it(tcp_cluster: Replicas) -> None:
+def test_config_put_to_an_unknown_state_machine_exits_1(tcp_cluster: Replicas) -> None:
     refused = tcp_cluster("config", "put", "k", "v", "--machine", "nope")
     assert refused.exit_code == 1
     assert "nope" in refused.stderr

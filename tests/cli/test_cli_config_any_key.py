@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.cli.replicas import Replicas, objects, replicas
+from tests.cli.replicas import Replicas, json_lines, replicas
 from tests.client.test_config_any_key import KEYS
 
 pytestmark = pytest.mark.processes
@@ -42,12 +42,12 @@ def test_every_listed_key_is_printable_and_accepted_by_the_other_commands(store:
     assert store("config", "import", "-", stdin=etcd_export(KEYS)).exit_code == 0
     names = store("config", "list", "-k").stdout.splitlines()
     assert all(name.isprintable() for name in names)
-    assert [row["key"] for row in objects(store("config", "list", "--json"))] == names
+    assert [row["key"] for row in json_lines(store("config", "list", "--json"))] == names
     for name, key in zip(names, KEYS, strict=True):
         assert store("config", "get", name, "--raw").stdout_bytes == key
-        *_, change = objects(store("config", "history", name, "--json"))
+        *_, change = json_lines(store("config", "history", name, "--json"))
         once = ["--exact", "--events", "1", "--from-revision", str(change["revision"])]
-        assert objects(store("config", "watch", name, *once, "--json")) == [change]
+        assert json_lines(store("config", "watch", name, *once, "--json")) == [change]
         assert change["key"] == name
 
 

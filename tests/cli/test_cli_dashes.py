@@ -12,7 +12,7 @@ from paxos.cli.help_examples import CommandWithExamples
 from tests.cli.replicas import Replicas
 
 
-@click.command(cls=CommandWithExamples, any_text=2)
+@click.command(cls=CommandWithExamples, free_text_args=2)
 @click.argument("key")
 @click.argument("value", required=False)
 @click.option("--if-value")
@@ -52,7 +52,7 @@ def run(command: click.Command, *arguments: str) -> Result:
         "-ä",
     ],
 )
-def test_value_that_begins_with_a_dash_is_taken_as_typed(value: str) -> None:
+def test_value_with_a_leading_dash_is_accepted_verbatim(value: str) -> None:
     assert run(put, "k", value).output == f"key='k' value={value!r}\n"
     assert run(put, "--if-absent", "k", value, "--if-value", value).output == (
         f"if_absent=True if_value={value!r} key='k' value={value!r}\n"
@@ -61,7 +61,7 @@ def test_value_that_begins_with_a_dash_is_taken_as_typed(value: str) -> None:
     assert run(put, "--", "k", value).output == f"key='k' value={value!r}\n"
 
 
-def test_options_beside_such_a_value_keep_their_meaning() -> None:
+def test_options_still_parse_next_to_a_value_with_a_leading_dash() -> None:
     told = "if_value='-1' key='k' keys_only=True limit=-3 value='-5'\n"
     for arguments in (["-n", "-3", "--if-value=-1", "-k"], ["-kn", "-3", "--if-value", "-1"]):
         assert run(put, "k", "-5", *arguments).output == told
@@ -79,7 +79,7 @@ def test_mistyped_option_is_refused_and_never_a_value(arguments: tuple[str, ...]
     assert "write -- in front of it" in result.output
 
 
-def test_numbers_below_zero_are_arguments_of_any_command() -> None:
+def test_negative_numbers_are_parsed_as_arguments() -> None:
     assert run(add, "-5", "3", "-1").output == "-3\n"
     assert "No such option" in run(add, "3", "--all").output
 

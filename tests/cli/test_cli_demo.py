@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from paxos.cli.demo import command, scenario
-from paxos.cli.demo.scenario import STEPS, Stage, Step
-from tests.cli.replicas import processes_that_name
+from paxos.cli.demo.scenario import STEPS, DemoState, Step
+from tests.cli.replicas import find_processes
 
 pytestmark = pytest.mark.processes
 
@@ -39,11 +39,11 @@ def start_demo(directory: Path) -> subprocess.Popen[str]:
 def assert_nothing_is_left(directory: Path) -> None:
     assert list((directory / "empty").iterdir()) == []
     assert list((directory / "temporary").iterdir()) == []
-    assert processes_that_name(str(directory)) == []
+    assert find_processes(str(directory)) == []
 
 
 @pytest.mark.slow
-def test_demo_in_an_empty_directory_proves_everything_and_leaves_nothing(tmp_path: Path) -> None:
+def test_demo_passes_all_checks_and_cleans_up(tmp_path: Path) -> None:
     process = start_demo(tmp_path)
     told, _ = process.communicate(timeout=LIMIT_S)
     assert process.returncode == 0, told
@@ -67,7 +67,7 @@ def test_demo_that_is_interrupted_cleans_up_and_does_not_exit_0(tmp_path: Path) 
     for line in process.stdout:
         if "writers and a watch" in line:
             break
-    assert len(processes_that_name(str(tmp_path))) == 3
+    assert len(find_processes(str(tmp_path))) == 3
     process.send_signal(signal.SIGINT)
     told, _ = process.communicate(timeout=LIMIT_S)
     assert process.returncode == 128 + signal.SIGINT, told
@@ -85,24 +85,27 @@ def hurried(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(scenario, "LOAD_AFTER_S", 0.3)
 
 
-def with_step(broken: Callable[[Stage], object], before: Callable[[Stage], object]) -> list[Step]:
+def with_step(
+    broken: Callable[[DemoState], object], before: Callable[[DemoState], object]
+) -> list[Step]:
     """Return the demo's steps with ``broken`` inserted ahead of ``before``."""
     at = [step for _, step in STEPS].index(before)  # type: ignore[arg-type]
     return [*STEPS[:at], ("Somebody interferes", broken), *STEPS[at:]]  # type: ignore[list-item]
 
 
-async def lose_an_acknowledged_write(stage: Stage) -> None:
+async def lose_an_acknowledged_write(stage: DemoState) -> None:
     """Simulate the loss of an acknowledged write."""
     await stage.store.delete(next(iter(stage.acknowledged)))
 
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("hurried")
-def test_demo_over_websocket_with_a_lost_write_fails_and_says_so(
+def test_demo_over_websocket_reports_a_lost_write(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     assert (
-        command.perform("ws", with_step(lose_an_acknowledged_write, before=scenario.prove)) is False
+        command.run_demo("ws", with_step(lose_an_acknowledged_write, before=scenario.verify))
+        is False
     )
     told = capsys.readouterr().out
     failed = [line for line in told.splitlines() if "FAILED" in line]
@@ -112,22 +115,22 @@ def test_demo_over_websocket_with_a_lost_write_fails_and_says_so(
 
 
 def test_demo_that_fails_exits_1(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(command, "perform", lambda _: False)
+    monkeypatch.setattr(command, "run_demo", lambda _: False)
     with pytest.raises(SystemExit) as ended:
         command.demo.main([], standalone_mode=False)
     assert ended.value.code == 1
 
 
-def test_demo_that_cannot_go_on_fails_with_the_reason(capsys: pytest.CaptureFixture[str]) -> None:
-    async def give_up(_: Stage) -> None:
+def test_failed_demo_step_reports_the_reason(capsys: pytest.CaptureFixture[str]) -> None:
+    async def give_up(_: DemoState) -> None:
         raise scenario.ScenarioFailed("nobody leads")
 
-    assert command.perform("tcp", [("Something is wrong", give_up)]) is False
+    assert command.run_demo("tcp", [("Something is wrong", give_up)]) is False
     assert "FAILED  nobody leads" in capsys.readouterr().out
 
 
-def test_fleet_that_comes_with_the_package_is_a_realistic_document() -> None:
-    entries = command.fleet()
+def test_bundled_sample_data_has_many_keys_sites_and_content_types() -> None:
+    entries = command.sample_config()
     assert len(entries) > 100
     assert len({entry.key.partition("/")[0] for entry in entries}) > 3
     assert len({entry.content_type for entry in entries}) > 1

@@ -8,13 +8,13 @@ import pytest
 
 from paxos import connect
 from paxos.errors import NoReplicaReachable
-from tests.cli.replicas import objects, paxos, replicas
+from tests.cli.replicas import json_lines, paxos, replicas
 
 
-def test_doctor_before_the_first_start_looks_at_this_machine(tmp_path: Path) -> None:
+def test_doctor_runs_local_checks_before_the_first_start(tmp_path: Path) -> None:
     assert paxos("init", str(tmp_path / "c"), "--replicas", "3", "--secure").exit_code == 0
     seen = paxos("doctor", "--config", str(tmp_path / "c" / "cluster.toml"), "--json")
-    looked_at = [check["what"] for check in objects(seen)[0]["checks"]]
+    looked_at = [check["what"] for check in json_lines(seen)[0]["checks"]]
     assert looked_at[0] == "addresses"
     assert {"open files", "disk of node 3", "certificate of node 2"} <= set(looked_at)
     assert "no replica responded" in seen.stderr
@@ -22,7 +22,7 @@ def test_doctor_before_the_first_start_looks_at_this_machine(tmp_path: Path) -> 
 
 @pytest.mark.slow
 @pytest.mark.processes
-def test_doctor_of_a_cluster_without_a_voter_names_it_and_ends_with_1(tmp_path: Path) -> None:
+def test_doctor_reports_an_unreachable_voter_and_exits_1(tmp_path: Path) -> None:
     with replicas(tmp_path / "c", count=3) as cluster:
         cluster.start(1, 2)
         cluster.leader()
@@ -43,7 +43,9 @@ def secure_file(tmp_path):
     ("command", "timeout_s"),
     [("doctor --timeout 30", 30), ("doctor", 10), ("status --timeout 30", 30), ("status", 2)],
 )
-def test_status_requests_wait_as_long_as_asked(secure_file, monkeypatch, command, timeout_s):
+def test_status_requests_use_the_given_or_default_timeout(
+    secure_file, monkeypatch, command, timeout_s
+):
     timeouts = set()
 
     async def no_answer(_url, *, timeout, **_):  # noqa: ASYNC109 - the signature that it replaces
@@ -72,11 +74,11 @@ def test_doctor_reports_a_local_certificate_that_is_unusable(secure_file, monkey
 
 @pytest.mark.slow
 @pytest.mark.processes
-def test_doctor_ignores_the_files_of_a_node_that_left(tmp_path: Path) -> None:
+def test_doctor_ignores_the_files_of_a_removed_node(tmp_path: Path) -> None:
     with replicas(tmp_path / "c", "tcp", 3, "segments", "--secure") as cluster:
         cluster.start(1, 2)
         cluster.leader()
         assert cluster("member", "remove", "3").exit_code == 0
-        checks = [check["what"] for check in objects(cluster("doctor", "--json"))[0]["checks"]]
+        checks = [check["what"] for check in json_lines(cluster("doctor", "--json"))[0]["checks"]]
     assert "certificate of node 2" in checks
     assert [each for each in checks if "node 3" in each] == []

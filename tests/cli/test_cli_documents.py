@@ -9,13 +9,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.cli.replicas import Replicas, objects, paxos
+from tests.cli.replicas import Replicas, json_lines, paxos
 
 pytestmark = pytest.mark.processes
 
 
 @pytest.mark.slow
-def test_transaction_whose_guard_stands_twice_is_refused_and_changes_nothing(
+def test_transaction_with_duplicate_if_is_rejected_and_changes_nothing(
     tcp_cluster: Replicas,
 ) -> None:
     assert tcp_cluster("config", "put", "twice/lock", "alice").exit_code == 0
@@ -33,7 +33,7 @@ def test_transaction_whose_guard_stands_twice_is_refused_and_changes_nothing(
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-le"])
-def test_documents_saved_on_windows_are_read_as_they_were_meant(
+def test_documents_with_windows_encodings_and_crlf_are_accepted(
     tcp_cluster: Replicas, tmp_path: Path, encoding: str
 ) -> None:
     def saved(name: str, text: str) -> str:
@@ -55,7 +55,7 @@ def test_documents_saved_on_windows_are_read_as_they_were_meant(
     assert tcp_cluster("task", "show", f"{key}/2").exit_code == 0
 
 
-def test_cluster_file_in_a_code_page_is_refused_with_the_line(tmp_path: Path) -> None:
+def test_cp1252_cluster_file_is_rejected_with_the_line_number(tmp_path: Path) -> None:
     (tmp_path / "cluster.toml").write_bytes("# Zürich\r\n# Genève".encode("cp1252"))
     refused = paxos("status", "--config", str(tmp_path / "cluster.toml"))
     assert refused.exit_code == 2
@@ -64,7 +64,7 @@ def test_cluster_file_in_a_code_page_is_refused_with_the_line(tmp_path: Path) ->
     assert "iconv" in refused.stderr
 
 
-def test_digits_are_stored_as_typed_by_each_way_in_and_survive_an_export(
+def test_decimal_precision_survives_import_txn_task_submit_and_export(
     tcp_cluster: Replicas,
 ) -> None:
     digits = "12345678901234567890.123456789"
@@ -84,7 +84,9 @@ def test_digits_are_stored_as_typed_by_each_way_in_and_survive_an_export(
     assert tcp_cluster("config", "list", "digits/").stdout == listed
 
 
-def test_text_that_was_imported_is_compared_as_people_type_it(tcp_cluster: Replicas) -> None:
+def test_if_value_matches_imported_json_regardless_of_quotes_and_key_order(
+    tcp_cluster: Replicas,
+) -> None:
     document = b'{"typed/owner": "alice", "typed/roi": {"$json": {"b": 1, "a": [2]}}}'
     assert tcp_cluster("config", "import", "-", stdin=document).exit_code == 0
     refused = tcp_cluster("config", "put", "typed/owner", "bob", "--if-value", "carol")
@@ -96,7 +98,7 @@ def test_text_that_was_imported_is_compared_as_people_type_it(tcp_cluster: Repli
         assert done.exit_code == 0, done.output
 
 
-def test_transaction_that_compares_imported_text_says_how_it_is_written(
+def test_txn_comparing_text_with_a_json_string_suggests_the_json_field(
     tcp_cluster: Replicas,
 ) -> None:
     assert tcp_cluster("config", "import", "-", stdin=b'{"txn/owner": "alice"}').exit_code == 0
@@ -121,7 +123,7 @@ def test_transaction_that_compares_imported_text_says_how_it_is_written(
         ('{"id": "a", "kind": "k"}\n{"id": "b", "knid": "k"}', "line 2: task 2: unknown member"),
     ],
 )
-def test_tasks_with_a_mistake_are_refused_with_its_line_and_none_is_submitted(
+def test_invalid_task_batch_reports_the_error_and_submits_nothing(
     tcp_cluster: Replicas, document: str, told: str
 ) -> None:
     refused = tcp_cluster("task", "submit", "--batch", "-", stdin=document.encode())
@@ -132,7 +134,7 @@ def test_tasks_with_a_mistake_are_refused_with_its_line_and_none_is_submitted(
 
 def test_task_written_over_several_lines_is_submitted(tcp_cluster: Replicas) -> None:
     pretty = json.dumps({"id": "pretty", "kind": "k"}, indent=2).encode()
-    (done,) = objects(tcp_cluster("task", "submit", "--batch", "-", "--json", stdin=pretty))
+    (done,) = json_lines(tcp_cluster("task", "submit", "--batch", "-", "--json", stdin=pretty))
     assert done["id"] == "pretty"
 
 
@@ -145,7 +147,7 @@ def test_task_written_over_several_lines_is_submitted(tcp_cluster: Replicas) -> 
         ("import", "-"),
     ],
 )
-def test_mistyped_new_key_is_refused_by_each_command_with_the_one_that_was_meant(
+def test_key_with_a_double_slash_is_rejected_with_a_suggestion(
     tcp_cluster: Replicas, command: tuple[str, ...]
 ) -> None:
     documents = {
@@ -158,7 +160,9 @@ def test_mistyped_new_key_is_refused_by_each_command_with_the_one_that_was_meant
     assert "write 'site-7/fps'" in refused.stderr
 
 
-def test_one_value_too_long_among_many_is_refused_by_its_key(tcp_cluster: Replicas) -> None:
+def test_import_with_an_oversized_value_names_its_key_and_writes_nothing(
+    tcp_cluster: Replicas,
+) -> None:
     entries = {f"long/{number}": "x" for number in range(300)} | {"long/170": "x" * 2**20}
     refused = tcp_cluster("config", "import", "-", stdin=json.dumps(entries).encode())
     assert refused.exit_code == 2
@@ -168,7 +172,7 @@ def test_one_value_too_long_among_many_is_refused_by_its_key(tcp_cluster: Replic
 
 @pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="elsewhere a shell cannot bound the memory")
-def test_document_too_large_for_the_memory_is_refused_in_a_sentence(tmp_path: Path) -> None:
+def test_document_exceeding_the_memory_limit_fails_without_a_traceback(tmp_path: Path) -> None:
     document = tmp_path / "large.json"
     document.write_text("[" + "1.5," * 8_000_000 + "1.5]")
     command = f"{sys.executable} -m paxos.cli config txn {document} --endpoints tcp://127.0.0.1:1"

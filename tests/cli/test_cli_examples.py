@@ -14,7 +14,7 @@ import paxos
 from examples.bank import Deposit
 from paxos.cli import main
 from paxos.cli.help_examples import CommandWithExamples, GroupWithExamples
-from paxos.cli.options import ENVIRONMENT
+from paxos.cli.options import CONFIG_ENV_VAR
 from paxos.cli.program import EXAMPLES
 from paxos.testing.processes import free_base_port
 from tests.cli.replicas import Replicas
@@ -22,7 +22,7 @@ from tests.cli.workers import Worker
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow]
 
-ENDLESS = {
+EXTRA_ARGUMENTS = {
     ("config", "watch"): ["--from-revision", "1", "--events", "1"],
     ("task", "watch"): ["--from-revision", "1", "--events", "1"],
     ("rollout", "start"): ["--soak", "0s"],
@@ -30,7 +30,7 @@ ENDLESS = {
 }
 """Arguments that make long-running commands finish quickly."""
 
-ELSEWHERE = {"serve", "edge", "gateway", "demo", "worker", "--present", "--follow"}
+TESTED_SEPARATELY = {"serve", "edge", "gateway", "demo", "worker", "--present", "--follow"}
 """Commands and options that run until stopped, or for long. They have their own tests."""
 
 
@@ -56,7 +56,7 @@ def examples(command: click.Command) -> list[str]:
     return found
 
 
-def typed(line: str, config: Path) -> Result:
+def run_line(line: str, config: Path) -> Result:
     """Run a line: a pipeline of ``paxos`` commands, perhaps fed by ``echo``."""
     stdin = b""
     for part in line.split(" | "):
@@ -69,11 +69,11 @@ def typed(line: str, config: Path) -> Result:
             continue
         assert words[0] == "paxos", line
         arguments = words[1:]
-        for path, more in ENDLESS.items():
+        for path, more in EXTRA_ARGUMENTS.items():
             if tuple(arguments[: len(path)]) == path:
                 arguments += more
         result = CliRunner().invoke(
-            main, arguments, env={ENVIRONMENT: str(config)}, input=stdin, color=False
+            main, arguments, env={CONFIG_ENV_VAR: str(config)}, input=stdin, color=False
         )
         stdin = result.stdout_bytes
     return result
@@ -113,7 +113,7 @@ def cluster_of_alice(home: Path) -> Path:
     """Return the file of a stopped cluster that gave alice a certificate, in ``alice``."""
     config = stopped_cluster(home, "--secure")
     made = CliRunner().invoke(
-        main, ["cert", "issue", "client", "alice", "alice"], env={ENVIRONMENT: str(config)}
+        main, ["cert", "issue", "client", "alice", "alice"], env={CONFIG_ENV_VAR: str(config)}
     )
     assert made.exit_code == 0, made.output
     return config
@@ -129,11 +129,9 @@ def copy_of_a_node(home: Path) -> None:
 
 
 @pytest.mark.parametrize("line", [*examples(main), *(line for _, line in EXAMPLES)])
-def test_example_of_a_help_text_typed_as_it_stands_works(
-    line: str, home: Path, task_cluster: Replicas
-) -> None:
+def test_help_example_runs(line: str, home: Path, task_cluster: Replicas) -> None:
     words = shlex.split(line)
-    if words[0] == "export" or ELSEWHERE & set(words):
+    if words[0] == "export" or TESTED_SEPARATELY & set(words):
         return
     if words[1] == "init":
         (home / "cluster").unlink()
@@ -154,7 +152,7 @@ def test_example_of_a_help_text_typed_as_it_stands_works(
     # The examples use the default ports, but the test cluster uses free ones.
     for node in task_cluster.nodes:
         line = line.replace(f"tcp://127.0.0.1:700{node}", task_cluster.url(node))
-    result = typed(line, config)
+    result = run_line(line, config)
     # Status 1 (false condition, absent key or revision) still means that the command was valid.
     is_asked = config == task_cluster.config or words[1] == "cert"
     understood = (0, 1) if is_asked else (4,)

@@ -16,7 +16,7 @@ from paxos import codec
 from paxos.cli.connect import exit_statuses
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.options import Target
-from paxos.cli.outcomes import changes
+from paxos.cli.outcomes import report_write_errors
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.messages import OpenSession, Read, ReadAnswer, SessionOpened, Status
 from paxos.core.state_machine import CommandFailed
@@ -32,7 +32,7 @@ from paxos.net.poller import Poller
 from paxos.transport import Channel, ChannelClosed, TransportError
 from statemachines.edge_config.client import AnswerInvalid, RequestInvalid
 from statemachines.edge_config.machine import EdgeConfig
-from tests.cli.replicas import objects, paxos
+from tests.cli.replicas import json_lines, paxos
 
 
 @pytest.mark.parametrize(
@@ -59,7 +59,7 @@ def test_error_of_each_kind_has_its_exit_status_and_keeps_its_text(
     assert str(error) in raised.value.message
 
 
-def test_error_that_nobody_foresaw_keeps_its_traceback() -> None:
+def test_unexpected_error_propagates() -> None:
     with pytest.raises(ZeroDivisionError), exit_statuses():
         raise ZeroDivisionError
 
@@ -91,10 +91,10 @@ def test_client_command_without_any_replica_exits_4(nobody: str, arguments: list
     assert "Traceback" not in ended.output
 
 
-def test_change_without_any_replica_tells_its_outcome_as_json_too(nobody: str) -> None:
+def test_write_to_an_unreachable_cluster_reports_the_outcome_as_json(nobody: str) -> None:
     ended = paxos("config", "put", "k", "v", "--endpoints", nobody, "--timeout", "0.3", "--json")
     assert ended.exit_code == 4
-    (told,) = objects(ended)
+    (told,) = json_lines(ended)
     assert told["outcome"] == "unreachable"
     assert (told["revision"], told["slot"]) == (None, None)
 
@@ -159,16 +159,16 @@ def answer_no_command(channel: Channel, greeted: set[int], store: EdgeConfig | N
 
 
 @pytest.mark.slow
-def test_config_put_without_an_answer_ends_unknown_with_status_3() -> None:
+def test_unanswered_put_exits_3_with_unknown_outcome() -> None:
     ended = against_a_silent_replica("config", "put", "k", "v", "--json", store=EdgeConfig())
     assert ended.exit_code == 3, ended.output
-    (told,) = objects(ended)
+    (told,) = json_lines(ended)
     assert told["outcome"] == "unknown"
     assert "before you retry" in " ".join(ended.stderr.split())
 
 
 @pytest.mark.slow
-def test_config_get_without_an_answer_is_refused_because_a_read_has_no_effect() -> None:
+def test_unanswered_get_exits_1_because_a_read_has_no_effect() -> None:
     ended = against_a_silent_replica("config", "get", "k")
     assert ended.exit_code == 1, ended.output
 
@@ -184,12 +184,12 @@ def test_config_get_without_an_answer_is_refused_because_a_read_has_no_effect() 
     ],
     ids=lambda value: value[0] if isinstance(value, list) else "",
 )
-def test_change_of_each_kind_without_an_answer_ends_unknown(
+def test_every_kind_of_unanswered_write_has_unknown_outcome(
     change: list[str], stdin: bytes
 ) -> None:
     ended = against_a_silent_replica("config", *change, "--json", stdin=stdin, store=EdgeConfig())
     assert ended.exit_code == 3, ended.output
-    assert objects(ended)[0]["outcome"] == "unknown"
+    assert json_lines(ended)[0]["outcome"] == "unknown"
 
 
 def test_timed_out_write_names_its_request_and_the_command_that_explains_it(
@@ -197,7 +197,7 @@ def test_timed_out_write_names_its_request_and_the_command_that_explains_it(
 ) -> None:
     target = Target((), 1.0, json=True, cluster=None, urls={}, file=None)
     error = OutcomeUnknown("request 17.42: it was sent", "17.42")
-    with pytest.raises(CommandError) as raised, changes(target), exit_statuses():
+    with pytest.raises(CommandError) as raised, report_write_errors(target), exit_statuses():
         raise error
     assert "`paxos explain 17.42`" in raised.value.hint
     assert json.loads(capsys.readouterr().out)["request"] == "17.42"

@@ -58,7 +58,9 @@ def test_command_with_an_expired_certificate_prints_the_cause_and_the_fix(
     assert (result.exit_code, "has expired" in line, "paxos cert renew" in line) == (2, True, True)
 
 
-def test_expired_ca_is_named_and_issues_nothing(env: dict[str, str], tmp_path: Path) -> None:
+def test_expired_ca_is_reported_and_cannot_issue_certificates(
+    env: dict[str, str], tmp_path: Path
+) -> None:
     expire(tmp_path / "c/tls", -1)
     assert "authority.pem expired on" in paxos("status", env=env).output
     refused = paxos("cert", "issue", "client", "al", str(tmp_path / "al"), env=env)

@@ -8,8 +8,8 @@ import pytest
 
 from paxos.cli.cluster import explain
 from paxos.client.admin.explain import Explanation
-from paxos.operations.status import NodeAnswer
-from tests.cli.replicas import objects, paxos
+from paxos.operations.status import NodeResponse
+from tests.cli.replicas import json_lines, paxos
 from tests.cli.test_cli_status_document import answer, silent
 
 CONFIGURATION = {"version": 1, "members": [], "quorums": {"phase1": 2, "phase2": 2}}
@@ -17,7 +17,7 @@ WAITING = {"slot": 812, "for_s": 4.21, "voted": [1], "silent": {"2": 4.1, "3": N
 
 
 def explained(
-    monkeypatch: pytest.MonkeyPatch, answers: list[NodeAnswer], *options: str, **fields: Any
+    monkeypatch: pytest.MonkeyPatch, answers: list[NodeResponse], *options: str, **fields: Any
 ) -> Any:
     for each in answers:
         if each.document is not None:
@@ -35,10 +35,10 @@ def test_write_that_waits_for_votes_is_explained(monkeypatch: pytest.MonkeyPatch
         "node 3 has not voted, and has never responded",
     ]
     told = explained(monkeypatch, [answer(1, 7, 7, "leader")], "--json", waiting=WAITING)
-    assert objects(told) == [{"leader": 1, "waiting": WAITING}]
+    assert json_lines(told) == [{"leader": 1, "waiting": WAITING}]
 
 
-def test_write_that_is_nowhere_is_explained_by_the_state_of_the_cluster(
+def test_explain_without_pending_writes_describes_the_cluster_state(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     idle = explained(monkeypatch, [answer(1, 7, 7, "leader")])
@@ -49,7 +49,7 @@ def test_write_that_is_nowhere_is_explained_by_the_state_of_the_cluster(
     assert explained(monkeypatch, [silent(1)]).exit_code == 4
 
 
-def test_one_request_is_explained_and_unknown_has_its_exit_status(
+def test_explain_request_prints_its_state_and_exits_3_if_unknown(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     def told(state: Any, *options: str) -> Any:
@@ -60,7 +60,7 @@ def test_one_request_is_explained_and_unknown_has_its_exit_status(
     assert told("waiting").stdout == "slot 812, pending for 4.2 s\nmore\n"
     found = told("waiting", "--json")
     expected = {"request": "17.42", "state": "waiting", "slot": 812, "waiting": WAITING}
-    assert (objects(found), found.exit_code) == ([expected], 0)
+    assert (json_lines(found), found.exit_code) == ([expected], 0)
     assert told("unknown").exit_code == 3
     wrong = paxos("explain", "17", "--endpoints", "tcp://127.0.0.1:7001")
     assert (wrong.exit_code, "is not a request name" in wrong.output) == (2, True)

@@ -7,9 +7,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from paxos.cli.options import ENVIRONMENT
-from tests.cli.replicas import Replicas, objects, replicas
-from tests.terminal.screens import COLUMNS, shown
+from paxos.cli.options import CONFIG_ENV_VAR
+from tests.cli.replicas import Replicas, json_lines, replicas
+from tests.terminal.screens import COLUMNS, run_on_terminal
 
 pytestmark = pytest.mark.processes
 
@@ -26,33 +26,35 @@ def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Replicas]:
 
 
 @pytest.mark.slow
-def test_fleet_shows_trouble_first_on_a_terminal_and_in_a_script(fleet: Replicas) -> None:
+def test_fleet_lists_unhealthy_sites_first_in_table_and_json(fleet: Replicas) -> None:
     assert fleet("fleet").stdout.startswith("no site has reported: run `paxos edge` there")
     fleet("config", "put", "eu/b/cam/fps", "25")
     for site in ("a", "b", "c"):
         assert fleet("report", f"eu/{site}", "cam/fps=30").stdout == f"eu/{site}: main is ok\n"
     ill = fleet("report", "eu/c", "--health", "bad", "--detail", f"{HOSTILE} {'x' * 90}", "--json")
-    assert objects(ill)[0]["health"] == "bad"
+    assert json_lines(ill)[0]["health"] == "bad"
     assert fleet("fleet").stdout.splitlines()[-1] == "3 sites: 1 bad, 1 drifts, 1 fine"
-    worst, drifted, fine = objects(fleet("fleet", "eu/", "--json"))
+    worst, drifted, fine = json_lines(fleet("fleet", "eu/", "--json"))
     assert (worst["site"], worst["state"], worst["health"]) == ("eu/c", "bad", "bad")
     assert worst["detail"].startswith(HOSTILE)
     assert drifted["drifts"] == [{"name": "cam/fps", "wanted": "25", "runs": "30"}]
     assert (fine["site"], fine["state"], fine["revision"]) == ("eu/a", "fine", None)
-    terminal = shown("fleet", env={ENVIRONMENT: str(fleet.config)})
+    terminal = run_on_terminal("fleet", env={CONFIG_ENV_VAR: str(fleet.config)})
     assert all(len(line) <= COLUMNS for line in terminal.lines)
     assert r"\x1b[31mred\x07" in terminal.unwrapped
     assert b"\x1b[31mred" not in terminal.sent
     assert "red" in terminal.colours("bad")
     assert "cam/fps is 30, not 25" in terminal.unwrapped
-    live = shown("fleet", "--live", "--refreshes", "1", env={ENVIRONMENT: str(fleet.config)})
+    live = run_on_terminal(
+        "fleet", "--live", "--refreshes", "1", env={CONFIG_ENV_VAR: str(fleet.config)}
+    )
     assert "3 sites: 1 bad" in live.text
     for site in ("a", "b", "c"):
         assert fleet("fleet", "--forget", f"eu/{site}").exit_code == 0
     assert fleet("fleet", "--forget", "eu/a").exit_code == 1
 
 
-def test_rollout_is_stopped_by_bad_health_and_rolled_back(fleet: Replicas) -> None:
+def test_rollout_can_be_paused_resumed_rolled_back_and_deleted(fleet: Replicas) -> None:
     fleet("config", "put", "n/1/fps", "25")
     fleet("config", "put", "n/3/fps", "25")
     for number in range(1, 5):
@@ -63,7 +65,7 @@ def test_rollout_is_stopped_by_bad_health_and_rolled_back(fleet: Replicas) -> No
     assert begun.stdout == "canary: 1 of 4 sites\nup is paused: canary is written\n"
     assert fleet("config", "get", "n/1/fps").stdout == "30\n"
     fleet("report", "n/1", "--health", "bad", "--detail", "hot")
-    (there,) = objects(fleet("rollout", "status", "up", "--json"))
+    (there,) = json_lines(fleet("rollout", "status", "up", "--json"))
     assert there["ill"] == [{"site": "n/1", "detail": "hot"}]
     assert (there["phase"], there["reached"], there["sites"]) == ("paused", 1, 4)
     assert fleet("rollout", "resume", "up").stdout == "100%: 4 of 4 sites\nup is done\n"
@@ -105,7 +107,7 @@ def test_rollout_is_stopped_by_bad_health_and_rolled_back(fleet: Replicas) -> No
         (["fleet", "--refreshes", "2"], "--refreshes requires --live"),
     ],
 )
-def test_what_makes_no_sense_is_refused_by_name(
+def test_invalid_arguments_exit_2_with_the_reason(
     fleet: Replicas, arguments: list[str], culprit: str
 ) -> None:
     refused = fleet(*arguments)

@@ -26,7 +26,7 @@ def three(tmp_path: Path) -> Iterator[Replicas]:
         yield cluster
 
 
-def test_watch_on_a_replica_that_hangs_is_told_by_another(three: Replicas) -> None:
+def test_watch_on_a_frozen_replica_fails_over(three: Replicas) -> None:
     follower = next(node for node in three.nodes if node != three.leader())
     others = [three.url(node) for node in three.nodes if node != follower]
 
@@ -49,9 +49,7 @@ def test_watch_on_a_replica_that_hangs_is_told_by_another(three: Replicas) -> No
 
 
 @pytest.mark.parametrize("command", [("config", "watch"), ("task", "watch")], ids=" ".join)
-def test_commands_that_watch_take_how_long_a_replica_may_say_nothing(
-    three: Replicas, command: tuple[str, ...]
-) -> None:
+def test_watch_commands_accept_an_idle_timeout(three: Replicas, command: tuple[str, ...]) -> None:
     assert three("config", "put", "k", "1").exit_code == 0
     assert three("task", "submit", "t", "--kind", "x").exit_code == 0
     shown = three(*command, "--silence", "500ms", "--from-revision", "1", "--events", "1")

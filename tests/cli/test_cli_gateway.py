@@ -89,5 +89,5 @@ async def test_cluster_below_the_feature_level_is_rejected_at_startup():
 )
 def test_plaintext_port_that_other_machines_can_reach_is_logged(url, warns):
     with capture_logs() as logs:
-        gateway._warn_if_open(url)
+        gateway._warn_if_exposed(url)
     assert any("NOT ENCRYPTED" in line["event"] for line in logs) == warns

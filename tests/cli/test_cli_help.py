@@ -24,7 +24,7 @@ def commands(command: click.Command, *path: str) -> Iterator[tuple[str, ...]]:
 
 
 @pytest.mark.parametrize("program", [paxos, jepsen_like], ids=["paxos", "jepsen_like"])
-def test_every_command_tells_its_help(program: click.Group) -> None:
+def test_every_command_prints_its_help(program: click.Group) -> None:
     asked = list(commands(program))
     assert len(asked) > 5
     for words in asked:

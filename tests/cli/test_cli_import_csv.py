@@ -8,7 +8,7 @@ import click
 import pytest
 
 from paxos.cli.config.import_csv import read_csv
-from paxos.cli.fleet.rollout import _shares
+from paxos.cli.fleet.rollout import _parse_percentages
 from paxos.input.text import InputInvalid
 
 
@@ -69,7 +69,7 @@ def test_headers_titles_comments_and_sep_lines_are_not_keys(top: str) -> None:
         ('"key", "value"\n"a", "1,5"\n', {"a": "1,5"}),
     ],
 )
-def test_table_gives_its_keys(text: str, expected: dict[str, str]) -> None:
+def test_csv_variants_parse_to_the_expected_keys(text: str, expected: dict[str, str]) -> None:
     assert read(text) == expected
 
 
@@ -103,18 +103,18 @@ def test_ambiguous_table_is_refused(text: str, line: int, ambiguity: str, fix: s
     assert fix in str(refused.value)
 
 
-def test_skipped_and_doubtful_parts_are_reported() -> None:
-    remark = read_csv("key,value,unit\n# old\nfps,25,Hz\n").remark
+def test_skipped_and_ambiguous_content_is_reported() -> None:
+    remark = read_csv("key,value,unit\n# old\nfps,25,Hz\n").warning
     assert "1 comment" in remark
     assert "ignored columns: unit" in remark
-    assert "line 1 is imported as the key 'owner'" in read_csv("owner,alice\n").remark
-    assert read_csv("site-7/fps,25\n").remark == ""
+    assert "line 1 is imported as the key 'owner'" in read_csv("owner,alice\n").warning
+    assert read_csv("site-7/fps,25\n").warning == ""
 
 
-def test_list_of_shares_with_a_decimal_comma_is_refused() -> None:
+def test_rollout_percentages_with_a_decimal_comma_are_rejected() -> None:
     context: Any = None
     for text in ("2,5%", "2,5%,10%", "1%,12,5%"):
         with pytest.raises(click.BadParameter, match=r"2\.5%"):
-            _shares(context, context, text)
+            _parse_percentages(context, context, text)
     for text in ("1%,10%,50%", "1,10,50", "1,10,50%", "1, 10%, 50%"):
-        assert _shares(context, context, text) == [1, 10, 50]
+        assert _parse_percentages(context, context, text) == [1, 10, 50]

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from paxos.cli.config.import_formats import read_entries
 from paxos.input.text import InputInvalid
 from statemachines.edge_config.client import RequestInvalid
-from tests.cli.test_cli_import_formats import refusal
+from tests.cli.test_cli_import_formats import import_error
 
 CONFIG_MAP = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: app}\n"
 
@@ -58,8 +58,8 @@ def test_ini_names_lose_their_padding_and_quotes():
         (".env", 'DIR="C:\\new\\temp"\nTEXT="a\\nb"\n', "escapes in DIR;"),
     ],
 )
-def test_reading_that_may_surprise_is_reported(name, text, remark):
-    assert remark in read_entries(text, name).remark
+def test_surprising_interpretation_produces_a_warning(name, text, remark):
+    assert remark in read_entries(text, name).warning
 
 
 @pytest.mark.parametrize(
@@ -151,7 +151,7 @@ def test_valid_document_is_imported(name, text, expected):
     ],
 )
 def test_ambiguous_or_unsupported_input_is_refused(name, text, said):
-    assert said in refusal(text, name)
+    assert said in import_error(text, name)
 
 
 def aliases(first, levels, form="[{}]", item="*a{below}"):
@@ -174,11 +174,11 @@ HUGE = {
 
 
 @pytest.mark.parametrize("name", HUGE)
-def test_small_file_that_expands_is_refused_in_little_memory(name):
+def test_expansion_bomb_is_rejected_with_bounded_memory(name):
     text, said = HUGE[name]
     tracemalloc.start()
     try:
-        assert said in refusal(text, name)
+        assert said in import_error(text, name)
         assert tracemalloc.get_traced_memory()[1] < 10_000_000
     finally:
         tracemalloc.stop()
@@ -199,20 +199,20 @@ EXPORTS = [
 ]
 
 
-def damaged(value):
+def mutations_of(value):
     """Yield ``value`` with one part removed or replaced by another type."""
     yield from (None, 5, "x", [5], {"x": 5})
     if isinstance(value, dict):
         for name, inner in value.items():
             yield {other: value[other] for other in value if other != name}
-            yield from (value | {name: each} for each in damaged(inner))
+            yield from (value | {name: each} for each in mutations_of(inner))
     elif isinstance(value, list):
-        yield from ([each, *value[1:]] for each in damaged(value[0]))
+        yield from ([each, *value[1:]] for each in mutations_of(value[0]))
 
 
 @pytest.mark.parametrize("export", EXPORTS)
-def test_damaged_export_is_imported_or_refused_without_a_crash(export):
-    for document in damaged(export):
+def test_malformed_export_is_imported_or_rejected_without_a_crash(export):
+    for document in mutations_of(export):
         try:
             entries = read_entries(json.dumps(document), "a.json").entries
         except (InputInvalid, RequestInvalid):

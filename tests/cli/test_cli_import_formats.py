@@ -19,10 +19,10 @@ def read(text, name="", asked=None):
     types = {"application/json": "json", "text/plain": "text", "application/octet-stream": "bytes"}
     entries = {entry.key: (types[entry.content_type], entry.value) for entry in found.entries}
     assert len(entries) == len(found.entries)
-    return found.what, entries
+    return found.description, entries
 
 
-def refusal(text, name="", asked=None):
+def import_error(text, name="", asked=None):
     with pytest.raises((InputInvalid, RequestInvalid)) as refused:
         read_entries(text, name, asked)
     return str(refused.value)
@@ -89,20 +89,20 @@ LIST = {
         ),
     ],
 )
-def test_export_of_a_known_program_is_read_for_what_it_means(text, what, entries) -> None:
+def test_known_export_formats_are_detected_and_parsed(text, what, entries) -> None:
     told, found = read(text)
     assert what in told
     assert found == entries
 
 
-def test_keys_of_etcd_that_all_begin_with_a_slash_lose_it() -> None:
+def test_common_leading_slash_is_stripped_from_etcd_keys() -> None:
     rows = [{"key": "L2EvYg==", "value": "MQ=="}, {"key": "L2M=", "value": "Mg=="}]
     found = read_entries(json.dumps({"header": {}, "kvs": rows}), "")
     assert [entry.key for entry in found.entries] == ["a/b", "c"]
-    assert "removed the leading slash" in found.remark
+    assert "removed the leading slash" in found.warning
 
 
-def test_export_that_is_asked_for_as_a_document_is_one() -> None:
+def test_explicit_document_format_disables_export_detection() -> None:
     assert read(OWN, asked="document")[1]["key"] == ("json", b'"a/b"')
 
 
@@ -118,11 +118,11 @@ def test_export_that_is_asked_for_as_a_document_is_one() -> None:
         ("fps: 25", "--format"),
     ],
 )
-def test_text_that_cannot_be_imported_as_it_is_says_what_to_do(text, said) -> None:
-    assert said in refusal(text)
+def test_unsupported_input_is_rejected_with_the_reason(text, said) -> None:
+    assert said in import_error(text)
 
 
-def test_yaml_keeps_digits_and_words_as_they_were_typed() -> None:
+def test_yaml_scalars_are_preserved_as_written() -> None:
     text = """
 base: &base {version: 1.10, fps: 25}
 site-7:
@@ -164,14 +164,14 @@ def test_yaml_of_kubernetes_is_read_as_a_config_map() -> None:
     assert read(text, "a.yaml") == ("a ConfigMap of Kubernetes", {"app.conf": ("text", b"x\ny\n")})
 
 
-def test_yaml_whose_aliases_grow_without_end_is_refused_soon(monkeypatch) -> None:
+def test_exponential_and_recursive_yaml_aliases_are_rejected(monkeypatch) -> None:
     monkeypatch.setattr(import_yaml, "VALUES_MAX", 10_000)
     levels = [f"a{n}: &a{n} [{', '.join([f'*a{n - 1}'] * 9)}]" for n in range(1, 12)]
-    assert "aliases" in refusal("\n".join(["a0: &a0 [x]", *levels]), "a.yaml")
-    assert "refers to a node that contains it" in refusal("a: &a [*a]", "a.yaml")
+    assert "aliases" in import_error("\n".join(["a0: &a0 [x]", *levels]), "a.yaml")
+    assert "refers to a node that contains it" in import_error("a: &a [*a]", "a.yaml")
 
 
-def test_toml_ini_env_and_csv_give_the_keys_that_they_show() -> None:
+def test_toml_ini_env_and_csv_parse_to_the_expected_keys() -> None:
     assert read("n = 1_000.50\nat = 07:32:00\n[s]\nb = true", "a.toml")[1] == {
         "n": ("json", b"1000.50"),
         "at": ("json", b'"07:32:00"'),
@@ -212,20 +212,20 @@ def test_toml_ini_env_and_csv_give_the_keys_that_they_show() -> None:
         ("a.csv", "a,b\nc\n", "line 2: 1 columns instead of 2"),
     ],
 )
-def test_mistake_in_a_file_is_told_with_its_line(name, text, said) -> None:
-    assert said in refusal(text, name)
+def test_parse_error_reports_line_and_reason(name, text, said) -> None:
+    assert said in import_error(text, name)
 
 
 @pytest.mark.parametrize(
     ("text", "name", "module", "package"),
     [("a: 1\n", "x.yaml", "yaml", "PyYAML"), ("A=1\n", ".env", "dotenv.parser", "python-dotenv")],
 )
-def test_format_whose_library_is_missing_is_refused_with_what_to_install(
+def test_missing_parser_library_suggests_the_install_command(
     text, name, module, package, monkeypatch
 ) -> None:
     monkeypatch.delitem(sys.modules, "paxos.cli.config.import_yaml", raising=False)
     monkeypatch.setitem(sys.modules, module, None)
-    assert refusal(text, name).endswith(f"needs the package {package}: pip install {package}")
+    assert import_error(text, name).endswith(f"needs the package {package}: pip install {package}")
 
 
 @pytest.mark.parametrize(
@@ -237,10 +237,10 @@ def test_format_whose_library_is_missing_is_refused_with_what_to_install(
         "Setting;Value\ngain;1,5\n",
     ],
 )
-def test_table_with_titles_or_spaces_gives_its_keys_alone(text) -> None:
+def test_csv_titles_and_padding_are_ignored(text) -> None:
     assert read(text, "a.csv")[1] == {"gain": ("text", b"1,5")}
 
 
-def test_table_keeps_a_long_value_and_its_spaces() -> None:
+def test_csv_preserves_a_long_value_and_its_spaces() -> None:
     value = " x" * 100_000
     assert read(f"key,value\na,{value}\n", "a.csv")[1] == {"a": ("text", value.encode())}

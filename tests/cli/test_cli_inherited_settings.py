@@ -6,7 +6,7 @@ import pytest
 
 from paxos import cluster
 from paxos.operations.join_directory import make_directory
-from tests.cli.replicas import objects, paxos
+from tests.cli.replicas import json_lines, paxos
 from tests.cli.test_cli_backup import backup  # noqa: F401 - a fixture
 
 LOCAL = "--replicas 3 --http 127.0.0.1:9101"
@@ -26,7 +26,7 @@ def restore(backup, tmp_path):  # noqa: F811
             "restore", str(backup), str(tmp_path / "new"), *like, *options.split(), "--json"
         )
         assert done.exit_code == 0, done.output
-        return cluster.load(objects(done)[0]["config"])
+        return cluster.load(json_lines(done)[0]["config"])
 
     return run
 
@@ -95,5 +95,5 @@ def test_restore_makes_a_directory_for_each_host(restore):
 def test_joining_node_has_a_monitoring_address(tmp_path, old, url, replaced, http):
     file = init(tmp_path, old)
     latest = file.configurations().latest
-    new = make_directory(file, latest, tmp_path / "new", url, instead_of=replaced)
+    new = make_directory(file, latest, tmp_path / "new", url, replaces=replaced)
     assert cluster.load(new.file.path).http(new.entry.id) == http

@@ -12,10 +12,10 @@ from paxos import cluster
 from paxos.cluster.credentials import credentials_of
 from paxos.storage.directory import read_identity
 from paxos.storage.disk import RealDisk
-from tests.cli.replicas import objects, paxos
+from tests.cli.replicas import json_lines, paxos
 
 
-def test_init_of_three_replicas_writes_what_scripts_rely_on(tmp_path: Path) -> None:
+def test_init_writes_the_documented_cluster_file(tmp_path: Path) -> None:
     made = paxos("init", str(tmp_path / "c"), "--replicas", "3")
     assert made.exit_code == 0
     document = tomllib.loads((tmp_path / "c" / "cluster.toml").read_text())
@@ -41,7 +41,7 @@ def test_init_with_transport_and_base_port_uses_them(tmp_path: Path) -> None:
     assert made.exit_code == 0
     written = cluster.load(tmp_path / "cluster.toml")
     assert written.urls == {1: "ws://127.0.0.1:9001", 2: "ws://127.0.0.1:9002"}
-    (told,) = objects(made)
+    (told,) = json_lines(made)
     assert told["cluster_id"] == written.cluster
     assert told["config"] == str(tmp_path / "cluster.toml")
     assert [node["node"] for node in told["nodes"]] == [1, 2]
@@ -63,7 +63,7 @@ def test_init_of_a_directory_that_is_not_empty_exits_2_and_changes_nothing(tmp_p
     assert [path.name for path in tmp_path.iterdir()] == ["mine"]
 
 
-def test_init_with_another_machine_writes_it_beside_the_first(tmp_path: Path) -> None:
+def test_init_adds_a_custom_state_machine_to_the_defaults(tmp_path: Path) -> None:
     made = paxos("init", str(tmp_path), "--replicas", "1", "--machine", "jobs=my.module:Jobs")
     assert made.exit_code == 0
     machines = cluster.load(tmp_path / "cluster.toml").machines
@@ -83,7 +83,7 @@ def test_init_with_another_machine_writes_it_beside_the_first(tmp_path: Path) ->
         (["--replicas", "3", "--machine", "jobs=nonsense"], "module:Class"),
     ],
 )
-def test_init_with_options_that_make_no_sense_exits_2_and_makes_nothing(
+def test_init_with_invalid_options_exits_2_and_creates_nothing(
     tmp_path: Path, options: list[str], culprit: str
 ) -> None:
     made = paxos("init", str(tmp_path / "c"), *options)
@@ -92,14 +92,14 @@ def test_init_with_options_that_make_no_sense_exits_2_and_makes_nothing(
     assert not (tmp_path / "c").exists()
 
 
-def test_init_where_nothing_can_be_written_exits_2_and_names_the_directory(tmp_path: Path) -> None:
+def test_init_in_an_unwritable_path_exits_2(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     made = paxos("init", str(tmp_path / "file" / "c"), "--replicas", "1")
     assert made.exit_code == 2
     assert "file" in made.output
 
 
-def test_init_for_several_machines_parts_what_each_needs(tmp_path: Path) -> None:
+def test_init_with_several_hosts_creates_a_bundle_per_host(tmp_path: Path) -> None:
     hosts = ("--host", "a.example", "--host", "b.example", "--http", "0.0.0.0:9101")
     made = paxos("init", str(tmp_path), *hosts, "--base-port", "7100", "--secure")
     assert made.exit_code == 0, made.output
@@ -120,7 +120,7 @@ def test_init_for_several_machines_parts_what_each_needs(tmp_path: Path) -> None
     assert credentials_of(here)().own.name == "admin"
 
 
-def test_init_takes_machines_as_people_name_them_and_no_urls(tmp_path: Path) -> None:
+def test_init_host_option_accepts_names_and_addresses_but_not_urls(tmp_path: Path) -> None:
     made = paxos("init", str(tmp_path / "c"), "--host", "a.example, 10.0.0.7", "--host", "fd00::3")
     assert made.exit_code == 0, made.output
     assert list(cluster.load(tmp_path / "c" / "cluster.toml").urls.values()) == [
@@ -131,23 +131,21 @@ def test_init_takes_machines_as_people_name_them_and_no_urls(tmp_path: Path) -> 
         assert (refused.exit_code, "is not a host name or address" in refused.stderr) == (2, True)
 
 
-def test_init_prints_commands_that_a_shell_takes_whatever_the_directory(tmp_path: Path) -> None:
+def test_init_shell_quotes_paths_in_printed_commands(tmp_path: Path) -> None:
     made = paxos("init", str(tmp_path / "my cluster"), "--replicas", "1")
     words = shlex.split(made.stdout.splitlines()[1], comments=True)
     assert words[3] == str(tmp_path / "my cluster" / "cluster.toml")
 
 
 @pytest.mark.parametrize("options", [[], ["--replicas", "1", "--host", "a.example"]])
-def test_init_wants_either_a_number_of_replicas_or_their_machines(
-    tmp_path: Path, options: list[str]
-) -> None:
+def test_init_requires_exactly_one_of_replicas_and_host(tmp_path: Path, options: list[str]) -> None:
     made = paxos("init", str(tmp_path / "c"), *options)
     assert made.exit_code == 2
     assert "give --replicas for this machine, or --host for each of several" in made.stderr
 
 
 @pytest.mark.parametrize(("replicas", "http"), [("1", "9101"), ("3", "127.0.0.1:65534")])
-def test_init_refuses_an_address_for_pages_that_not_every_replica_can_open(
+def test_init_rejects_an_invalid_http_address_or_port_range(
     tmp_path: Path, replicas: str, http: str
 ) -> None:
     made = paxos("init", str(tmp_path / "c"), "--replicas", replicas, "--http", http)
@@ -155,7 +153,7 @@ def test_init_refuses_an_address_for_pages_that_not_every_replica_can_open(
     assert not (tmp_path / "c").exists()
 
 
-def test_init_gives_replicas_on_one_machine_a_port_each_for_their_pages(tmp_path: Path) -> None:
+def test_init_assigns_consecutive_http_ports_to_local_replicas(tmp_path: Path) -> None:
     assert paxos("init", str(tmp_path), "--replicas", "3", "--http", "[::1]:9101").exit_code == 0
     file = cluster.load(tmp_path / "cluster.toml")
     assert [file.http(node) for node in file.urls] == ["[::1]:9101", "[::1]:9102", "[::1]:9103"]

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cli.replicas import Replicas, flip_a_bit, objects, paxos, replicas
+from tests.cli.replicas import Replicas, flip_a_bit, json_lines, paxos, replicas
 
 pytestmark = pytest.mark.processes
 
@@ -24,14 +24,12 @@ def stopped_node(directory: Path, storage: str) -> Replicas:
 
 
 @pytest.mark.parametrize("storage", ["segments", "sqlite"])
-def test_inspect_of_a_sound_log_exits_0_and_says_what_is_in_it(
-    tmp_path: Path, storage: str
-) -> None:
+def test_inspect_of_an_intact_log_exits_0_with_a_summary(tmp_path: Path, storage: str) -> None:
     cluster = stopped_node(tmp_path, storage)
     before = sorted((path.name, path.stat().st_size) for path in cluster.data(1).iterdir())
     told = paxos("inspect", str(cluster.data(1)), "--json")
     assert told.exit_code == 0, told.output
-    (found,) = objects(told)
+    (found,) = json_lines(told)
     assert found["sound"] is True
     assert found["storage"] == storage
     assert found["cluster_id"] == cluster.founded["cluster_id"]
@@ -49,17 +47,17 @@ def test_inspect_of_a_sound_log_exits_0_and_says_what_is_in_it(
 
 
 @pytest.mark.slow
-def test_inspect_of_a_directory_in_use_says_by_which_process(tcp_cluster: Replicas) -> None:
+def test_inspect_of_a_directory_in_use_reports_the_pid(tcp_cluster: Replicas) -> None:
     told = paxos("inspect", str(tcp_cluster.data(1)), "--json")
-    assert objects(told)[0]["in_use_by"] == tcp_cluster.running[1].pid
+    assert json_lines(told)[0]["in_use_by"] == tcp_cluster.running[1].pid
 
 
-def test_inspect_of_a_damaged_log_exits_5_and_says_where(tmp_path: Path) -> None:
+def test_inspect_of_a_corrupt_log_exits_5_with_the_location(tmp_path: Path) -> None:
     cluster = stopped_node(tmp_path, "segments")
     segment = flip_a_bit(cluster.data(1), b"needle-2")
     told = paxos("inspect", str(cluster.data(1)), "--json")
     assert told.exit_code == 5
-    (found,) = objects(told)
+    (found,) = json_lines(told)
     assert found["sound"] is False
     assert found["damage"]["unknown"]
     assert any(segment.name in line for line in found["damage"]["findings"])
@@ -81,9 +79,7 @@ def test_inspect_of_a_log_without_segments_exits_5(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["no-such-directory", "empty", "file"])
-def test_inspect_of_what_is_no_data_directory_exits_2_and_names_it(
-    tmp_path: Path, name: str
-) -> None:
+def test_inspect_of_an_invalid_data_directory_exits_2(tmp_path: Path, name: str) -> None:
     (tmp_path / "empty").mkdir()
     (tmp_path / "file").write_text("x")
     told = paxos("inspect", str(tmp_path / name))

@@ -62,7 +62,7 @@ async def read_all(cluster: Replicas) -> dict[str, bytes]:
 
 
 @pytest.mark.parametrize("storage", ["segments", pytest.param("sqlite", marks=pytest.mark.slow)])
-def test_cluster_killed_at_once_under_load_loses_nothing_acknowledged(
+def test_killing_all_replicas_under_load_loses_no_acknowledged_write(
     tmp_path: Path, storage: str
 ) -> None:
     with replicas(tmp_path / "c", storage=storage) as cluster:

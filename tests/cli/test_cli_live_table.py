@@ -18,7 +18,7 @@ class Terminal(io.StringIO):
         return True
 
 
-def test_live_table_off_a_terminal_repeats_only_what_differs(
+def test_live_table_without_a_terminal_reprints_only_on_change(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     with live_table(("id", "state")) as table:
@@ -30,7 +30,7 @@ def test_live_table_off_a_terminal_repeats_only_what_differs(
     )
 
 
-def test_live_table_on_a_terminal_redraws_in_its_place(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_live_table_on_a_terminal_redraws_in_place(monkeypatch: pytest.MonkeyPatch) -> None:
     terminal = Terminal()
     monkeypatch.setattr(sys, "stdout", terminal)
     monkeypatch.setenv("TERM", "xterm")

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from paxos.cli.options import ENVIRONMENT
+from paxos.cli.options import CONFIG_ENV_VAR
 from tests.cli.replicas import Replicas, replicas, wait_until
 
 pytestmark = pytest.mark.processes
@@ -26,11 +26,11 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Replicas]:
         yield made
 
 
-Begin = Callable[..., subprocess.Popen[str]]
+StartCommand = Callable[..., subprocess.Popen[str]]
 
 
 @pytest.fixture
-def begin() -> Iterator[Begin]:
+def begin() -> Iterator[StartCommand]:
     """Starts ``paxos lock`` for a cluster, without a terminal."""
     with ExitStack() as stack:
 
@@ -41,7 +41,7 @@ def begin() -> Iterator[Begin]:
                 stdout=subprocess.PIPE,
                 stderr=subprocess.PIPE,
                 text=True,
-                env={**os.environ, ENVIRONMENT: str(cluster.config)},
+                env={**os.environ, CONFIG_ENV_VAR: str(cluster.config)},
             )
             stack.enter_context(process)
             stack.callback(process.kill)
@@ -50,49 +50,51 @@ def begin() -> Iterator[Begin]:
         yield start
 
 
-def ended(process: subprocess.Popen[str]) -> tuple[int, str, str]:
+def wait_for_exit(process: subprocess.Popen[str]) -> tuple[int, str, str]:
     output, errors = process.communicate(timeout=60)
     return process.returncode, output, errors
 
 
 @pytest.mark.slow
-def test_command_runs_with_the_token_and_its_status_is_ours(
-    cluster: Replicas, begin: Begin
+def test_lock_passes_the_fencing_token_and_returns_the_command_exit_status(
+    cluster: Replicas, begin: StartCommand
 ) -> None:
     script = 'echo "$PAXOS_LOCK_TOKEN"; exit 42'
-    status, output, errors = ended(begin(cluster, "status", "--", "sh", "-c", script))
+    status, output, errors = wait_for_exit(begin(cluster, "status", "--", "sh", "-c", script))
     assert (status, errors) == (42, "")
     assert int(output) > 0
-    killed = ended(begin(cluster, "status", "--", "sh", "-c", "kill -9 $$"))
+    killed = wait_for_exit(begin(cluster, "status", "--", "sh", "-c", "kill -9 $$"))
     assert killed[0] == 128 + signal.SIGKILL
 
 
 @pytest.mark.slow
-def test_second_one_waits_or_ends_with_status_1(cluster: Replicas, begin: Begin) -> None:
+def test_contended_lock_waits_or_exits_1(cluster: Replicas, begin: StartCommand) -> None:
     first = begin(cluster, "turns", "--json")
     assert first.stdout is not None
     held = json.loads(first.stdout.readline())
     assert (held["event"], held["name"]) == ("held", "turns")
-    status, output, errors = ended(begin(cluster, "turns", "--wait", "0", "--", "echo", "no"))
+    status, output, errors = wait_for_exit(
+        begin(cluster, "turns", "--wait", "0", "--", "echo", "no")
+    )
     assert (status, output) == (1, "")
     assert "held by another client" in errors
     second = begin(cluster, "turns", "--", "echo", "mine")
     wait_until(lambda: cluster("config", "list", "lock/turns/").stdout.count("\n") == 2, "it waits")
     first.send_signal(signal.SIGTERM)
-    assert ended(first)[0] == 128 + signal.SIGTERM
-    assert ended(second) == (0, "mine\n", "")
+    assert wait_for_exit(first)[0] == 128 + signal.SIGTERM
+    assert wait_for_exit(second) == (0, "mine\n", "")
 
 
-def test_signal_is_handed_on_to_the_command(cluster: Replicas, begin: Begin) -> None:
+def test_signal_is_forwarded_to_the_command(cluster: Replicas, begin: StartCommand) -> None:
     script = "trap 'echo told; exit 5' TERM; echo runs; while :; do sleep 0.1; done"
     process = begin(cluster, "signals", "--", "sh", "-c", script)
     assert process.stdout is not None
     assert process.stdout.readline() == "runs\n"
     process.send_signal(signal.SIGTERM)
-    assert ended(process)[:2] == (5, "told\n")
+    assert wait_for_exit(process)[:2] == (5, "told\n")
 
 
-def test_wrong_usage_is_told_before_anything_is_locked(cluster: Replicas) -> None:
+def test_invalid_lock_usage_exits_2(cluster: Replicas) -> None:
     for arguments, text in [
         (("it", "--", "no-such-program"), "program 'no-such-program' not found"),
         (("it", "--json", "--", "true"), "which writes its own output"),
@@ -104,8 +106,8 @@ def test_wrong_usage_is_told_before_anything_is_locked(cluster: Replicas) -> Non
 
 
 @pytest.mark.slow
-def test_command_and_its_children_are_ended_once_the_lock_is_lost(
-    tmp_path: Path, begin: Begin
+def test_losing_the_lock_kills_the_command_and_its_children(
+    tmp_path: Path, begin: StartCommand
 ) -> None:
     with replicas(tmp_path / "cluster", count=1) as cluster:
         cluster.start(1)
@@ -114,7 +116,7 @@ def test_command_and_its_children_are_ended_once_the_lock_is_lost(
         assert process.stdout is not None
         child = int(process.stdout.readline())
         cluster.kill(1)
-        status, _, errors = ended(process)
+        status, _, errors = wait_for_exit(process)
         assert status == 3
         assert "was lost" in errors
         assert "the program was ended" in errors

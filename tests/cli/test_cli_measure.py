@@ -15,7 +15,7 @@ LOAD = Load(
 )
 
 
-def test_report_has_the_fields_that_scripts_rely_on() -> None:
+def test_report_has_the_documented_fields() -> None:
     tally = Tally(errors=1, unknown=2, latencies=array("d", [0.001, 0.002, 0.003, 0.004]))
     used = {"a": 0.001, "b": 0.004, "c": 0.002}
     assert report(LOAD, tally, Window(2.0, 0.5, used, "b")) == {
@@ -56,7 +56,7 @@ def test_report_of_a_run_in_which_nothing_succeeded_has_no_percentiles() -> None
         (None, "a", None, None, None),
     ],
 )
-def test_report_tells_cpu_of_leader_and_followers_apart_where_both_are_known(
+def test_report_separates_leader_and_follower_cpu_when_known(
     used: dict[str, float] | None,
     leader: str | None,
     together: float | None,
@@ -73,9 +73,7 @@ def test_report_tells_cpu_of_leader_and_followers_apart_where_both_are_known(
     st.lists(st.floats(min_value=0, max_value=100), min_size=1),
     st.sampled_from([0.5, 0.99, 0.999]),
 )
-def test_percentile_is_the_smallest_value_that_the_share_does_not_exceed(
-    values: list[float], share: float
-) -> None:
+def test_percentile_uses_the_nearest_rank(values: list[float], share: float) -> None:
     ordered = sorted(values)
     found = percentile(ordered, share)
     assert found in ordered
@@ -83,7 +81,7 @@ def test_percentile_is_the_smallest_value_that_the_share_does_not_exceed(
     assert sum(value < found for value in ordered) < share * len(ordered)
 
 
-def test_percentile_of_nothing_is_not_known() -> None:
+def test_percentile_of_an_empty_list_is_none() -> None:
     assert percentile([], 0.5) is None
 
 
@@ -97,7 +95,7 @@ def test_percentile_of_nothing_is_not_known() -> None:
         ({"a": 5.0}, {"a": 0.2}, None),
     ],
 )
-def test_server_cpu_is_that_of_each_or_not_known(
+def test_server_cpu_is_a_per_node_delta_or_none_if_incomplete(
     before: dict[str, float | None], after: dict[str, float | None], used: dict[str, float] | None
 ) -> None:
     assert server_cpu(before, after) == used

@@ -15,9 +15,9 @@ from typing import Any
 import pytest
 from click.testing import Result
 
-from paxos.cli.options import ENVIRONMENT
+from paxos.cli.options import CONFIG_ENV_VAR
 from paxos.testing.processes import free_base_port
-from tests.cli.replicas import Replicas, objects, paxos, replicas, wait_until
+from tests.cli.replicas import Replicas, json_lines, paxos, replicas, wait_until
 
 pytestmark = pytest.mark.processes
 
@@ -29,7 +29,7 @@ def command(cluster: Replicas, *arguments: str) -> Iterator[subprocess.Popen[str
     """Run a command in the background, with its output piped."""
     process = subprocess.Popen(
         [sys.executable, "-m", "paxos.cli", *arguments, "--json"],
-        env=os.environ | {ENVIRONMENT: str(cluster.config)},
+        env=os.environ | {CONFIG_ENV_VAR: str(cluster.config)},
         stdout=subprocess.PIPE,
         text=True,
     )
@@ -50,7 +50,7 @@ def read_event(process: subprocess.Popen[str], event: str) -> dict[str, Any]:
     raise AssertionError(f"it ended without {event!r}")
 
 
-def adopt(cluster: Replicas, node: int, config: str) -> None:
+def start_joined_node(cluster: Replicas, node: int, config: str) -> None:
     """Start a node that has a directory of its own, as one of the cluster's processes."""
     with (cluster.config.parent / f"{node}.log").open("wb") as log:
         cluster.running[node] = subprocess.Popen(
@@ -63,9 +63,9 @@ def adopt(cluster: Replicas, node: int, config: str) -> None:
     cluster.wait_ready(node)
 
 
-def parts(cluster: Replicas) -> dict[int, str]:
+def member_roles(cluster: Replicas) -> dict[int, str]:
     """Return each member's role."""
-    (told,) = objects(cluster("member", "list", "--json"))
+    (told,) = json_lines(cluster("member", "list", "--json"))
     return {row["node"]: row["part"] for row in told["members"]}
 
 
@@ -78,16 +78,14 @@ def three(tmp_path: Path) -> Iterator[Replicas]:
 
 
 @pytest.mark.slow
-def test_member_add_in_one_command_ends_with_a_voter_that_has_the_state(
-    three: Replicas, tmp_path: Path
-) -> None:
+def test_member_add_produces_a_caught_up_voter(three: Replicas, tmp_path: Path) -> None:
     url = f"tcp://127.0.0.1:{free_base_port(1)}"
     arguments = ["--url", url, str(tmp_path / "new"), "--wait", WAIT_S, "--priority", "1"]
     with command(three, "member", "add", *arguments) as adding:
         joined = read_event(adding, "joined")
         assert joined["node"] == 4
         assert joined["serve"] == f"paxos serve --config {tmp_path}/new/cluster.toml --node 4"
-        adopt(three, 4, joined["config"])
+        start_joined_node(three, 4, joined["config"])
         done = read_event(adding, "done")
         assert adding.wait() == 0
     members = done["configuration"]["members"]
@@ -114,16 +112,14 @@ def test_member_remove_then_wiping_the_removed_nodes_loses_nothing(tmp_path: Pat
             shutil.rmtree(cluster.data(node))
         assert removed.exit_code == 0, removed.output
         assert "the old data can be deleted" in removed.stdout
-        assert set(parts(cluster)) == set(cluster.nodes) - {leader, other}
-        assert len(objects(cluster("config", "list", "k", "--json"))) == 20
+        assert set(member_roles(cluster)) == set(cluster.nodes) - {leader, other}
+        assert len(json_lines(cluster("config", "list", "k", "--json"))) == 20
         assert cluster("config", "put", "after", "v").exit_code == 0
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("node", [1, 3], ids=["dialled by nobody", "refused by all"])
-def test_removed_replica_ends_by_itself_and_again_when_it_is_started_again(
-    three: Replicas, node: int
-) -> None:
+def test_removed_replica_exits_and_exits_again_after_a_restart(three: Replicas, node: int) -> None:
     text = "removed from the cluster by configuration 3: this directory may be deleted"
     told = {"event": "removed", "node": node, "configuration": 3, "text": text}
     assert three("member", "remove", str(node)).exit_code == 0
@@ -139,7 +135,7 @@ def test_removed_replica_ends_by_itself_and_again_when_it_is_started_again(
 
 
 @pytest.mark.slow
-def test_wiped_node_is_refused_and_the_command_it_names_replaces_it(
+def test_wiped_node_refuses_to_start_and_member_replace_recovers_it(
     three: Replicas, tmp_path: Path
 ) -> None:
     three.kill(3)
@@ -151,16 +147,16 @@ def test_wiped_node_is_refused_and_the_command_it_names_replaces_it(
     arguments = ["3", "--url", three.url(3), new, "--wait", WAIT_S]
     with command(three, "member", "replace", *arguments) as replacing:
         joined = read_event(replacing, "joined")
-        adopt(three, joined["node"], joined["config"])
+        start_joined_node(three, joined["node"], joined["config"])
         read_event(replacing, "done")
         assert replacing.wait() == 0
-    assert parts(three) == {1: "voter", 2: "voter", 4: "voter"}
+    assert member_roles(three) == {1: "voter", 2: "voter", 4: "voter"}
     three.kill(1)
     assert three("config", "put", "k", "2").exit_code == 0
 
 
 @pytest.mark.slow
-def test_added_node_that_never_appears_ends_with_4_and_is_removed_again(
+def test_member_add_exits_4_if_the_node_never_starts_and_can_be_undone(
     three: Replicas, tmp_path: Path
 ) -> None:
     url = f"tcp://127.0.0.1:{free_base_port(1)}"
@@ -168,13 +164,13 @@ def test_added_node_that_never_appears_ends_with_4_and_is_removed_again(
     assert told.exit_code == 4
     assert "has not responded" in told.stderr
     assert "Run the command again to resume" in told.stderr
-    assert parts(three)[4] == "learner"
+    assert member_roles(three)[4] == "learner"
     assert three("member", "remove", "4").exit_code == 0
-    assert sorted(parts(three)) == [1, 2, 3]
+    assert sorted(member_roles(three)) == [1, 2, 3]
 
 
 @pytest.mark.slow
-def test_leadership_is_handed_over_to_a_voter_and_to_nobody_else(three: Replicas) -> None:
+def test_transfer_leader_accepts_a_voter_and_rejects_a_non_member(three: Replicas) -> None:
     leader = three.leader()
     other = 1 + leader % 3
     told: list[Result] = []
@@ -185,7 +181,7 @@ def test_leadership_is_handed_over_to_a_voter_and_to_nobody_else(three: Replicas
         return told[0].exit_code == 0
 
     wait_until(handed_over, "a voter that has just started takes the lead")  # it is refused before
-    assert objects(told[0]) == [{"leader": other}]
+    assert json_lines(told[0]) == [{"leader": other}]
     assert three.leader() == other
     refused = three("transfer-leader", "--to", "9")
     assert refused.exit_code == 1
@@ -193,7 +189,7 @@ def test_leadership_is_handed_over_to_a_voter_and_to_nobody_else(three: Replicas
 
 
 @pytest.mark.slow
-def test_change_without_a_quorum_is_not_reported_done(three: Replicas) -> None:
+def test_member_change_without_a_quorum_does_not_report_success(three: Replicas) -> None:
     three.leader()
     three.kill(2, 3)
     told = three("member", "update", "1", "--priority", "3", "--timeout", "2")

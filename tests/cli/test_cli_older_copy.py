@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.processes, pytest.mark.slow]
 STORAGES = ["segments", "sqlite"]
 
 
-def copy_and_write_on(cluster: Replicas, copy: Path) -> None:
+def make_stale_copy(cluster: Replicas, copy: Path) -> None:
     """Copy node 3's directory, then let nodes 1 and 3 decide writes while node 2 is down."""
     cluster.start(1, 2, 3)
     assert cluster("config", "put", "site", "old").exit_code == Exit.DONE
@@ -28,11 +28,14 @@ def copy_and_write_on(cluster: Replicas, copy: Path) -> None:
     cluster.kill(2)
     assert cluster("config", "put", "site", "new").exit_code == Exit.DONE
     held = read_directory(copy).batches  # all from 1 on: nothing was compacted
-    wait_until(lambda: known_of(cluster) > held, "node 1 keeps that the log of node 3 went further")
+    wait_until(
+        lambda: write_and_get_recorded_position(cluster) > held,
+        "node 1 keeps that the log of node 3 went further",
+    )
     cluster.kill(1, 3)
 
 
-def known_of(cluster: Replicas) -> int:
+def write_and_get_recorded_position(cluster: Replicas) -> int:
     """Write once more, and return node 3's log position as recorded by node 1."""
     assert cluster("config", "put", "other", "value").exit_code == Exit.DONE
     return recorded_by(cluster, 1)
@@ -44,7 +47,7 @@ def recorded_by(cluster: Replicas, node: int) -> int:
     return max((end.batch for peer, end in noted.items() if peer.node == 3), default=0)
 
 
-def put_back(cluster: Replicas, copy: Path) -> None:
+def restore_copy(cluster: Replicas, copy: Path) -> None:
     shutil.rmtree(cluster.data(3))
     shutil.copytree(copy, cluster.data(3))
 
@@ -56,39 +59,39 @@ def value(cluster: Replicas) -> str:
 
 
 @pytest.mark.parametrize("storage", STORAGES)
-def test_older_copy_is_refused_by_itself_as_soon_as_the_peer_that_knows_is_back(
+def test_rolled_back_node_stops_when_a_peer_that_saw_its_later_log_returns(
     tmp_path: Path, storage: str
 ) -> None:
     copy = tmp_path / "copy"
     with replicas(tmp_path / "c", storage=storage) as cluster:
-        copy_and_write_on(cluster, copy)
-        put_back(cluster, copy)
+        make_stale_copy(cluster, copy)
+        restore_copy(cluster, copy)
         cluster.start(2, 3)
         assert value(cluster) == "old"  # no running node can detect the rollback
         cluster.start(1)
-        assert cluster.wait_end(3) == Exit.DAMAGED
+        assert cluster.wait_end(3) == Exit.CORRUPT
         assert "went back" in cluster.log(3)
         assert "paxos member replace 3 --url URL" in cluster.log(3)
         assert value(cluster) == "new"
         # The detection is durable: node 3 refuses to run even while node 1 is down.
         cluster.kill(1)
         cluster.spawn(3)
-        assert cluster.wait_end(3) == Exit.DAMAGED
+        assert cluster.wait_end(3) == Exit.CORRUPT
         assert "went back" in cluster.log(3)
 
 
 @pytest.mark.parametrize("storage", STORAGES)
-def test_node_with_the_last_copy_of_what_was_acknowledged_is_told_to_keep_it(
+def test_node_with_the_only_copy_of_a_lost_write_stops_and_advises_keeping_it(
     tmp_path: Path, storage: str
 ) -> None:
     copy = tmp_path / "copy"
     with replicas(tmp_path / "c", storage=storage) as cluster:
-        copy_and_write_on(cluster, copy)
-        put_back(cluster, copy)
+        make_stale_copy(cluster, copy)
+        restore_copy(cluster, copy)
         cluster.start(2, 3)
         assert cluster("config", "put", "site", "other").exit_code == Exit.DONE
         cluster.start(1)
-        assert cluster.wait_end(3) == Exit.DAMAGED
+        assert cluster.wait_end(3) == Exit.CORRUPT
         assert cluster.wait_end(1) == Exit.REFUSED
         assert "node 3 went back" in cluster.log(1)
         assert "Keep the data directory" in cluster.log(1)
@@ -96,7 +99,7 @@ def test_node_with_the_last_copy_of_what_was_acknowledged_is_told_to_keep_it(
 
 
 @pytest.mark.parametrize("storage", STORAGES)
-def test_copy_from_which_nothing_is_missing_runs_on(tmp_path: Path, storage: str) -> None:
+def test_node_restored_from_an_up_to_date_copy_keeps_running(tmp_path: Path, storage: str) -> None:
     copy = tmp_path / "copy"
     with replicas(tmp_path / "c", storage=storage) as cluster:
         cluster.start(1, 2, 3)
@@ -104,7 +107,7 @@ def test_copy_from_which_nothing_is_missing_runs_on(tmp_path: Path, storage: str
         assert cluster.end(3) == 0
         shutil.copytree(cluster.data(3), copy)
         assert cluster("config", "put", "site", "new").exit_code == Exit.DONE
-        put_back(cluster, copy)
+        restore_copy(cluster, copy)
         cluster.start(3)
         cluster.wait_equal()
         for _ in range(2):  # and over restarts that write nothing
@@ -114,7 +117,7 @@ def test_copy_from_which_nothing_is_missing_runs_on(tmp_path: Path, storage: str
 
 
 @pytest.mark.parametrize("storage", STORAGES)
-def test_copy_is_detected_by_an_idle_peer_that_only_saw_a_later_start(
+def test_rollback_is_detected_by_an_idle_peer_that_only_saw_a_restart(
     tmp_path: Path, storage: str
 ) -> None:
     copy = tmp_path / "copy"
@@ -131,14 +134,14 @@ def test_copy_is_detected_by_an_idle_peer_that_only_saw_a_later_start(
         cluster.kill(2)
         assert cluster("config", "put", "site", "new").exit_code == Exit.DONE
         cluster.kill(1, 3)
-        put_back(cluster, copy)
+        restore_copy(cluster, copy)
         # Starts in isolation add batches to the copy, which must not pass for those it lacks.
         for _ in range(2):
             cluster.start(3)
             assert cluster.end(3) == 0
         cluster.start(2)
         cluster.spawn(3)
-        assert cluster.wait_end(3) == Exit.DAMAGED
+        assert cluster.wait_end(3) == Exit.CORRUPT
         assert "went back" in cluster.log(3)
         cluster.start(1)
         assert value(cluster) == "new"

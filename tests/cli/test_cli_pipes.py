@@ -36,7 +36,7 @@ def command(cluster: Replicas, *arguments: str) -> Iterator[subprocess.Popen[byt
 
 
 @pytest.mark.slow
-def test_watch_shows_a_change_at_once_and_ends_with_130_when_interrupted(
+def test_watch_flushes_each_change_and_exits_130_on_sigint(
     tcp_cluster: Replicas,
 ) -> None:
     with command(tcp_cluster, "config", "watch", "pipes/", "--json") as process:
@@ -57,7 +57,7 @@ def test_watch_shows_a_change_at_once_and_ends_with_130_when_interrupted(
         assert process.stderr.read() == b""
 
 
-def test_list_whose_reader_leaves_ends_without_a_traceback(tcp_cluster: Replicas) -> None:
+def test_list_exits_without_a_traceback_on_a_broken_pipe(tcp_cluster: Replicas) -> None:
     document = {f"pipes-list/{number:04d}": "x" * 100 for number in range(2000)}
     imported = tcp_cluster("config", "import", "-", stdin=json.dumps(document).encode())
     assert imported.exit_code == 0

@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from paxos.testing.processes import ReplicaProcessFailed, replica_processes, serve_command
-from tests.cli.replicas import Replicas, processes_that_name
+from tests.cli.replicas import Replicas, find_processes
 
 pytestmark = pytest.mark.processes
 
@@ -26,14 +26,14 @@ def _state(pid: int) -> str:
 
 
 @pytest.mark.slow
-def test_processes_that_were_started_end_with_the_context(cluster: Replicas) -> None:
+def test_replica_processes_are_stopped_on_context_exit(cluster: Replicas) -> None:
     async def act() -> None:
         async with replica_processes(
             serve_command(cluster.config), cluster.config.parent
         ) as processes:
             await processes.start_all((1, 2))
             assert list(processes.running) == [1, 2]
-            assert set(processes_that_name(str(cluster.config))) == {
+            assert set(find_processes(str(cluster.config))) == {
                 processes.pid(1),
                 processes.pid(2),
             }
@@ -41,8 +41,8 @@ def test_processes_that_were_started_end_with_the_context(cluster: Replicas) -> 
             assert _state(processes.pid(1)) == "T"
             processes.resume(1)
             assert _state(processes.pid(1)) != "T"
-            assert processes.ended(1) is None
-            assert await processes.ask(1, {}) is None
+            assert processes.exit_status(1) is None
+            assert await processes.enqueue(1, {}) is None
             assert await processes.kill(1) == (-signal.SIGKILL,)
             assert await processes.pause(2)
             assert await processes.stop(2) == 0
@@ -54,11 +54,11 @@ def test_processes_that_were_started_end_with_the_context(cluster: Replicas) -> 
 
     with pytest.raises(KeyError):
         trio.run(act)
-    assert processes_that_name(str(cluster.config)) == []
+    assert find_processes(str(cluster.config)) == []
 
 
 @pytest.mark.slow
-def test_process_that_does_not_start_is_reported_with_what_it_said(cluster: Replicas) -> None:
+def test_startup_failure_includes_the_process_output(cluster: Replicas) -> None:
     shutil.rmtree(cluster.data(2))
 
     async def act() -> None:
@@ -71,4 +71,4 @@ def test_process_that_does_not_start_is_reported_with_what_it_said(cluster: Repl
         trio.run(act)
     assert "node 2 exited with status 2 before it was ready" in str(failure.value)
     assert str(cluster.data(2)) in str(failure.value)
-    assert processes_that_name(str(cluster.config)) == []
+    assert find_processes(str(cluster.config)) == []

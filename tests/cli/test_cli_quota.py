@@ -7,7 +7,7 @@ import re
 import pytest
 
 from paxos.core.config import FEATURE
-from tests.cli.replicas import objects, replicas
+from tests.cli.replicas import json_lines, replicas
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow]
 
@@ -27,7 +27,9 @@ def test_status_warns_until_the_upgrade_and_then_reports_a_full_quota(tmp_path):
 
         assert cluster("upgrade").exit_code == 0
         assert "upgrade" not in cluster("status").stderr
-        assert objects(cluster("quota", "--state", "1KiB", "--json"))[0]["state_bytes_max"] == 1024
+        assert (
+            json_lines(cluster("quota", "--state", "1KiB", "--json"))[0]["state_bytes_max"] == 1024
+        )
         assert cluster("config", "put", "a", "x" * 1000).exit_code == 0
         full = cluster("config", "put", "b", "1")
         assert full.exit_code == 1

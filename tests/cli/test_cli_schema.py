@@ -10,23 +10,25 @@ from tests.cli.replicas import Replicas
 
 pytestmark = pytest.mark.processes
 
-WHOLE = b'{"type": "integer", "minimum": 1}'
+INTEGER_SCHEMA = b'{"type": "integer", "minimum": 1}'
 
 
 @pytest.mark.slow
-def test_schema_is_set_shown_kept_to_and_removed(tcp_cluster: Replicas) -> None:
+def test_schema_is_set_shown_enforced_and_removed(tcp_cluster: Replicas) -> None:
     paxos = tcp_cluster
     paxos("config", "put", "hall/cam-1/fps", "fast")
-    told = paxos("config", "schema", "set", "hall/*/fps", "-", "--dry-run", stdin=WHOLE)
+    told = paxos("config", "schema", "set", "hall/*/fps", "-", "--dry-run", stdin=INTEGER_SCHEMA)
     assert told.stdout == "values that would violate the schema: 1; nothing was changed\n"
     assert paxos("config", "schema", "show", "hall/*/fps").exit_code == 1
-    told = paxos("config", "schema", "set", "hall/*/fps", "-", "--json", stdin=WHOLE)
+    told = paxos("config", "schema", "set", "hall/*/fps", "-", "--json", stdin=INTEGER_SCHEMA)
     misfit, done = map(json.loads, told.stdout.splitlines())
     fault = {"place": "", "text": "'fast' is not of type 'integer'"}
     assert misfit == {"key": "hall/cam-1/fps", "prefix": "hall/*/fps", "faults": [fault]}
     assert (done["outcome"], done["misfits"]) == ("done", 1)
     assert paxos("config", "schema", "show").stdout == "hall/*/fps\n"
-    assert json.loads(paxos("config", "schema", "show", "hall/*/fps").stdout) == json.loads(WHOLE)
+    assert json.loads(paxos("config", "schema", "show", "hall/*/fps").stdout) == json.loads(
+        INTEGER_SCHEMA
+    )
     assert paxos("config", "schema", "show", "hall/*/fps", "--misfits").exit_code == 1
 
     refused = paxos("config", "put", "hall/cam-2/fps", "0")
@@ -48,7 +50,7 @@ def test_schema_is_set_shown_kept_to_and_removed(tcp_cluster: Replicas) -> None:
     assert paxos("config", "put", "hall/cam-2/fps", "0").exit_code == 0
 
 
-def test_document_that_is_no_schema_is_refused(tcp_cluster: Replicas) -> None:
+def test_invalid_json_schema_is_rejected(tcp_cluster: Replicas) -> None:
     refused = tcp_cluster("config", "schema", "set", "yard", "-", stdin=b'{"type": "whole"}')
     assert refused.exit_code == 2
     assert "invalid JSON Schema: at type: 'whole'" in refused.stderr

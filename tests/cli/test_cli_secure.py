@@ -12,10 +12,10 @@ from pathlib import Path
 import pytest
 from structlog.testing import capture_logs
 
-from paxos.cli.cluster.edge import _warn_of_open_ports
-from paxos.cli.options import ENVIRONMENT
+from paxos.cli.cluster.edge import _warn_if_exposed
+from paxos.cli.options import CONFIG_ENV_VAR
 from paxos.testing.processes import free_base_port
-from tests.cli.replicas import Replicas, objects, paxos, replicas, wait_until
+from tests.cli.replicas import Replicas, json_lines, paxos, replicas, wait_until
 
 pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
 pytestmark = pytest.mark.processes
@@ -36,24 +36,24 @@ def issued(cluster: Replicas, role: str, name: str, directory: Path) -> dict[str
     """Issue a certificate and return the environment that uses it."""
     made = cluster("cert", "issue", role, name, str(directory))
     assert made.exit_code == 0, made.output
-    return {ENVIRONMENT: str(directory / "cluster.toml")}
+    return {CONFIG_ENV_VAR: str(directory / "cluster.toml")}
 
 
 @pytest.mark.slow
-def test_every_kind_of_command_works_with_the_file_that_init_wrote(secure: Replicas) -> None:
+def test_commands_work_with_the_generated_tls_cluster_file(secure: Replicas) -> None:
     assert secure("config", "put", "k", "25").exit_code == 0
     assert secure("config", "get", "k").stdout == "25\n"
     assert secure("member", "list").exit_code == 0
     assert secure("task", "list").exit_code == 0
     assert secure("transfer-leader").exit_code == 0
     told = secure("status", "--endpoints", secure.url(1), "--json")
-    (document,) = objects(told)
+    (document,) = json_lines(told)
     assert [node["reachable"] for node in document["nodes"]] == [True] * 3
     assert document["nodes"][0]["certificate"]["name"] == "node 1"
 
 
 @pytest.mark.slow
-def test_edge_that_is_given_urls_shows_the_certificate_of_the_environment(
+def test_edge_with_upstream_urls_uses_the_certificate_from_the_environment(
     secure: Replicas, tmp_path: Path
 ) -> None:
     site = issued(secure, "client", "site-7", tmp_path / "site-7")
@@ -84,7 +84,7 @@ def test_backup_and_restore_keep_a_cluster_secure(secure: Replicas, tmp_path: Pa
 
 
 @pytest.mark.slow
-def test_client_certificate_is_for_clients_until_it_is_revoked(
+def test_client_certificate_cannot_run_a_node_and_stops_working_when_revoked(
     secure: Replicas, tmp_path: Path
 ) -> None:
     alice = issued(secure, "client", "alice", tmp_path / "alice")
@@ -122,7 +122,7 @@ def test_client_certificate_is_for_clients_until_it_is_revoked(
 
 
 @pytest.mark.slow
-def test_node_shows_a_renewed_certificate_without_a_restart(secure: Replicas) -> None:
+def test_node_reloads_a_renewed_certificate_without_a_restart(secure: Replicas) -> None:
     before = secure.status()[1]["certificate"]["ends"]
     assert secure("cert", "renew", "--days", "20").exit_code == 0
 
@@ -165,7 +165,7 @@ def test_node_that_joins_gets_a_certificate_of_its_own(secure: Replicas, tmp_pat
     ("url", "warned"),
     [("tcp://0.0.0.0", True), ("ws://0.0.0.0", True), ("tcp://127.0.0.1", False)],
 )
-def test_node_that_a_network_reaches_without_encryption_warns_once(
+def test_node_on_a_non_loopback_plaintext_address_warns_once(
     tmp_path: Path, url: str, warned: bool
 ) -> None:
     with replicas(tmp_path / "c", count=1) as cluster:
@@ -196,9 +196,9 @@ def test_plaintext_urls_of_restore_and_member_commands_become_tls(
     assert not (tmp_path / "node").exists()
 
 
-def test_edge_warns_of_each_port_that_a_network_reaches() -> None:
+def test_edge_warns_about_each_non_loopback_plaintext_port() -> None:
     with capture_logs() as logs:
-        _warn_of_open_ports("tcp://127.0.0.1:7101", "")
+        _warn_if_exposed("tcp://127.0.0.1:7101", "")
         assert not logs
-        _warn_of_open_ports("ws://0.0.0.0:7101", "tcp://0.0.0.0:7102")
+        _warn_if_exposed("ws://0.0.0.0:7101", "tcp://0.0.0.0:7102")
     assert [line["url"] for line in logs] == ["ws://0.0.0.0:7101", "tcp://0.0.0.0:7102"]

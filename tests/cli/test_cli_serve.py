@@ -27,7 +27,7 @@ pytestmark = pytest.mark.processes
 BLOCK = 4096
 
 
-def founded(directory: Path) -> Replicas:
+def bootstrap(directory: Path) -> Replicas:
     return Replicas(directory / "cluster", "tcp", 3, "segments")
 
 
@@ -39,7 +39,7 @@ def serve(cluster: Replicas, node: int) -> tuple[int, str]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("transport", ["tcp", "ws"])
-def test_serve_once_it_answers_prints_one_ready_line(tmp_path: Path, transport: str) -> None:
+def test_serve_prints_one_ready_line_once_reachable(tmp_path: Path, transport: str) -> None:
     with replicas(tmp_path / "c", transport) as cluster:
         process = cluster.spawn(2)
         ready = cluster.wait_ready(2)
@@ -58,7 +58,7 @@ def test_serve_once_it_answers_prints_one_ready_line(tmp_path: Path, transport: 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_serve_told_to_stop_under_load_exits_0_within_5_seconds(
+def test_serve_under_load_exits_0_within_5_seconds_of_a_stop_signal(
     tmp_path: Path, number: signal.Signals
 ) -> None:
     with replicas(tmp_path / "c", count=1) as cluster:
@@ -81,7 +81,7 @@ def test_serve_with_json_logs_writes_objects_to_standard_error(tmp_path: Path) -
 
 
 @pytest.mark.slow
-def test_serve_started_again_continues_from_its_log(tmp_path: Path) -> None:
+def test_restarted_serve_recovers_from_its_log(tmp_path: Path) -> None:
     with replicas(tmp_path / "c", count=1) as cluster:
         cluster.start(1)
         cluster.leader()
@@ -94,7 +94,7 @@ def test_serve_started_again_continues_from_its_log(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_serve_on_a_port_in_use_exits_2_and_names_the_address(tmp_path: Path) -> None:
-    cluster = founded(tmp_path)
+    cluster = bootstrap(tmp_path)
     port = int(cluster.url(1).rpartition(":")[2])
     with socket.create_server(("127.0.0.1", port)):
         status, said = serve(cluster, 1)
@@ -106,7 +106,7 @@ def test_serve_on_a_port_in_use_exits_2_and_names_the_address(tmp_path: Path) ->
 
 @pytest.mark.slow
 def test_serve_on_another_nodes_directory_exits_2_and_names_both(tmp_path: Path) -> None:
-    cluster = founded(tmp_path)
+    cluster = bootstrap(tmp_path)
     shutil.rmtree(cluster.data(1))
     cluster.data(2).rename(cluster.data(1))
     status, said = serve(cluster, 1)
@@ -116,7 +116,7 @@ def test_serve_on_another_nodes_directory_exits_2_and_names_both(tmp_path: Path)
 
 
 def test_serve_on_another_clusters_directory_exits_2_and_names_both(tmp_path: Path) -> None:
-    cluster, other = founded(tmp_path / "a"), founded(tmp_path / "b")
+    cluster, other = bootstrap(tmp_path / "a"), bootstrap(tmp_path / "b")
     shutil.rmtree(cluster.data(1))
     shutil.copytree(other.data(1), cluster.data(1))
     status, said = serve(cluster, 1)
@@ -126,7 +126,7 @@ def test_serve_on_another_clusters_directory_exits_2_and_names_both(tmp_path: Pa
 
 
 def test_serve_without_its_directory_exits_2_and_names_it(tmp_path: Path) -> None:
-    cluster = founded(tmp_path)
+    cluster = bootstrap(tmp_path)
     shutil.rmtree(cluster.data(1))
     status, said = serve(cluster, 1)
     assert status == 2
@@ -135,7 +135,7 @@ def test_serve_without_its_directory_exits_2_and_names_it(tmp_path: Path) -> Non
 
 
 @pytest.mark.slow
-def test_serve_of_a_node_that_runs_already_exits_2_and_leaves_it_alone(tmp_path: Path) -> None:
+def test_second_serve_of_a_node_exits_2_and_the_first_keeps_running(tmp_path: Path) -> None:
     with replicas(tmp_path / "c", count=1) as cluster:
         cluster.start(1)
         first = cluster.running.pop(1)
@@ -149,8 +149,8 @@ def test_serve_of_a_node_that_runs_already_exits_2_and_leaves_it_alone(tmp_path:
 
 
 @pytest.mark.slow
-def test_serve_of_a_node_the_file_has_not_exits_2_and_names_those_it_has(tmp_path: Path) -> None:
-    cluster = founded(tmp_path)
+def test_serve_of_an_unknown_node_exits_2_and_lists_valid_ids(tmp_path: Path) -> None:
+    cluster = bootstrap(tmp_path)
     status, said = serve(cluster, 7)
     assert status == 2
     assert "no node 7" in said
@@ -182,7 +182,7 @@ def test_serve_of_a_machine_that_cannot_be_loaded_exits_2_and_names_it(
 
 @pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="prlimit makes writes fail on Linux only")
-def test_serve_whose_disk_fails_ends_with_a_message_and_loses_nothing(tmp_path: Path) -> None:
+def test_serve_exits_1_on_disk_failure_without_data_loss(tmp_path: Path) -> None:
     with replicas(tmp_path / "c") as cluster:
         cluster.start(*cluster.nodes)
         leader = cluster.leader()
@@ -200,7 +200,7 @@ def test_serve_whose_disk_fails_ends_with_a_message_and_loses_nothing(tmp_path: 
 
 
 @pytest.mark.slow
-def test_serve_on_a_log_damaged_in_the_middle_is_mended_from_its_peers(tmp_path: Path) -> None:
+def test_serve_repairs_mid_log_corruption_from_peers(tmp_path: Path) -> None:
     with replicas(tmp_path / "c") as cluster:
         cluster.start(1, 2, 3)
         cluster.leader()
@@ -216,12 +216,12 @@ def test_serve_on_a_log_damaged_in_the_middle_is_mended_from_its_peers(tmp_path:
 
 
 @pytest.mark.slow
-def test_serve_on_a_damaged_log_exits_5_and_says_where(tmp_path: Path) -> None:
+def test_serve_on_an_unrecoverable_log_exits_5_with_location_and_fix(tmp_path: Path) -> None:
     with replicas(tmp_path / "c", count=1) as cluster:
         cluster.start(1)
         assert cluster("config", "put", "k", "v").exit_code == 0
         assert cluster.end(1) == 0
-        spoilt = spoil_every_block(cluster.data(1))
+        spoilt = corrupt_every_block(cluster.data(1))
         status, said = serve(cluster, 1)
         assert status == 5
         assert any(path.name in said for path in spoilt)
@@ -229,7 +229,7 @@ def test_serve_on_a_damaged_log_exits_5_and_says_where(tmp_path: Path) -> None:
         assert "paxos member replace 1 --url URL" in said
 
 
-def spoil_every_block(data: Path) -> list[Path]:
+def corrupt_every_block(data: Path) -> list[Path]:
     """Flip a bit in each block of the log that holds anything, promises too; return the files."""
     spoilt = []
     for path in data.glob("*"):

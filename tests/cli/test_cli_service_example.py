@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from paxos.testing.processes import free_base_port
-from tests.cli.replicas import processes_that_name
+from tests.cli.replicas import find_processes
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow]
 
@@ -53,4 +53,4 @@ def test_service_example_over_each_transport_runs_and_cleans_up(
     assert [line.split()[-1] for line in told[-2:]] == ["25", "30"]
     assert list((tmp_path / "temporary").iterdir()) == []
     assert list((tmp_path / "empty").iterdir()) == []
-    assert processes_that_name(str(tmp_path)) == []
+    assert find_processes(str(tmp_path)) == []

@@ -36,7 +36,7 @@ def spot(tmp_path):
         os.close(descriptor)
 
 
-def test_lines_that_a_full_disk_has_lost_are_counted_and_told_once_there_is_room(spot):
+def test_lines_dropped_on_a_full_disk_are_reported_once_space_is_free(spot):
     output = ServiceOutput(spot.descriptor, format_lost)
     output.write(b"one\n")
     output.finish()
@@ -50,7 +50,7 @@ def test_lines_that_a_full_disk_has_lost_are_counted_and_told_once_there_is_room
     assert spot.text() == "one\n2 lost: No space left on device\nfour\n"
 
 
-def test_loss_is_told_although_no_further_line_comes(spot, monkeypatch):
+def test_dropped_lines_are_reported_without_a_further_write(spot, monkeypatch):
     monkeypatch.setattr(service_streams, "RETRY_S", 0.01)
     output = ServiceOutput(spot.descriptor, format_lost)
     spot.fill()
@@ -61,8 +61,8 @@ def test_loss_is_told_although_no_further_line_comes(spot, monkeypatch):
     assert spot.text() == "1 lost: No space left on device\n"
 
 
-def test_reader_that_reads_no_more_holds_nobody_up(monkeypatch):
-    monkeypatch.setattr(service_streams, "WAITING_BYTES_MAX", 100_000)
+def test_stalled_reader_does_not_block_the_writer(monkeypatch):
+    monkeypatch.setattr(service_streams, "BUFFER_BYTES_MAX", 100_000)
     reading, writing = os.pipe()
     output = ServiceOutput(writing, format_lost)
     line = b"x" * 999 + b"\n"
@@ -81,7 +81,7 @@ def test_reader_that_reads_no_more_holds_nobody_up(monkeypatch):
 
 @pytest.mark.slow
 @pytest.mark.processes
-def test_replicas_whose_log_disks_are_all_full_serve_through_changes_of_the_leader(tmp_path):
+def test_replicas_with_unwritable_stderr_serve_through_leader_changes(tmp_path):
     with replicas(tmp_path / "cluster") as cluster:
         for node in cluster.nodes:
             (cluster.config.parent / f"{node}.log").symlink_to(FULL)
@@ -100,7 +100,7 @@ def test_replicas_whose_log_disks_are_all_full_serve_through_changes_of_the_lead
 @pytest.mark.slow
 @pytest.mark.processes
 @pytest.mark.parametrize("reader", ["gone", "asleep"])
-def test_replica_whose_log_nobody_reads_serves_on_and_stops_when_told(tmp_path, reader):
+def test_replica_with_unread_stderr_keeps_serving_and_stops_cleanly(tmp_path, reader):
     with replicas(tmp_path / "cluster", count=1) as cluster:
         command = [sys.executable, "-m", "paxos.cli", "serve", "--config", str(cluster.config)]
         process = subprocess.Popen(
@@ -122,7 +122,7 @@ def test_replica_whose_log_nobody_reads_serves_on_and_stops_when_told(tmp_path, 
 
 @pytest.mark.slow
 @pytest.mark.processes
-def test_worker_whose_output_is_full_goes_on_with_its_tasks(task_cluster):
+def test_worker_with_unwritable_output_keeps_running_tasks(task_cluster):
     command = [sys.executable, "-m", "paxos.cli", "worker", "--node", "unheard", "--exec", "cat"]
     with open(FULL, "wb") as full:
         worker = subprocess.Popen(

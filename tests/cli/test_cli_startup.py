@@ -22,11 +22,11 @@ def imported_by(*arguments: str) -> set[str]:
     return modules
 
 
-def test_version_imports_neither_a_client_nor_a_node() -> None:
+def test_version_option_imports_no_client_or_server_modules() -> None:
     assert not imported_by("--version") & {"trio", "paxos.core", *NODE_ONLY}
 
 
-def test_config_get_imports_no_node(tcp_cluster: Replicas) -> None:
+def test_config_get_imports_no_server_modules(tcp_cluster: Replicas) -> None:
     assert tcp_cluster("config", "put", "startup", "1").exit_code == 0
     modules = imported_by("config", "get", "startup", "--config", str(tcp_cluster.config))
     assert not modules & NODE_ONLY

@@ -6,20 +6,20 @@ from pathlib import Path
 
 import pytest
 
-from tests.cli.replicas import Replicas, objects, paxos, replicas
+from tests.cli.replicas import Replicas, json_lines, paxos, replicas
 
 pytestmark = pytest.mark.processes
 
 
 @pytest.mark.slow
-def test_status_of_a_cluster_at_rest_shows_one_leader_and_equal_digests(
+def test_status_of_an_idle_cluster_shows_one_leader_and_equal_digests(
     cluster: Replicas,
 ) -> None:
     assert cluster("config", "put", "status-test", "x").exit_code == 0
     cluster.wait_equal()
     told = cluster("status", "--json")
     assert told.exit_code == 0
-    (document,) = objects(told)
+    (document,) = json_lines(told)
     assert document["cluster_id"] == cluster.founded["cluster_id"]
     assert [row["node"] for row in document["nodes"]] == list(cluster.nodes)
     assert sum(row["role"] == "leader" for row in document["nodes"]) == 1
@@ -32,7 +32,7 @@ def test_status_of_a_cluster_at_rest_shows_one_leader_and_equal_digests(
         assert row["connections"] >= 1
 
 
-def test_status_for_people_has_a_line_for_each_replica(tcp_cluster: Replicas) -> None:
+def test_status_table_has_one_row_per_replica(tcp_cluster: Replicas) -> None:
     lines = tcp_cluster("status").stdout.splitlines()
     assert lines[0].split()[:3] == ["node", "url", "role"]
     assert [line.split()[1] for line in lines[1:]] == [
@@ -47,7 +47,7 @@ def test_status_with_a_replica_down_shows_it_unreachable_and_exits_0(tmp_path: P
         cluster.leader()
         told = cluster("status", "--json")
         assert told.exit_code == 0
-        rows = objects(told)[0]["nodes"]
+        rows = json_lines(told)[0]["nodes"]
         assert [row["reachable"] for row in rows] == [True, True, False]
         assert rows[2]["node"] == 3
         assert rows[2]["role"] is None
@@ -56,7 +56,7 @@ def test_status_with_a_replica_down_shows_it_unreachable_and_exits_0(tmp_path: P
         assert cluster.url(3) in for_people.stderr
 
 
-def test_status_without_a_quorum_says_that_nobody_leads(tmp_path: Path) -> None:
+def test_status_without_a_quorum_reports_no_leader(tmp_path: Path) -> None:
     with replicas(tmp_path / "c", count=3) as cluster:
         cluster.start(1)
         told = cluster("status")
@@ -64,7 +64,7 @@ def test_status_without_a_quorum_says_that_nobody_leads(tmp_path: Path) -> None:
         assert "there is no leader" in told.stderr
 
 
-def test_status_of_another_cluster_is_refused_and_names_both(
+def test_status_with_the_wrong_cluster_id_fails_and_shows_both_ids(
     tcp_cluster: Replicas, tmp_path: Path
 ) -> None:
     text = tcp_cluster.config.read_text()

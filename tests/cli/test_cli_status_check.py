@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from paxos.cli.cluster import status
-from paxos.operations.diagnostics import findings
-from paxos.operations.status import NodeAnswer, cluster_document
+from paxos.operations.diagnostics import diagnose
+from paxos.operations.status import NodeResponse, cluster_document
 from tests.cli.replicas import paxos
 from tests.cli.test_cli_status_document import answer, silent
 
@@ -19,7 +19,7 @@ MEMBERS = [
 ]
 
 
-def check(monkeypatch: pytest.MonkeyPatch, answers: list[NodeAnswer], *options: str) -> Any:
+def check(monkeypatch: pytest.MonkeyPatch, answers: list[NodeResponse], *options: str) -> Any:
     for each in answers:
         if each.document is not None:
             each.document["configuration"] = {"version": 1, "members": MEMBERS}
@@ -29,12 +29,12 @@ def check(monkeypatch: pytest.MonkeyPatch, answers: list[NodeAnswer], *options: 
     return paxos("status", "--endpoints", "tcp://127.0.0.1:7001", *options)
 
 
-def test_check_of_a_cluster_that_is_well_ends_with_0(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_check_of_a_healthy_cluster_exits_0(monkeypatch: pytest.MonkeyPatch) -> None:
     answers = [answer(1, 7, 7, "leader"), answer(2, 7, 7), silent(3)]  # 3 has no vote
     assert check(monkeypatch, answers, "--check").exit_code == 0
 
 
-def test_check_names_everything_that_is_wrong_and_ends_with_1(
+def test_check_lists_every_problem_and_exits_1(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     answers = [answer(1, 7, 7), silent(2), silent(3)]
@@ -48,12 +48,12 @@ def test_check_names_everything_that_is_wrong_and_ends_with_1(
     assert check(monkeypatch, answers).exit_code == 0
 
 
-def test_check_of_replicas_of_an_earlier_release_takes_their_word() -> None:
+def test_check_tolerates_status_from_an_older_release() -> None:
     old = answer(1, 7, 7, "leader")
-    assert findings(cluster_document(None, [old]), [old]) == []
+    assert diagnose(cluster_document(None, [old]), [old]) == []
 
 
-def test_check_reports_a_failing_timer_once_and_ends_with_1(
+def test_check_reports_a_failing_timer_once_and_exits_1(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     answers = [answer(1, 7, 7, "leader"), answer(2, 7, 7), answer(3, 7, 7)]

@@ -10,8 +10,8 @@ from click.testing import CliRunner
 
 from paxos.cli import main
 from paxos.cli.cluster import status
-from paxos.operations.diagnostics import of_node
-from paxos.operations.status import NodeAnswer, cluster_document
+from paxos.operations.diagnostics import check_node
+from paxos.operations.status import NodeResponse, cluster_document
 
 URL = "tcp://127.0.0.1:700{}"
 
@@ -19,7 +19,7 @@ DIFFERENCE = {"slot": 5, "request": "17.42", "command": "'draw'", "here": "'4'",
 UNNAMED = {"request": None, "command": None}
 
 
-def answer(node: int, decided: int, applied: int, role: str = "follower") -> NodeAnswer:
+def answer(node: int, decided: int, applied: int, role: str = "follower") -> NodeResponse:
     document: dict[str, Any] = {
         "cluster_id": "c" * 32,
         "node": node,
@@ -41,14 +41,14 @@ def answer(node: int, decided: int, applied: int, role: str = "follower") -> Nod
         "damage": [],
         "differs": {},
     }
-    return NodeAnswer(URL.format(node), node, document, "")
+    return NodeResponse(URL.format(node), node, document, "")
 
 
-def silent(node: int | None) -> NodeAnswer:
-    return NodeAnswer(URL.format(node or 9), node, None, "connection refused")
+def silent(node: int | None) -> NodeResponse:
+    return NodeResponse(URL.format(node or 9), node, None, "connection refused")
 
 
-def test_status_has_the_fields_that_scripts_rely_on() -> None:
+def test_status_has_the_documented_fields() -> None:
     document = cluster_document("c" * 32, [answer(1, 7, 7, "leader"), answer(2, 7, 5)])
     assert document["cluster_id"] == "c" * 32
     assert document["nodes"][0] == {
@@ -87,7 +87,7 @@ def test_status_has_the_fields_that_scripts_rely_on() -> None:
     }
 
 
-def test_status_tells_the_latest_configuration_that_any_replica_knows() -> None:
+def test_status_reports_the_latest_configuration_of_any_replica() -> None:
     one, two = answer(1, 7, 7), answer(2, 7, 7)
     assert one.document is not None
     assert two.document is not None
@@ -122,19 +122,19 @@ def test_status_tells_the_latest_configuration_that_any_replica_knows() -> None:
         ),
     ],
 )
-def test_trouble_of_a_replica_is_told_in_words(fields: dict[str, Any], text: str) -> None:
+def test_each_replica_problem_has_a_diagnostic_message(fields: dict[str, Any], text: str) -> None:
     sound = answer(2, 7, 7).document
     assert sound is not None
-    assert list(of_node(sound)) == []
-    assert [finding.text for finding in of_node(sound | fields)] == [text]
+    assert list(check_node(sound)) == []
+    assert [finding.text for finding in check_node(sound | fields)] == [text]
 
 
-def test_replica_of_an_earlier_release_is_shown_without_what_it_does_not_say() -> None:
+def test_fields_missing_from_an_older_release_are_null() -> None:
     old = answer(1, 7, 7)
     assert old.document is not None
     for name in ("part", "snapshot", "compacted_through", "unknown", "damage"):
         del old.document[name]
-    assert list(of_node(old.document)) == []
+    assert list(check_node(old.document)) == []
     row = cluster_document(None, [old])["nodes"][0]
     assert (row["part"], row["snapshot"], row["damage"]) == (None, None, None)
 
@@ -144,7 +144,7 @@ def test_lag_is_counted_from_the_highest_slot_any_replica_knows_decided() -> Non
     assert [node["lag"] for node in document["nodes"]] == [0, 6, 1]
 
 
-def test_lag_of_a_witness_is_what_it_has_yet_to_learn(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_witness_lag_is_based_on_its_decided_slot(monkeypatch: pytest.MonkeyPatch) -> None:
     witness = answer(3, 8, 0)
     assert witness.document is not None
     witness.document["part"] = "witness"
@@ -155,7 +155,7 @@ def test_lag_of_a_witness_is_what_it_has_yet_to_learn(monkeypatch: pytest.Monkey
     assert shown.stdout.splitlines()[2].split()[2:8] == ["witness", "4.1", "8", "-", "1", "-"]
 
 
-def test_replica_that_does_not_answer_is_a_row_with_the_same_fields() -> None:
+def test_unreachable_replica_row_has_the_same_fields() -> None:
     document = cluster_document("c" * 32, [answer(1, 1, 1), silent(2)])
     there, gone = document["nodes"]
     assert set(there) == set(gone)
@@ -164,12 +164,12 @@ def test_replica_that_does_not_answer_is_a_row_with_the_same_fields() -> None:
     assert gone["role"] is None
 
 
-def test_cluster_id_is_the_replicas_word_when_no_file_names_it() -> None:
+def test_cluster_id_comes_from_the_replicas_without_a_cluster_file() -> None:
     assert cluster_document(None, [silent(None), answer(2, 1, 1)])["cluster_id"] == "c" * 32
     assert cluster_document(None, [silent(None)])["cluster_id"] is None
 
 
-def test_status_of_a_replica_with_a_full_disk_shows_it_and_why(
+def test_status_flags_a_replica_with_a_full_disk(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     full = answer(2, 7, 7)
@@ -203,17 +203,15 @@ def test_status_of_a_replica_with_a_full_disk_shows_it_and_why(
         ),
     ],
 )
-def test_status_of_replicas_whose_states_differ_says_so_and_ends_with_7(
-    monkeypatch, fields, said
-) -> None:
+def test_status_reports_divergence_and_exits_7(monkeypatch, fields, said) -> None:
     first, second = answer(1, 7, 7, "leader"), answer(2, 7, 7)
     assert second.document is not None
     second.document.update(fields)
 
-    async def ask(_target: object) -> list[NodeAnswer]:
+    async def ask(_target: object) -> list[NodeResponse]:
         return [first, second]
 
-    monkeypatch.setattr(status, "ask_statuses", ask)
+    monkeypatch.setattr(status, "fetch_statuses", ask)
     for options in ([], ["--json"]):
         shown = CliRunner().invoke(main, ["status", "--endpoints", URL.format(1), *options])
         assert shown.exit_code == (7 if said else 0), shown.output

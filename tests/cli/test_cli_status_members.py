@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from paxos import connect
-from paxos.cli.connect import ask_statuses
+from paxos.cli.connect import fetch_statuses
 from paxos.cli.options import Target
 from paxos.codec.configuration_json import configuration_fields
 from paxos.core.config import Configuration, Governing, Member, Part
@@ -20,7 +20,7 @@ URLS = {node: f"tcp://127.0.0.1:700{node}" for node in (1, 2, 3)}
 OTHER = "tcp://127.0.0.1:7009"
 
 
-def shown(
+def status_rows(
     monkeypatch: pytest.MonkeyPatch,
     running: Mapping[str, int],
     members: Mapping[int, str],
@@ -55,51 +55,51 @@ def shown(
     monkeypatch.setattr(connect, "node_status", node_status)
     named = {} if endpoints else urls
     target = Target(endpoints or tuple(named.values()), 1.0, True, None, named, None)
-    answers = trio.run(ask_statuses, target)
+    answers = trio.run(fetch_statuses, target)
     return [(each.node, each.url, each.document is not None) for each in answers]
 
 
-def test_dead_node_that_took_anothers_place_at_its_address_is_shown_and_the_old_one_is_not(
+def test_unreachable_replacement_is_listed_instead_of_the_replaced_node(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     running = {URLS[1]: 1, URLS[2]: 2}
     now = {1: URLS[1], 2: URLS[2], 4: URLS[3]}
     rows = [(1, URLS[1], True), (2, URLS[2], True), (4, URLS[3], False)]
-    assert shown(monkeypatch, running, now) == rows
+    assert status_rows(monkeypatch, running, now) == rows
     # Its own file names both.
-    assert shown(monkeypatch, running, now, urls=URLS | {4: URLS[3]}) == rows
-    assert shown(monkeypatch, running, now, endpoints=tuple(URLS.values())) == rows
+    assert status_rows(monkeypatch, running, now, urls=URLS | {4: URLS[3]}) == rows
+    assert status_rows(monkeypatch, running, now, endpoints=tuple(URLS.values())) == rows
 
 
-def test_dead_node_that_moved_is_shown_once_and_where_it_is(
+def test_unreachable_moved_node_is_listed_once_at_its_new_address(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     now = URLS | {3: OTHER}
-    rows = shown(monkeypatch, {URLS[1]: 1, URLS[2]: 2}, now)
+    rows = status_rows(monkeypatch, {URLS[1]: 1, URLS[2]: 2}, now)
     assert rows == [(1, URLS[1], True), (2, URLS[2], True), (3, OTHER, False)]
 
 
-def test_member_at_whose_address_another_answers_is_shown_beside_it(
+def test_member_and_a_different_node_at_its_address_are_both_listed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     now = {1: URLS[1], 4: URLS[3]}
-    rows = shown(monkeypatch, {URLS[1]: 1, URLS[3]: 3}, now)
+    rows = status_rows(monkeypatch, {URLS[1]: 1, URLS[3]: 3}, now)
     assert rows == [(1, URLS[1], True), (3, URLS[3], True), (4, URLS[3], False)]
 
 
-def test_node_that_answers_at_two_addresses_is_one(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert shown(monkeypatch, {URLS[1]: 1, OTHER: 1}, {1: OTHER}) == [(1, URLS[1], True)]
+def test_node_reachable_at_two_addresses_is_listed_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert status_rows(monkeypatch, {URLS[1]: 1, OTHER: 1}, {1: OTHER}) == [(1, URLS[1], True)]
 
 
-def test_address_that_a_person_names_is_shown_although_no_member_is_there(
+def test_explicit_endpoint_is_listed_even_if_not_a_member(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    rows = shown(monkeypatch, {URLS[1]: 1}, {1: URLS[1]}, endpoints=(URLS[1], OTHER))
+    rows = status_rows(monkeypatch, {URLS[1]: 1}, {1: URLS[1]}, endpoints=(URLS[1], OTHER))
     assert rows == [(1, URLS[1], True), (None, OTHER, False)]
 
 
-def test_nodes_have_the_names_of_the_file_while_nobody_answers(
+def test_node_ids_come_from_the_cluster_file_when_all_are_unreachable(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    rows = shown(monkeypatch, {}, {})
+    rows = status_rows(monkeypatch, {}, {})
     assert rows == [(node, url, False) for node, url in URLS.items()]

@@ -10,20 +10,20 @@ import trio
 import trio.testing
 
 from paxos.cli.demo import scenario
-from paxos.cli.demo.narrator import Narrator
-from paxos.cli.demo.scenario import ScenarioFailed, Stage
+from paxos.cli.demo.narrator import DemoReporter
+from paxos.cli.demo.scenario import DemoState, ScenarioFailed
 from paxos.core.state_machine import Stamp
 from paxos.errors import OutcomeUnknown, RequestRefused
-from paxos.operations.status import NodeAnswer
+from paxos.operations.status import NodeResponse
 from paxos.testing.processes import ReplicaProcesses
 from statemachines.common.client import Level
 from statemachines.edge_config.client import EdgeConfigClient, Put
 from statemachines.edge_config.machine import EdgeConfig
 
-Change = Callable[[Stage], object]
+Change = Callable[[DemoState], object]
 
 
-class Here:
+class FakeCluster:
     """One in-process state machine, which fails only when ``refuse`` is set."""
 
     def __init__(self) -> None:
@@ -48,7 +48,7 @@ class Here:
         return self.slot, answer
 
 
-def row(node: int, *, applied: int = 9, digest: str = "aa", role: str = "follower") -> NodeAnswer:
+def row(node: int, *, applied: int = 9, digest: str = "aa", role: str = "follower") -> NodeResponse:
     document: dict[str, Any] = {
         "node": node,
         "role": role,
@@ -57,23 +57,23 @@ def row(node: int, *, applied: int = 9, digest: str = "aa", role: str = "followe
         "applied_through": applied,
         "digest": digest,
     }
-    return NodeAnswer(f"tcp://127.0.0.1:700{node}", node, document, "")
+    return NodeResponse(f"tcp://127.0.0.1:700{node}", node, document, "")
 
 
-def silent(node: int) -> NodeAnswer:
-    return NodeAnswer(f"tcp://127.0.0.1:700{node}", node, None, "refused")
+def silent(node: int) -> NodeResponse:
+    return NodeResponse(f"tcp://127.0.0.1:700{node}", node, None, "refused")
 
 
 EQUAL = (row(1, role="leader"), row(2), row(3))
 
 
-def staged(here: Here, rows: Sequence[NodeAnswer] = EQUAL) -> Stage:
-    async def statuses() -> Sequence[NodeAnswer]:
+def make_stage(here: FakeCluster, rows: Sequence[NodeResponse] = EQUAL) -> DemoState:
+    async def statuses() -> Sequence[NodeResponse]:
         await trio.lowlevel.checkpoint()
         return rows
 
-    return Stage(
-        narrator=Narrator(),
+    return DemoState(
+        reporter=DemoReporter(),
         processes=ReplicaProcesses.__new__(ReplicaProcesses),
         store=EdgeConfigClient(here),
         statuses=statuses,
@@ -82,77 +82,79 @@ def staged(here: Here, rows: Sequence[NodeAnswer] = EQUAL) -> Stage:
     )
 
 
-async def after_a_load(stage: Stage) -> None:
+async def simulate_load(stage: DemoState) -> None:
     """Import the fleet and write ten keys, as the demo does before its checks."""
     await stage.store.import_entries(stage.fleet)
     for number in range(10):
         key = f"{scenario.LOAD_PREFIX}gateway-1/{number}"
         written = await stage.store.put(key, b"x")
         stage.acknowledged[key] = b"x"
-        stage.seen.append((written.revision, key, b"x"))
+        stage.watch_events.append((written.revision, key, b"x"))
 
 
-def prove(change: Callable[[Stage], Awaitable[None]], rows: Sequence[NodeAnswer] = EQUAL) -> Stage:
-    stage = staged(Here(), rows)
+def prove(
+    change: Callable[[DemoState], Awaitable[None]], rows: Sequence[NodeResponse] = EQUAL
+) -> DemoState:
+    stage = make_stage(FakeCluster(), rows)
 
     async def act() -> None:
-        await after_a_load(stage)
+        await simulate_load(stage)
         await change(stage)
-        await scenario.prove(stage)
+        await scenario.verify(stage)
 
     trio.run(act, clock=trio.testing.MockClock(autojump_threshold=0))
     return stage
 
 
-async def nothing(_: Stage) -> None:
+async def nothing(_: DemoState) -> None:
     """Inject no fault."""
 
 
-async def lose_a_write(stage: Stage) -> None:
+async def lose_a_write(stage: DemoState) -> None:
     await stage.store.delete(next(iter(stage.acknowledged)))
 
 
-async def change_a_write(stage: Stage) -> None:
+async def change_a_write(stage: DemoState) -> None:
     await stage.store.put(next(iter(stage.acknowledged)), b"something else")
 
 
-async def write_what_nobody_wrote(stage: Stage) -> None:
+async def add_phantom_write(stage: DemoState) -> None:
     await stage.store.put(f"{scenario.LOAD_PREFIX}from-nowhere", b"")
 
 
-async def change_the_fleet(stage: Stage) -> None:
+async def change_the_fleet(stage: DemoState) -> None:
     await stage.store.delete(stage.fleet[0].key)
 
 
-async def miss_an_event(stage: Stage) -> None:
-    del stage.seen[3]
+async def miss_an_event(stage: DemoState) -> None:
+    del stage.watch_events[3]
 
 
-async def repeat_an_event(stage: Stage) -> None:
-    stage.seen.insert(3, stage.seen[3])
+async def repeat_an_event(stage: DemoState) -> None:
+    stage.watch_events.insert(3, stage.watch_events[3])
 
 
-async def swap_two_events(stage: Stage) -> None:
-    stage.seen[3:5] = reversed(stage.seen[3:5])
+async def swap_two_events(stage: DemoState) -> None:
+    stage.watch_events[3:5] = reversed(stage.watch_events[3:5])
 
 
-async def falsify_an_event(stage: Stage) -> None:
-    revision, key, _ = stage.seen[3]
-    stage.seen[3] = (revision, key, b"something else")
+async def falsify_an_event(stage: DemoState) -> None:
+    revision, key, _ = stage.watch_events[3]
+    stage.watch_events[3] = (revision, key, b"something else")
 
 
-async def end_a_write_unknown(stage: Stage) -> None:
+async def add_unknown_outcome_writes(stage: DemoState) -> None:
     """Add writes with unknown outcome, which may legally be present or absent."""
     key = f"{scenario.LOAD_PREFIX}perhaps"
     written = await stage.store.put(key, b"x")
-    stage.uncertain[key] = b"x"
-    stage.uncertain[f"{scenario.LOAD_PREFIX}perhaps-not"] = b"x"
-    stage.seen.append((written.revision, key, b"x"))
+    stage.unknown_writes[key] = b"x"
+    stage.unknown_writes[f"{scenario.LOAD_PREFIX}perhaps-not"] = b"x"
+    stage.watch_events.append((written.revision, key, b"x"))
 
 
-@pytest.mark.parametrize("change", [nothing, end_a_write_unknown])
-def test_proof_of_a_story_that_went_well_finds_no_fault(
-    change: Callable[[Stage], Awaitable[None]], capsys: pytest.CaptureFixture[str]
+@pytest.mark.parametrize("change", [nothing, add_unknown_outcome_writes])
+def test_demo_checks_pass_for_a_correct_run(
+    change: Callable[[DemoState], Awaitable[None]], capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert prove(change).failures == []
     told = capsys.readouterr().out
@@ -165,7 +167,7 @@ def test_proof_of_a_story_that_went_well_finds_no_fault(
     [
         (lose_a_write, "1 of 10 acknowledged writes are missing"),
         (change_a_write, "1 of 10 acknowledged writes are missing"),
-        (write_what_nobody_wrote, "found 1 keys that no client wrote"),
+        (add_phantom_write, "found 1 keys that no client wrote"),
         (change_the_fleet, "1 imported keys are wrong or missing"),
         (miss_an_event, "the watch delivered 9 of 10 changes"),
         (repeat_an_event, "the watch delivered 11 of 10 changes"),
@@ -173,8 +175,8 @@ def test_proof_of_a_story_that_went_well_finds_no_fault(
         (falsify_an_event, "with other keys or values"),
     ],
 )
-def test_proof_of_a_broken_promise_finds_it_and_says_which(
-    change: Callable[[Stage], Awaitable[None]], fault: str, capsys: pytest.CaptureFixture[str]
+def test_demo_checks_report_each_injected_violation(
+    change: Callable[[DemoState], Awaitable[None]], fault: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     failures = prove(change).failures
     assert any(fault in failure for failure in failures), failures
@@ -192,14 +194,14 @@ def test_proof_of_a_broken_promise_finds_it_and_says_which(
     ],
     ids=["another digest", "another slot", "one silent", "all silent", "no digest yet"],
 )
-def test_proof_of_states_that_differ_fails(rows: Sequence[NodeAnswer]) -> None:
+def test_demo_checks_fail_unless_all_replica_states_match(rows: Sequence[NodeResponse]) -> None:
     failures = prove(nothing, rows).failures
     assert any("do not have the same state" in failure for failure in failures)
 
 
-def test_import_that_does_not_come_back_fails(capsys: pytest.CaptureFixture[str]) -> None:
-    here = Here()
-    stage = staged(here)
+def test_import_step_fails_if_keys_cannot_be_read_back(capsys: pytest.CaptureFixture[str]) -> None:
+    here = FakeCluster()
+    stage = make_stage(here)
 
     async def forget_everything(_: str, query: bytes, level: Level = "local") -> tuple[int, bytes]:
         return 0, EdgeConfig().query(query)
@@ -210,16 +212,16 @@ def test_import_that_does_not_come_back_fails(capsys: pytest.CaptureFixture[str]
     assert "FAILED" in capsys.readouterr().out
 
 
-def test_story_without_a_leader_cannot_go_on() -> None:
-    stage = staged(Here(), (row(1), row(2), silent(3)))
+def test_scenario_fails_if_no_leader_is_elected() -> None:
+    stage = make_stage(FakeCluster(), (row(1), row(2), silent(3)))
     with pytest.raises(ScenarioFailed, match="no leader was elected"):
         trio.run(
             scenario.wait_for_leader, stage, clock=trio.testing.MockClock(autojump_threshold=0)
         )
 
 
-def test_leader_that_a_newer_ballot_replaced_is_not_taken_for_the_leader() -> None:
-    stage = staged(Here(), (row(1, role="leader"), row(2, role="leader"), row(3)))
+def test_wait_for_leader_picks_the_highest_ballot() -> None:
+    stage = make_stage(FakeCluster(), (row(1, role="leader"), row(2, role="leader"), row(3)))
     assert trio.run(scenario.wait_for_leader, stage) == 2
 
 
@@ -228,23 +230,23 @@ def test_leader_that_a_newer_ballot_replaced_is_not_taken_for_the_leader() -> No
     [(OutcomeUnknown("lost"), 1), (RequestRefused("overloaded"), 0)],
     ids=["unknown", "refused"],
 )
-def test_writer_whose_write_is_not_done_notes_only_what_may_be_there(
+def test_writer_records_unknown_outcomes_but_not_rejected_writes(
     error: Exception, noted: int
 ) -> None:
-    here = Here()
+    here = FakeCluster()
     here.refuse = error
-    stage = staged(here)
+    stage = make_stage(here)
 
     async def one_write() -> None:
-        stage.writing = True
+        stage.is_writing = True
         stage.writers = 1
         async with trio.open_nursery() as nursery:
             nursery.start_soon(scenario.write_until_stopped, stage, 1)
             await trio.testing.wait_all_tasks_blocked()
-            stage.writing = False
+            stage.is_writing = False
 
     trio.run(one_write, clock=trio.testing.MockClock(autojump_threshold=0))
-    assert len(stage.uncertain) == noted
+    assert len(stage.unknown_writes) == noted
     assert stage.acknowledged == {}
     assert stage.writers == 0
 
@@ -254,18 +256,18 @@ def test_writer_whose_write_is_not_done_notes_only_what_may_be_there(
     [([0.9, 1.05, 1.5, 1.6], "450 ms"), ([0.9, 1.3, 1.35], "300 ms")],
     ids=["an answer was under way", "none was"],
 )
-def test_pause_is_the_longest_gap_after_the_kill(
+def test_reported_write_pause_is_the_longest_gap_after_the_leader_kill(
     answers: list[float], pause: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    stage = staged(Here())
+    stage = make_stage(FakeCluster())
     stage.killed_at = 1.0
     stage.acknowledged_at = answers
     scenario.report_pause(stage, recovered=True)
     assert f"writes paused for {pause}" in capsys.readouterr().out
 
 
-def test_pause_that_never_ended_is_a_failure() -> None:
-    stage = staged(Here())
+def test_demo_fails_if_writes_never_resume() -> None:
+    stage = make_stage(FakeCluster())
     stage.killed_at = 1.0
     stage.acknowledged_at = [0.5]
     scenario.report_pause(stage, recovered=False)

@@ -24,20 +24,20 @@ from tests.cli.replicas import paxos
         ("task status", "paxos status"),
     ],
 )
-def test_command_that_there_is_not_is_answered_with_the_one_that_was_meant(typed, meant):
+def test_mistyped_command_suggests_the_intended_one(typed, meant):
     ended = paxos(*typed.split())
     assert ended.exit_code == 2
     assert f"did you mean `{meant}`" in ended.stderr
 
 
-def test_command_that_is_like_none_is_answered_with_those_there_are():
+def test_unknown_command_without_a_close_match_lists_all_commands():
     ended = paxos("config", "xyzzy")
     assert ended.exit_code == 2
     assert "choose from put, get, delete" in ended.stderr
 
 
 @pytest.mark.parametrize("command", ["serve --node 1", "recover d --from x --replicas 3", "status"])
-def test_command_without_a_configuration_names_the_variable_that_gives_it(command):
+def test_missing_config_error_names_the_environment_variable(command):
     ended = paxos(*command.split(), env={"PAXOS_CONFIG": ""})
     assert ended.exit_code == 2
     assert "set PAXOS_CONFIG to the cluster.toml" in ended.stderr
@@ -45,7 +45,7 @@ def test_command_without_a_configuration_names_the_variable_that_gives_it(comman
 
 @pytest.mark.slow
 @pytest.mark.processes
-def test_linearizable_read_without_a_quorum_names_the_level_that_needs_none(fresh_cluster):
+def test_linearizable_read_without_a_quorum_suggests_a_local_read(fresh_cluster):
     assert fresh_cluster("config", "put", "k", "1").exit_code == 0
     fresh_cluster.wait_equal()
     fresh_cluster.kill(2, 3)

@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 
 import paxos.blocking
-from paxos.cli.options import ENVIRONMENT
+from paxos.cli.options import CONFIG_ENV_VAR
 from tests.cli.replicas import Replicas, replicas, wait_until
 
 pytestmark = [
@@ -24,13 +24,13 @@ pytestmark = [
     pytest.mark.skipif(sys.platform != "linux", reason="reads /proc"),
 ]
 
-STUBBORN = "trap '' TERM HUP; echo $$ >> pids; "
+IGNORE_SIGNALS = "trap '' TERM HUP; echo $$ >> pids; "
 SLEEPER = "sh -c 'echo $$ >> pids; exec sleep 120'"
-PIPELINE = f"{STUBBORN} {SLEEPER} | {SLEEPER}"
-WITH_DAEMON = f"{STUBBORN} (setsid {SLEEPER} &); {SLEEPER}"
+PIPELINE = f"{IGNORE_SIGNALS} {SLEEPER} | {SLEEPER}"
+WITH_DAEMON = f"{IGNORE_SIGNALS} (setsid {SLEEPER} &); {SLEEPER}"
 """Each is three processes that ignore SIGTERM and write their IDs to the file ``pids``."""
 
-Begin = Callable[..., subprocess.Popen[bytes]]
+StartCommand = Callable[..., subprocess.Popen[bytes]]
 
 
 @pytest.fixture(scope="module")
@@ -41,7 +41,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Replicas]:
 
 
 @pytest.fixture
-def begin(cluster: Replicas, tmp_path: Path) -> Iterator[Begin]:
+def begin(cluster: Replicas, tmp_path: Path) -> Iterator[StartCommand]:
     """Starts ``paxos`` in its own session; ``terminal`` becomes its controlling terminal."""
     with ExitStack() as stack:
 
@@ -56,7 +56,7 @@ def begin(cluster: Replicas, tmp_path: Path) -> Iterator[Begin]:
                 [sys.executable, "-m", "paxos.cli", *arguments],
                 stdin=subprocess.DEVNULL if terminal is None else terminal,
                 cwd=tmp_path,
-                env={**os.environ, ENVIRONMENT: str(cluster.config)},
+                env={**os.environ, CONFIG_ENV_VAR: str(cluster.config)},
                 start_new_session=True,
                 preexec_fn=prepare,
             )
@@ -101,15 +101,20 @@ def running_under_next_holder(cluster: Replicas, directory: Path) -> list[int]:
         return running(directory)
 
 
-def lock(begin: Begin, directory: Path, script: str, **more: Any) -> subprocess.Popen[bytes]:
+def lock(begin: StartCommand, directory: Path, script: str, **more: Any) -> subprocess.Popen[bytes]:
     return begin("lock", directory.name, "--lease", "2s", "--", "sh", "-c", script, **more)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("at_terminal", [False, True])
 @pytest.mark.parametrize("name", ["SIGKILL", "SIGSTOP", "SIGUSR1", "SIGALRM"])
-def test_no_process_runs_beside_the_next_holder(
-    cluster: Replicas, begin: Begin, tmp_path: Path, terminal: Any, name: str, at_terminal: bool
+def test_child_processes_are_dead_before_the_next_holder_gets_the_lock(
+    cluster: Replicas,
+    begin: StartCommand,
+    tmp_path: Path,
+    terminal: Any,
+    name: str,
+    at_terminal: bool,
 ) -> None:
     holder = lock(begin, tmp_path, WITH_DAEMON, terminal=terminal[1] if at_terminal else None)
     started(tmp_path)
@@ -121,14 +126,14 @@ def test_no_process_runs_beside_the_next_holder(
 
 
 @pytest.mark.slow
-def test_command_ends_when_the_holder_is_killed(begin: Begin, tmp_path: Path) -> None:
+def test_command_ends_when_the_holder_is_killed(begin: StartCommand, tmp_path: Path) -> None:
     holder = lock(begin, tmp_path, PIPELINE)
     started(tmp_path)
     holder.kill()
     wait_until(lambda: not running(tmp_path), "the command has ended")
 
 
-def test_command_ends_when_the_watchdog_is_killed_too(begin: Begin, tmp_path: Path) -> None:
+def test_command_ends_when_the_watchdog_is_killed_too(begin: StartCommand, tmp_path: Path) -> None:
     holder = lock(begin, tmp_path, PIPELINE)
     parent = int(stat(started(tmp_path)[0])[1])
     holder.send_signal(signal.SIGSTOP)
@@ -138,7 +143,7 @@ def test_command_ends_when_the_watchdog_is_killed_too(begin: Begin, tmp_path: Pa
 
 
 def test_background_process_ends_with_the_command_but_a_daemon_stays(
-    cluster: Replicas, begin: Begin, tmp_path: Path, terminal: Any
+    cluster: Replicas, begin: StartCommand, tmp_path: Path, terminal: Any
 ) -> None:
     script = f"trap '' HUP; {SLEEPER} & setsid {SLEEPER} & read line; exit $line"
     holder = lock(begin, tmp_path, script, terminal=terminal[1])
@@ -148,14 +153,14 @@ def test_background_process_ends_with_the_command_but_a_daemon_stays(
     assert running_under_next_holder(cluster, tmp_path) == daemons
 
 
-def test_ctrl_c_reaches_the_command(begin: Begin, tmp_path: Path, terminal: Any) -> None:
+def test_ctrl_c_reaches_the_command(begin: StartCommand, tmp_path: Path, terminal: Any) -> None:
     holder = lock(begin, tmp_path, "echo $$ >> pids; exec sleep 120", terminal=terminal[1])
     started(tmp_path, 1)
     os.write(terminal[0], b"\x03")
     assert holder.wait(30) == 128 + signal.SIGINT
 
 
-def test_command_starts_with_default_signal_handling(begin: Begin, tmp_path: Path) -> None:
+def test_command_starts_with_default_signal_handling(begin: StartCommand, tmp_path: Path) -> None:
     command = ("cp", "/proc/self/status", "status")
     assert begin("lock", tmp_path.name, "--", *command).wait(30) == 0
     fields = dict(line.split(":", 1) for line in (tmp_path / "status").read_text().splitlines())
@@ -165,8 +170,8 @@ def test_command_starts_with_default_signal_handling(begin: Begin, tmp_path: Pat
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["SIGKILL", "SIGSTOP"])
-def test_no_task_program_runs_beside_the_next_attempt(
-    cluster: Replicas, begin: Begin, tmp_path: Path, name: str
+def test_task_processes_are_dead_before_the_next_attempt_starts(
+    cluster: Replicas, begin: StartCommand, tmp_path: Path, name: str
 ) -> None:
     (tmp_path / "first").write_text(WITH_DAEMON)
     first = begin("worker", "--node", f"{name}-1", "--lease", "2s", "--exec", "sh first")

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from tests.cli.replicas import Replicas, objects, processes_that_name, wait_until
+from tests.cli.replicas import Replicas, find_processes, json_lines, wait_until
 from tests.cli.workers import Worker
 
 pytestmark = [pytest.mark.processes, pytest.mark.usefixtures("edge_1")]
@@ -30,25 +30,23 @@ def submit(cluster: Replicas, name: str, script: str, *options: str) -> dict[str
     arguments = ["--kind", "script", "--on", "edge", "--label", "gpu=yes", *options]
     done = cluster("task", "submit", name, script, *arguments, "--json")
     assert done.exit_code == 0, done.output
-    return objects(done)[0]
+    return json_lines(done)[0]
 
 
-def shown(cluster: Replicas, name: str) -> dict[str, Any]:
-    return objects(cluster("task", "show", name, "--json"))[0]
+def show_task(cluster: Replicas, name: str) -> dict[str, Any]:
+    return json_lines(cluster("task", "show", name, "--json"))[0]
 
 
 def wait_state(cluster: Replicas, name: str, *states: str) -> dict[str, Any]:
-    wait_until(lambda: shown(cluster, name)["state"] in states, f"{name} is {states}")
-    return shown(cluster, name)
+    wait_until(lambda: show_task(cluster, name)["state"] in states, f"{name} is {states}")
+    return show_task(cluster, name)
 
 
 # --- submit --------------------------------------------------------------------------------------
 
 
 @pytest.mark.slow
-def test_task_that_is_submitted_and_waited_for_prints_its_result(
-    task_cluster: Replicas, name: str
-) -> None:
+def test_task_submit_wait_prints_the_result(task_cluster: Replicas, name: str) -> None:
     done = task_cluster("task", "submit", name, "echo hello", "--kind", "script", "--wait")
     assert done.exit_code == 0, done.output
     told, result = done.stdout.splitlines()
@@ -56,7 +54,7 @@ def test_task_that_is_submitted_and_waited_for_prints_its_result(
     assert result == "hello"
 
 
-def test_task_submitted_twice_is_one_task_and_other_content_is_refused(
+def test_task_submit_is_idempotent_and_rejects_different_content(
     task_cluster: Replicas, name: str
 ) -> None:
     first = submit(task_cluster, name, "echo once")
@@ -65,13 +63,13 @@ def test_task_submitted_twice_is_one_task_and_other_content_is_refused(
     assert again["created"] == first["created"]
     other = task_cluster("task", "submit", name, "echo other", "--kind", "script", "--json")
     assert other.exit_code == 1
-    (told,) = objects(other)
+    (told,) = json_lines(other)
     assert told["outcome"] == "refused"
     assert "other content" in told["reason"]
-    assert shown(task_cluster, name)["payload"] == "echo once"
+    assert show_task(task_cluster, name)["payload"] == "echo once"
 
 
-def test_tasks_of_a_batch_run_in_order_and_hand_on_their_results(
+def test_batch_tasks_run_in_dependency_order_and_receive_earlier_results(
     task_cluster: Replicas, name: str, tmp_path: Path
 ) -> None:
     first, second = f"{name}-a", f"{name}-b"
@@ -84,7 +82,7 @@ def test_tasks_of_a_batch_run_in_order_and_hand_on_their_results(
     )
     done = task_cluster("task", "submit", "--batch", str(document), "--wait", "--json")
     assert done.exit_code == 0, done.output
-    told, *finished = objects(done)
+    told, *finished = json_lines(done)
     assert (told["outcome"], told["tasks"]) == ("done", 2)
     assert [task["id"] for task in finished] == [first, second]
     assert base64.b64decode(finished[0]["result_base64"]) == b"\xff"
@@ -97,7 +95,7 @@ def test_tasks_of_a_batch_run_in_order_and_hand_on_their_results(
     ]
 
 
-def test_batch_beyond_one_submission_is_taken_whole_and_can_be_repeated(
+def test_batch_larger_than_one_request_is_submitted_fully_and_idempotently(
     task_cluster: Replicas, name: str
 ) -> None:
     tasks = [{"id": f"{name}-{number}", "kind": name, "payload": "true"} for number in range(150)]
@@ -109,9 +107,7 @@ def test_batch_beyond_one_submission_is_taken_whole_and_can_be_repeated(
     assert listed == [task["id"] for task in tasks]
 
 
-def test_task_with_every_option_is_submitted_as_it_was_asked_for(
-    task_cluster: Replicas, name: str, tmp_path: Path
-) -> None:
+def test_task_submit_stores_every_option(task_cluster: Replicas, name: str, tmp_path: Path) -> None:
     (tmp_path / "payload").write_bytes(b"\xff\x00")
     options = "--priority -7 --not-before +1h --deadline 2126-11-21T18:00:00Z --attempts 9"
     options += " --backoff 1.5s --on edge --label gpu=yes --demand 0.1 --size 2.25"
@@ -121,7 +117,7 @@ def test_task_with_every_option_is_submitted_as_it_was_asked_for(
     file = ("--file", str(tmp_path / "payload"))
     done = task_cluster("task", "submit", name, "--kind", "k", *options.split(), before, *file)
     assert done.exit_code == 0, done.output
-    task = shown(task_cluster, name)
+    task = show_task(task_cluster, name)
     assert {key: task[key] for key in ("kind", "priority", "attempts", "backoff_s", "policy")} == {
         "kind": "k",
         "priority": -7,
@@ -181,7 +177,7 @@ def test_task_with_bad_input_exits_2_and_names_it(
     assert "Traceback" not in refused.output
 
 
-def test_batch_with_a_mistake_behind_the_first_64_submits_nothing(
+def test_batch_with_an_error_after_the_first_64_tasks_submits_nothing(
     task_cluster: Replicas, name: str
 ) -> None:
     tasks: list[dict[str, Any]] = [
@@ -207,7 +203,7 @@ def test_task_that_no_node_could_ever_run_is_refused_with_the_reason(
         arguments = ["--kind", "k", *options.split(), "--json"]
         refused = task_cluster("task", "submit", name, *arguments)
         assert refused.exit_code == 1, refused.output
-        assert objects(refused)[0]["outcome"] == "refused"
+        assert json_lines(refused)[0]["outcome"] == "refused"
         assert "edge-1" in refused.stderr
         assert why in refused.stderr
     assert task_cluster("task", "show", name).exit_code == 1
@@ -224,14 +220,14 @@ def test_task_with_a_deadline_in_the_past_is_refused(task_cluster: Replicas, nam
 
 
 @pytest.mark.slow
-def test_task_that_fails_for_good_is_dead_until_it_is_begun_anew(
+def test_permanently_failed_task_stays_dead_until_retried(
     task_cluster: Replicas, name: str, tmp_path: Path
 ) -> None:
     script = f"test -e {tmp_path}/mended && echo fine || {{ echo 'broken' >&2; exit 65; }}"
     failed = task_cluster("task", "submit", name, script, "--kind", "script", "--wait")
     assert failed.exit_code == 1
     assert failed.stderr == f"paxos: {name} is dead: exit status 65: broken\n"
-    assert shown(task_cluster, name)["attempt"] == 1
+    assert show_task(task_cluster, name)["attempt"] == 1
     dead = task_cluster("task", "list", "--state", "dead", "--kind", "script", "--ids").stdout
     assert name in dead.split()
     (tmp_path / "mended").touch()
@@ -241,10 +237,10 @@ def test_task_that_fails_for_good_is_dead_until_it_is_begun_anew(
     assert wait_state(task_cluster, name, "done")["result"] == "fine\n"
     refused = task_cluster("task", "retry", name, "--json")
     assert refused.exit_code == 1
-    assert (objects(refused)[0]["outcome"], objects(refused)[0]["id"]) == ("refused", name)
+    assert (json_lines(refused)[0]["outcome"], json_lines(refused)[0]["id"]) == ("refused", name)
 
 
-def test_task_that_fails_now_and_then_is_tried_again(
+def test_transient_task_failure_is_retried(
     task_cluster: Replicas, name: str, tmp_path: Path
 ) -> None:
     script = f"echo $PAXOS_TASK_ATTEMPT >> {tmp_path}/tries; test $PAXOS_TASK_ATTEMPT = 3"
@@ -254,31 +250,31 @@ def test_task_that_fails_now_and_then_is_tried_again(
     assert (tmp_path / "tries").read_text() == "1\n2\n3\n"
 
 
-def test_task_that_is_cancelled_is_ended_where_it_runs(
+def test_task_cancel_kills_the_running_program(
     task_cluster: Replicas, name: str, tmp_path: Path
 ) -> None:
     mark = str(tmp_path)
     submit(task_cluster, name, f"sh -c 'sleep 600; : {mark}'")
-    wait_until(lambda: processes_that_name(mark) != [], "its program runs")
+    wait_until(lambda: find_processes(mark) != [], "its program runs")
     done = task_cluster("task", "cancel", name, "no-such-task", "--json")
     assert done.exit_code == 1
-    assert [(told["id"], told["outcome"]) for told in objects(done)] == [
+    assert [(told["id"], told["outcome"]) for told in json_lines(done)] == [
         (name, "done"),
         ("no-such-task", "refused"),
     ]
     assert "no-such-task" in done.stderr
-    assert shown(task_cluster, name)["state"] == "cancelled"
-    wait_until(lambda: processes_that_name(mark) == [], "its program is ended")
+    assert show_task(task_cluster, name)["state"] == "cancelled"
+    wait_until(lambda: find_processes(mark) == [], "its program is ended")
 
 
 # --- reads ---------------------------------------------------------------------------------------
 
 
-def test_task_list_filters_and_cuts_and_counts(task_cluster: Replicas, name: str) -> None:
+def test_task_list_supports_filters_limit_and_summary(task_cluster: Replicas, name: str) -> None:
     for number in range(3):
         submit(task_cluster, f"{name}-{number}", "true", "--kind", name)
         wait_state(task_cluster, f"{name}-{number}", "done")
-    listed = objects(task_cluster("task", "list", "--kind", name, "--json"))
+    listed = json_lines(task_cluster("task", "list", "--kind", name, "--json"))
     assert [task["id"] for task in listed] == [f"{name}-{number}" for number in range(3)]
     assert listed[0]["payload_bytes"] == 4
     assert listed[0]["slot"] > 0
@@ -294,9 +290,7 @@ def test_task_list_filters_and_cuts_and_counts(task_cluster: Replicas, name: str
 
 
 @pytest.mark.slow
-def test_task_list_live_shows_each_change_below_the_one_before(
-    task_cluster: Replicas, name: str
-) -> None:
+def test_task_list_live_appends_each_refresh(task_cluster: Replicas, name: str) -> None:
     submit(task_cluster, name, "sleep 600", "--kind", name)
     wait_state(task_cluster, name, "claimed")
     shown_twice = task_cluster("task", "list", "--kind", name, "--live", "--refreshes", "2")
@@ -307,7 +301,7 @@ def test_task_list_live_shows_each_change_below_the_one_before(
     assert task_cluster("task", "cancel", name).exit_code == 0
 
 
-def test_task_show_for_people_ends_with_the_result(task_cluster: Replicas, name: str) -> None:
+def test_task_show_text_output_ends_with_the_result(task_cluster: Replicas, name: str) -> None:
     submit(task_cluster, name, "echo hello")
     wait_state(task_cluster, name, "done")
     lines = task_cluster("task", "show", name).stdout.splitlines()
@@ -316,9 +310,7 @@ def test_task_show_for_people_ends_with_the_result(task_cluster: Replicas, name:
     assert task_cluster("task", "show", name, "--raw").stdout_bytes == b"hello\n"
 
 
-def test_task_show_of_what_is_not_there_exits_1_and_names_it(
-    task_cluster: Replicas, name: str
-) -> None:
+def test_task_show_of_a_missing_task_or_result_exits_1(task_cluster: Replicas, name: str) -> None:
     absent = task_cluster("task", "show", name)
     assert absent.exit_code == 1
     assert absent.stderr == f"paxos: there is no task {name}\n"
@@ -329,10 +321,10 @@ def test_task_show_of_what_is_not_there_exits_1_and_names_it(
     assert f"{name} is dead: it has no result" in raw.stderr
 
 
-def test_task_explain_says_where_and_for_what_cost(task_cluster: Replicas, name: str) -> None:
+def test_task_explain_shows_placement_and_cost(task_cluster: Replicas, name: str) -> None:
     submit(task_cluster, name, "sleep 600", "--policy", "latency", "--size", "2")
     wait_state(task_cluster, name, "claimed")
-    (told,) = objects(task_cluster("task", "explain", name, "--json"))
+    (told,) = json_lines(task_cluster("task", "explain", name, "--json"))
     assert (told["node"], told["chosen"], told["policy"]) == ("edge-1", "edge-1", "latency")
     assert told["placed"].keys() >= {"time", "cost", "wait_s", "transfer_s", "compute_s", "price"}
     assert told["placed"]["compute_s"] == 2
@@ -352,11 +344,13 @@ def test_task_explain_says_where_and_for_what_cost(task_cluster: Replicas, name:
 # --- watch ---------------------------------------------------------------------------------------
 
 
-def test_task_watch_of_a_task_ends_with_it_and_says_how(task_cluster: Replicas, name: str) -> None:
+def test_task_watch_exits_with_the_outcome_when_the_task_finishes(
+    task_cluster: Replicas, name: str
+) -> None:
     created = submit(task_cluster, name, "sleep 0.3; echo done")["created"]
     watched = task_cluster("task", "watch", name, "--from-revision", str(created), "--json")
     assert watched.exit_code == 0, watched.output
-    events = objects(watched)
+    events = json_lines(watched)
     assert [event["state"] for event in events] == ["ready", "claimed", "done"]
     assert {event["id"] for event in events} == {name}
     assert events[1]["token"] == events[1]["revision"] == events[2]["token"]
@@ -369,7 +363,7 @@ def test_task_watch_of_a_task_ends_with_it_and_says_how(task_cluster: Replicas, 
     assert task_cluster("task", "watch", f"{name}-none").exit_code == 1
 
 
-def test_task_watch_of_one_that_was_begun_anew_does_not_end_at_its_first_death(
+def test_task_watch_of_a_retried_task_continues_past_its_first_failure(
     task_cluster: Replicas, name: str, tmp_path: Path
 ) -> None:
     created = submit(task_cluster, name, f"test -e {tmp_path}/go || exit 65")["created"]
@@ -378,30 +372,30 @@ def test_task_watch_of_one_that_was_begun_anew_does_not_end_at_its_first_death(
     assert task_cluster("task", "retry", name).exit_code == 0
     watched = task_cluster("task", "watch", name, "--from-revision", str(created), "--json")
     assert watched.exit_code == 0, watched.output
-    states = [event["state"] for event in objects(watched)]
+    states = [event["state"] for event in json_lines(watched)]
     assert (states.count("dead"), states[-1]) == (1, "done")
 
 
-def test_task_watch_of_everything_tells_tasks_and_nodes_in_order(
+def test_unfiltered_task_watch_reports_task_and_node_events_in_order(
     task_cluster: Replicas, name: str
 ) -> None:
     created = submit(task_cluster, name, "true")["created"]
     wait_state(task_cluster, name, "done")
     first = ("--from-revision", "1", "--json")
-    events = objects(task_cluster("task", "watch", *first, "--events", str(created)))
+    events = json_lines(task_cluster("task", "watch", *first, "--events", str(created)))
     assert [event["revision"] for event in events] == list(range(1, created + 1))
     assert {event["type"] for event in events} == {"task", "node"}
     text = task_cluster("task", "watch", "--from-revision", str(created), "--events", "1").stdout
     assert text.startswith(f"{created}  {name}  ready")
-    of_node = objects(task_cluster("task", "watch", "--node", "edge-1", *first, "--events", "3"))
+    of_node = json_lines(task_cluster("task", "watch", "--node", "edge-1", *first, "--events", "3"))
     assert {event["node"] for event in of_node} == {"edge-1"}
 
 
-def test_task_watch_from_a_revision_to_come_waits_for_it(
+def test_task_watch_from_a_future_revision_waits_for_it(
     task_cluster: Replicas, edge_1: Worker, name: str
 ) -> None:
     created = submit(task_cluster, name, "sleep 0.5")["created"]
     watched = task_cluster(
         *("task", "watch", "--from-revision", str(created + 2), "--events", "1", "--json")
     )
-    assert objects(watched)[0]["revision"] == created + 2
+    assert json_lines(watched)[0]["revision"] == created + 2

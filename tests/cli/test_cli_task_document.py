@@ -17,7 +17,7 @@ from statemachines.task_log.requests import RequestInvalid, task_spec
 NOW = 1_795_262_400_000_000
 """2026-11-21T12:00:00Z."""
 
-EVERYTHING = {
+ALL_FIELDS = {
     "id": "cam-3/7",
     "kind": "detect",
     "payload": {"b": 0.1, "a": [None]},
@@ -37,8 +37,8 @@ EVERYTHING = {
 }
 
 
-def test_tasks_with_every_member_are_read_as_they_are_meant() -> None:
-    (found,) = parse_tasks(json.dumps([EVERYTHING]))
+def test_every_task_field_is_parsed() -> None:
+    (found,) = parse_tasks(json.dumps([ALL_FIELDS]))
     assert found == TaskSpec(
         id="cam-3/7",
         kind="detect",
@@ -59,12 +59,12 @@ def test_tasks_with_every_member_are_read_as_they_are_meant() -> None:
     )
 
 
-def test_tasks_with_nothing_but_id_and_kind_have_the_usual_values() -> None:
+def test_task_with_only_id_and_kind_gets_defaults() -> None:
     (found,) = parse_tasks('{"id": "a", "kind": "k"}')
     assert found == task_spec("a", "k")
 
 
-def test_tasks_on_lines_are_read_as_those_in_a_list() -> None:
+def test_json_lines_and_json_array_parse_identically() -> None:
     tasks = [{"id": f"t-{number}", "kind": "k", "payload": "\u2028"} for number in range(3)]
     lines = "\n\n".join(json.dumps(task, ensure_ascii=False) for task in tasks) + "\n"
     assert parse_tasks(lines.encode()) == parse_tasks(json.dumps(tasks))
@@ -95,7 +95,7 @@ def test_amount_with_many_digits_is_read_as_written_and_not_as_a_float() -> None
         parse_tasks('{"id": "a", "kind": "k", "size": 123456789.12345600001}')
 
 
-def test_numbers_as_spreadsheets_and_programs_write_them_are_read_as_meant() -> None:
+def test_numbers_are_accepted_as_floats_strings_and_exponents() -> None:
     text = '{"id": "a", "kind": "k", "priority": 5.0, "attempts": "7", "size": 2.50E+00}'
     (found,) = parse_tasks(text)
     assert (found.priority, found.attempts, found.size) == (5, 7, 2_500_000)
@@ -103,7 +103,7 @@ def test_numbers_as_spreadsheets_and_programs_write_them_are_read_as_meant() -> 
     assert (found.size, found.priority) == (1_000_000_000, -5)
 
 
-def test_duration_in_a_task_as_a_number_is_seconds() -> None:
+def test_duration_without_a_unit_means_seconds() -> None:
     for backoff in ("5", "5.0", '"5"', '"5s"'):
         (found,) = parse_tasks(f'{{"id": "a", "kind": "k", "backoff": {backoff}}}')
         assert found.backoff == 5_000_000
@@ -145,7 +145,7 @@ def test_duration_in_a_task_as_a_number_is_seconds() -> None:
         ('{"id": "a", "kind": "k", "policy": "best"}', "one of balanced, cost, latency, energy"),
     ],
 )
-def test_tasks_that_make_no_sense_are_refused_with_the_place(text: str | bytes, why: str) -> None:
+def test_invalid_tasks_are_rejected_with_location_and_reason(text: str | bytes, why: str) -> None:
     with pytest.raises(RequestInvalid) as refused:
         parse_tasks(text)
     assert why in str(refused.value)
@@ -159,8 +159,8 @@ _JSON = st.recursive(
 
 
 @pytest.mark.slow
-@given(st.dictionaries(st.sampled_from([*EVERYTHING, "payload_base64", "other"]), _JSON))
-def test_any_json_object_is_a_task_or_refused(entry: dict[str, Any]) -> None:
+@given(st.dictionaries(st.sampled_from([*ALL_FIELDS, "payload_base64", "other"]), _JSON))
+def test_arbitrary_json_object_is_parsed_or_rejected_without_a_crash(entry: dict[str, Any]) -> None:
     with contextlib.suppress(RequestInvalid):
         (found,) = parse_tasks(json.dumps([entry]))
         assert found.id == entry["id"]

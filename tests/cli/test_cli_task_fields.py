@@ -87,7 +87,7 @@ FINISHED = CLAIM._replace(
 )
 
 
-def test_task_in_full_has_the_fields_that_scripts_rely_on() -> None:
+def test_task_json_has_the_documented_fields() -> None:
     fields = task_fields(FINISHED)
     assert fields == {
         "id": "cam-3/7",
@@ -123,7 +123,7 @@ def test_task_in_full_has_the_fields_that_scripts_rely_on() -> None:
     json.dumps(fields, allow_nan=False)
 
 
-def test_task_in_a_list_has_lengths_in_place_of_bytes() -> None:
+def test_task_summary_has_sizes_instead_of_payload_and_result() -> None:
     listed = FINISHED._replace(spec=SPEC._replace(payload=5), result=2)  # type: ignore[arg-type]
     fields = summary_fields(listed)
     assert (fields["payload_bytes"], fields["result_bytes"]) == (5, 2)
@@ -151,7 +151,7 @@ def test_task_in_a_list_has_lengths_in_place_of_bytes() -> None:
         (BEFORE._replace(state=DEAD, reason="attempts used up"), "attempts used up"),
     ],
 )
-def test_note_of_a_task_in_each_state_says_what_matters(task: Task, note: str) -> None:
+def test_task_note_describes_each_state(task: Task, note: str) -> None:
     assert task_note(task, NOON + 10 * SECOND) == note
 
 
@@ -163,7 +163,7 @@ def test_row_of_a_task_has_a_cell_per_column() -> None:
     assert task_row(BEFORE, NOON - SECOND)[6] == "0s"
 
 
-def test_lines_of_a_task_leave_out_what_it_has_not() -> None:
+def test_task_details_omit_unset_fields() -> None:
     lines = dict(task_lines(FINISHED, NOON))
     assert lines["data"] == "2.0 KiB on edge-1"
     assert lines["on"] == "edge gpu=yes"
@@ -179,7 +179,7 @@ def test_amount_as_a_json_number_keeps_every_digit(micro: int) -> None:
     assert int(whole) * 1_000_000 + int(rest) == micro
 
 
-def test_amount_that_is_whole_is_told_without_a_point() -> None:
+def test_whole_amount_is_formatted_as_an_integer() -> None:
     assert json.dumps([amount_number(2_000_000), amount_number(NUMBER_MAX)]) == "[2, 1000000000]"
     assert json.dumps(amount_number(100_000)) == "0.1"
 
@@ -209,7 +209,7 @@ MEMBER = Node(
 )
 
 
-def test_node_has_the_fields_that_scripts_rely_on() -> None:
+def test_node_json_has_the_documented_fields() -> None:
     assert node_fields(MEMBER) == {
         "node": "edge-1",
         "kind": "edge",
@@ -232,7 +232,7 @@ def test_node_has_the_fields_that_scripts_rely_on() -> None:
     }
 
 
-def test_row_of_a_node_says_whether_it_takes_work() -> None:
+def test_node_row_shows_live_draining_or_lapsed() -> None:
     row = node_row(MEMBER, NOON + 7 * SECOND)
     assert len(row) == len(NODE_COLUMNS)
     assert row[:4] == ("edge-1", "edge", "live", "0.5")
@@ -242,7 +242,7 @@ def test_row_of_a_node_says_whether_it_takes_work() -> None:
     assert (lapsed[2], lapsed[-1]) == ("lapsed", "-")
 
 
-def test_change_of_a_task_is_told_in_full_and_as_a_line() -> None:
+def test_task_event_is_formatted_as_json_and_text() -> None:
     change = TaskChange(12, NOON, TASK, "a", "k", CLAIMED, "edge-1", 2, 12, "exit status 1", b"")
     assert change_fields(change) == {
         "revision": 12,
@@ -264,7 +264,7 @@ def test_change_of_a_task_is_told_in_full_and_as_a_line() -> None:
     assert change_text(told).endswith("  half")
 
 
-def test_change_of_a_node_is_told_as_one() -> None:
+def test_node_event_is_formatted_as_json_and_text() -> None:
     change = NodeChange(12, NOON, NODE, "cloud-1", CLOUD, LAPSED, True)
     assert change_fields(change) == {
         "revision": 12,
@@ -278,7 +278,7 @@ def test_change_of_a_node_is_told_as_one() -> None:
     assert change_text(change) == "12  node cloud-1  lapsed, draining"
 
 
-def test_task_log_in_one_line_leaves_out_what_is_none() -> None:
+def test_stats_line_omits_zero_counts() -> None:
     stats = Stats(40, 1, (0, 0, 3, 2, 5, 0, 0), 1, 2, 0, 100, 0, NOON)
     assert stats_text(stats) == (
         "3 ready, 2 claimed, 5 done, 1 unplaced; 2 live nodes; revision 40"

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from tests.cli.replicas import processes_that_name
+from tests.cli.replicas import find_processes
 
 EXAMPLE = Path(__file__).parents[2] / "examples" / "task_fleet.py"
 
@@ -55,7 +55,7 @@ def test_fleet_that_loses_a_worker_and_the_leader_has_one_result_per_task(tmp_pa
     assert claims > tasks == 60
     assert told[-1].endswith("exactly one accepted result each")
     assert list((tmp_path / "temporary").iterdir()) == []
-    assert processes_that_name(str(tmp_path)) == []
+    assert find_processes(str(tmp_path)) == []
 
 
 def history(fleet: ModuleType) -> list[dict[str, Any]]:
@@ -72,7 +72,7 @@ def history(fleet: ModuleType) -> list[dict[str, Any]]:
     return changes
 
 
-def test_checker_of_the_fleet_takes_a_history_in_which_a_worker_was_lost(
+def test_example_checker_accepts_a_history_with_a_lost_worker(
     fleet: ModuleType,
 ) -> None:
     assert fleet.check(history(fleet)) == []
@@ -90,15 +90,13 @@ def test_checker_of_the_fleet_takes_a_history_in_which_a_worker_was_lost(
         (lambda told: told.reverse(), "reported twice, or out of order"),
     ],
 )
-def test_checker_of_the_fleet_finds_each_broken_promise(
-    fleet: ModuleType, change: Any, why: str
-) -> None:
+def test_example_checker_detects_each_violation(fleet: ModuleType, change: Any, why: str) -> None:
     told = history(fleet)
     change(told)
     assert any(why in line for line in fleet.check(told))
 
 
-def test_expected_result_of_a_report_has_its_frames_in_order(fleet: ModuleType) -> None:
+def test_expected_report_result_concatenates_its_inputs_in_order(fleet: ModuleType) -> None:
     frame, _, report = fleet.tasks()[:3]
     assert fleet.expected(frame) == "FRAME-0-LEFT;"
     assert fleet.expected(report) == "REPORT-0:FRAME-0-LEFT;FRAME-0-RIGHT;"

@@ -13,7 +13,7 @@ import trio
 
 from paxos.cli.worker import program
 from paxos.cli.worker.program import ProgramFailed, ProgramLimits, ProgramMissing, run_program
-from tests.cli.replicas import processes_that_name, wait_until
+from tests.cli.replicas import find_processes, wait_until
 
 pytestmark = pytest.mark.processes
 
@@ -37,20 +37,20 @@ def failure(
     return failed.value
 
 
-def test_program_that_ends_well_gives_its_output() -> None:
+def test_successful_program_returns_its_stdout() -> None:
     assert run(["cat"], b"\xff\x00 any bytes") == b"\xff\x00 any bytes"
     assert run(["true"]) == b""
 
 
-def test_program_that_reads_nothing_ends_well_all_the_same() -> None:
+def test_program_that_ignores_stdin_succeeds() -> None:
     assert run(["echo", "done"], b"x" * 10_000_000) == b"done\n"
 
 
-def test_program_with_a_payload_beyond_a_pipe_gets_all_of_it() -> None:
+def test_payload_larger_than_the_pipe_buffer_is_delivered_fully() -> None:
     assert run(["wc", "-c"], b"x" * 3_000_000).strip() == b"3000000"
 
 
-def test_program_with_its_own_environment_sees_nothing_else() -> None:
+def test_program_sees_only_the_given_environment() -> None:
     async def act() -> bytes:
         return await run_program(["/usr/bin/env"], b"", ProgramLimits(), {"PAXOS_TASK_ID": "t-1"})
 
@@ -58,22 +58,20 @@ def test_program_with_its_own_environment_sees_nothing_else() -> None:
 
 
 @pytest.mark.parametrize(("status", "again"), [(1, True), (64, True), (65, False), (255, True)])
-def test_program_that_exits_otherwise_fails_and_says_whether_to_try_again(
-    status: int, again: bool
-) -> None:
+def test_nonzero_exit_is_retryable_except_for_status_65(status: int, again: bool) -> None:
     program = f"import sys; print('first', file=sys.stderr); sys.exit({status})"
     failed = failure(python(program))
     assert str(failed) == f"exit status {status}: first"
-    assert failed.again is again
+    assert failed.retryable is again
 
 
 def test_program_that_is_killed_fails_with_the_name_of_the_signal() -> None:
     failed = failure(python("import os, signal; os.kill(os.getpid(), signal.SIGSEGV)"))
     assert str(failed) == "the program was killed by SIGSEGV"
-    assert failed.again
+    assert failed.retryable
 
 
-def test_program_that_fails_is_quoted_by_its_last_line_and_no_more() -> None:
+def test_failure_message_has_only_the_last_stderr_line() -> None:
     text = (
         "import sys; sys.stderr.write('x' * 100_000 + '\\nbad \\x1b[31m input\\n\\n'); sys.exit(2)"
     )
@@ -82,7 +80,7 @@ def test_program_that_fails_is_quoted_by_its_last_line_and_no_more() -> None:
     assert len(str(failure(python(endless)))) < 4200
 
 
-def test_program_that_is_not_there_is_no_failure_of_its_task(tmp_path: Path) -> None:
+def test_missing_executable_raises_program_missing(tmp_path: Path) -> None:
     with pytest.raises(ProgramMissing, match="/no/such/program cannot be started: No such file"):
         run(["/no/such/program"])
     script = tmp_path / "detect"
@@ -92,7 +90,7 @@ def test_program_that_is_not_there_is_no_failure_of_its_task(tmp_path: Path) -> 
         run([str(script)])
 
 
-def test_program_that_takes_too_long_is_ended_with_its_children(
+def test_timed_out_program_is_killed_with_its_children(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(program, "GRACE_S", 0.2)
@@ -100,11 +98,11 @@ def test_program_that_takes_too_long_is_ended_with_its_children(
     script = f"trap '' TERM; sh -c 'while :; do sleep 1; done; : {mark}' & wait; wait # {mark}"
     failed = failure(["sh", "-c", script], limits=ProgramLimits(seconds=0.3))
     assert str(failed) == "the program was ended after 0.3 s"
-    assert failed.again
-    wait_until(lambda: processes_that_name(mark) == [], "its processes are gone")
+    assert failed.retryable
+    wait_until(lambda: find_processes(mark) == [], "its processes are gone")
 
 
-def test_program_told_to_stop_may_end_in_order(tmp_path: Path) -> None:
+def test_timed_out_program_can_clean_up_on_sigterm(tmp_path: Path) -> None:
     kept = tmp_path / "kept"
     script = f"trap 'echo tidy > {kept}; exit 0' TERM; sleep 60 & wait"
     failed = failure(["sh", "-c", script], limits=ProgramLimits(seconds=0.5))
@@ -112,16 +110,16 @@ def test_program_told_to_stop_may_end_in_order(tmp_path: Path) -> None:
     assert kept.read_text() == "tidy\n"
 
 
-def test_program_that_says_too_much_is_ended_for_good() -> None:
+def test_exceeding_the_output_limit_is_a_permanent_failure() -> None:
     failed = failure(["yes"], limits=ProgramLimits(output_bytes_max=1000))
     assert str(failed) == "the program wrote more than 1000 bytes to standard output"
-    assert not failed.again
+    assert not failed.retryable
     exactly = ["sh", "-c", "head -c $0 /dev/zero; sleep 0.2", "1000"]
     assert run(exactly, limits=ProgramLimits(output_bytes_max=1000)) == bytes(1000)
-    assert not failure([*exactly[:3], "1001"], b"", ProgramLimits(9.0, 1000)).again
+    assert not failure([*exactly[:3], "1001"], b"", ProgramLimits(9.0, 1000)).retryable
 
 
-def test_program_whose_child_stays_behind_ends_at_once_with_its_own_result(
+def test_lingering_child_does_not_delay_the_result_and_is_killed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # The child holds the pipes open, so waiting for EOF would take this long.
@@ -129,10 +127,10 @@ def test_program_whose_child_stays_behind_ends_at_once_with_its_own_result(
     mark = str(tmp_path)
     script = f"sh -c 'while :; do sleep 1; done; : {mark}' & echo done"
     assert run(["sh", "-c", script], limits=ProgramLimits(seconds=590.0)) == b"done\n"
-    wait_until(lambda: processes_that_name(mark) == [], "its child is gone")
+    wait_until(lambda: find_processes(mark) == [], "its child is gone")
 
 
-def test_program_that_is_no_longer_wanted_is_ended_at_once(tmp_path: Path) -> None:
+def test_cancellation_kills_the_program(tmp_path: Path) -> None:
     mark = str(tmp_path)
 
     async def act() -> None:
@@ -144,7 +142,7 @@ def test_program_that_is_no_longer_wanted_is_ended_at_once(tmp_path: Path) -> No
             nursery.cancel_scope.cancel()
 
     trio.run(act)
-    assert processes_that_name(mark) == []
+    assert find_processes(mark) == []
 
 
 ADOPTS_ORPHANS = """
@@ -163,6 +161,6 @@ except ChildProcessError:
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux lets a process adopt orphans")
-def test_worker_that_is_process_1_leaves_no_zombies_of_its_programs() -> None:
+def test_worker_running_as_pid_1_reaps_orphans() -> None:
     done = subprocess.run(python(ADOPTS_ORPHANS), capture_output=True, text=True, check=True)
     assert done.stdout.splitlines() == [r"b'done\n'", "no children"]

@@ -11,7 +11,7 @@ import pytest
 import trio
 import trio.testing
 
-from paxos.cli.worker.progress import LINE_BYTES_MAX, PAUSE_S, progress_pipe
+from paxos.cli.worker.progress import LINE_BYTES_MAX, REPORT_INTERVAL_S, progress_pipe
 
 
 @contextmanager
@@ -24,7 +24,7 @@ def writer(path: Path) -> Iterator[int]:
         os.close(descriptor)
 
 
-def told_of(path: Path, pieces: list[bytes]) -> list[bytes]:
+def reported_lines(path: Path, pieces: list[bytes]) -> list[bytes]:
     """Write each piece, wait for the reporting interval, and return the reported lines."""
     told: list[bytes] = []
 
@@ -37,7 +37,7 @@ def told_of(path: Path, pieces: list[bytes]) -> list[bytes]:
             for piece in pieces:
                 with writer(path) as descriptor:
                     assert os.write(descriptor, piece) == len(piece)
-                await pass_time(2 * PAUSE_S)
+                await pass_time(2 * REPORT_INTERVAL_S)
 
     trio.run(act)
     return told
@@ -62,13 +62,13 @@ async def pass_time(seconds: float) -> None:
         ([b"x" * 3000, b"y" * 3000, b"\n", b"z\n"], [b"x" * LINE_BYTES_MAX, b"z"]),
     ],
 )
-def test_lines_written_to_the_pipe_are_told_whole_and_the_latest_first(
+def test_progress_pipe_reports_the_latest_complete_line(
     tmp_path: Path, pieces: list[bytes], told: list[bytes]
 ) -> None:
-    assert told_of(tmp_path / "progress", pieces) == told
+    assert reported_lines(tmp_path / "progress", pieces) == told
 
 
-def test_lines_that_are_outrun_are_left_out(tmp_path: Path) -> None:
+def test_rapid_progress_lines_are_coalesced(tmp_path: Path) -> None:
     told: list[bytes] = []
     path = tmp_path / "progress"
 
@@ -82,7 +82,7 @@ def test_lines_that_are_outrun_are_left_out(tmp_path: Path) -> None:
                 for number in range(1000):
                     os.write(descriptor, b"%d\n" % number)
                     await trio.testing.wait_all_tasks_blocked()
-            await pass_time(2 * PAUSE_S)
+            await pass_time(2 * REPORT_INTERVAL_S)
 
     trio.run(act)
     assert told[-1] == b"999"

@@ -14,7 +14,7 @@ from paxos.cli.config.transaction_document import parse_transaction
 from statemachines.edge_config.client import Condition, Delete, Get, Put, RequestInvalid
 
 
-def test_transaction_with_every_form_is_read_as_it_is_meant() -> None:
+def test_every_condition_and_operation_form_is_parsed() -> None:
     found = parse_transaction(
         json.dumps(
             {
@@ -84,7 +84,9 @@ def test_transaction_without_conditions_has_empty_lists() -> None:
         ('{"if": [{"key": "a", "absent": 1}]}', "true or false"),
     ],
 )
-def test_transaction_with_a_mistake_is_refused_at_its_place(document: str, place: str) -> None:
+def test_invalid_transaction_is_rejected_with_location_and_reason(
+    document: str, place: str
+) -> None:
     with pytest.raises(RequestInvalid) as refusal:
         parse_transaction(document)
     assert place in str(refusal.value)
@@ -103,6 +105,6 @@ JSON_DOCUMENTS = st.recursive(
 
 @pytest.mark.slow
 @given(JSON_DOCUMENTS)
-def test_transaction_of_any_shape_raises_nothing_but_the_refusal(document: Any) -> None:
+def test_arbitrary_json_raises_only_request_invalid(document: Any) -> None:
     with contextlib.suppress(RequestInvalid):
         parse_transaction(json.dumps(document))

@@ -39,9 +39,7 @@ def run(redirection, *arguments, **environment):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("output", OUTPUTS)
-def test_change_whose_answer_cannot_be_written_is_done_and_ends_with_6(
-    tcp_cluster, tmp_path, output
-):
+def test_write_with_unwritable_stdout_takes_effect_and_exits_6(tcp_cluster, tmp_path, output):
     name = {FULL: "full", CLOSED: "closed", NO_READER: "no-reader"}[output]
     config = {"PAXOS_CONFIG": str(tcp_cluster.config)}
     cases = {
@@ -67,7 +65,7 @@ def test_change_whose_answer_cannot_be_written_is_done_and_ends_with_6(
 
 
 @pytest.mark.slow
-def test_change_that_is_refused_keeps_its_status_whatever_the_output(tcp_cluster):
+def test_failed_command_keeps_its_exit_status_with_unwritable_stdout(tcp_cluster):
     config = {"PAXOS_CONFIG": str(tcp_cluster.config)}
     assert run(FULL, "config", "delete", "unheard/none", "--json", **config)[0] == 1
     assert run(FULL, "config", "put", "a//b", "1", **config)[0] == 2
@@ -75,7 +73,7 @@ def test_change_that_is_refused_keeps_its_status_whatever_the_output(tcp_cluster
 
 
 @pytest.mark.slow
-def test_several_changes_are_all_made_though_the_first_answer_is_lost(tcp_cluster):
+def test_all_changes_are_made_even_if_the_first_output_fails(tcp_cluster):
     config = {"PAXOS_CONFIG": str(tcp_cluster.config)}
     names = [f"unheard-several-{number}" for number in range(3)]
     for name in names:
@@ -85,14 +83,14 @@ def test_several_changes_are_all_made_though_the_first_answer_is_lost(tcp_cluste
         assert "cancelled" in tcp_cluster("task", "show", name).output
 
 
-def test_read_whose_answer_cannot_be_written_does_not_say_that_there_is_no_such_key(tcp_cluster):
+def test_read_with_unwritable_stdout_exits_6(tcp_cluster):
     assert tcp_cluster("config", "put", "unheard/read", "1").exit_code == 0
     config = {"PAXOS_CONFIG": str(tcp_cluster.config)}
     assert run(FULL, "config", "get", "unheard/read", **config)[0] == 6
 
 
 @pytest.mark.slow
-def test_names_that_the_encoding_of_the_locale_lacks_are_no_trouble(tcp_cluster):
+def test_non_ascii_keys_work_in_an_ascii_locale(tcp_cluster):
     encoding = {"PYTHONIOENCODING": "ascii", "PAXOS_CONFIG": str(tcp_cluster.config)}
     assert run("", "config", "put", "unheard/Zürich", "18 °C", **encoding)[0] == 0
     shown = subprocess.run(

@@ -13,7 +13,7 @@ import trio
 import paxos as library
 from paxos.cluster import ClusterFile, load
 from paxos.cluster.credentials import transports_of
-from paxos.exception_groups import plain_errors
+from paxos.exception_groups import unwrap_groups
 from tests.cli.replicas import Replicas, paxos, replicas, wait_until
 
 pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
@@ -39,7 +39,7 @@ class Writer:
 
     async def _write(self) -> None:
         way = {} if self._file.tls is None else {"transport_for": transports_of(self._file)}
-        with plain_errors():
+        with unwrap_groups():
             async with library.open_client(self._file, timeout=60, **way) as client:
                 while not self.is_told_to_stop:
                     await client.config.put("count", self.written + 1)
@@ -76,9 +76,7 @@ def restart_each(cluster: Replicas, writer: Writer) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("transport", ["tcp", "ws"])
-def test_plain_cluster_becomes_a_secure_one_while_clients_write(
-    transport: str, tmp_path: Path
-) -> None:
+def test_plaintext_cluster_migrates_to_tls_under_writes(transport: str, tmp_path: Path) -> None:
     with replicas(tmp_path / "c", transport) as cluster:
         cluster.start(*cluster.nodes)
         cluster.leader()
@@ -108,7 +106,7 @@ def test_plain_cluster_becomes_a_secure_one_while_clients_write(
         assert "requires TLS" in refused.output or "the server may require TLS" in refused.output
 
 
-def test_cluster_with_certificates_needs_none_found(tmp_path: Path) -> None:
+def test_creating_a_second_ca_for_a_cluster_exits_2(tmp_path: Path) -> None:
     assert paxos("init", str(tmp_path), "--replicas", "1").exit_code == 0
     config = ("--config", str(tmp_path / "cluster.toml"))
     assert paxos("cert", "found", *config).exit_code == 0

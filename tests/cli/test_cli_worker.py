@@ -13,7 +13,7 @@ import pytest
 
 from paxos import blocking
 from paxos.tasks import Schedule
-from tests.cli.replicas import Replicas, objects, paxos, processes_that_name, wait_until
+from tests.cli.replicas import Replicas, find_processes, json_lines, paxos, wait_until
 from tests.cli.workers import Worker, worker
 from tests.client.test_tasks import second_try
 
@@ -47,18 +47,18 @@ def submit(cluster: Replicas, node: str, script: str, *options: str) -> str:
     return name
 
 
-def shown(cluster: Replicas, name: str) -> dict[str, Any]:
-    return objects(cluster("task", "show", name, "--json"))[0]
+def show_task(cluster: Replicas, name: str) -> dict[str, Any]:
+    return json_lines(cluster("task", "show", name, "--json"))[0]
 
 
 def finished(cluster: Replicas, name: str) -> dict[str, Any]:
     """Wait until a task is finished, and return it."""
     assert cluster("task", "watch", name).exit_code in (0, 1)
-    return shown(cluster, name)
+    return show_task(cluster, name)
 
 
-def of_node(cluster: Replicas, name: str) -> dict[str, Any]:
-    rows = objects(cluster("node", "list", "--json"))
+def node_info(cluster: Replicas, name: str) -> dict[str, Any]:
+    rows = json_lines(cluster("node", "list", "--json"))
     return next(row for row in rows if row["node"] == name)
 
 
@@ -66,7 +66,7 @@ def of_node(cluster: Replicas, name: str) -> dict[str, Any]:
 
 
 @pytest.mark.slow
-def test_program_of_a_task_is_told_what_it_runs(
+def test_task_program_receives_task_details_in_its_environment(
     task_cluster: Replicas, tmp_path: Path, node: str
 ) -> None:
     with shell(task_cluster, tmp_path, node):
@@ -85,22 +85,22 @@ def test_program_of_a_task_is_told_what_it_runs(
         assert not Path(progress).exists()
 
 
-def test_program_that_tells_how_far_it_is_is_heard_while_it_runs(
+def test_progress_is_visible_while_the_task_runs(
     task_cluster: Replicas, tmp_path: Path, node: str
 ) -> None:
     with shell(task_cluster, tmp_path, node):
         go = tmp_path / "go"
         script = f'echo half > "$PAXOS_TASK_PROGRESS"; while ! test -e {go}; do sleep 0.05; done'
         name = submit(task_cluster, node, script)
-        wait_until(lambda: shown(task_cluster, name)["progress"] == "half", "it is half way")
-        assert shown(task_cluster, name)["state"] == "claimed"
+        wait_until(lambda: show_task(task_cluster, name)["progress"] == "half", "it is half way")
+        assert show_task(task_cluster, name)["state"] == "claimed"
         assert "half" in task_cluster("task", "list", "--node", node).stdout
         go.touch()
         assert finished(task_cluster, name)["state"] == "done"
 
 
 @pytest.mark.slow
-def test_program_over_its_limits_is_ended_and_the_task_says_why(
+def test_program_exceeding_time_or_output_limit_fails_with_the_reason(
     task_cluster: Replicas, tmp_path: Path, node: str
 ) -> None:
     with shell(task_cluster, tmp_path, node, "--time-limit", "300ms", "--output-limit", "1KB"):
@@ -117,7 +117,7 @@ def test_program_over_its_limits_is_ended_and_the_task_says_why(
 
 
 @pytest.mark.slow
-def test_tasks_of_a_node_run_side_by_side_as_far_as_it_has_capacity(
+def test_worker_runs_tasks_concurrently_up_to_its_capacity(
     task_cluster: Replicas, tmp_path: Path, node: str
 ) -> None:
     with shell(task_cluster, tmp_path, node):
@@ -135,7 +135,7 @@ def test_tasks_of_a_node_run_side_by_side_as_far_as_it_has_capacity(
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_worker_told_to_stop_finishes_what_it_has_and_leaves(
+def test_stop_signal_finishes_running_tasks_and_deregisters_the_worker(
     task_cluster: Replicas, tmp_path: Path, node: str, number: int
 ) -> None:
     with shell(task_cluster, tmp_path, node) as running:
@@ -146,9 +146,9 @@ def test_worker_told_to_stop_finishes_what_it_has_and_leaves(
         waiting = submit(task_cluster, node, "echo never")
         go.touch()
         assert running.wait_end() == 0, running.said
-        assert shown(task_cluster, name)["result"] == "end\n"
-        assert shown(task_cluster, waiting)["state"] == "ready"
-        assert of_node(task_cluster, node)["state"] == "lapsed"
+        assert show_task(task_cluster, name)["result"] == "end\n"
+        assert show_task(task_cluster, waiting)["state"] == "ready"
+        assert node_info(task_cluster, node)["state"] == "lapsed"
         assert [event["event"] for event in running.events()] == ["registered", "claimed", "done"]
         claimed = running.events("claimed")[0]
         assert claimed == {
@@ -160,21 +160,21 @@ def test_worker_told_to_stop_finishes_what_it_has_and_leaves(
 
 
 @pytest.mark.slow
-def test_worker_told_twice_ends_at_once_with_its_programs(
+def test_second_signal_kills_the_worker_and_its_programs(
     task_cluster: Replicas, tmp_path: Path, node: str
 ) -> None:
     mark = str(tmp_path / "mark")
     with shell(task_cluster, tmp_path, node) as running:
         submit(task_cluster, node, f"sh -c 'sleep 600; : {mark}'")
-        wait_until(lambda: processes_that_name(mark) != [], "its program runs")
+        wait_until(lambda: find_processes(mark) != [], "its program runs")
         running.tell()
         running.tell(signal.SIGINT)
         assert running.wait_end() == 130, running.said
-        assert processes_that_name(mark) == []
+        assert find_processes(mark) == []
 
 
 @pytest.mark.slow
-def test_worker_killed_in_the_middle_loses_its_task_to_another_attempt(
+def test_task_of_a_killed_worker_is_retried_with_a_higher_token(
     task_cluster: Replicas, tmp_path: Path, node: str
 ) -> None:
     script = f"echo $PAXOS_TASK_TOKEN >> {tmp_path}/tokens; test $PAXOS_TASK_ATTEMPT = 2 || sleep 9"
@@ -192,7 +192,7 @@ def test_worker_killed_in_the_middle_loses_its_task_to_another_attempt(
 
 
 @pytest.mark.slow
-def test_worker_whose_node_is_taken_by_another_ends_and_says_so(
+def test_worker_exits_1_when_another_registers_the_same_node(
     task_cluster: Replicas, tmp_path: Path, node: str
 ) -> None:
     (tmp_path / "second").mkdir()
@@ -211,7 +211,7 @@ def test_worker_whose_node_is_taken_by_another_ends_and_says_so(
 
 
 @pytest.mark.slow
-def test_result_from_while_the_cluster_was_away_outlives_the_worker(
+def test_outbox_delivers_a_result_after_cluster_outage_and_worker_crash(
     tmp_path: Path, fresh_cluster: Replicas, node: str
 ) -> None:
     cluster = fresh_cluster
@@ -277,31 +277,31 @@ def test_worker_with_bad_input_exits_2_and_names_it(arguments: list[str], culpri
 
 
 @pytest.mark.slow
-def test_worker_with_an_outbox_that_is_not_its_own_ends_and_says_whose_it_is(
+def test_worker_rejects_an_outbox_in_use_or_owned_by_another_node(
     task_cluster: Replicas, tmp_path: Path, node: str
 ) -> None:
     outbox = ("--outbox", str(tmp_path / "outbox"))
     with shell(task_cluster, tmp_path, node, *outbox) as running:
-        used = ended(task_cluster, tmp_path / "used", node, *outbox)
+        used = run_until_exit(task_cluster, tmp_path / "used", node, *outbox)
         assert used.process.returncode == 2
         assert str(tmp_path / "outbox") in used.said
         running.tell()
         assert running.wait_end() == 0
-    other = ended(task_cluster, tmp_path / "other", f"{node}-other", *outbox)
+    other = run_until_exit(task_cluster, tmp_path / "other", f"{node}-other", *outbox)
     assert other.process.returncode == 5
     assert f"{node}, not to " in other.said
 
 
 @pytest.mark.parametrize("machine", ["nope", "config"])
-def test_worker_of_a_machine_that_is_no_task_log_ends_with_the_reason(
+def test_worker_exits_1_if_the_state_machine_is_not_a_task_log(
     task_cluster: Replicas, tmp_path: Path, node: str, machine: str
 ) -> None:
-    refused = ended(task_cluster, tmp_path / "said", node, "--machine", machine)
+    refused = run_until_exit(task_cluster, tmp_path / "said", node, "--machine", machine)
     assert refused.process.returncode == 1
     assert "paxos: refused: " in refused.said
 
 
-def ended(cluster: Replicas, said: Path, node: str, *options: str) -> Worker:
+def run_until_exit(cluster: Replicas, said: Path, node: str, *options: str) -> Worker:
     """Start a worker that must end by itself, and wait until it has."""
     running = Worker(cluster, said, node, "--exec", "sh", *options)
     try:
@@ -315,13 +315,13 @@ def ended(cluster: Replicas, said: Path, node: str, *options: str) -> Worker:
 
 
 @pytest.mark.slow
-def test_node_list_shows_what_a_node_said_of_itself(
+def test_node_list_shows_the_registered_attributes(
     task_cluster: Replicas, tmp_path: Path, node: str
 ) -> None:
     said = "--kind edge --speed 2.5 --price 0.1 --energy 0.01,0.1,0.01 --delay 5ms"
     options = [*said.split(), "--bandwidth", "1MB"]
     with shell(task_cluster, tmp_path, node, *options):
-        row = of_node(task_cluster, node)
+        row = node_info(task_cluster, node)
         asked = {"kind": "edge", "state": "live", "draining": False, "capacity": 4, "speed": 2.5}
         asked |= {"price": 0.1, "energy": [0.01, 0.1, 0.01], "delay_s": 0.005}
         asked |= {"bandwidth": 1_000_000, "labels": {"only": node}, "used": 0, "queued": 0}
@@ -335,17 +335,17 @@ def test_node_list_shows_what_a_node_said_of_itself(
         assert node in live.stdout
 
 
-def test_node_that_is_drained_gets_nothing_new_until_that_is_undone(
+def test_drained_node_gets_no_new_tasks_until_undrained(
     task_cluster: Replicas, tmp_path: Path, node: str
 ) -> None:
     with shell(task_cluster, tmp_path, node):
         drained = task_cluster("node", "drain", node, "--json")
         assert drained.exit_code == 0
-        assert objects(drained)[0].keys() == {"outcome", "revision", "slot", "node"}
-        assert of_node(task_cluster, node)["draining"] is True
+        assert json_lines(drained)[0].keys() == {"outcome", "revision", "slot", "node"}
+        assert node_info(task_cluster, node)["draining"] is True
         name = submit(task_cluster, node, "echo at last")
-        assert shown(task_cluster, name)["node"] is None
-        explained = objects(task_cluster("task", "explain", name, "--json"))[0]
+        assert show_task(task_cluster, name)["node"] is None
+        explained = json_lines(task_cluster("task", "explain", name, "--json"))[0]
         reasons = {each["node"]: each["reason"] for each in explained["refused"]}
         assert "drain" in reasons[node]
         assert "no node can run it now" in task_cluster("task", "explain", name).stdout
@@ -354,10 +354,10 @@ def test_node_that_is_drained_gets_nothing_new_until_that_is_undone(
         assert finished(task_cluster, name)["result"] == "at last\n"
 
 
-def test_node_drain_of_one_that_is_not_there_exits_1_and_names_it(task_cluster: Replicas) -> None:
+def test_draining_an_unknown_node_exits_1(task_cluster: Replicas) -> None:
     refused = task_cluster("node", "drain", "no-such-node", "--json")
     assert refused.exit_code == 1
-    (told,) = objects(refused)
+    (told,) = json_lines(refused)
     assert (told["outcome"], told["node"]) == ("refused", "no-such-node")
     assert "no-such-node" in told["reason"]
 
@@ -366,7 +366,7 @@ def test_node_drain_of_one_that_is_not_there_exits_1_and_names_it(task_cluster: 
 
 
 @pytest.mark.slow
-def test_module_worker_runs_a_task_that_waited_for_it(
+def test_module_worker_runs_a_task_submitted_before_it_started(
     task_cluster: Replicas, tmp_path: Path, node: str
 ) -> None:
     name = f"{node}-task"
@@ -400,5 +400,5 @@ def test_schedule_is_listed_until_it_is_deleted(task_cluster: Replicas) -> None:
     with blocking.open_client(task_cluster.config) as client:
         client.tasks.schedule(Schedule("leap", cron="0 0 29 2 *"), second_try)
     assert "0 0 29 2 * UTC" in task_cluster("task", "schedules").output
-    assert objects(task_cluster("task", "unschedule", "leap", "--json"))[0]["deleted"]
-    assert objects(task_cluster("task", "schedules", "--json")) == []
+    assert json_lines(task_cluster("task", "unschedule", "leap", "--json"))[0]["deleted"]
+    assert json_lines(task_cluster("task", "schedules", "--json")) == []

@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from paxos.cli.options import ENVIRONMENT
+from paxos.cli.options import CONFIG_ENV_VAR
 from tests.cli.replicas import END_TIMEOUT_S, Replicas, wait_until
 
 LEASE = "3s"
@@ -31,7 +31,7 @@ class Worker:
                 stdout=file,
                 stderr=subprocess.STDOUT,
                 env={
-                    ENVIRONMENT: str(cluster.config),
+                    CONFIG_ENV_VAR: str(cluster.config),
                     "LANG": "C.UTF-8",
                     "PATH": "/usr/bin:/bin",
                     "PYTHONPATH": str(Path(__file__).parents[2]),

@@ -106,7 +106,7 @@ async def keys_outside_the_queue(client):
 
 
 @pytest.mark.parametrize("name", HOLD_NOTHING)
-def test_cancelled_call_holds_nothing(name):
+def test_cancelled_call_leaks_no_keys(name):
     async def check(client, effects, is_done):
         assert await keys_outside_the_queue(client) == []
 

@@ -16,13 +16,13 @@ import paxos
 import paxos.blocking
 from paxos.client import client as client_module
 from paxos.client.bridge import waiters
-from paxos.client.bridge.requests import commands_to
+from paxos.client.bridge.requests import command_target
 from statemachines.edge_config.client import put_command
 
 pytestmark = pytest.mark.processes
 
 
-def test_threads_with_single_and_other_calls_side_by_side_are_all_answered(served: Path) -> None:
+def test_concurrent_threads_mixing_direct_and_event_loop_calls_all_complete(served: Path) -> None:
     revisions: list[int] = []
 
     def work(client: paxos.blocking.Client, number: int) -> None:
@@ -43,7 +43,7 @@ def test_threads_with_single_and_other_calls_side_by_side_are_all_answered(serve
     assert found == {f"alone/{number}": 14 for number in range(8)}
 
 
-def test_call_that_needs_a_task_is_not_kept_waiting_for_other_answers(
+def test_event_loop_call_is_not_delayed_by_the_socket_wait(
     served: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(client_module, "SOCKET_WAIT_S", 60.0)
@@ -54,7 +54,7 @@ def test_call_that_needs_a_task_is_not_kept_waiting_for_other_answers(
         assert time.monotonic() - start < 30
 
 
-def test_asyncio_calls_that_are_cancelled_leave_the_others_answered(served: Path) -> None:
+def test_cancelling_some_asyncio_calls_does_not_affect_the_others(served: Path) -> None:
     async def main() -> None:
         async with paxos.open_client(served) as client:
             calls = [asyncio.create_task(client.config.put(f"some/{n}", n)) for n in range(40)]
@@ -72,7 +72,7 @@ def test_asyncio_calls_that_are_cancelled_leave_the_others_answered(served: Path
     [lambda client: client.config.put("broken", 2), lambda client: client.barrier()],
     ids=["single", "with a task"],
 )
-def test_calls_of_a_client_that_breaks_down_end_all_the_same(
+def test_pending_calls_fail_when_the_client_crashes(
     call: Any, served: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def main() -> None:
@@ -93,7 +93,7 @@ def test_calls_of_a_client_that_breaks_down_end_all_the_same(
     assert isinstance(ended[0], paxos.PaxosError)
 
 
-def test_client_that_waits_for_an_answer_hears_at_once_that_it_is_closed(served: Path) -> None:
+def test_close_returns_promptly_and_later_calls_are_rejected(served: Path) -> None:
     client = paxos.blocking.open_client(served)
     client.config.put("closed", 1)
     start = time.monotonic()
@@ -103,10 +103,10 @@ def test_client_that_waits_for_an_answer_hears_at_once_that_it_is_closed(served:
         client.config.put("closed", 2)
 
 
-def test_threads_that_are_told_together_wake_one_another_without_the_client(
+def test_threads_completed_in_one_batch_wake_each_other(
     served: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(waiters, "LATE_S", 3600.0)
+    monkeypatch.setattr(waiters, "WAKE_TIMEOUT_S", 3600.0)
 
     def work(number: int) -> list[int]:
         # Some threads finish early, so wake-ups must not rely on their next call.
@@ -117,37 +117,36 @@ def test_threads_that_are_told_together_wake_one_another_without_the_client(
     assert len(set(revisions)) == sum(1 + number % 7 for number in range(80))
 
 
-def told_together(client: paxos.blocking.Client) -> list[waiters.Waiter]:
+def queue_interrupted_waiters(client: paxos.blocking.Client) -> list[waiters.Waiter]:
     """Queue commands as if their threads were interrupted, so that none wakes the next."""
     thread, command = client._client_thread(), put_command("line/interrupted", b"")
     made = [
-        waiters.Waiter(commands_to("config", None), command, thread._wait_queue) for _ in range(6)
+        waiters.Waiter(command_target("config", None), command, thread._wait_queue)
+        for _ in range(6)
     ]
-    thread._asked.extend(made)
+    thread._queue.extend(made)
     thread.wake()
     return made
 
 
-def test_threads_behind_one_that_was_interrupted_are_woken_all_the_same(served: Path) -> None:
+def test_waiters_behind_an_interrupted_thread_are_still_woken(served: Path) -> None:
     with paxos.blocking.open_client(served) as client:
-        made = told_together(client)
+        made = queue_interrupted_waiters(client)
         assert all(each.lock.acquire(timeout=30) for each in made)
         assert [each.error for each in made] == [None] * 6
 
 
-def test_closing_wakes_the_threads_that_still_stand_in_line(
-    served: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(waiters, "LATE_S", 3600.0)
+def test_close_wakes_all_queued_waiters(served: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(waiters, "WAKE_TIMEOUT_S", 3600.0)
     with paxos.blocking.open_client(served) as client:
-        first, second, *rest = told_together(client)
+        first, second, *rest = queue_interrupted_waiters(client)
         assert first.lock.acquire(timeout=30)
         assert second.lock.acquire(timeout=30)
-        assert all(each.told and each.lock.locked() for each in rest)
+        assert all(each.is_done and each.lock.locked() for each in rest)
     assert not any(each.lock.locked() for each in rest)
 
 
-def test_thread_that_reuses_the_id_of_a_closed_client_thread_is_not_taken_for_a_callback(
+def test_reused_thread_id_after_close_is_not_mistaken_for_a_callback(
     served: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with paxos.blocking.open_client(served) as client:

@@ -18,7 +18,7 @@ from statemachines.edge_config.import_export import export_document, flatten
 from statemachines.edge_config.kv.client import KvClient
 from statemachines.edge_config.kv.keys import key_to_text, text_to_key
 from statemachines.edge_config.kv.types import DeleteRange, Put, Range, Txn
-from tests.client.ways import MACHINES, WAYS
+from tests.client.ways import FLAVORS, MACHINES
 
 KEYS = sorted(
     [
@@ -49,7 +49,7 @@ def run(scenario: Any) -> None:
     trio.run(main)
 
 
-@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize("way", FLAVORS)
 def test_any_key_is_listed_read_watched_overwritten_and_deleted(way: str) -> None:
     async def scenario(client: Any) -> None:
         kv, config = KvClient(client), client.config
@@ -71,7 +71,7 @@ def test_any_key_is_listed_read_watched_overwritten_and_deleted(way: str) -> Non
             assert await config.delete(entry.key)
         assert not await config.list()
 
-    WAYS[way](scenario)
+    FLAVORS[way](scenario)
 
 
 def test_key_with_surrogate_escapes_names_the_binary_key() -> None:

@@ -8,14 +8,14 @@ from typing import Any
 import pytest
 
 from statemachines.edge_config.client import EdgeConfigClient, RequestInvalid
-from tests.client.ways import WAYS
+from tests.client.ways import FLAVORS
 
-pytestmark = pytest.mark.parametrize("run", WAYS.values(), ids=WAYS)
+pytestmark = pytest.mark.parametrize("run", FLAVORS.values(), ids=FLAVORS)
 
 VALUES = [25, 0.5, True, None, "people-v4", "", [1, {"a": None}], {"fps": 25}, b"\xff\x00"]
 
 
-def test_values_put_and_read_come_back_with_the_revision_of_their_change(run: Any) -> None:
+def test_values_round_trip_with_their_type_and_revision(run: Any) -> None:
     async def scenario(client: Any) -> None:
         for number, value in enumerate(VALUES, 1):
             assert (await client.config.put("site-7/it", value)).revision == number
@@ -30,7 +30,7 @@ def test_values_put_and_read_come_back_with_the_revision_of_their_change(run: An
     run(scenario)
 
 
-def test_values_that_no_store_takes_are_refused_before_they_leave(run: Any) -> None:
+def test_invalid_keys_and_values_are_rejected_client_side(run: Any) -> None:
     async def scenario(client: Any) -> None:
         for value in (float("nan"), object(), "\ud800", {"a": {1, 2}}):
             with pytest.raises(RequestInvalid):
@@ -42,7 +42,7 @@ def test_values_that_no_store_takes_are_refused_before_they_leave(run: Any) -> N
     run(scenario)
 
 
-def test_watch_from_a_listing_tells_every_later_change_once(run: Any) -> None:
+def test_watch_from_a_listing_delivers_every_later_change_once(run: Any) -> None:
     async def scenario(client: Any) -> None:
         config = client.config
         await config.put("site-7/fps", 25)
@@ -66,7 +66,7 @@ def test_watch_from_a_listing_tells_every_later_change_once(run: Any) -> None:
     run(scenario)
 
 
-def test_change_with_a_condition_happens_only_if_nobody_was_faster(run: Any) -> None:
+def test_conditional_write_succeeds_only_at_the_expected_revision(run: Any) -> None:
     async def scenario(client: Any) -> None:
         config = client.config
         assert (await config.compare_and_set("site-7/owner", 0, "me")).succeeded
@@ -88,7 +88,7 @@ def test_change_with_a_condition_happens_only_if_nobody_was_faster(run: Any) -> 
     run(scenario)
 
 
-def test_what_the_edge_configurations_own_client_wrote_is_read(run: Any) -> None:
+def test_values_written_by_the_byte_level_client_are_decoded(run: Any) -> None:
     async def scenario(client: Any) -> None:
         other = EdgeConfigClient(client)
         await other.put_json("site-7/roi", [0, 0, 640, 480])
@@ -104,7 +104,7 @@ def test_what_the_edge_configurations_own_client_wrote_is_read(run: Any) -> None
     run(scenario)
 
 
-def test_device_inherits_from_the_nearest_level_that_has_a_setting(run: Any) -> None:
+def test_effective_config_inherits_from_the_nearest_ancestor(run: Any) -> None:
     async def scenario(client: Any) -> None:
         values = {
             "defaults/fps": 5,
@@ -132,7 +132,7 @@ def test_device_inherits_from_the_nearest_level_that_has_a_setting(run: Any) -> 
     run(scenario)
 
 
-def test_one_key_in_place_of_a_list_is_deleted_and_not_its_letters(run: Any) -> None:
+def test_transaction_delete_treats_a_string_as_one_key(run: Any) -> None:
     async def scenario(client: Any) -> None:
         await client.config.transaction({}, put={"a": 1, "b": 2, "ab": 3})
         await client.config.transaction({}, delete="ab")
@@ -141,7 +141,7 @@ def test_one_key_in_place_of_a_list_is_deleted_and_not_its_letters(run: Any) -> 
     run(scenario)
 
 
-def test_durations_and_leases_of_a_wrong_type_are_refused_by_name(run: Any) -> None:
+def test_wrong_duration_or_lease_type_raises_an_error_naming_the_argument(run: Any) -> None:
     async def scenario(client: Any) -> None:
         with pytest.raises(TypeError, match="max_age is a number of seconds"):
             await client.config.get("a", max_age="1s")

@@ -12,7 +12,7 @@ import pytest
 import paxos
 from paxos.cli.connect import exit_statuses
 from paxos.cli.exits import CommandError, Exit
-from tests.client.ways import WAYS, Counter
+from tests.client.ways import FLAVORS, Counter
 
 
 class Buggy(Counter):
@@ -29,8 +29,8 @@ class Buggy(Counter):
         raise KeyError(query)
 
 
-@pytest.mark.parametrize("run", WAYS.values(), ids=WAYS)
-def test_client_on_a_bug_in_apply_query_or_watch_raises_command_crashed(run: Any) -> None:
+@pytest.mark.parametrize("run", FLAVORS.values(), ids=FLAVORS)
+def test_exception_in_apply_query_or_watch_raises_command_crashed(run: Any) -> None:
     async def scenario(client: Any) -> None:
         for call in (client.submit, client.read, client.watch_once):
             with pytest.raises(paxos.CommandCrashed, match=r"raised KeyError.*a bug") as caught:
@@ -51,7 +51,7 @@ def test_command_crashed_when_copied_keeps_its_message_and_reason() -> None:
     assert (str(other), other.reason, other.slot) == (str(error), "KeyError", 7)
 
 
-def test_cli_on_a_crashed_command_does_not_call_it_refused() -> None:
+def test_cli_reports_a_crashed_command_as_a_state_machine_exception() -> None:
     with pytest.raises(CommandError) as caught, exit_statuses():
         raise paxos.CommandCrashed("KeyError", 7)
     assert caught.value.exit_code == Exit.REFUSED

@@ -17,7 +17,7 @@ ROOT = Path(__file__).parents[2]
 
 @pytest.mark.slow
 @pytest.mark.processes
-def test_client_after_a_fork_connects_anew_or_says_why_not_and_every_process_ends(
+def test_forked_client_reconnects_or_raises_and_every_process_exits(
     served: Path,
 ) -> None:
     # Python 3.12 warns about forking with threads, which is the case under test.
@@ -64,7 +64,7 @@ lock.acquire()
 
 
 @pytest.mark.processes
-def test_client_at_exit_serves_earlier_handlers_and_then_releases_its_locks(served: Path) -> None:
+def test_client_is_usable_in_exit_handlers_and_then_releases_its_locks(served: Path) -> None:
     done = run_program(EXIT_HANDLERS, served)
     assert (done.returncode, done.stderr) == (0, "")
     with paxos.blocking.open_client(served) as client, client.lock("exit", wait=0):
@@ -92,7 +92,7 @@ with paxos.blocking.open_node(sys.argv[1], 1) as node:
 @pytest.mark.processes
 @pytest.mark.parametrize("transport", ["tcp", "ws"])
 def test_node_with_a_forked_child_can_be_reopened(transport: str, tmp_path: Path) -> None:
-    file = cluster.found(
+    file = cluster.bootstrap_cluster(
         tmp_path / "c",
         replicas=1,
         machines={"config": "statemachines.edge_config:EdgeConfig"},
@@ -124,5 +124,7 @@ with paxos.blocking.open_node(sys.argv[1], 1) as node:
 @pytest.mark.processes
 def test_forked_child_has_no_copy_of_the_sockets_of_a_node(tmp_path: Path) -> None:
     machines = {"config": "statemachines.edge_config:EdgeConfig"}
-    file = cluster.found(tmp_path / "c", replicas=1, machines=machines, base_port=free_base_port(1))
+    file = cluster.bootstrap_cluster(
+        tmp_path / "c", replicas=1, machines=machines, base_port=free_base_port(1)
+    )
     assert run_program(FORKED_LISTENER, file.path).stdout == "True False\n1\n"

@@ -20,10 +20,10 @@ import trio
 import paxos
 from statemachines.edge_config.client import EdgeConfigClient
 from tests.cli.replicas import Replicas, wait_until
-from tests.client.ways import WAYS
+from tests.client.ways import FLAVORS
 
 LIMIT_S = 5.0
-PATIENCE_S = 5.0  # for a busy machine
+SLACK_S = 5.0  # for a busy machine
 CALLS_BETWEEN = 200
 COUNTER = "counter/calls"
 
@@ -67,7 +67,7 @@ async def written(config: Path) -> dict[str, int]:
         pytest.param(16, 12, 5, marks=pytest.mark.nightly),
     ],
 )
-def test_calls_while_leaders_are_killed_end_in_time_and_as_they_say(
+def test_calls_during_failover_finish_in_time_with_accurate_outcomes(
     clients: int, kills: int, every_s: float, tmp_path: Path
 ) -> None:
     replicas = Replicas(tmp_path / "cluster", "tcp", 3, "segments")
@@ -75,7 +75,7 @@ def test_calls_while_leaders_are_killed_end_in_time_and_as_they_say(
     enough = threading.Event()
 
     def work(way: str, number: int) -> None:
-        WAYS[way](
+        FLAVORS[way](
             partial(write, name=f"{way}/{number}", calls=calls, enough=enough),
             lambda module: module.open_client(replicas.config, timeout=LIMIT_S),
         )
@@ -88,9 +88,9 @@ def test_calls_while_leaders_are_killed_end_in_time_and_as_they_say(
 
     try:
         replicas.start(*replicas.nodes)
-        with ThreadPoolExecutor(len(WAYS) * clients) as threads:
+        with ThreadPoolExecutor(len(FLAVORS) * clients) as threads:
             working = [
-                threads.submit(work, way, number) for way in WAYS for number in range(clients)
+                threads.submit(work, way, number) for way in FLAVORS for number in range(clients)
             ]
             try:
                 for _ in range(kills):
@@ -111,7 +111,7 @@ def test_calls_while_leaders_are_killed_end_in_time_and_as_they_say(
     finally:
         replicas.close()
     ended = {end: {call.key for call in calls if call.end == end} for end in ("done", "unknown")}
-    assert {key.split("/")[0] for key in ended["done"]} == {*WAYS, "counter"}
+    assert {key.split("/")[0] for key in ended["done"]} == {*FLAVORS, "counter"}
     assert ended["done"] <= there.keys() <= ended["done"] | ended["unknown"]
     added = [call.end for call in calls if call.key == COUNTER]
     assert 0 <= counted - added.count("done") <= added.count("unknown")
@@ -119,4 +119,4 @@ def test_calls_while_leaders_are_killed_end_in_time_and_as_they_say(
     assert set(there.values()) == {1}
     longest_s = max(call.took_s for call in calls)
     print(Counter(call.end for call in calls), f"counted {counted}, longest {longest_s:.2f} s")
-    assert longest_s < LIMIT_S + PATIENCE_S
+    assert longest_s < LIMIT_S + SLACK_S

@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 
 import paxos
-from tests.cli.replicas import Replicas, objects, wait_until
-from tests.client.ways import WAYS
+from tests.cli.replicas import Replicas, json_lines, wait_until
+from tests.client.ways import FLAVORS
 
 
-def test_answer_is_the_pair_that_it_always_was() -> None:
+def test_answer_unpacks_as_a_slot_and_data_pair() -> None:
     slot, data = answer = paxos.Answer(3, b"v")
     assert answer == (slot, data) == (3, b"v")
     assert answer.age is None
@@ -21,7 +21,7 @@ def test_answer_is_the_pair_that_it_always_was() -> None:
 
 @pytest.mark.slow
 @pytest.mark.processes
-def test_site_that_is_cut_off_reads_what_is_young_enough_and_is_told_why_no_more(
+def test_isolated_follower_serves_reads_only_within_max_age(
     tmp_path: Path,
 ) -> None:
     replicas = Replicas(tmp_path / "cluster", "tcp", 3, "segments")
@@ -47,16 +47,16 @@ def test_site_that_is_cut_off_reads_what_is_young_enough_and_is_told_why_no_more
         leader = replicas.leader()
         follower = next(node for node in replicas.nodes if node != leader)
         url = replicas.url(follower)
-        for run in WAYS.values():
+        for run in FLAVORS.values():
             run(scenario, lambda module: module.open_client(replicas.config, near=follower))
         told = replicas("config", "get", "fps", "--max-age", "1m", "--endpoints", url, "--json")
-        assert 0 < objects(told)[0]["age"] < 60
+        assert 0 < json_lines(told)[0]["age"] < 60
         listed = replicas("config", "list", "--max-age", "1m", "--endpoints", url, "--json")
-        assert [0 < each["age"] < 60 for each in objects(listed)] == [True, True]
+        assert [0 < each["age"] < 60 for each in json_lines(listed)] == [True, True]
         for node in replicas.nodes:
             if node != follower:
                 replicas.kill(node)
-        for run in WAYS.values():
+        for run in FLAVORS.values():
             run(cut_off, lambda module: module.open_client([url], near=url, timeout=3))
     finally:
         replicas.close()

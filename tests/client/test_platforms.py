@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 import paxos
-from tests.client.ways import WAYS
+from tests.client.ways import FLAVORS
 
 PATCHERS = {
     "gevent": ("gevent.monkey", "is_module_patched"),
@@ -19,7 +19,7 @@ PATCHERS = {
 
 
 @pytest.mark.parametrize("library", PATCHERS)
-def test_client_under_green_threads_names_the_library(
+def test_gevent_or_eventlet_monkey_patching_is_rejected(
     library: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     module, function = PATCHERS[library]
@@ -31,7 +31,7 @@ def test_client_under_green_threads_names_the_library(
         paxos.blocking.open_client("tcp://127.0.0.1:7001")
 
 
-@pytest.mark.parametrize("run", WAYS.values(), ids=WAYS)
+@pytest.mark.parametrize("run", FLAVORS.values(), ids=FLAVORS)
 def test_client_without_epoll_or_kqueue_names_the_supported_systems(
     run: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -26,7 +26,7 @@ def on_signal(handle: Callable[[], object]) -> Iterator[None]:
         signal.signal(signal.SIGUSR1, before)
 
 
-def test_release_in_a_signal_handler_that_interrupts_held_releases_the_lock(
+def test_lock_release_from_a_signal_handler_does_not_deadlock(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     def interrupted_clock() -> float:
@@ -50,7 +50,7 @@ def test_release_in_a_signal_handler_that_interrupts_held_releases_the_lock(
 def test_close_in_a_callback_closes_the_client() -> None:
     client = paxos.blocking.open_local(MACHINES, replicas=1)
     client.submit_nowait("counter", [b"x"], lambda *_: client.close())
-    client._client_thread().ended.result(timeout=30)
+    client._client_thread().stopped.result(timeout=30)
     with pytest.raises(paxos.RequestRefused, match="closed"):
         client.submit("counter", b"x")
 
@@ -58,7 +58,9 @@ def test_close_in_a_callback_closes_the_client() -> None:
 @pytest.fixture
 def file(tmp_path: Path) -> cluster.ClusterFile:
     machines = {"counter": "tests.client.ways:Counter"}
-    return cluster.found(tmp_path / "c", replicas=1, machines=machines, base_port=free_base_port(1))
+    return cluster.bootstrap_cluster(
+        tmp_path / "c", replicas=1, machines=machines, base_port=free_base_port(1)
+    )
 
 
 def test_close_in_a_callback_stops_an_embedded_node(file: cluster.ClusterFile) -> None:

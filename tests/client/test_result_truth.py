@@ -7,16 +7,16 @@ from typing import Any
 import pytest
 
 from jepsen_like.checkers.linearizability import Result
-from jepsen_like.checkers.watches import Judgement
+from jepsen_like.checkers.watches import CheckResult
 from jepsen_like.sim.simulation import Outcome
 from paxos.core.client_events import Done, Refused, Unknown
 from paxos.fleet.rollout_health import Health
 from statemachines.edge_config.client import Condition, EdgeConfigClient
 from statemachines.task_log.responses import Claimed, Extended, TaskRead
-from tests.client.ways import WAYS
+from tests.client.ways import FLAVORS
 
 
-@pytest.mark.parametrize("run", WAYS.values(), ids=WAYS)
+@pytest.mark.parametrize("run", FLAVORS.values(), ids=FLAVORS)
 def test_results_of_the_store_are_true_on_success(run: Any) -> None:
     async def scenario(client: Any) -> None:
         config = client.config
@@ -50,7 +50,7 @@ def test_results_of_the_byte_level_client_are_true_on_success() -> None:
         await store.end(lease)
         assert not await store.lease(lease)
 
-    WAYS["trio"](scenario)
+    FLAVORS["trio"](scenario)
 
 
 SOMETHING: Any = object()
@@ -65,7 +65,7 @@ SOMETHING: Any = object()
         (Extended(1, 2, (True, True)), Extended(1, 2, (True, False))),
         (TaskRead(1, SOMETHING), TaskRead(1, None)),
         (Health({}, ()), Health({"site-7": "no picture"}, ())),
-        (Judgement("yes", ""), Judgement("no", "")),
+        (CheckResult("yes", ""), CheckResult("no", "")),
         (Result("yes", "", 1, 0, 1, 0.0, ""), Result("unknown", "", 1, 0, 1, 0.0, "")),
         (Outcome(seed=1), Outcome(seed=1, number=3)),
     ],

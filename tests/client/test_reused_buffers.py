@@ -11,7 +11,7 @@ import trio
 
 import paxos
 from paxos.client.event_loops import in_trio
-from tests.client.ways import WAYS, Counter
+from tests.client.ways import FLAVORS, Counter
 
 
 class Echo(Counter):
@@ -28,7 +28,7 @@ def open_echo(module: Any) -> Any:
     return module.open_local({"echo": Echo}, replicas=1)
 
 
-@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize("way", FLAVORS)
 @pytest.mark.parametrize("method", ["submit_nowait", "read_nowait"])
 @pytest.mark.parametrize("wrap", [lambda buffer: buffer, memoryview], ids=["bytearray", "view"])
 def test_buffer_can_be_reused_when_a_nowait_call_returns(way: str, method: str, wrap: Any) -> None:
@@ -41,7 +41,7 @@ def test_buffer_can_be_reused_when_a_nowait_call_returns(way: str, method: str, 
             await client.read_barrier()
         assert [result.result() for result in results] == [b"a", b"b", b"c"]
 
-    WAYS[way](scenario, open_echo)
+    FLAVORS[way](scenario, open_echo)
 
 
 @pytest.mark.parametrize("way", ["trio", "asyncio"])
@@ -61,4 +61,4 @@ def test_buffer_can_be_reused_while_a_call_waits(way: str, method: str) -> None:
         result = await getattr(client, method)("echo", items if is_many else buffer)
         assert (buffer, (result[0] if is_many else result).data) == (b"after", b"before")
 
-    WAYS[way](scenario, open_echo)
+    FLAVORS[way](scenario, open_echo)

@@ -54,7 +54,7 @@ def test_blocking_worker_runs_a_modules_tasks_with_typed_results(client: Client)
 
 
 @pytest.mark.parametrize("loop", [asyncio, trio])
-def test_async_task_runs_in_the_callers_loop_reports_progress_and_is_cancelled(loop: Any) -> None:
+def test_async_task_runs_in_the_callers_loop_with_progress_and_cancellation(loop: Any) -> None:
     async def main() -> None:
         stopped = loop.Event()
 
@@ -88,7 +88,7 @@ def test_async_task_runs_in_the_callers_loop_reports_progress_and_is_cancelled(l
 
 
 @pytest.mark.parametrize("loop", [asyncio, trio])
-def test_error_in_a_worker_block_is_raised_without_a_group(loop: Any) -> None:
+def test_error_in_a_worker_block_is_not_wrapped_in_an_exception_group(loop: Any) -> None:
     async def main() -> None:
         async with paxos.open_local({"tasks": TaskLog}, 1) as client:
             with pytest.raises(LookupError):
@@ -182,7 +182,7 @@ def test_schedule_runs_consecutive_occurrences(client: Client) -> None:
         (lambda t: t.schedule(Schedule("s", cron="0 0 1 1 *", zone="Europe"), second_try), "zone"),
     ],
 )
-def test_mistake_gets_an_error_that_names_it(
+def test_api_misuse_raises_a_descriptive_error(
     client: Client, mistake: Callable[[Any], object], text: str
 ) -> None:
     with pytest.raises((TypeError, ValueError), match=text):

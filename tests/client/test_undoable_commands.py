@@ -19,7 +19,7 @@ from statemachines.edge_config.machine import EdgeConfig
 from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.machine import TaskLog
 from statemachines.task_log.requests import node_spec, task_spec
-from tests.client.ways import WAYS, Awaited
+from tests.client.ways import FLAVORS, Awaited
 
 HOUR = 3600 * 1_000_000
 
@@ -61,13 +61,13 @@ def run_cancelled(way: str, scenario: Any) -> None:
     machines = {"config": hooked(EdgeConfig), "tasks": hooked(TaskLog)}
     before = signal.signal(signal.SIGINT, signal.default_int_handler)
     try:
-        WAYS[way](with_port, lambda module: module.open_local(machines, replicas=1))
+        FLAVORS[way](with_port, lambda module: module.open_local(machines, replicas=1))
     finally:
         signal.signal(signal.SIGINT, before)
 
 
-@pytest.mark.parametrize("way", WAYS)
-def test_cancelled_claim_gives_its_tasks_back_and_costs_no_attempt(way: str) -> None:
+@pytest.mark.parametrize("way", FLAVORS)
+def test_cancelled_claim_releases_its_tasks_without_using_an_attempt(way: str) -> None:
     async def scenario(client: Any, cancelled: Any) -> None:
         log = TaskLogClient(client)
         registration = (await log.register(node_spec("n", "cloud", lease=HOUR))).registration
@@ -79,7 +79,7 @@ def test_cancelled_claim_gives_its_tasks_back_and_costs_no_attempt(way: str) -> 
     run_cancelled(way, scenario)
 
 
-@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize("way", FLAVORS)
 def test_cancelled_grant_leaves_no_lease(way: str) -> None:
     async def scenario(client: Any, cancelled: Any) -> None:
         store = EdgeConfigClient(client)

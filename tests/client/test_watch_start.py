@@ -12,10 +12,10 @@ import paxos
 from statemachines.task_log import TaskLog
 from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.requests import task_spec
-from tests.client.ways import MACHINES, WAYS
+from tests.client.ways import FLAVORS, MACHINES
 
 
-@pytest.mark.parametrize("run", WAYS.values(), ids=WAYS)
+@pytest.mark.parametrize("run", FLAVORS.values(), ids=FLAVORS)
 @pytest.mark.parametrize("replicas", [1, 3])
 def test_watch_reports_a_write_just_after_the_call_and_none_before(run: Any, replicas: int) -> None:
     async def scenario(client: Any) -> None:
@@ -38,7 +38,7 @@ def test_task_watch_reports_a_submission_just_after_the_call(way: str) -> None:
             await log.submit([task_spec(name, "kind")])
         assert (await anext(changes)).revision == 1
 
-    WAYS[way](scenario, lambda module: module.open_local({"tasks": TaskLog}, replicas=1))
+    FLAVORS[way](scenario, lambda module: module.open_local({"tasks": TaskLog}, replicas=1))
 
 
 @pytest.mark.slow

@@ -20,7 +20,7 @@ from paxos.client.aio.client import AsyncioClient
 from paxos.client.sync import recipes as blocking_recipes
 from statemachines.edge_config.json_client import ConfigStore
 from statemachines.recipes import counter, lease, lock, queue, registry, semaphore
-from tests.client.ways import MACHINES, WAYS
+from tests.client.ways import FLAVORS, MACHINES
 
 # The blocking client is a type of its own, and omits what only async code can use.
 ASYNC_ONLY = {
@@ -41,12 +41,12 @@ ASYNC_ONLY = {
         (semaphore.Semaphore, blocking_recipes.Semaphore),
         (counter.Counter, blocking_recipes.Counter),
         (queue.Queue, blocking_recipes.Queue),
-        (queue.Taken, blocking_recipes.Taken),
+        (queue.ClaimedItem, blocking_recipes.Taken),
         (registry.Registry, blocking_recipes.Registry),
         (registry.Entry, blocking_recipes.Entry),
     ],
 )
-def test_other_ways_of_calling_have_the_same_names_and_arguments(
+def test_asyncio_and_blocking_apis_match_the_trio_signatures(
     trio_class: type, other_class: type
 ) -> None:
     names = {name for name in dir(trio_class) if not name.startswith("_")}
@@ -66,8 +66,8 @@ def parameters(method: Any) -> list[tuple[str, Any, Any]]:
     return [(each.name, each.kind, each.default) for each in found if each.name != "self"]
 
 
-@pytest.mark.parametrize("run", WAYS.values(), ids=WAYS)
-def test_requests_end_in_each_way_as_in_every_other(run: Any) -> None:
+@pytest.mark.parametrize("run", FLAVORS.values(), ids=FLAVORS)
+def test_request_outcomes_are_the_same_in_trio_asyncio_and_blocking_clients(run: Any) -> None:
     async def scenario(client: Any) -> None:
         assert (await client.submit("counter", b"x")).data == b"1"
         with pytest.raises(paxos.CommandFailed, match="not this one"):
@@ -97,7 +97,7 @@ def test_requests_end_in_each_way_as_in_every_other(run: Any) -> None:
     run(scenario)
 
 
-@pytest.mark.parametrize("run", WAYS.values(), ids=WAYS)
+@pytest.mark.parametrize("run", FLAVORS.values(), ids=FLAVORS)
 def test_repr_of_a_client_and_its_parts_shows_their_state(run: Any) -> None:
     clients = []
 
@@ -124,7 +124,7 @@ def test_repr_of_a_client_omits_credentials_in_its_urls() -> None:
 
 
 @pytest.mark.parametrize("name", ["open_client", "open_local", "open_node"])
-def test_async_entry_point_without_async_with_names_the_right_call(name: str) -> None:
+def test_async_entry_point_without_async_with_suggests_the_correct_usage(name: str) -> None:
     opening = getattr(paxos, name)(*["cluster.toml", 1][: 1 + (name == "open_node")])
     advice = rf"async with paxos\.{name}.*with paxos\.blocking\.{name}"
 
@@ -139,7 +139,7 @@ def test_async_entry_point_without_async_with_names_the_right_call(name: str) ->
         _ = opening.config
 
 
-def test_blocking_client_in_async_with_names_the_right_call() -> None:
+def test_blocking_client_in_async_with_suggests_a_plain_with() -> None:
     async def main() -> None:
         async with paxos.blocking.open_local(MACHINES, replicas=1):
             pass
@@ -165,13 +165,13 @@ def test_async_client_has_working_connection_methods(way: str) -> None:
         with pytest.raises(paxos.RequestRefused, match="closed"):
             await client.submit("counter", b"x")
 
-    WAYS[way](scenario)
+    FLAVORS[way](scenario)
 
 
 # --- asyncio --------------------------------------------------------------------------------------
 
 
-def test_cancelled_asyncio_calls_are_applied_once_or_never() -> None:
+def test_cancelled_asyncio_calls_are_applied_at_most_once() -> None:
     async def main() -> None:
         async with paxos.open_local(MACHINES, replicas=1) as client:
             calls = [asyncio.create_task(client.submit("counter", b"x")) for _ in range(60)]
@@ -187,15 +187,15 @@ def test_cancelled_asyncio_calls_are_applied_once_or_never() -> None:
     asyncio.run(main())
 
 
-def test_asyncio_commands_that_are_cancelled_together_before_they_leave_never_do() -> None:
+def test_asyncio_batch_cancelled_before_sending_is_never_sent() -> None:
     async def main() -> None:
         async with paxos.open_local(MACHINES) as client:
             many = asyncio.create_task(client.submit_many("counter", [b"x"] * 5))
-            client._wake_planned = True  # so that the call and its cancellation arrive together
+            client._wake_scheduled = True  # so that the call and its cancellation arrive together
             await asyncio.sleep(0)
             many.cancel()
             await asyncio.wait([many])
-            client._wake_planned = False
+            client._wake_scheduled = False
             assert (await client.submit("counter", b"x")).data == b"1"
 
     asyncio.run(main())
@@ -217,7 +217,7 @@ def test_asyncio_callbacks_are_called_in_the_loop_in_order() -> None:
     asyncio.run(main())
 
 
-def test_asyncio_client_in_another_loop_says_where_it_belongs() -> None:
+def test_asyncio_client_used_from_another_loop_raises() -> None:
     async def main() -> None:
         async with paxos.open_local(MACHINES, replicas=1) as client:
             elsewhere = asyncio.to_thread(asyncio.run, client.barrier())
@@ -227,7 +227,7 @@ def test_asyncio_client_in_another_loop_says_where_it_belongs() -> None:
     asyncio.run(main())
 
 
-def test_client_opened_of_nonsense_says_so_in_asyncio_and_threads() -> None:
+def test_invalid_target_raises_in_asyncio_and_blocking_clients() -> None:
     async def opened(target: Any) -> None:
         async with paxos.open_client(target):
             pytest.fail("it was opened")
@@ -243,7 +243,7 @@ def test_client_opened_of_nonsense_says_so_in_asyncio_and_threads() -> None:
             paxos.blocking.open_client(target)
 
 
-def test_client_opened_of_nearly_the_right_thing_says_what_was_meant(tmp_path: Any) -> None:
+def test_directory_or_schemeless_target_suggests_the_correct_form(tmp_path: Any) -> None:
     (tmp_path / "cluster.toml").touch()
     for target, meant in [(tmp_path, f"use {tmp_path}/cluster.toml"), ("a:7001", "tcp://a:7001")]:
         with pytest.raises(paxos.ConfigurationInvalid) as refused:
@@ -263,7 +263,7 @@ def test_blocking_client_used_by_many_threads_applies_each_command_once() -> Non
         assert {int(each.data) for each in done} == set(range(1, 201))
 
 
-def test_blocking_client_that_is_closed_ends_what_others_wait_for() -> None:
+def test_closing_the_blocking_client_fails_calls_in_other_threads() -> None:
     client = paxos.blocking.open_local(MACHINES, replicas=1)
     answered: SimpleQueue[None] = SimpleQueue()
 
@@ -285,7 +285,7 @@ def test_blocking_client_that_is_closed_ends_what_others_wait_for() -> None:
     client.close()
 
 
-def test_blocking_call_that_is_interrupted_leaves_the_client_as_good_as_before() -> None:
+def test_blocking_client_is_usable_after_keyboard_interrupt() -> None:
     with paxos.blocking.open_local(MACHINES, replicas=1) as client:
         with pytest.raises(KeyboardInterrupt):
             client.submit_nowait("counter", [b"x"], lambda *_: os.kill(os.getpid(), signal.SIGINT))
@@ -307,12 +307,12 @@ def test_blocking_call_in_a_callback_is_an_error_and_not_a_hang() -> None:
         assert "callback" in str(told.get(timeout=10))
 
 
-def test_interrupt_at_any_line_of_waking_the_client_loses_no_later_wake_up() -> None:
+def test_keyboard_interrupt_during_wakeup_loses_no_later_wakeup() -> None:
     left = 0
 
     def interrupt(frame, event, _argument):
         nonlocal left
-        if frame.f_code.co_name not in ("wake", "_ring", "ring"):
+        if frame.f_code.co_name not in ("wake", "_request_iteration"):
             return None
         left -= event == "line"
         if left == 0:

@@ -68,7 +68,7 @@ def flask_served() -> Iterator[Request]:
 @pytest.mark.parametrize(
     ("framework", "serving"), [("fastapi", fastapi_served), ("flask", flask_served)]
 )
-def test_web_application_reads_and_writes_settings_and_sees_who_was_faster(
+def test_web_application_reads_and_writes_settings_and_detects_conflicts(
     framework: str,
     serving: Callable[[], AbstractContextManager[Request]],
     served: Path,
@@ -89,12 +89,12 @@ def test_web_application_reads_and_writes_settings_and_sees_who_was_faster(
         assert ask("GET", url).json()["value"] == {"fps": 30}
 
 
-def test_web_applications_with_replicas_inside_need_nothing_else(
+def test_web_applications_with_embedded_replicas_share_state(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_health: bool = True
 ) -> None:
     for module in ("fastapi", "httpx"):
         pytest.importorskip(module, reason=f"{module} is in the extra dev, and not installed")
-    file = cluster_file.found(
+    file = cluster_file.bootstrap_cluster(
         tmp_path / "cluster",
         replicas=3,
         machines={"config": "statemachines.edge_config:EdgeConfig"},

@@ -110,7 +110,7 @@ def _in_thread(scenario: Scenario, opening: Opening = open_local) -> None:
         raise AssertionError("a blocking call did not block")
 
 
-WAYS: dict[str, Callable[..., None]] = {
+FLAVORS: dict[str, Callable[..., None]] = {
     "trio": lambda scenario, opening=open_local: trio.run(_in_loop, scenario, opening),
     "asyncio": lambda scenario, opening=open_local: asyncio.run(_in_loop(scenario, opening)),
     "blocking": _in_thread,

@@ -174,7 +174,7 @@ MESSAGES_3: tuple[Message, ...] = (
 )
 """The fields that feature level 3 added."""
 
-MESSAGES_AGES: tuple[Message, ...] = (
+MESSAGES_FOLLOWER_READS: tuple[Message, ...] = (
     BarrierRequest(300, _BALLOT),
     BarrierAnswer(300, _BALLOT, 41),
     FreshRead(4, Level.LINEARIZABLE, "config", b"key", 41, 500_000),
@@ -261,7 +261,7 @@ def configurations(draw: st.DrawFn) -> Configuration:
 
 
 @st.composite
-def rows_of_governing(draw: st.DrawFn) -> tuple[Governing, ...]:
+def configuration_sequences(draw: st.DrawFn) -> tuple[Governing, ...]:
     """Generate consecutive configurations."""
     found = draw(st.lists(configurations(), min_size=1, max_size=3))
     version, first = draw(st.integers(1, 2**62)), draw(st.integers(1, 2**62))
@@ -311,7 +311,7 @@ promises = st.builds(
     rows(reports),
     ranges,
 )
-firsts = st.integers(1, INTEGER_MAX - 100)  # headroom for the following numbers
+start_numbers = st.integers(1, INTEGER_MAX - 100)  # headroom for the following numbers
 
 messages_1: st.SearchStrategy[Message] = st.one_of(
     st.builds(Prepare, ballots, numbers),
@@ -328,9 +328,9 @@ messages_1: st.SearchStrategy[Message] = st.one_of(
         *(state_digests, state_digests),
     ),
     st.builds(CatchUp, numbers),
-    st.builds(Decided, firsts, rows(values), numbers),
+    st.builds(Decided, start_numbers, rows(values), numbers),
     st.builds(OpenSession, numbers),
-    st.builds(Submit, numbers, firsts, numbers, texts, rows(blobs, 1)),
+    st.builds(Submit, numbers, start_numbers, numbers, texts, rows(blobs, 1)),
     st.builds(Read, numbers, st.sampled_from(Level), texts, blobs, numbers),
     st.builds(Watch, numbers, texts, blobs, numbers),
     st.builds(CancelWatch, numbers),
@@ -362,7 +362,7 @@ messages: st.SearchStrategy[Message] = st.one_of(
         st.just(NO_LOG_END) | log_ends,
     ),
     st.builds(Accept, ballots, positives, dated_values, numbers),
-    st.builds(Decided, firsts, rows(values | dated_values), st.just(0)),
+    st.builds(Decided, start_numbers, rows(values | dated_values), st.just(0)),
     st.builds(Compacted, ballots, ballots, numbers, numbers),
     st.builds(SnapshotOffer, names, numbers),
     st.builds(SnapshotRequest, names, st.integers(0, 2**40)),

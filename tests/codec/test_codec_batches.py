@@ -10,14 +10,14 @@ from paxos import codec
 from paxos.core.acl import ACCESS
 from paxos.core.events import Submission
 from paxos.core.messages import Malformed, OpenSession, Proved, Redirect, Submit
-from tests.codec.examples import blobs, firsts, numbers, rows, texts
-from tests.codec.test_codec_nonsense import HEADER, WRONG_SUBMISSIONS
+from tests.codec.examples import blobs, numbers, rows, start_numbers, texts
+from tests.codec.test_codec_nonsense import HEADER, MALFORMED_SUBMISSIONS
 
 GOOD = Submit(5, 9, 8, "config", (b"put", b""))
 OPENING = OpenSession(77)
 
 submissions = st.one_of(
-    st.builds(Submit, numbers, firsts, numbers, texts, rows(blobs, 1)),
+    st.builds(Submit, numbers, start_numbers, numbers, texts, rows(blobs, 1)),
     st.builds(OpenSession, numbers),
 )
 
@@ -26,7 +26,7 @@ def wrapped(*found: Submit | OpenSession) -> bytes:
     return b"".join(codec.wrap_submission(codec.encode_submission(each)) for each in found)
 
 
-def whole_before(found: list[Submit | OpenSession], place: int) -> tuple[int, int]:
+def complete_submissions_before(found: list[Submit | OpenSession], place: int) -> tuple[int, int]:
     """Return how many wrapped submissions end at or before a byte, and their size together."""
     count = size = 0
     for each in found:
@@ -38,14 +38,14 @@ def whole_before(found: list[Submit | OpenSession], place: int) -> tuple[int, in
 
 
 @given(st.lists(submissions, max_size=8))
-def test_batch_of_wrapped_submissions_unpacks_to_them_in_order(
+def test_batch_round_trips_in_order(
     found: list[Submit | OpenSession],
 ) -> None:
     assert codec.unpack_batch(wrapped(*found)) == found
 
 
 @given(st.lists(submissions, max_size=3), st.binary(max_size=60), st.lists(submissions, max_size=3))
-def test_batch_with_one_nonsense_submission_loses_only_that_one(
+def test_garbage_submission_does_not_affect_the_rest_of_the_batch(
     before: list[Submit | OpenSession], nonsense: bytes, after: list[Submit | OpenSession]
 ) -> None:
     batch = wrapped(*before) + codec.wrap_submission(nonsense) + wrapped(*after)
@@ -55,15 +55,17 @@ def test_batch_with_one_nonsense_submission_loses_only_that_one(
     assert unpacked[len(before) + 1 :] == after
 
 
-@pytest.mark.parametrize("payload", WRONG_SUBMISSIONS.values(), ids=WRONG_SUBMISSIONS.keys())
-def test_batch_with_a_malformed_submission_names_it_and_spares_the_rest(payload: bytes) -> None:
+@pytest.mark.parametrize(
+    "payload", MALFORMED_SUBMISSIONS.values(), ids=MALFORMED_SUBMISSIONS.keys()
+)
+def test_malformed_submission_is_identified_and_the_rest_is_decoded(payload: bytes) -> None:
     batch = wrapped(GOOD) + codec.wrap_submission(payload) + wrapped(OPENING, GOOD)
     header = (0, 0) if len(payload) < len(HEADER) else codec.submission_header(payload)
     assert codec.unpack_batch(batch) == [GOOD, Malformed(*header), OPENING, GOOD]
 
 
 @pytest.mark.parametrize("payload", [b"", b"\x13", b"\x03" + HEADER[1:] + b"\x00\xa1m\xc4\x00"])
-def test_batch_with_what_is_no_submission_counts_it_as_malformed(payload: bytes) -> None:
+def test_batch_item_that_is_not_a_submission_is_malformed(payload: bytes) -> None:
     batch = codec.wrap_submission(payload) + wrapped(GOOD)
     assert codec.unpack_batch(batch) == [Malformed(0, 0), GOOD]
 
@@ -90,7 +92,7 @@ TAILS = {
 
 
 @pytest.mark.parametrize("tail", TAILS.values(), ids=TAILS.keys())
-def test_batch_with_a_tail_of_nonsense_ends_there_with_one_malformed(tail: bytes) -> None:
+def test_trailing_garbage_ends_the_batch_with_one_malformed_item(tail: bytes) -> None:
     expected = [GOOD, OPENING, Malformed(0, 0)]
     assert codec.unpack_batch(wrapped(GOOD, OPENING) + tail) == expected
 
@@ -103,24 +105,24 @@ def test_batch_of_arbitrary_bytes_never_raises(commands: bytes) -> None:
 
 
 @given(st.lists(submissions, min_size=1, max_size=4), st.integers(0), st.integers(1, 255))
-def test_batch_with_one_changed_byte_never_raises_and_keeps_what_came_before(
+def test_batch_with_a_corrupt_byte_keeps_the_earlier_submissions(
     found: list[Submit | OpenSession], position: int, change: int
 ) -> None:
     batch = bytearray(wrapped(*found))
     place = position % len(batch)
     batch[place] ^= change
     unpacked = codec.unpack_batch(bytes(batch))
-    untouched, _ = whole_before(found, place)
+    untouched, _ = complete_submissions_before(found, place)
     assert unpacked[:untouched] == found[:untouched]
 
 
 @given(st.lists(submissions, min_size=1, max_size=4), st.data())
-def test_batch_cut_short_keeps_what_is_whole(
+def test_truncated_batch_keeps_the_complete_submissions(
     found: list[Submit | OpenSession], data: st.DataObject
 ) -> None:
     batch = wrapped(*found)
     length = data.draw(st.integers(0, len(batch) - 1))
-    whole, size = whole_before(found, length)
+    whole, size = complete_submissions_before(found, length)
     expected: list[object] = [*found[:whole]]
     if size < length:
         expected.append(Malformed(0, 0))

@@ -23,10 +23,10 @@ from paxos.core.quorum import Quorums, QuorumSets
 from tests.codec.examples import (
     CONFIGURATION,
     SMALL_CONFIGURATION,
+    configuration_sequences,
     configurations,
-    rows_of_governing,
 )
-from tests.codec.shape import faults
+from tests.codec.shape import type_errors
 
 LARGE = configuration_codec.pack(CONFIGURATION)
 
@@ -36,47 +36,47 @@ def _bytes(*objects: object) -> bytes:
 
 
 @given(configurations())
-def test_configuration_after_a_round_trip_is_equal_and_of_the_same_types(
+def test_configuration_round_trips_with_exact_types(
     configuration: Configuration,
 ) -> None:
     back = configuration_codec.unpack(configuration_codec.pack(configuration))
     assert back == configuration
-    assert faults(back) == []
+    assert type_errors(back) == []
 
 
-@given(rows_of_governing())
-def test_row_of_configurations_after_a_round_trip_is_equal(
+@given(configuration_sequences())
+def test_configuration_sequence_round_trips(
     governing: tuple[Governing, ...],
 ) -> None:
-    assert codec.decode_governing(codec.encode_governing(governing)) == governing
+    assert codec.decode_configurations(codec.encode_configurations(governing)) == governing
 
 
-def _judge(packed: bytes) -> None:
+def _assert_rejected_or_canonical(packed: bytes) -> None:
     """Assert that unpacking raises ConfigurationInvalid or round-trips to the same bytes."""
     try:
         configuration = configuration_codec.unpack(packed)
     except ConfigurationInvalid:
         return
-    assert faults(configuration) == []
+    assert type_errors(configuration) == []
     assert configuration_codec.pack(configuration) == packed
 
 
 @given(st.binary(max_size=200))
-def test_decode_configuration_of_arbitrary_bytes_raises_only_protocol_error(packed: bytes) -> None:
-    _judge(packed)
-    _judge(b"\x96\x01\x01" + packed)
+def test_arbitrary_bytes_raise_only_configuration_invalid(packed: bytes) -> None:
+    _assert_rejected_or_canonical(packed)
+    _assert_rejected_or_canonical(b"\x96\x01\x01" + packed)
 
 
 @given(configurations(), st.integers(0), st.integers(1, 255))
-def test_decode_configuration_with_one_changed_byte_raises_or_is_in_its_one_form(
+def test_configuration_with_a_corrupt_byte_is_rejected_or_canonical(
     configuration: Configuration, position: int, change: int
 ) -> None:
     changed = bytearray(configuration_codec.pack(configuration))
     changed[position % len(changed)] ^= change
-    _judge(bytes(changed))
+    _assert_rejected_or_canonical(bytes(changed))
 
 
-def test_decode_configuration_cut_short_anywhere_or_with_a_tail_raises() -> None:
+def test_truncated_configuration_or_trailing_byte_is_rejected() -> None:
     for length in range(len(LARGE)):
         with pytest.raises(ConfigurationInvalid):
             configuration_codec.unpack(LARGE[:length])
@@ -88,7 +88,7 @@ ONE = (1, 101, 1, "tcp://a:1", 0)
 TWO = (2, 102, 1, "", 0)
 HEAD = (1, 2, 3, 2, 1, 2)
 
-WRONG: dict[str, tuple[list[Any], str]] = {
+INVALID: dict[str, tuple[list[Any], str]] = {
     "nothing": ([], "not enough values"),
     "a head that is no array": ([7, ONE], "the header is not an array"),
     "a head of five": ([HEAD[:5], ONE], "not enough values"),
@@ -144,10 +144,8 @@ WRONG: dict[str, tuple[list[Any], str]] = {
 }
 
 
-@pytest.mark.parametrize(("objects", "says"), WRONG.values(), ids=WRONG.keys())
-def test_decode_configuration_with_something_wrong_raises_and_says_what(
-    objects: list[Any], says: str
-) -> None:
+@pytest.mark.parametrize(("objects", "says"), INVALID.values(), ids=INVALID.keys())
+def test_invalid_configuration_is_rejected_with_the_reason(objects: list[Any], says: str) -> None:
     packed = _bytes(*objects)
     with pytest.raises(ConfigurationInvalid, match=says):
         configuration_codec.unpack(packed)
@@ -161,19 +159,19 @@ def test_decode_configuration_with_something_wrong_raises_and_says_what(
             codec.decode(frame)
 
 
-def test_decode_configuration_with_a_number_in_a_longer_form_raises() -> None:
+def test_noncanonical_integer_is_rejected() -> None:
     assert SMALL_CONFIGURATION.version == 5
     packed = configuration_codec.pack(SMALL_CONFIGURATION)
     with pytest.raises(ConfigurationInvalid, match="not in canonical encoding"):
         configuration_codec.unpack(packed.replace(b"\x96\x05", b"\x96\xcc\x05", 1))
 
 
-def test_decode_configuration_over_the_limit_raises_before_it_is_read() -> None:
+def test_oversized_configuration_is_rejected_before_parsing() -> None:
     with pytest.raises(ConfigurationInvalid, match="configuration is too large"):
         configuration_codec.unpack(LARGE + bytes(CONFIGURATION_BYTES_MAX))
 
 
-def _named(count: int) -> QuorumSets:
+def _explicit_quorums(count: int) -> QuorumSets:
     """Return quorums of a hub and any half of the others."""
     voters = [Voter(node, 1) for node in range(1, 14)]
     halves = itertools.combinations(voters[1:], 6)
@@ -181,13 +179,13 @@ def _named(count: int) -> QuorumSets:
     return QuorumSets(frozenset(voters), sets, sets)
 
 
-def test_configuration_with_the_most_named_quorums_comes_back() -> None:
-    configuration = Configuration(1, _named(QUORUM_SETS_MAX))
+def test_configuration_with_maximum_explicit_quorums_round_trips() -> None:
+    configuration = Configuration(1, _explicit_quorums(QUORUM_SETS_MAX))
     packed = configuration_codec.pack(configuration)
     assert configuration_codec.unpack(packed) == configuration
 
 
-def test_configuration_with_the_most_members_and_longest_urls_comes_back() -> None:
+def test_configuration_with_maximum_members_and_url_length_round_trips() -> None:
     url = "tcp://" + "h" * (URL_BYTES_MAX - 6)
     members = tuple(
         Member(2**62 + node, 2**63 - 1, url=url, priority=2**63 - 1) for node in range(NODES_MAX)
@@ -202,14 +200,16 @@ def test_configuration_with_the_most_members_and_longest_urls_comes_back() -> No
 @pytest.mark.parametrize(
     "configuration",
     [
-        Configuration(1, _named(QUORUM_SETS_MAX + 1)),
+        Configuration(1, _explicit_quorums(QUORUM_SETS_MAX + 1)),
         replace(SMALL_CONFIGURATION, members=(Member(1, 101, url="u" * 513),)),
         replace(SMALL_CONFIGURATION, members=(Member(1, 101, priority=-1),)),
         replace(SMALL_CONFIGURATION, next_node=2**64),
     ],
     ids=["quorums", "url", "priority", "next node"],
 )
-def test_encode_configuration_over_a_limit_blames_the_caller(configuration: Configuration) -> None:
+def test_encoding_a_configuration_over_a_limit_raises_value_error(
+    configuration: Configuration,
+) -> None:
     with pytest.raises(ValueError, match="cannot be encoded"):
         configuration_codec.pack(configuration)
 
@@ -217,7 +217,7 @@ def test_encode_configuration_over_a_limit_blames_the_caller(configuration: Conf
 ROW = (3, configuration_codec.pack(SMALL_CONFIGURATION))
 NEXT = configuration_codec.pack(replace(SMALL_CONFIGURATION, version=6))
 
-WRONG_ROWS: dict[str, tuple[bytes, str]] = {
+INVALID_SEQUENCES: dict[str, tuple[bytes, str]] = {
     "none": (b"", "configurations is empty"),
     "no array": (_bytes(7), "its first slot"),
     "one field": (_bytes((3,)), "not enough values"),
@@ -235,31 +235,33 @@ WRONG_ROWS: dict[str, tuple[bytes, str]] = {
 }
 
 
-@pytest.mark.parametrize(("packed", "says"), WRONG_ROWS.values(), ids=WRONG_ROWS.keys())
-def test_decode_governing_with_something_wrong_raises_and_says_what(
+@pytest.mark.parametrize(
+    ("packed", "says"), INVALID_SEQUENCES.values(), ids=INVALID_SEQUENCES.keys()
+)
+def test_invalid_configuration_sequence_is_rejected_with_the_reason(
     packed: bytes, says: str
 ) -> None:
     with pytest.raises(ProtocolError, match=says):
-        codec.decode_governing(packed)
+        codec.decode_configurations(packed)
 
 
 @given(st.binary(max_size=100))
-def test_decode_governing_of_arbitrary_bytes_raises_only_protocol_error(packed: bytes) -> None:
+def test_decoding_arbitrary_bytes_as_a_sequence_raises_only_protocol_error(packed: bytes) -> None:
     for each in (packed, _bytes(ROW) + packed):
         try:
-            codec.decode_governing(each)
+            codec.decode_configurations(each)
         except ProtocolError:
             continue
 
 
 @pytest.mark.parametrize("unit", ["dd", "dc0100", "95", "90", "c0", "9096", "db", "c6", "a0"])
-def test_decode_configuration_of_hostile_claims_uses_memory_by_what_is_there(unit: str) -> None:
+def test_forged_lengths_use_memory_proportional_to_the_input(unit: str) -> None:
     size = CONFIGURATION_BYTES_MAX - 100
     body = bytes.fromhex(unit) * (size // (len(unit) // 2))
     for packed in (body, _bytes(HEAD) + body, _bytes(HEAD, ONE) + body):
         tracemalloc.start()
         try:
-            _judge(packed)
+            _assert_rejected_or_canonical(packed)
             assert tracemalloc.get_traced_memory()[1] < 40 * size
         finally:
             tracemalloc.stop()

@@ -49,7 +49,7 @@ RECORDS_1 = {
 }
 
 
-def test_formats_as_numbered_are_those_of_this_file() -> None:
+def test_protocol_and_record_versions_are_1() -> None:
     assert (codec.PROTOCOL_VERSION, codec.RECORD_VERSION) == (1, 1)
 
 
@@ -59,18 +59,18 @@ def test_golden_bytes_exist_for_every_example() -> None:
 
 
 @pytest.mark.parametrize("message", MESSAGES, ids=lambda message: type(message).__name__)
-def test_message_as_bytes_of_format_1_is_unchanged(message: Message) -> None:
+def test_format_1_message_bytes_are_unchanged(message: Message) -> None:
     golden = bytes.fromhex(MESSAGES_1[type(message).__name__])
     assert codec.encode(message).hex(" ") == golden.hex(" ")
     assert codec.decode(golden) == message
 
 
 @pytest.mark.parametrize("record", RECORDS, ids=lambda record: type(record).__name__)
-def test_record_as_bytes_of_format_1_is_unchanged(record: Record) -> None:
+def test_format_1_record_bytes_are_unchanged(record: Record) -> None:
     golden = bytes.fromhex(RECORDS_1[type(record).__name__])
     assert codec.encode_record(record).hex(" ") == golden.hex(" ")
     assert codec.decode_record(golden) == record
 
 
-def test_record_tags_carry_the_number_of_their_format() -> None:
+def test_record_tags_contain_the_format_version() -> None:
     assert {codec.encode_record(record)[0] >> 4 for record in RECORDS} == {codec.RECORD_VERSION}

@@ -62,7 +62,7 @@ ENTRIES_2 = {
 }
 
 
-def test_golden_bytes_of_feature_2_cover_what_it_added() -> None:
+def test_golden_bytes_exist_for_every_level_2_example() -> None:
     assert [name for name, _ in FRAMES_2] == [type(message).__name__ for message in MESSAGES_2]
     assert list(ENTRIES_2) == [type(record).__name__ for record in RECORDS_2]
 
@@ -72,20 +72,20 @@ def test_golden_bytes_of_feature_2_cover_what_it_added() -> None:
     [(message, frame) for message, (_, frame) in zip(MESSAGES_2, FRAMES_2, strict=True)],
     ids=[name for name, _ in FRAMES_2],
 )
-def test_message_as_bytes_of_feature_2_is_unchanged(message: Message, frame: str) -> None:
+def test_level_2_message_bytes_are_unchanged(message: Message, frame: str) -> None:
     golden = bytes.fromhex(frame)
     assert codec.encode(message).hex(" ") == golden.hex(" ")
     assert codec.decode(golden) == message
 
 
 @pytest.mark.parametrize("record", RECORDS_2, ids=lambda record: type(record).__name__)
-def test_record_as_bytes_of_format_2_is_unchanged(record: Record) -> None:
+def test_format_2_record_bytes_are_unchanged(record: Record) -> None:
     golden = bytes.fromhex(ENTRIES_2[type(record).__name__])
     assert codec.encode_record(record).hex(" ") == golden.hex(" ")
     assert codec.decode_record(golden) == record
 
 
-def test_record_tags_with_a_change_carry_the_number_of_the_second_format() -> None:
+def test_configuration_change_records_are_tagged_as_format_2() -> None:
     versions = {codec.encode_record(record)[0] >> 4 for record in RECORDS_2}
     assert versions == {codec.RECORD_VERSION_CHANGES} == {2}
 
@@ -93,14 +93,14 @@ def test_record_tags_with_a_change_carry_the_number_of_the_second_format() -> No
 @pytest.mark.parametrize(
     ("configuration", "golden"), [(CONFIGURATION, LARGE), (SMALL_CONFIGURATION, SMALL)]
 )
-def test_configuration_as_bytes_is_unchanged(configuration: Configuration, golden: str) -> None:
+def test_configuration_bytes_are_unchanged(configuration: Configuration, golden: str) -> None:
     packed = bytes.fromhex(golden)
     assert configuration_codec.pack(configuration).hex(" ") == packed.hex(" ")
     assert configuration_codec.unpack(packed) == configuration
 
 
-def test_row_of_configurations_as_bytes_is_unchanged() -> None:
+def test_configuration_sequence_bytes_are_unchanged() -> None:
     golden = bytes.fromhex(f"92 01 c457 {LARGE} 92 cd012c c40d {SMALL}")
     governing = (Governing(1, CONFIGURATION), Governing(300, SMALL_CONFIGURATION))
-    assert codec.encode_governing(governing).hex(" ") == golden.hex(" ")
-    assert codec.decode_governing(golden) == governing
+    assert codec.encode_configurations(governing).hex(" ") == golden.hex(" ")
+    assert codec.decode_configurations(golden) == governing

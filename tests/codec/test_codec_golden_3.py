@@ -18,7 +18,7 @@ from tests.codec.examples import (
     MESSAGES_4,
     MESSAGES_6,
     MESSAGES_8,
-    MESSAGES_AGES,
+    MESSAGES_FOLLOWER_READS,
     RECORD_TYPES,
     RECORDS,
     RECORDS_2,
@@ -35,14 +35,14 @@ FRAMES_3 = [
 ENTRIES_3 = {"PeerLogRecord": f"36 92 92 03 67 {END}"}
 
 
-def test_golden_bytes_of_all_features_cover_every_type() -> None:
+def test_golden_bytes_cover_every_message_and_record_type() -> None:
     assert [name for name, _ in FRAMES_3] == [type(message).__name__ for message in MESSAGES_3]
     assert list(ENTRIES_3) == [type(record).__name__ for record in RECORDS_3]
     messages = (
         *MESSAGES,
         *MESSAGES_2,
         *MESSAGES_3,
-        *MESSAGES_AGES,
+        *MESSAGES_FOLLOWER_READS,
         *MESSAGES_4,
         *MESSAGES_6,
         *MESSAGES_8,
@@ -57,19 +57,19 @@ def test_golden_bytes_of_all_features_cover_every_type() -> None:
     [(message, frame) for message, (_, frame) in zip(MESSAGES_3, FRAMES_3, strict=True)],
     ids=[name for name, _ in FRAMES_3],
 )
-def test_message_as_bytes_of_feature_3_is_unchanged(message: Message, frame: str) -> None:
+def test_level_3_message_bytes_are_unchanged(message: Message, frame: str) -> None:
     golden = bytes.fromhex(frame)
     assert codec.encode(message).hex(" ") == golden.hex(" ")
     assert codec.decode(golden) == message
 
 
 @pytest.mark.parametrize("record", RECORDS_3, ids=lambda record: type(record).__name__)
-def test_record_as_bytes_of_format_3_is_unchanged(record: Record) -> None:
+def test_format_3_record_bytes_are_unchanged(record: Record) -> None:
     golden = bytes.fromhex(ENTRIES_3[type(record).__name__])
     assert codec.encode_record(record).hex(" ") == golden.hex(" ")
     assert codec.decode_record(golden) == record
 
 
-def test_record_tags_of_what_is_kept_of_other_logs_carry_the_number_of_the_third_format() -> None:
+def test_peer_log_records_are_tagged_as_format_3() -> None:
     versions = {codec.encode_record(record)[0] >> 4 for record in RECORDS_3}
     assert versions == {codec.RECORD_VERSION_PEER_LOGS} == {3}

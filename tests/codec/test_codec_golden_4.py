@@ -19,7 +19,7 @@ FRAMES = ["0c 93 04 11 2a", "32 94 08 c408 6469676573747321 03 c401 78"]
     list(zip(MESSAGES_4, FRAMES, strict=True)),
     ids=lambda each: type(each).__name__,
 )
-def test_message_as_bytes_of_feature_4_is_unchanged(message: Message, frame: str) -> None:
+def test_level_4_message_bytes_are_unchanged(message: Message, frame: str) -> None:
     golden = bytes.fromhex(frame)
     assert codec.encode(message).hex(" ") == golden.hex(" ")
     assert codec.decode(golden) == message

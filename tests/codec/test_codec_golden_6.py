@@ -8,7 +8,7 @@ from paxos import codec
 from paxos.core.messages import Activate, Malformed, OpenSession
 from paxos.core.results import REJECTED
 from paxos.core.state_machine import CRASHED
-from paxos.core.versions import for_batch
+from paxos.core.versions import encode_batch_item
 from tests.codec.examples import MESSAGES_6
 
 FRAMES = ["33 91 c3 94 a3696e76 01 02 c402 7b7d", "33 91 c2"]
@@ -25,7 +25,7 @@ def test_message_bytes_are_unchanged(message, frame):
 
 def test_activation_bytes_are_unchanged():
     opening = codec.wrap_submission(codec.encode_submission(OpenSession(7)))
-    assert for_batch(ENTRY) == bytes.fromhex(ENTRY_BYTES)
+    assert encode_batch_item(ENTRY) == bytes.fromhex(ENTRY_BYTES)
     assert codec.unpack_batch(bytes.fromhex(ENTRY_BYTES) + opening) == [ENTRY, OpenSession(7)]
 
 

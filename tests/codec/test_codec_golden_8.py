@@ -11,7 +11,7 @@ from paxos.core.errors import ConfigurationInvalid
 from paxos.core.ids import Voter
 from paxos.core.messages import Activate, Malformed, Rehearse, Rehearsed, UrgentSubmit
 from paxos.core.quorum import Quorums
-from paxos.core.versions import CHECKED_BYTES, ResultHash, for_batch
+from paxos.core.versions import CHECKED_BYTES, ResultHash, encode_batch_item
 
 
 def test_rehearsal_report_bytes_are_unchanged():
@@ -35,7 +35,7 @@ def test_rehearsal_report_bytes_are_unchanged():
     ids=str,
 )
 def test_entry_bytes_are_unchanged(entry, item):
-    assert for_batch(entry) == bytes.fromhex(item)
+    assert encode_batch_item(entry) == bytes.fromhex(item)
     assert codec.unpack_batch(bytes.fromhex(item)) == [entry]
 
 
@@ -53,7 +53,7 @@ def test_digest_of_a_migration_is_unchanged_and_ignores_chunk_boundaries():
         assert result.digest().hex() == "f8d96215976251d7e3e71cb90d0dfeb1"
 
 
-def test_held_configuration_bytes_are_unchanged():
+def test_bytes_of_a_configuration_with_a_version_hold_are_unchanged():
     held = Configuration(2, Quorums.majority([Voter(1, 5)]), feature=8, holds_versions=True)
     packed = bytes.fromhex("97 02 08 02 01 01 01 c3 95 01 05 01 a0 00")
     assert configuration.pack(held) == packed

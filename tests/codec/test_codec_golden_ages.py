@@ -9,7 +9,7 @@ import pytest
 
 from paxos import codec
 from paxos.core.messages import Message
-from tests.codec.examples import MESSAGES_AGES
+from tests.codec.examples import MESSAGES_FOLLOWER_READS
 
 FRAMES = [
     "30 92 cd012c 920702",
@@ -21,10 +21,10 @@ FRAMES = [
 
 @pytest.mark.parametrize(
     ("message", "frame"),
-    list(zip(MESSAGES_AGES, FRAMES, strict=True)),
+    list(zip(MESSAGES_FOLLOWER_READS, FRAMES, strict=True)),
     ids=lambda each: type(each).__name__,
 )
-def test_message_about_ages_is_unchanged(message: Message, frame: str) -> None:
+def test_follower_read_message_bytes_are_unchanged(message: Message, frame: str) -> None:
     golden = bytes.fromhex(frame)
     assert codec.encode(message).hex(" ") == golden.hex(" ")
     assert codec.decode(golden) == message

@@ -30,7 +30,7 @@ ENTRIES = [f"33 93 920702 2a {BYTES}", f"34 92 2a {BYTES}"]
 
 
 @pytest.mark.parametrize(("message", "frame"), FRAMES, ids=lambda each: type(each).__name__)
-def test_message_with_a_calendar_is_unchanged(message: Message, frame: str) -> None:
+def test_message_bytes_with_calendar_time_are_unchanged(message: Message, frame: str) -> None:
     golden = bytes.fromhex(frame)
     assert codec.encode(message).hex(" ") == golden.hex(" ")
     assert codec.decode(golden) == message
@@ -41,13 +41,13 @@ def test_message_with_a_calendar_is_unchanged(message: Message, frame: str) -> N
     list(zip(RECORDS_DATED, ENTRIES, strict=True)),
     ids=lambda each: type(each).__name__,
 )
-def test_record_with_a_calendar_is_unchanged(record: Record, entry: str) -> None:
+def test_record_bytes_with_calendar_time_are_unchanged(record: Record, entry: str) -> None:
     golden = bytes.fromhex(entry)
     assert codec.encode_record(record).hex(" ") == golden.hex(" ")
     assert codec.decode_record(golden) == record
 
 
-def test_value_with_a_calendar_belongs_into_a_record_of_the_third_format() -> None:
+def test_calendar_time_is_rejected_in_record_formats_before_3() -> None:
     for entry, tag in zip(ENTRIES, ("13", "24"), strict=True):
         with pytest.raises(codec.ProtocolError, match="is not allowed in a record"):
             codec.decode_record(bytes.fromhex(tag + entry[2:]))

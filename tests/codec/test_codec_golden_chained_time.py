@@ -13,7 +13,7 @@ BALLOT = Ballot(7, 2)
 BYTES = "94 cd03e8 c408 636f6d6d616e6473 05 09"
 
 
-def test_messages_with_a_chained_value_are_unchanged() -> None:
+def test_message_bytes_with_a_chained_timestamp_are_unchanged() -> None:
     promise = Promise(BALLOT, 41, None, 41, 0, 9, (Report(42, BALLOT, CHAINED),))
     for message, frame in (
         (Accept(BALLOT, 42, CHAINED, 41), f"13 94 920702 2a {BYTES} 29"),
@@ -24,7 +24,7 @@ def test_messages_with_a_chained_value_are_unchanged() -> None:
         assert codec.decode(bytes.fromhex(frame)) == message
 
 
-def test_records_with_a_chained_value_are_unchanged() -> None:
+def test_record_bytes_with_a_chained_timestamp_are_unchanged() -> None:
     entries = (f"43 93 920702 2a {BYTES}", f"44 92 2a {BYTES}")
     for record, entry in zip(RECORDS_CHAINED, entries, strict=True):
         assert codec.encode_record(record) == bytes.fromhex(entry)

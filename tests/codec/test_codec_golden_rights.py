@@ -31,16 +31,16 @@ RECORDS: list[tuple[Record, str]] = [
 ]
 
 
-def test_submission_about_rights_is_unchanged() -> None:
+def test_acl_submission_bytes_are_unchanged() -> None:
     golden = bytes.fromhex(GRANT_BYTES)
     assert codec.encode(GRANT).hex(" ") == golden.hex(" ")
     assert codec.decode(golden) == GRANT
 
 
-def test_batch_that_names_who_sent_what_is_unchanged() -> None:
+def test_batch_bytes_with_sender_identities_are_unchanged() -> None:
     sent = [("anna", GRANT), ("bob", OpenSession(77))]
     batch = b"".join(
-        codec.name_mark(name) + codec.wrap_submission(codec.encode_submission(each))
+        codec.encode_sender(name) + codec.wrap_submission(codec.encode_submission(each))
         for name, each in sent
     )
     assert batch.hex(" ") == bytes.fromhex(BATCH).hex(" ")
@@ -48,7 +48,7 @@ def test_batch_that_names_who_sent_what_is_unchanged() -> None:
 
 
 @pytest.mark.parametrize(("record", "entry"), RECORDS, ids=lambda each: type(each).__name__)
-def test_record_of_a_change_that_somebody_asked_for_is_unchanged(
+def test_change_record_bytes_with_requester_identity_are_unchanged(
     record: Record, entry: str
 ) -> None:
     golden = bytes.fromhex(entry)
@@ -58,4 +58,4 @@ def test_record_of_a_change_that_somebody_asked_for_is_unchanged(
 
 def test_name_that_is_too_long_is_refused() -> None:
     with pytest.raises(ValueError, match="at most 1024 bytes"):
-        codec.name_mark("x" * 1025)
+        codec.encode_sender("x" * 1025)

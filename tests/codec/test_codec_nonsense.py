@@ -20,7 +20,7 @@ from tests.codec.examples import (
     MESSAGES_2,
     MESSAGES_3,
     MESSAGES_4,
-    MESSAGES_AGES,
+    MESSAGES_FOLLOWER_READS,
     RECORDS,
     RECORDS_2,
     RECORDS_3,
@@ -28,11 +28,11 @@ from tests.codec.examples import (
     messages,
     records,
 )
-from tests.codec.shape import faults
+from tests.codec.shape import type_errors
 
 FRAMES = [
     codec.encode(message)
-    for message in (*MESSAGES, *MESSAGES_2, *MESSAGES_3, *MESSAGES_AGES, *MESSAGES_4)
+    for message in (*MESSAGES, *MESSAGES_2, *MESSAGES_3, *MESSAGES_FOLLOWER_READS, *MESSAGES_4)
 ]
 ENTRIES = [codec.encode_record(record) for record in (*RECORDS, *RECORDS_2, *RECORDS_3)]
 TAGS = sorted(codec.messages._DECODE)
@@ -53,62 +53,62 @@ wire_objects = st.recursive(
 )
 
 
-def _judge(decode: Callable[[bytes], Any], payload: bytes) -> None:
+def _assert_rejected_or_well_typed(decode: Callable[[bytes], Any], payload: bytes) -> None:
     """Decode: either ProtocolError and nothing else, or a value of exactly the right shape."""
     try:
         value = decode(payload)
     except ProtocolError:
         return
-    assert faults(value) == []
+    assert type_errors(value) == []
 
 
 @given(st.binary(max_size=200))
 def test_decode_given_arbitrary_bytes_raises_only_protocol_error(payload: bytes) -> None:
-    _judge(codec.decode, payload)
-    _judge(codec.decode_record, payload)
+    _assert_rejected_or_well_typed(codec.decode, payload)
+    _assert_rejected_or_well_typed(codec.decode_record, payload)
 
 
 @given(st.sampled_from(TAGS), st.binary(max_size=80))
-def test_decode_given_arbitrary_bytes_behind_a_tag_raises_only_protocol_error(
-    tag: int, body: bytes
-) -> None:
-    _judge(codec.decode, bytes([tag]) + body)
-    _judge(codec.decode_record, bytes([tag]) + body)
+def test_arbitrary_bytes_after_a_valid_tag_raise_only_protocol_error(tag: int, body: bytes) -> None:
+    _assert_rejected_or_well_typed(codec.decode, bytes([tag]) + body)
+    _assert_rejected_or_well_typed(codec.decode_record, bytes([tag]) + body)
 
 
 @given(st.sampled_from(TAGS), st.lists(wire_objects, max_size=4), st.binary(max_size=17))
 @example(0x14, [[[1, 2], float("nan"), 3]], b"")
 @example(0x18, [[{}]], b"")
 @example(0x12, [[{b"": b""}] * 8], b"")
-def test_decode_given_arbitrary_objects_behind_a_tag_raises_only_protocol_error(
+def test_arbitrary_objects_after_a_valid_tag_raise_only_protocol_error(
     tag: int, objects: list[object], header: bytes
 ) -> None:
     body = b"".join(msgpack.packb(each) for each in objects)
     for payload in (bytes([tag]) + body, bytes([tag]) + header + body):
-        _judge(codec.decode, payload)
-        _judge(codec.decode_record, payload)
+        _assert_rejected_or_well_typed(codec.decode, payload)
+        _assert_rejected_or_well_typed(codec.decode_record, payload)
 
 
 @given(st.sampled_from(FRAMES), st.integers(0), st.integers(1, 255))
-def test_decode_given_one_changed_byte_raises_or_gives_a_sound_message(
+def test_message_with_a_corrupt_byte_is_rejected_or_well_typed(
     frame: bytes, position: int, change: int
 ) -> None:
     changed = bytearray(frame)
     changed[position % len(frame)] ^= change
-    _judge(codec.decode, bytes(changed))
+    _assert_rejected_or_well_typed(codec.decode, bytes(changed))
 
 
 @pytest.mark.parametrize("frame", FRAMES, ids=lambda frame: f"{frame[0]:02x}")
-def test_decode_given_any_one_byte_set_to_a_telling_value_raises_or_is_sound(frame: bytes) -> None:
+def test_message_with_a_stray_msgpack_header_is_rejected_or_well_typed(frame: bytes) -> None:
     # Every kind of msgpack header, at every place.
     headers = [*range(0xC0, 0xE0), 0x00, 0x7F, 0x80, 0x8F, 0x90, 0x9F, 0xA0, 0xBF, 0xFF]
     for position in range(len(frame)):
         for header in headers:
-            _judge(codec.decode, frame[:position] + bytes([header]) + frame[position + 1 :])
+            _assert_rejected_or_well_typed(
+                codec.decode, frame[:position] + bytes([header]) + frame[position + 1 :]
+            )
 
 
 @given(messages, st.data())
-def test_decode_given_a_message_cut_short_raises_or_finds_fewer_items(
+def test_truncated_message_is_rejected_or_has_fewer_items(
     message: Any, data: st.DataObject
 ) -> None:
     frame = codec.encode(message)
@@ -125,45 +125,45 @@ def test_decode_given_a_message_cut_short_raises_or_finds_fewer_items(
 
 
 @pytest.mark.parametrize("frame", FRAMES, ids=lambda frame: f"{frame[0]:02x}")
-def test_decode_given_a_message_cut_at_each_byte_raises_only_protocol_error(frame: bytes) -> None:
+def test_truncation_at_any_byte_raises_only_protocol_error(frame: bytes) -> None:
     for length in range(len(frame)):
-        _judge(codec.decode, frame[:length])
+        _assert_rejected_or_well_typed(codec.decode, frame[:length])
 
 
 @given(records, st.data())
-def test_decode_record_given_a_record_cut_short_raises(record: Any, data: st.DataObject) -> None:
+def test_truncated_record_is_rejected(record: Any, data: st.DataObject) -> None:
     entry = codec.encode_record(record)
     with pytest.raises(ProtocolError):
         codec.decode_record(entry[: data.draw(st.integers(0, len(entry) - 1))])
 
 
 @pytest.mark.parametrize("entry", ENTRIES, ids=lambda entry: f"{entry[0]:02x}")
-def test_decode_record_given_a_byte_too_many_raises(entry: bytes) -> None:
+def test_record_with_a_trailing_byte_is_rejected(entry: bytes) -> None:
     with pytest.raises(ProtocolError):
         codec.decode_record(entry + b"\x00")
 
 
 @pytest.mark.parametrize("entry", ENTRIES, ids=lambda entry: f"{entry[0]:02x}")
-def test_decode_record_under_the_number_of_the_other_format_raises(entry: bytes) -> None:
+def test_record_tagged_with_the_wrong_format_is_rejected(entry: bytes) -> None:
     other = bytes([entry[0] ^ 0x30])
     with pytest.raises(ProtocolError, match=r"of this format|begins with"):
         codec.decode_record(other + entry[1:])
 
 
 @pytest.mark.parametrize("version", [0, 2, 15])
-def test_decode_record_of_another_format_says_what_it_begins_with(version: int) -> None:
+def test_unknown_record_tag_is_included_in_the_error(version: int) -> None:
     with pytest.raises(ProtocolError, match=f"not a record: it begins with {version:x}1"):
         codec.decode_record(bytes([version << 4 | 1]) + ENTRIES[0][1:])
 
 
 @pytest.mark.parametrize("peer", [3, (3,), (0, 103), (3, "103")])
-def test_decode_record_of_a_log_of_nobody_raises(peer: object) -> None:
+def test_peer_log_record_with_an_invalid_peer_is_rejected(peer: object) -> None:
     with pytest.raises(ProtocolError):
         codec.decode_record(b"\x36" + msgpack.packb((peer, (7, b"p"))))
 
 
 @pytest.mark.parametrize("decode", [codec.decode, codec.decode_record])
-def test_decode_given_nothing_says_so(decode: Callable[[bytes], object]) -> None:
+def test_empty_input_is_rejected(decode: Callable[[bytes], object]) -> None:
     with pytest.raises(ProtocolError, match="it begins with nothing"):
         decode(b"")
 
@@ -172,7 +172,7 @@ B, V = (1, 2), (3, b"x")  # a valid ballot and value
 C, D = configuration_codec.pack(SMALL_CONFIGURATION), bytes(16)  # a valid change and digest
 R = struct.Struct(">QQ").pack  # a range of corrupt slots
 
-WRONG: dict[str, tuple[int, list[Any]]] = {
+INVALID_FIELDS: dict[str, tuple[int, list[Any]]] = {
     "fields that are no array": (0x11, [7]),
     "too few fields": (0x11, [(B,)]),
     "too many fields": (0x11, [(B, 1, 1)]),
@@ -266,14 +266,14 @@ WRONG: dict[str, tuple[int, list[Any]]] = {
 }
 
 
-@pytest.mark.parametrize("tag_and_objects", WRONG.values(), ids=WRONG.keys())
-def test_decode_given_a_wrong_field_raises(tag_and_objects: tuple[int, list[Any]]) -> None:
+@pytest.mark.parametrize("tag_and_objects", INVALID_FIELDS.values(), ids=INVALID_FIELDS.keys())
+def test_invalid_field_is_rejected(tag_and_objects: tuple[int, list[Any]]) -> None:
     tag, objects = tag_and_objects
     with pytest.raises(ProtocolError):
         codec.decode(bytes([tag]) + b"".join(msgpack.packb(each) for each in objects))
 
 
-def test_decode_given_a_text_that_is_not_utf8_raises() -> None:
+def test_invalid_utf8_is_rejected() -> None:
     frame = bytearray(codec.encode(MESSAGES[12]))
     frame[frame.index(b"config")] = 0xFF
     with pytest.raises(ProtocolError):
@@ -282,7 +282,7 @@ def test_decode_given_a_text_that_is_not_utf8_raises() -> None:
 
 HEADER = bytes([codec.SUBMIT]) + (5).to_bytes(8, "big") + (9).to_bytes(8, "big")
 
-WRONG_SUBMISSIONS = {
+MALFORMED_SUBMISSIONS = {
     "a header cut short": HEADER[:-1],
     "nothing behind the header": HEADER,
     "no machine": HEADER + b"\x00",
@@ -302,8 +302,10 @@ WRONG_SUBMISSIONS = {
 }
 
 
-@pytest.mark.parametrize("payload", WRONG_SUBMISSIONS.values(), ids=WRONG_SUBMISSIONS.keys())
-def test_decode_given_a_wrong_submission_raises(payload: bytes) -> None:
+@pytest.mark.parametrize(
+    "payload", MALFORMED_SUBMISSIONS.values(), ids=MALFORMED_SUBMISSIONS.keys()
+)
+def test_malformed_submission_is_rejected(payload: bytes) -> None:
     with pytest.raises(ProtocolError):
         codec.decode(payload)
 
@@ -333,15 +335,15 @@ HOSTILE = {
 
 @pytest.mark.costly
 @pytest.mark.parametrize("unit", HOSTILE.values(), ids=HOSTILE.keys())
-def test_decode_given_hostile_claims_uses_memory_by_what_is_there(unit: bytes) -> None:
+def test_forged_lengths_use_memory_proportional_to_the_input(unit: bytes) -> None:
     body = unit * (SIZE // len(unit))
     payloads = [bytes([tag]) + head + body for tag in TAGS for head in (b"", b"\x91\x01")]
     payloads += [HEADER + b"\x00\xa1m" + body, FRAMES[1] + body, FRAMES[8] + body]
     for payload in payloads:
         tracemalloc.start()
         try:
-            _judge(codec.decode, payload)
-            _judge(codec.decode_record, payload)
+            _assert_rejected_or_well_typed(codec.decode, payload)
+            _assert_rejected_or_well_typed(codec.decode_record, payload)
             codec.unpack_batch(payload)
             peak = tracemalloc.get_traced_memory()[1]
         finally:

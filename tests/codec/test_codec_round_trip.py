@@ -38,7 +38,7 @@ from tests.codec.examples import (
     MESSAGES_4,
     MESSAGES_6,
     MESSAGES_8,
-    MESSAGES_AGES,
+    MESSAGES_FOLLOWER_READS,
     RECORD_TYPES,
     RECORDS,
     RECORDS_2,
@@ -46,14 +46,14 @@ from tests.codec.examples import (
     RECORDS_CHAINED,
     RECORDS_DATED,
     blobs,
-    firsts,
     messages,
     numbers,
     records,
     rows,
+    start_numbers,
     texts,
 )
-from tests.codec.shape import faults
+from tests.codec.shape import type_errors
 
 FAMILIES = [
     (codec.decode_peer, get_args(PeerMessage)),
@@ -63,26 +63,26 @@ FAMILIES = [
 
 
 @given(messages)
-def test_message_after_a_round_trip_is_equal_and_of_the_same_types(message: Message) -> None:
+def test_message_round_trips_with_exact_types(message: Message) -> None:
     back = codec.decode(codec.encode(message))
     assert type(back) is type(message)
     assert back == message
-    assert faults(back) == []
+    assert type_errors(back) == []
 
 
 @given(records)
-def test_record_after_a_round_trip_is_equal_and_of_the_same_types(record: Record) -> None:
+def test_record_round_trips_with_exact_types(record: Record) -> None:
     back = codec.decode_record(codec.encode_record(record))
     assert type(back) is type(record)
     assert back == record
-    assert faults(back) == []
+    assert type_errors(back) == []
 
 
 @given(
-    st.builds(Submit, numbers, firsts, numbers, texts, rows(blobs, 1))
+    st.builds(Submit, numbers, start_numbers, numbers, texts, rows(blobs, 1))
     | st.builds(OpenSession, numbers)
 )
-def test_submission_header_of_a_submission_is_what_routing_needs(
+def test_submission_header_has_the_session_and_first_request_number(
     submission: Submit | OpenSession,
 ) -> None:
     payload = codec.encode_submission(submission)
@@ -97,7 +97,7 @@ def test_submission_header_of_a_submission_is_what_routing_needs(
 
 # The items of a list are packed as an array whose header, of 1, 3 or 5 bytes, is cut off.
 @pytest.mark.parametrize("count", [1, 15, 16, 2**16 - 1, 2**16])
-def test_message_with_any_number_of_items_comes_back_with_all(count: int) -> None:
+def test_message_round_trips_with_any_number_of_items(count: int) -> None:
     submit = Submit(5, 1, 0, "m", tuple(b"%d" % number for number in range(count)))
     payload = codec.encode(submit)
     assert payload[17:23] == b"\x00\xa1m\xc4\x010"
@@ -106,13 +106,13 @@ def test_message_with_any_number_of_items_comes_back_with_all(count: int) -> Non
 
 
 @given(numbers, st.integers(0, 40))
-def test_message_with_items_is_what_packing_each_alone_gives(session: int, count: int) -> None:
+def test_list_items_are_encoded_by_concatenation(session: int, count: int) -> None:
     results = tuple(Result(number, Status.DONE, 9, b"ok") for number in range(count))
     naive = b"".join([b"\x22", msgpack.packb((session,)), *map(msgpack.packb, results)])
     assert codec.encode(Results(session, results)) == naive
 
 
-def test_tables_as_listed_cover_every_type_once() -> None:
+def test_dispatch_tables_cover_every_type_once() -> None:
     assert set(codec.messages._ENCODE) == set(MESSAGE_TYPES)
     assert set(codec.records._ENCODE_RECORD) == set(RECORD_TYPES)
     tags = {
@@ -121,7 +121,7 @@ def test_tables_as_listed_cover_every_type_once() -> None:
             *MESSAGES,
             *MESSAGES_2,
             *MESSAGES_3,
-            *MESSAGES_AGES,
+            *MESSAGES_FOLLOWER_READS,
             *MESSAGES_4,
             *MESSAGES_6,
             *MESSAGES_8,
@@ -136,10 +136,10 @@ def test_tables_as_listed_cover_every_type_once() -> None:
 
 @pytest.mark.parametrize(
     "message",
-    [*MESSAGES, *MESSAGES_2, *MESSAGES_3, *MESSAGES_AGES, *MESSAGES_4],
+    [*MESSAGES, *MESSAGES_2, *MESSAGES_3, *MESSAGES_FOLLOWER_READS, *MESSAGES_4],
     ids=lambda message: type(message).__name__,
 )
-def test_family_decoder_given_any_message_takes_only_its_own(message: Message) -> None:
+def test_peer_client_and_response_decoders_accept_only_their_own_types(message: Message) -> None:
     payload = codec.encode(message)
     for decode, family in FAMILIES:
         if type(message) in family:
@@ -159,12 +159,12 @@ def test_family_decoder_given_any_message_takes_only_its_own(message: Message) -
     ],
     ids=lambda message: type(message).__name__,
 )
-def test_encode_given_a_text_over_the_limit_blames_the_caller(message: Message) -> None:
+def test_encoding_an_oversized_string_raises_value_error(message: Message) -> None:
     with pytest.raises(ValueError, match="at most 1024 bytes"):
         codec.encode(message)
 
 
-def test_encode_given_a_piece_of_a_snapshot_over_the_limit_blames_the_caller() -> None:
+def test_encoding_an_oversized_snapshot_chunk_raises_value_error() -> None:
     name = SnapshotName(40, 2**40, bytes(16))
     largest = SnapshotChunk(name, 7, bytes(codec.SNAPSHOT_CHUNK_BYTES_MAX))
     payload = codec.encode(largest)
@@ -174,7 +174,7 @@ def test_encode_given_a_piece_of_a_snapshot_over_the_limit_blames_the_caller() -
         codec.encode(SnapshotChunk(name, 7, bytes(codec.SNAPSHOT_CHUNK_BYTES_MAX + 1)))
 
 
-def test_answer_to_an_administrator_with_a_long_text_is_cut_between_characters() -> None:
+def test_long_admin_response_is_truncated_at_a_character_boundary() -> None:
     sent = AdminAnswer(1, Status.DONE, 2, "x" + "\u00e9" * 600)
     cut = "x" + "\u00e9" * 511
     assert codec.decode(codec.encode(sent)) == AdminAnswer(1, Status.DONE, 2, cut)

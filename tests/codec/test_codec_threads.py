@@ -12,7 +12,7 @@ from paxos.core.records import AcceptedRecord
 from paxos.core.value import Value
 
 
-def test_thread_that_encodes_while_another_is_amid_a_record_disturbs_neither() -> None:
+def test_concurrent_encoding_in_two_threads_corrupts_neither_result() -> None:
     vote, got = Accepted(Ballot(9, 2), 77, 76), []
     other = threading.Thread(target=lambda: got.append(codec.encode(vote)))
 

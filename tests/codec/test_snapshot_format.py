@@ -29,16 +29,16 @@ SECOND = Configuration(2, Quorums(frozenset(VOTERS), 3, 1), MEMBERS, feature=2, 
 HEAD = SnapshotHead(7, 1_700_000, 4096, b"0123456789abcdef", (Governing(1, FIRST),))
 
 
-def made(parts: Iterable[tuple[str, bytes]] = (), head: SnapshotHead = HEAD) -> Snapshot:
+def make_snapshot(parts: Iterable[tuple[str, bytes]] = (), head: SnapshotHead = HEAD) -> Snapshot:
     listed = [SnapshotPart(*part) for part in parts]
     return Snapshot(head, lambda: listed)
 
 
-def opened(data: bytes) -> Snapshot:
+def read_snapshot(data: bytes) -> Snapshot:
     return read(len(data), lambda offset, length: data[offset : offset + length])
 
 
-SMALL = made([(SESSIONS, b"table"), ("a", b""), ("a", b"one"), ("b", b"two")])
+SMALL = make_snapshot([(SESSIONS, b"table"), ("a", b""), ("a", b"one"), ("b", b"two")])
 BYTES = b"".join(encode(SMALL))
 
 
@@ -48,10 +48,10 @@ BYTES = b"".join(encode(SMALL))
     st.sampled_from([(Governing(1, FIRST),), (Governing(3, FIRST), Governing(8, SECOND))]),
     st.binary(max_size=16),
 )
-def test_snapshot_comes_back_as_it_was_wherever_its_bytes_are_cut(
+def test_snapshot_round_trips_with_any_read_size(
     parts: list[tuple[str, bytes]], width: int, governing: tuple[Governing, ...], digest: bytes
 ) -> None:
-    snapshot = made(parts, HEAD._replace(governing=governing, results_digest=digest))
+    snapshot = make_snapshot(parts, HEAD._replace(governing=governing, results_digest=digest))
     data = b"".join(encode(snapshot))
     back = read(len(data), lambda offset, length: data[offset : offset + min(length, width)])
     assert back.head == snapshot.head
@@ -62,25 +62,27 @@ def test_snapshot_comes_back_as_it_was_wherever_its_bytes_are_cut(
 
 
 @pytest.mark.parametrize("size", [0, 1, 60_000, 65_536, 131_072, 1_000_000])
-def test_chunk_of_any_size_comes_back_whole_and_travels_in_bounded_pieces(size: int) -> None:
+def test_chunk_of_any_size_round_trips_in_bounded_pieces(size: int) -> None:
     chunks = [("a", bytes(size)), ("a", b"end")]
-    pieces = list(encode(made(chunks)))
+    pieces = list(encode(make_snapshot(chunks)))
     assert all(len(piece) <= PIECE_BYTES_MAX for piece in pieces)
     assert all(len(piece) >= PIECE_BYTES_MAX // 2 for piece in pieces[:-1])
-    assert list(opened(b"".join(pieces)).parts()) == [SnapshotPart(*chunk) for chunk in chunks]
+    assert list(read_snapshot(b"".join(pieces)).parts()) == [
+        SnapshotPart(*chunk) for chunk in chunks
+    ]
 
 
-def test_large_head_travels_in_bounded_pieces() -> None:
+def test_large_header_is_encoded_in_bounded_pieces() -> None:
     long = tuple(
         Governing(n, Configuration(n, FIRST.quorums, MEMBERS, next_node=10 + n))
         for n in range(1, 2000)
     )
-    pieces = list(encode(made([("a", b"x")], HEAD._replace(governing=long))))
+    pieces = list(encode(make_snapshot([("a", b"x")], HEAD._replace(governing=long))))
     assert all(len(piece) <= PIECE_BYTES_MAX for piece in pieces)
-    assert opened(b"".join(pieces)).head.governing == long
+    assert read_snapshot(b"".join(pieces)).head.governing == long
 
 
-def test_encoding_reads_no_further_than_the_pieces_that_were_taken() -> None:
+def test_encoding_consumes_the_state_lazily() -> None:
     """The state is encoded a little at a time, between heartbeats."""
     consumed = 0
 
@@ -99,8 +101,8 @@ def test_encoding_reads_no_further_than_the_pieces_that_were_taken() -> None:
 
 
 def test_reading_holds_no_more_than_a_chunk_in_memory() -> None:
-    data = b"".join(encode(made([("a", bytes([n]) * 50_000) for n in range(200)])))
-    snapshot = opened(data)
+    data = b"".join(encode(make_snapshot([("a", bytes([n]) * 50_000) for n in range(200)])))
+    snapshot = read_snapshot(data)
     tracemalloc.start()
     try:
         count = sum(1 for _ in snapshot.parts())
@@ -112,7 +114,7 @@ def test_reading_holds_no_more_than_a_chunk_in_memory() -> None:
 
 
 @given(st.integers(0, len(BYTES) - 1), st.integers(1, 255))
-def test_any_byte_that_changes_is_found_out(at: int, change: int) -> None:
+def test_any_corrupt_byte_is_detected(at: int, change: int) -> None:
     spoilt = bytearray(BYTES)
     spoilt[at] ^= change
     with pytest.raises(SnapshotInvalid):
@@ -120,12 +122,12 @@ def test_any_byte_that_changes_is_found_out(at: int, change: int) -> None:
 
 
 @given(st.integers(0, len(BYTES) - 1))
-def test_snapshot_that_is_cut_short_anywhere_is_found_out(end: int) -> None:
+def test_truncation_at_any_offset_is_detected(end: int) -> None:
     with pytest.raises(SnapshotInvalid):
         verify([BYTES[:end]])
 
 
-def test_bytes_behind_the_end_or_missing_from_a_file_are_found_out() -> None:
+def test_trailing_data_and_short_file_are_detected() -> None:
     for pieces in ([BYTES, b"x"], [BYTES + b"x"], [BYTES, BYTES]):
         with pytest.raises(SnapshotInvalid, match="trailing data"):
             verify(pieces)
@@ -134,8 +136,10 @@ def test_bytes_behind_the_end_or_missing_from_a_file_are_found_out() -> None:
         list(short.parts())
 
 
-def test_parts_of_two_snapshots_do_not_make_one() -> None:
-    other = b"".join(encode(made([(SESSIONS, b"table"), ("a", b""), ("a", b"two"), ("b", b"two")])))
+def test_splice_of_two_snapshots_is_rejected() -> None:
+    other = b"".join(
+        encode(make_snapshot([(SESSIONS, b"table"), ("a", b""), ("a", b"two"), ("b", b"two")]))
+    )
     assert len(other) == len(BYTES)
     for at in range(1, len(BYTES)):
         if BYTES[at:] != other[at:] and BYTES[:at] != other[:at]:
@@ -143,12 +147,12 @@ def test_parts_of_two_snapshots_do_not_make_one() -> None:
                 verify([BYTES[:at] + other[at:]])
 
 
-def test_bytes_of_another_kind_or_version_are_refused_in_words() -> None:
+def test_wrong_magic_or_unsupported_version_is_rejected_with_the_reason() -> None:
     with pytest.raises(SnapshotInvalid, match="not a snapshot"):
-        opened(b"PK\x03\x04 something else")
+        read_snapshot(b"PK\x03\x04 something else")
     later = BYTES[:7] + bytes([SNAPSHOT_VERSION_CALENDAR + 1]) + BYTES[8:]
     with pytest.raises(SnapshotInvalid, match=r"format 3; this release reads 1 and 2"):
-        opened(later)
+        read_snapshot(later)
 
 
 GOLDEN = bytes.fromhex(
@@ -162,13 +166,13 @@ GOLDEN = bytes.fromhex(
 """``SMALL`` in format 1, which must stay readable. A new format needs a new number."""
 
 
-def test_format_1_is_written_and_read_as_ever() -> None:
+def test_format_1_bytes_are_unchanged() -> None:
     assert BYTES == GOLDEN
-    back = opened(GOLDEN)
+    back = read_snapshot(GOLDEN)
     assert (back.head, list(back.parts())) == (HEAD, list(SMALL.parts()))
 
 
-DATED = made([("a", b"one")], HEAD._replace(calendar=1_600_000))
+DATED = make_snapshot([("a", b"one")], HEAD._replace(calendar=1_600_000))
 GOLDEN_2 = bytes.fromhex(
     "706178736e6170020100000063b8c7bc6e0000000000000007000000000019f0a000000000000010"
     "0010303132333435363738396162636465660000000000186a009201c42e96010204030202950165"
@@ -179,7 +183,7 @@ GOLDEN_2 = bytes.fromhex(
 """``DATED`` in format 2, which has a calendar in its head."""
 
 
-def test_format_2_is_written_and_read_as_ever() -> None:
+def test_format_2_bytes_are_unchanged() -> None:
     assert b"".join(encode(DATED)) == GOLDEN_2
-    back = opened(GOLDEN_2)
+    back = read_snapshot(GOLDEN_2)
     assert (back.head, list(back.parts())) == (DATED.head, list(DATED.parts()))

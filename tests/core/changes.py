@@ -9,13 +9,13 @@ from paxos.core.config import Configuration, Member, Part
 from paxos.core.ids import NodeId
 from paxos.core.messages import AdminAnswer, Reconfigure, Status
 from paxos.core.quorum import Quorums
-from paxos.testing.stepped import Stepped
+from paxos.testing.stepped import SteppedCluster
 from tests.core.test_replica import machines
 
-Parts = dict[NodeId, Part]
+RolesByNode = dict[NodeId, Part]
 
 
-def next_configuration(latest: Configuration, parts: Parts) -> Configuration:
+def next_configuration(latest: Configuration, parts: RolesByNode) -> Configuration:
     """The configuration that follows ``latest`` with these members, majorities of the voters."""
     members = tuple(
         (latest.member(node) or Member(node, 100 + node))._replace(part=part)
@@ -27,39 +27,39 @@ def next_configuration(latest: Configuration, parts: Parts) -> Configuration:
     return Configuration(latest.version + 1, quorums, members, latest.feature, next_node)
 
 
-def started(**options: Any) -> tuple[Stepped, NodeId]:
+def started(**options: Any) -> tuple[SteppedCluster, NodeId]:
     """A cluster with a leader."""
-    cluster = Stepped(machines=machines, **options)
+    cluster = SteppedCluster(machines=machines, **options)
     cluster.run(2.0)
     (leader,) = cluster.leaders()
     return cluster, leader
 
 
-def voting(nodes: Iterable[NodeId], learners: Iterable[NodeId] = ()) -> Parts:
+def member_roles(nodes: Iterable[NodeId], learners: Iterable[NodeId] = ()) -> RolesByNode:
     """Return the member roles for the given voters and learners."""
     return dict.fromkeys(nodes, Part.VOTER) | dict.fromkeys(learners, Part.LEARNER)
 
 
-def ask(cluster: Stepped, parts: Parts, number: int = 1) -> Configuration:
+def request_change(cluster: SteppedCluster, parts: RolesByNode, number: int = 1) -> Configuration:
     """Ask the leader for these members; return the configuration."""
     (leader,) = cluster.leaders()
     wanted = next_configuration(cluster.configuration(leader), parts)
-    cluster.ask(leader, Reconfigure(number, wanted))
+    cluster.enqueue(leader, Reconfigure(number, wanted))
     return wanted
 
 
-def change(cluster: Stepped, parts: Parts, seconds: float = 3.0) -> AdminAnswer:
+def change(cluster: SteppedCluster, parts: RolesByNode, seconds: float = 3.0) -> AdminAnswer:
     """Request a membership change and return the response."""
-    before = len(cluster.admin_answers())
-    ask(cluster, parts)
+    before = len(cluster.admin_responses())
+    request_change(cluster, parts)
     end = cluster.now.monotonic + seconds
-    while len(cluster.admin_answers()) == before and cluster.now.monotonic < end:
+    while len(cluster.admin_responses()) == before and cluster.now.monotonic < end:
         cluster.run(0.01)
-    (answer,) = cluster.admin_answers()[before:]
+    (answer,) = cluster.admin_responses()[before:]
     return answer
 
 
-def done(cluster: Stepped, parts: Parts) -> AdminAnswer:
+def complete_change(cluster: SteppedCluster, parts: RolesByNode) -> AdminAnswer:
     """Request a membership change and assert that it succeeds."""
     answer = change(cluster, parts)
     assert answer.status == Status.DONE, answer.text

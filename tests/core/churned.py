@@ -20,11 +20,11 @@ from paxos.core.quorum import Quorums
 from paxos.core.records import AcceptedRecord
 from paxos.core.replica import ALL_ROLES
 from paxos.core.value import Value
-from paxos.testing.stepped import WITNESS_ROLES, Stepped, Transit
+from paxos.testing.stepped import WITNESS_ROLES, InFlightMessage, SteppedCluster
 from tests.core.test_replica import machines
 
 
-class Churned(Stepped):
+class ChurnCluster(SteppedCluster):
     """A cluster whose members change, under a schedule drawn from a seed."""
 
     def __init__(
@@ -40,10 +40,10 @@ class Churned(Stepped):
         self.down: set[NodeId] = set()
         limits = Limits(snapshot_entries=entries, kept_entries=2, snapshot_chunk_bytes=200)
         super().__init__(
-            machines=machines, founding=founding, alpha=alpha, limits=limits, seed=seed
+            machines=machines, initial_configuration=founding, alpha=alpha, limits=limits, seed=seed
         )
-        self.truth = Configurations(self.founding, alpha)
-        self.next_node = self.founding.next_node
+        self.truth = Configurations(self.initial_configuration, alpha)
+        self.next_node = self.initial_configuration.next_node
 
     # --- invariant checks ---
 
@@ -78,14 +78,14 @@ class Churned(Stepped):
             if change is not None:
                 self.truth.decide(self.decided, change)
 
-    def durable(self, node: NodeId, persist: Persist) -> None:
+    def make_durable(self, node: NodeId, persist: Persist) -> None:
         for record in persist.records:
             if isinstance(record, AcceptedRecord):
                 key = (record.ballot, record.slot)
                 value, voters = self.accepted.setdefault(key, (record.value, set()))
                 assert value == record.value, key
                 voters.add(self.identity[node])
-        super().durable(node, persist)
+        super().make_durable(node, persist)
 
     def react(self, node: NodeId, event: Event) -> list[Effect]:
         effects = super().react(node, event)
@@ -126,7 +126,9 @@ class Churned(Stepped):
             self.check_configurations()
             self.wipe_removed()
 
-    def _deal(self, transit: Transit, lost: float, late: float, cut: frozenset[NodeId]) -> None:
+    def _deal(
+        self, transit: InFlightMessage, lost: float, late: float, cut: frozenset[NodeId]
+    ) -> None:
         chance = self.random.random()
         if transit.target not in self.replicas:
             return
@@ -145,7 +147,7 @@ class Churned(Stepped):
         for leader in self.leaders():
             wanted = self.some_configuration(self.configuration(leader))
             if wanted is not None:
-                self.ask(leader, Reconfigure(self.random.randrange(1000), wanted), client=50)
+                self.enqueue(leader, Reconfigure(self.random.randrange(1000), wanted), client=50)
 
     def some_configuration(self, latest: Configuration) -> Configuration | None:
         """Generate a successor configuration that adds, removes or changes members."""
@@ -179,7 +181,7 @@ class Churned(Stepped):
 
     def wipe_removed(self) -> None:
         """Wipe the nodes removed by a completed change, which must be safe by then."""
-        for answer in self.admin_answers()[self.answered :]:
+        for answer in self.admin_responses()[self.answered :]:
             self.answered += 1
             if answer.status == Status.DONE:
                 settled = self.truth.at(answer.slot + 1)

@@ -65,12 +65,12 @@ def command_of(token: int, machine: str) -> bytes:
     return f"{machine} {token}".encode()
 
 
-def anybody(asked: Read | Watch) -> bool:
+def any_replica_may_answer(asked: Read | Watch) -> bool:
     """Whether any replica may answer, not only a leader."""
     return isinstance(asked, Watch) or asked.level is not Level.LINEARIZABLE
 
 
-class Table:
+class ReplicatedState:
     """The replicated state: sessions, and which command was applied where. Naive on purpose."""
 
     def __init__(self) -> None:
@@ -117,7 +117,7 @@ class ClientMachine(RuleBasedStateMachine):
     def __init__(self) -> None:
         super().__init__()
         self.now = 0.0
-        self.table = Table()
+        self.table = ReplicatedState()
         self.leader: int | None = 0
         self.here: str | None = None  # where the client dials or is connected
         self.up = False
@@ -330,7 +330,9 @@ class ClientMachine(RuleBasedStateMachine):
         message = self.inbox.pop(0)
         if isinstance(message, CancelWatch):
             self.questions.pop(message.number, None)
-        elif isinstance(message, Watch | Read) and (self.is_leader_here() or anybody(message)):
+        elif isinstance(message, Watch | Read) and (
+            self.is_leader_here() or any_replica_may_answer(message)
+        ):
             self.questions[message.number] = message
         elif not self.is_leader_here():
             self.outbox.append(Redirect(hint))

@@ -7,10 +7,10 @@ from paxos.core.events import PeerConnected, PeerDisconnected
 from paxos.core.ids import Voter
 from paxos.core.messages import Reconfigure, Results, Submit, TakeSnapshot
 from paxos.core.quorum import Quorums
-from paxos.testing.stepped import Stepped
+from paxos.testing.stepped import SteppedCluster
 
 
-class Fleet(Stepped):
+class Fleet(SteppedCluster):
     """A cluster whose nodes can run different code, and which reports connections."""
 
     def __init__(self, *code, feature=FEATURE, **options):
@@ -19,7 +19,9 @@ class Fleet(Stepped):
         self.sent = 0
         voters = Quorums.majority([Voter(node, 100 + node) for node in self.code])
         self.session = 0
-        super().__init__(founding=Configuration(1, voters, feature=feature), alpha=4, **options)
+        super().__init__(
+            initial_configuration=Configuration(1, voters, feature=feature), alpha=4, **options
+        )
         self.run(2.0)
 
     def start(self, node):
@@ -38,7 +40,7 @@ class Fleet(Stepped):
         if node not in self.replicas:
             return
         super().stop(node)
-        self.lose(lambda transit: transit.source == node)
+        self.drop(lambda transit: transit.source == node)
         for peer in list(self.replicas):
             self.handle(peer, PeerDisconnected(self.identity[node]))
 
@@ -69,11 +71,11 @@ class Fleet(Stepped):
 
     def snapshot_all(self):
         for node in self.replicas:
-            self.ask(node, TakeSnapshot(1))
+            self.enqueue(node, TakeSnapshot(1))
         self.run(1.0)
 
     def versions(self):
-        return [replica.executor.versions.of("m") for replica in self.replicas.values()]
+        return [replica.executor.versions.version_of("m") for replica in self.replicas.values()]
 
     def status(self, node):
         return self.replicas[node].status(self.now).machines["m"]
@@ -81,5 +83,5 @@ class Fleet(Stepped):
     def raise_feature_level(self):
         latest = self.configuration(self.leader)
         raised = Configuration(latest.version + 1, latest.quorums, latest.members, FEATURE)
-        self.ask(self.leader, Reconfigure(1, raised))
+        self.enqueue(self.leader, Reconfigure(1, raised))
         self.run(2.0)

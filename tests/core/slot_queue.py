@@ -28,7 +28,7 @@ ME = Voter(1, 101)
 VOTERS = (ME, Voter(2, 102), Voter(3, 103))
 
 
-class Pipe:
+class PipelineModel:
     """Clients that each keep a fixed number of commands in flight.
 
     Args:

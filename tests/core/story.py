@@ -49,15 +49,15 @@ from paxos.core.messages import (
 )
 from paxos.core.proposer import Phase
 from paxos.core.replica import Replica
-from paxos.testing.stepped import Stepped, Transit, Wanted
-from tests.core.changes import next_configuration, voting
+from paxos.testing.stepped import InFlightMessage, MessageFilter, SteppedCluster
+from tests.core.changes import member_roles, next_configuration
 from tests.core.test_replica import machines
 
-STORIES = Path(__file__).parent / "stories"
-RULE = "----"
-CALM = Timing(heartbeat_interval_s=1000.0, election_timeout_s=3000.0)
+SCENARIOS = Path(__file__).parent / "stories"
+SEPARATOR = "----"
+SLOW_TIMING = Timing(heartbeat_interval_s=1000.0, election_timeout_s=3000.0)
 
-DOES = {
+PHASE_TEXT = {
     Phase.IDLE: "has given up",
     Phase.PREPARING: "campaigns with",
     Phase.LEADING: "leads with",
@@ -65,7 +65,7 @@ DOES = {
 }
 
 
-class Told(Stepped):
+class TracingCluster(SteppedCluster):
     """A cluster that records a trace."""
 
     def __init__(
@@ -77,12 +77,12 @@ class Told(Stepped):
         self._requests: dict[ClientId, int] = {}
         self._known: dict[NodeId, tuple[Phase, Slot]] = {}
         limits = Limits(kept_entries=kept)
-        super().__init__(voters, machines=machines, alpha=alpha, limits=limits, timing=CALM)
+        super().__init__(voters, machines=machines, alpha=alpha, limits=limits, timing=SLOW_TIMING)
         self.advance(0.0)  # everybody's first heartbeat
         self.settle()
         if leader:
             for line in (f"campaign {leader}", "deliver", f"open 7 at {leader}", "deliver"):
-                obey(self, line)
+                run_directive(self, line)
         self.told.clear()
 
     def _say(self, text: str) -> None:
@@ -121,12 +121,12 @@ class Told(Stepped):
         if decided_through > through:
             self._say(f"    {node} knows what is decided through slot {decided_through}")
         if proposer.phase is not phase:
-            self._say(f"    {node} {DOES[proposer.phase]} {proposer.ballot}")
+            self._say(f"    {node} {PHASE_TEXT[proposer.phase]} {proposer.ballot}")
 
-    def durable(self, node: NodeId, persist: Persist) -> None:
+    def make_durable(self, node: NodeId, persist: Persist) -> None:
         for record in persist.records:
             self._say(f"    {node} writes: {record}")
-        super().durable(node, persist)
+        super().make_durable(node, persist)
 
     # --- directives ---
 
@@ -149,12 +149,12 @@ class Told(Stepped):
         self.submit(int(node), int(client), submission)
 
     def do_deliver(self, *words: str) -> None:
-        self.settle(picked(words))
+        self.settle(message_filter(words))
 
     def do_lose(self, *words: str) -> None:
-        for each in filter(picked(words), self.messages):
+        for each in filter(message_filter(words), self.messages):
             self._say(f"{each.source} > {each.target}  {each.message} is lost")
-        self.lose(picked(words))
+        self.drop(message_filter(words))
 
     def do_wait(self, seconds: str) -> None:
         self.advance(float(seconds))
@@ -166,7 +166,7 @@ class Told(Stepped):
         self.start(int(node))
 
     def do_snapshot(self, node: str) -> None:
-        self.ask(int(node), TakeSnapshot(1))
+        self.enqueue(int(node), TakeSnapshot(1))
 
     def do_join(self, node: str) -> None:
         self.join(int(node))
@@ -174,13 +174,15 @@ class Told(Stepped):
     def do_members(self, *words: str) -> None:
         *nodes, _at, leader = words
         latest = self.configuration(int(leader))
-        self.ask(int(leader), Reconfigure(1, next_configuration(latest, voting(map(int, nodes)))))
+        self.enqueue(
+            int(leader), Reconfigure(1, next_configuration(latest, member_roles(map(int, nodes))))
+        )
 
 
-def picked(words: tuple[str, ...]) -> Wanted:
+def message_filter(words: tuple[str, ...]) -> MessageFilter:
     """Return a predicate for the messages that a directive selects."""
 
-    def wanted(transit: Transit) -> bool:
+    def wanted(transit: InFlightMessage) -> bool:
         for word in words:
             source, arrow, target = word.partition(">")
             if arrow:
@@ -195,34 +197,34 @@ def picked(words: tuple[str, ...]) -> Wanted:
     return wanted
 
 
-def obey(cluster: Told | None, line: str) -> Told:
+def run_directive(cluster: TracingCluster | None, line: str) -> TracingCluster:
     """Execute one directive; ``voters`` creates the cluster."""
     word, *words = line.split()
     if word == "voters":
         nodes = [int(each) for each in words if each.isdigit()]
         options = dict(each.split("=") for each in words if not each.isdigit())
-        return Told(nodes, **{name: int(number) for name, number in options.items()})
+        return TracingCluster(nodes, **{name: int(number) for name, number in options.items()})
     assert cluster is not None, "a story begins with its voters"
     getattr(cluster, f"do_{word}")(*words)
     return cluster
 
 
-def play(text: str) -> str:
+def run_scenario(text: str) -> str:
     """Run a scenario's directives and return them with the resulting trace."""
-    cluster: Told | None = None
+    cluster: TracingCluster | None = None
     blocks = []
     for block in text.strip().split("\n\n"):
-        directives = block.partition(f"\n{RULE}")[0]
+        directives = block.partition(f"\n{SEPARATOR}")[0]
         lines = [line for line in directives.splitlines() if not line.startswith("#")]
         for line in lines:
-            cluster = obey(cluster, line)
+            cluster = run_directive(cluster, line)
         told = []
         if cluster is not None:
             told, cluster.told = cluster.told, []
-        blocks.append("\n".join([directives, RULE, *told] if told else [directives]))
+        blocks.append("\n".join([directives, SEPARATOR, *told] if told else [directives]))
     return "\n\n".join(blocks) + "\n"
 
 
 if __name__ == "__main__":
-    for path in sorted(STORIES.glob("*.txt")):
-        path.write_text(play(path.read_text()))
+    for path in sorted(SCENARIOS.glob("*.txt")):
+        path.write_text(run_scenario(path.read_text()))

@@ -22,7 +22,7 @@ from paxos.core.records import (
     Recovered,
     WatermarkRecord,
     replay,
-    without,
+    subtract_range,
 )
 from paxos.core.snapshot import Snapshot, SnapshotHead
 from paxos.core.value import Value
@@ -52,20 +52,20 @@ def promises(target: Acceptor, ballot: Ballot, after: int = 0) -> list[Promise]:
     return messages  # type: ignore[return-value]
 
 
-def test_accept_repeated_writes_nothing_and_waits_behind_earlier_writes() -> None:
+def test_duplicate_accept_writes_nothing_but_waits_for_earlier_writes() -> None:
     target = acceptor()
     accept(target, B1, 1, value())
     assert accept(target, B1, 1, value()) == [Persist((), (Send(1, Accepted(B1, 1, 0)),))]
 
 
-def test_accept_of_another_value_at_the_same_ballot_is_a_contradiction() -> None:
+def test_accept_of_a_different_value_at_the_same_ballot_is_rejected() -> None:
     target = acceptor()
     accept(target, B1, 1, value(of=1))
     assert accept(target, B1, 1, value(of=2)) is None
     assert target.held(1) == Held(B1, value(of=1), False)
 
 
-def test_accept_of_another_value_than_the_decided_one_is_a_contradiction() -> None:
+def test_accept_that_conflicts_with_the_decided_value_is_rejected() -> None:
     target = acceptor(DecidedRecord(1, value(of=1)))
     assert accept(target, B1, 1, value(of=2)) is None
 
@@ -77,7 +77,7 @@ def test_accept_of_the_decided_value_is_recorded_and_stays_decided() -> None:
     assert target.held(1) == Held(B1, value(), True)
 
 
-def test_accept_above_the_promise_raises_it() -> None:
+def test_accept_with_a_higher_ballot_raises_the_promised_ballot() -> None:
     target = acceptor(PromisedRecord(B1))
     accept(target, B2, 1, value())
     assert target.promised == B2
@@ -107,7 +107,7 @@ def test_watermark_of_an_earlier_ballot_is_kept_until_it_is_written() -> None:
     assert effects[0].records[:2] == (WatermarkRecord(B1, 1), WatermarkRecord(B2, 1))
 
 
-def test_watermark_is_recorded_anew_for_an_accept_that_came_after_it() -> None:
+def test_watermark_is_recorded_again_after_a_late_accept() -> None:
     target = acceptor()
     accept(target, B1, 2, value(), decided=1)
     accept(target, B1, 1, value())  # arrives after the Accept that announced its decision
@@ -129,7 +129,7 @@ def test_watermark_marks_only_what_was_accepted_at_its_ballot() -> None:
     assert target.under_watermark(B3, 9) == []
 
 
-def test_decided_mark_tells_whether_a_watermark_will_cover_it() -> None:
+def test_mark_decided_returns_whether_a_watermark_covers_the_slot() -> None:
     target = acceptor()
     accept(target, B1, 1, value())
     assert target.mark_decided(1, value(), B1)
@@ -147,7 +147,7 @@ def test_promise_reports_decided_values_as_decided() -> None:
     assert (promise.decided_through, promise.clock) == (7, 99)
 
 
-def test_promise_leaves_out_what_was_not_asked_for() -> None:
+def test_promise_omits_slots_before_the_requested_range() -> None:
     target = acceptor(AcceptedRecord(B1, 1, value()), AcceptedRecord(B1, 4, value()))
     (promise,) = promises(target, B2, after=3)
     assert [r.slot for r in promise.reports] == [4]
@@ -173,7 +173,7 @@ def test_promise_parts_cover_every_slot_once_whatever_their_size(
         )
 
 
-def test_decided_run_stops_at_the_first_hole_and_at_the_bound() -> None:
+def test_decided_run_stops_at_the_first_gap_or_the_size_limit() -> None:
     target = acceptor(
         DecidedRecord(1, value(10)),
         DecidedRecord(2, value(10)),
@@ -186,7 +186,7 @@ def test_decided_run_stops_at_the_first_hole_and_at_the_bound() -> None:
     assert target.decided_run(2, 9) == ()
 
 
-def test_recovered_acceptor_goes_on_marking_what_it_had_accepted() -> None:
+def test_watermark_applies_to_values_accepted_before_a_restart() -> None:
     target = Acceptor(
         Recovered(B1, B1, {1: Held(B1, value(), False), 2: Held(B1, value(), True)}), 1 << 20
     )
@@ -202,7 +202,7 @@ def compacted(through: int, *records: Record) -> Acceptor:
     return target
 
 
-def test_accept_of_a_forgotten_slot_is_answered_compacted_whatever_its_ballot() -> None:
+def test_accept_for_a_compacted_slot_gets_compacted_reply_at_any_ballot() -> None:
     target = compacted(2, DecidedRecord(1, value()), DecidedRecord(2, value()), PromisedRecord(B2))
     for ballot in (B1, B3):
         effects = accept(target, ballot, 2, value())
@@ -211,7 +211,7 @@ def test_accept_of_a_forgotten_slot_is_answered_compacted_whatever_its_ballot() 
     assert target.held(2) is None
 
 
-def test_compaction_forgets_values_and_watermark_candidates_and_never_goes_back() -> None:
+def test_compaction_drops_values_and_is_monotonic() -> None:
     target = compacted(2, AcceptedRecord(B1, 1, value()), AcceptedRecord(B1, 3, value()))
     target.compact(1)
     assert target.compacted_through == 2
@@ -221,7 +221,7 @@ def test_compaction_forgets_values_and_watermark_candidates_and_never_goes_back(
     assert (target.held(3), target.highest) == (None, 3)
 
 
-def test_promise_of_a_compacted_acceptor_says_so_in_every_part() -> None:
+def test_every_promise_part_reports_the_compaction_point() -> None:
     records = [AcceptedRecord(B1, slot, value(90)) for slot in range(1, 9)]
     target = Acceptor(replay(records), 200)
     target.compact(3)
@@ -231,7 +231,7 @@ def test_promise_of_a_compacted_acceptor_says_so_in_every_part() -> None:
     assert [r.slot for part in parts for r in part.reports] == [4, 5, 6, 7, 8]
 
 
-def test_kept_slots_are_bounded_by_number_by_bytes_and_by_what_is_there() -> None:
+def test_log_retention_is_limited_by_count_bytes_and_earlier_compaction() -> None:
     target = acceptor(*(DecidedRecord(slot, value(68)) for slot in range(1, 11)))
     assert target.kept_from(10, 4, 10_000) == 6
     assert target.kept_from(10, 100, 350) == 7
@@ -241,7 +241,7 @@ def test_kept_slots_are_bounded_by_number_by_bytes_and_by_what_is_there() -> Non
     assert target.kept_from(20, 100, 150) == 9
 
 
-def test_change_of_the_configuration_counts_for_its_size_in_messages() -> None:
+def test_configuration_change_counts_toward_the_message_size_limit() -> None:
     change = Value(None, b"", Change(Configuration(2, Quorums.majority([Voter(1, 1)]))))
     records = [DecidedRecord(slot, change) for slot in range(1, 5)]
     target = Acceptor(replay(records), 200_000)
@@ -249,7 +249,7 @@ def test_change_of_the_configuration_counts_for_its_size_in_messages() -> None:
     assert len(promises(target, B1)) == 2
 
 
-def test_recovered_acceptor_marks_nothing_that_its_snapshot_covers() -> None:
+def test_watermark_skips_slots_covered_by_the_recovered_snapshot() -> None:
     """Such a slot is decided, so its ballot no longer matters."""
     governing = (Governing(1, Configuration(1, Quorums.majority([Voter(1, 1)]))),)
     snapshot = Snapshot(SnapshotHead(2, 0, 0, b"", governing), tuple)
@@ -272,7 +272,7 @@ def test_recovered_acceptor_marks_nothing_that_its_snapshot_covers() -> None:
         pytest.param(((3, 4),), 3, ((4, 4),), id="across-its-end"),
     ],
 )
-def test_slot_that_damage_hides_below_the_snapshot_is_compacted_and_never_empty(
+def test_corrupt_slot_below_the_snapshot_is_reported_as_compacted(
     unknown: tuple[tuple[int, int], ...], compacted: int, left: tuple[tuple[int, int], ...]
 ) -> None:
     """Omitting it from a promise would let a lagging leader propose another value there."""
@@ -288,19 +288,21 @@ def test_slot_that_damage_hides_below_the_snapshot_is_compacted_and_never_empty(
 # --- corruption ---
 
 
-def doubtful(*unknown: tuple[int, int], records: tuple[Record, ...] = ()) -> Acceptor:
+def acceptor_with_corrupt_slots(
+    *unknown: tuple[int, int], records: tuple[Record, ...] = ()
+) -> Acceptor:
     return Acceptor(replay(records, unknown=unknown), 1 << 20)
 
 
-def test_promise_names_the_slots_in_doubt_and_reports_what_is_certain() -> None:
-    target = doubtful((2, 4), records=(AcceptedRecord(B1, 2, value()),))
+def test_promise_reports_corrupt_slots_and_intact_values() -> None:
+    target = acceptor_with_corrupt_slots((2, 4), records=(AcceptedRecord(B1, 2, value()),))
     (promise,) = promises(target, B2)
     assert promise.unknown == ((2, 4),)
     assert [r.slot for r in promise.reports] == [2]
 
 
-def test_doubt_ends_with_a_decision_an_acceptance_or_a_snapshot() -> None:
-    target = doubtful((2, 9))
+def test_corrupt_slot_is_cleared_by_decision_accept_or_compaction() -> None:
+    target = acceptor_with_corrupt_slots((2, 9))
     seen = []
     target.mark_decided(4, value(), None)
     seen.append(target.unknown)
@@ -312,16 +314,16 @@ def test_doubt_ends_with_a_decision_an_acceptance_or_a_snapshot() -> None:
     assert seen == [((2, 3), (5, 9)), ((2, 3), (5, 8)), ((6, 8),), ()]
 
 
-def test_value_in_doubt_that_is_accepted_again_is_written_again() -> None:
+def test_duplicate_accept_for_a_corrupt_slot_is_written_again() -> None:
     """Its record precedes the corruption, so a restart would mark it as corrupt again."""
-    target = doubtful((2, 4), records=(AcceptedRecord(B1, 2, value()),))
+    target = acceptor_with_corrupt_slots((2, 4), records=(AcceptedRecord(B1, 2, value()),))
     effects = accept(target, B1, 2, value())
     assert effects == [Persist((AcceptedRecord(B1, 2, value()),), (Send(1, Accepted(B1, 2, 0)),))]
     assert target.unknown == ((3, 4),)
     assert accept(target, B1, 2, value()) == [Persist((), (Send(1, Accepted(B1, 2, 0)),))]
 
 
-def test_recovery_takes_what_is_decided_or_covered_out_of_doubt() -> None:
+def test_recovery_does_not_mark_decided_or_compacted_slots_as_corrupt() -> None:
     state = replay(
         [
             DecidedRecord(2, value()),
@@ -342,14 +344,14 @@ def test_recovery_takes_what_is_decided_or_covered_out_of_doubt() -> None:
     st.integers(0, 25),
     st.integers(0, 8),
 )
-def test_ranges_without_some_slots_hold_exactly_the_others(
+def test_range_subtraction_matches_set_difference(
     starts: list[tuple[int, int]], first: int, length: int
 ) -> None:
     ranges: list[tuple[int, int]] = []
     for start, more in sorted(starts):
         if not ranges or start > ranges[-1][1]:
             ranges.append((start, start + more))
-    left = without(tuple(ranges), first, first + length)
+    left = subtract_range(tuple(ranges), first, first + length)
     slots = {slot for a, b in ranges for slot in range(a, b + 1)}
     assert {slot for a, b in left for slot in range(a, b + 1)} == slots - set(
         range(first, first + length + 1)
@@ -373,7 +375,7 @@ OPERATIONS = st.lists(
 
 @given(OPERATIONS, st.integers(0, 2**32))
 @example([("accept", 1, 1), ("decide", 1, 1), ("compact", 1, 1), ("restart", 1, 1)], 0)
-def test_acceptor_says_the_same_as_one_that_never_forgets_above_what_is_compacted(
+def test_compacting_acceptor_matches_a_reference_on_retained_slots(
     operations: list[tuple[str, int, int]], kept: int
 ) -> None:
     """Compaction, snapshots and restarts affect only the compacted slots.
@@ -413,10 +415,10 @@ def test_acceptor_says_the_same_as_one_that_never_forgets_above_what_is_compacte
                 if getattr(record, "slot", through + 1) > through or kept >> (number % 32) & 1
             ]
             target = Acceptor(replay(there, None, through), 1 << 20)
-        assert_alike(target, twin)
+        assert_equivalent(target, twin)
 
 
-def assert_alike(target: Acceptor, twin: Acceptor) -> None:
+def assert_equivalent(target: Acceptor, twin: Acceptor) -> None:
     """Assert that both acceptors agree, except on the slots that the first has compacted."""
     through = target.compacted_through
     assert target.promised == twin.promised

@@ -17,7 +17,13 @@ from paxos.core.acl import (
 from paxos.core.authorizer import Authorizer
 from paxos.core.config import FEATURE_KV
 from paxos.core.sessions import SessionTable
-from paxos.core.state_machine import FROM_FEATURE_KV, CommandFailed, Need, Ownership, Stamp
+from paxos.core.state_machine import (
+    FROM_FEATURE_KV,
+    CommandFailed,
+    Ownership,
+    RequiredPermission,
+    Stamp,
+)
 
 AT = Stamp(1, 0, 0)
 ADMIN = Grant("admin", "administer")
@@ -31,7 +37,7 @@ def table(*grants):
 
 
 def may_read(acl, name, key):
-    return acl.why(name, "config", Need("read", key)) is not None
+    return acl.why(name, "config", RequiredPermission("read", key)) is not None
 
 
 def via(name, gateway="gw"):
@@ -140,7 +146,7 @@ def test_administrator_is_impersonated_only_if_named():
     assert not may_read(acl, via("admin"), "a")
     assert not may_read(acl, via("olga"), "a")
     acl.apply("admin", change("grant", [trust("olga")]), AT)
-    assert acl.why(via("olga"), "config", Need("administer")) == ops[0]
+    assert acl.why(via("olga"), "config", RequiredPermission("administer")) == ops[0]
 
 
 def test_impersonated_administrator_cannot_administer_the_cluster():
@@ -162,7 +168,7 @@ def test_session_of_an_impersonated_name_survives_a_snapshot():
     assert AccessControlList().restore(table().capture([(5, via("alice"))])) == {5: via("alice")}
 
 
-def test_queries_of_a_gateway_check_one_token_or_name():
+def test_gateway_can_query_one_token_or_impersonation_grant():
     acl = table(Grant("bob", "token", "", "0" * 64), trust("alice"))
     assert acl.query("gw", b"token\t" + b"0" * 64) == b"bob"
     assert acl.query("gw", b"token\t" + b"1" * 64) == b""
@@ -184,7 +190,7 @@ class Owned:
 def test_ownership_follows_the_callers_name_only_through_a_trusted_gateway():
     authorizer = Authorizer({"m": Owned()}, SessionTable(1))
     grants = [ADMIN, trust("alice"), trust("admin")]
-    authorizer.rights.apply("admin", change("grant", grants), AT)
+    authorizer.acl.apply("admin", change("grant", grants), AT)
     authorizer.check_command(via("alice"), "m", b"alice")
     authorizer.check_command(via("admin"), "m", b"alice")
     with pytest.raises(NotAllowed, match="alice may not change the lease"):
@@ -197,18 +203,18 @@ class Newer:
     """A state machine whose requests exist only from level 7 on."""
 
     def command_needs(self, command):
-        return [FROM_FEATURE_KV, Need("read", command.decode())]
+        return [FROM_FEATURE_KV, RequiredPermission("read", command.decode())]
 
     query_needs = command_needs
 
 
-def test_command_of_level_7_is_left_to_its_machine_below_that_level_but_a_query_is_not():
+def test_level_7_permissions_are_checked_for_queries_but_not_commands_below_level_7():
     authorizer = Authorizer({"m": Newer()}, SessionTable(1))
-    authorizer.rights.apply("admin", change("grant", [ADMIN, ALICE]), AT)
+    authorizer.acl.apply("admin", change("grant", [ADMIN, ALICE]), AT)
     authorizer.check_command("alice", "m", b"a")
     with pytest.raises(NotAllowed):
         authorizer.check_command("alice", "m", b"b")
-    authorizer.rights.feature = FEATURE_KV - 1
+    authorizer.acl.feature = FEATURE_KV - 1
     authorizer.check_command("alice", "m", b"b")
     with pytest.raises(NotAllowed):
         authorizer.check_query("alice", "m", b"b")

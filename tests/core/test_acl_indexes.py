@@ -7,7 +7,7 @@ from itertools import product
 import pytest
 
 from paxos.core.acl import AccessControlList, Grant, change
-from paxos.core.state_machine import CommandFailed, Need, Stamp
+from paxos.core.state_machine import CommandFailed, RequiredPermission, Stamp
 
 AT = Stamp(1, 0, 0)
 TOKEN = "0" * 64
@@ -30,12 +30,16 @@ def started() -> AccessControlList:
 
 def decisions(acl: AccessControlList) -> list[object]:
     return [
-        (acl.is_known(name), acl.speaks_for(name), acl.why(name, "config", Need("read", path)))
+        (
+            acl.is_known(name),
+            acl.speaks_for(name),
+            acl.why(name, "config", RequiredPermission("read", path)),
+        )
         for name, path in product(("ann", f"ann\t{TOKEN}", f"bob\t{TOKEN}"), ("a", "b/1", "c"))
     ]
 
 
-def test_acl_after_any_three_changes_decides_like_one_with_only_the_resulting_grants() -> None:
+def test_incrementally_updated_acl_matches_one_built_from_scratch() -> None:
     for toggled in product(GRANTS, repeat=3):
         acl = started()
         acl.apply("admin", change("grant", [*GRANTS[::2], GRANTS[0]]), AT)

@@ -9,7 +9,7 @@ from paxos.core.state_machine import WorkerNeed
 
 
 @pytest.mark.parametrize("right", ["read", "claim", "submit"])
-def test_worker_need_is_met_by_read_and_claim_but_not_by_submit(right: str) -> None:
+def test_viewing_workers_is_allowed_by_read_or_claim_but_not_by_submit(right: str) -> None:
     acl = AccessControlList()
     acl.restore([change("grant", [Grant("bob", right)])])
     assert (acl.why("bob", "tasks", WorkerNeed("read")) is None) == (right == "submit")

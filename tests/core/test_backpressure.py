@@ -6,15 +6,15 @@ from paxos.core.backpressure import RESUMED_MAX, Backpressure
 from paxos.core.events import ClientGone, ReadsRequested, WatchCancelled, WatchRequested
 from paxos.core.ids import NodeId
 from paxos.core.messages import FreshRead, Level, Read, ReadAnswer, Watch
-from paxos.core.reads.staleness import TakenRead
-from paxos.testing.stepped import Stepped
+from paxos.core.reads.staleness import TimedRead
+from paxos.testing.stepped import SteppedCluster
 from tests.core.test_replica import put, started
 
 CLIENT, OTHER = 11, 12
 SIZE = 2000
 
 
-def with_large_value() -> tuple[Stepped, NodeId, Backpressure]:
+def with_large_value() -> tuple[SteppedCluster, NodeId, Backpressure]:
     """Return a cluster whose leader's window is full after two answers."""
     cluster, leader = started()
     cluster.submit(leader, OTHER, put(cluster.open_session(leader, OTHER), 1, bytes(SIZE)))
@@ -28,11 +28,11 @@ def read(number: int) -> Read:
     return Read(number, Level.LOCAL, "r", b"", 0)
 
 
-def answered(cluster: Stepped, client: int) -> list[int]:
+def answered(cluster: SteppedCluster, client: int) -> list[int]:
     return [m.number for _, to, m in cluster.replies if to == client and isinstance(m, ReadAnswer)]
 
 
-def test_reads_over_the_window_are_deferred_until_their_client_has_read() -> None:
+def test_reads_over_the_window_are_deferred_until_the_send_buffer_drains() -> None:
     cluster, leader, backpressure = with_large_value()
     reads = [(CLIENT, read(number)) for number in (1, 2, 3, 4)]
     cluster.handle(leader, ReadsRequested([*reads, (OTHER, read(1))]))
@@ -51,7 +51,7 @@ def test_health_probe_is_not_deferred() -> None:
     assert answered(cluster, CLIENT) == [1, 2, 4]
 
 
-def test_watches_over_the_window_are_deferred_and_can_be_cancelled() -> None:
+def test_watches_over_the_window_are_deferred_and_can_be_canceled() -> None:
     cluster, leader, backpressure = with_large_value()
     watches = [Watch(number, "r", b"1", 0) for number in (1, 2, 3, 4)]
     for watch in watches:
@@ -71,11 +71,11 @@ def test_client_that_disconnects_leaves_nothing_deferred() -> None:
     assert not (backpressure.deferred or backpressure.unsent or backpressure.congested)
 
 
-def test_deferred_requests_are_resumed_in_order_and_in_the_form_they_arrived_in() -> None:
+def test_deferred_requests_are_resumed_unchanged_and_in_order() -> None:
     backpressure = Backpressure()
     for number in range(RESUMED_MAX):
         backpressure.defer(CLIENT, read(number))
     fields = (RESUMED_MAX, Level.LINEARIZABLE, "r", b"q", 7, 500)
-    backpressure.defer(CLIENT, TakenRead(*fields, 123))
+    backpressure.defer(CLIENT, TimedRead(*fields, 123))
     assert backpressure.resume(CLIENT, 0) == [read(number) for number in range(RESUMED_MAX)]
     assert backpressure.resume(CLIENT, 0) == [FreshRead(*fields)]

@@ -20,7 +20,7 @@ def numbers(readers: list[tuple[int, Read]]) -> list[int]:
     return [read.number for _, read in readers]
 
 
-def test_round_is_confirmed_by_a_quorum_and_serves_all_who_waited() -> None:
+def test_quorum_confirmation_releases_all_waiting_reads() -> None:
     barrier = ReadBarrier()
     barrier.add(reader(1))
     barrier.add(reader(2))
@@ -44,7 +44,7 @@ def test_read_that_arrives_during_a_round_waits_for_the_next() -> None:
     assert barrier.wants_round
 
 
-def test_answer_to_an_earlier_heartbeat_confirms_nothing() -> None:
+def test_response_to_an_earlier_heartbeat_does_not_confirm_the_barrier() -> None:
     barrier = ReadBarrier()
     barrier.add(reader(1))
     barrier.begin(7, 0)
@@ -52,7 +52,7 @@ def test_answer_to_an_earlier_heartbeat_confirms_nothing() -> None:
         assert barrier.confirm(voter, 6, LIVE) == (0, [])
 
 
-def test_answer_to_a_later_heartbeat_confirms() -> None:
+def test_response_to_a_later_heartbeat_confirms_the_barrier() -> None:
     barrier = ReadBarrier()
     barrier.add(reader(1))
     barrier.begin(7, 0)
@@ -60,7 +60,7 @@ def test_answer_to_a_later_heartbeat_confirms() -> None:
     assert numbers(barrier.confirm(VOTERS[1], 9, LIVE)[1]) == [1]
 
 
-def test_one_voter_twice_is_no_quorum() -> None:
+def test_duplicate_responses_from_one_voter_do_not_form_a_quorum() -> None:
     barrier = ReadBarrier()
     barrier.add(reader(1))
     barrier.begin(7, 0)
@@ -72,7 +72,7 @@ def test_answer_without_a_round_is_ignored() -> None:
     assert ReadBarrier().confirm(VOTERS[0], 1, LIVE) == (0, [])
 
 
-def test_gone_client_is_forgotten_and_the_others_stay() -> None:
+def test_disconnect_drops_only_the_reads_of_that_client() -> None:
     barrier = ReadBarrier()
     barrier.add(reader(1, client=1))
     barrier.add(reader(2, client=2))
@@ -83,7 +83,7 @@ def test_gone_client_is_forgotten_and_the_others_stay() -> None:
     assert numbers(barrier.abandon()) == [2, 4]
 
 
-def test_abandoned_barrier_starts_afresh() -> None:
+def test_abandon_returns_pending_reads_and_resets_the_barrier() -> None:
     barrier = ReadBarrier()
     barrier.add(reader(1))
     barrier.begin(7, 0)

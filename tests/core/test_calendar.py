@@ -13,7 +13,7 @@ from paxos.core.state_machine import Stamp
 from paxos.core.value import Value
 
 
-class Diary:
+class StampRecorder:
     """Keeps the stamps it was given."""
 
     def __init__(self) -> None:
@@ -33,11 +33,11 @@ class Diary:
         assert not list(chunks)
 
 
-class Log:
+class ExecutorDriver:
     """An executor, fed with one command after another."""
 
     def __init__(self) -> None:
-        self.diary = Diary()
+        self.diary = StampRecorder()
         self.executor = Executor({"d": self.diary}, codec.unpack_batch, 10, 10)
         self.apply(OpenSession(1), 1)
         self.asked = 0
@@ -55,8 +55,8 @@ class Log:
         return self.diary.stamps[-1]
 
 
-def test_stamp_is_the_three_fields_it_ever_was() -> None:
-    slot, position, time = at = Log().told(9, 5)
+def test_stamp_still_unpacks_to_three_fields() -> None:
+    slot, position, time = at = ExecutorDriver().told(9, 5)
     assert (slot, position, time) == at == (2, 0, 9)
     assert Stamp._fields == ("slot", "position", "time")
     assert (Stamp(1, 2, 3).calendar, Stamp(1, 2, 3, 4).calendar) == (3, 4)
@@ -64,15 +64,15 @@ def test_stamp_is_the_three_fields_it_ever_was() -> None:
         _ = at.weather
 
 
-def test_stamp_of_one_part_is_time_and_calendar_after_the_highest_so_far() -> None:
-    log = Log()
+def test_calendar_time_defaults_to_the_monotonic_timestamp() -> None:
+    log = ExecutorDriver()
     log.told(9)
     at = log.told(5)
     assert (at.time, at.calendar, at.has_calendar) == (9, 9, False)
 
 
-def test_calendar_goes_back_and_time_does_not() -> None:
-    log = Log()
+def test_calendar_time_may_decrease_but_replicated_time_does_not() -> None:
+    log = ExecutorDriver()
     assert [(at.time, at.calendar) for at in (log.told(100, 100), log.told(101, 51))] == [
         (100, 100),
         (101, 51),
@@ -81,8 +81,8 @@ def test_calendar_goes_back_and_time_does_not() -> None:
     assert (at.time, at.calendar, at.has_calendar) == (101, 51, True)
 
 
-def test_calendar_is_kept_over_a_snapshot_and_is_part_of_the_state() -> None:
-    log, other, differing = Log(), Log(), Log()
+def test_calendar_time_is_included_in_snapshots_and_the_state_digest() -> None:
+    log, other, differing = ExecutorDriver(), ExecutorDriver(), ExecutorDriver()
     log.told(100, 50)
     differing.told(100, 60)
     assert log.executor.digest() != differing.executor.digest()

@@ -25,9 +25,15 @@ from paxos.core.messages import (
     TakeSnapshot,
 )
 from paxos.core.value import Value
-from paxos.testing.stepped import Transit
-from tests.core.changes import ask, done, next_configuration, started, voting
-from tests.core.churned import Churned
+from paxos.testing.stepped import InFlightMessage
+from tests.core.changes import (
+    complete_change,
+    member_roles,
+    next_configuration,
+    request_change,
+    started,
+)
+from tests.core.churned import ChurnCluster
 
 ALPHA = 16
 OLD, NEW = (1, 2, 3), (4, 5, 6)
@@ -35,23 +41,23 @@ LATE_S = 0.003
 """The leader's timer delay: long enough to receive a request before it steps down."""
 
 
-def among_old(transit: Transit) -> bool:
+def among_old(transit: InFlightMessage) -> bool:
     """The new voters are silent."""
     return transit.source in OLD and transit.target in OLD
 
 
-def changed_twice() -> tuple[Churned, NodeId]:
+def changed_twice() -> tuple[ChurnCluster, NodeId]:
     """Replace all voters, then request the reverse change while the new ones are unreachable."""
-    cluster = Churned(0, ALPHA, entries=1000)
+    cluster = ChurnCluster(0, ALPHA, entries=1000)
     cluster.run(2.0)
     (leader,) = cluster.leaders()
     replica = cluster.replicas[leader]
     for node in NEW:
         cluster.join(node)
-    done(cluster, voting(OLD, NEW))
+    complete_change(cluster, member_roles(OLD, NEW))
     cluster.run(0.5)
     asked_s = cluster.now.monotonic
-    ask(cluster, voting(NEW, OLD))
+    request_change(cluster, member_roles(NEW, OLD))
     cluster.settle(lambda t: not isinstance(t.message, Promise))
     cluster.hold_writes(leader)
     for client in (7, 8):  # the second waits for the disk, and no-ops wait behind it
@@ -65,43 +71,43 @@ def changed_twice() -> tuple[Churned, NodeId]:
         cluster.settle(among_old)
         cluster.messages.clear()
     cluster.now = Instant(replica.next_deadline() + LATE_S, cluster.now.wall)
-    ask(cluster, voting(OLD, NEW), number=2)
+    request_change(cluster, member_roles(OLD, NEW), number=2)
     cluster.settle(among_old)
     cluster.messages.clear()
     return cluster, leader
 
 
-def versions(cluster: Churned, node: NodeId) -> list[tuple[Slot, int]]:
+def versions(cluster: ChurnCluster, node: NodeId) -> list[tuple[Slot, int]]:
     """Return the first slot and version of each active configuration on a node."""
     governing = cluster.replicas[node].status(cluster.now).governing
     return [(first, configuration.version) for first, configuration in governing]
 
 
-def through(cluster: Churned) -> set[Slot]:
+def decided_watermarks(cluster: ChurnCluster) -> set[Slot]:
     """Return the decided watermarks of the nodes."""
     return {replica.learner.decided_through for replica in cluster.replicas.values()}
 
 
-def test_two_changes_within_one_window_govern_one_after_the_other() -> None:
+def test_two_changes_within_one_window_take_effect_in_order() -> None:
     cluster, leader = changed_twice()
     assert versions(cluster, leader) == [(17, 2), (34, 3), (35, 4)]
     cluster.sync(leader)
     cluster.settle(among_old)
     cluster.run(5.0, among_old)
     # The old voters' slots are decided. Only the new voters can decide slot 34.
-    assert {max(through(cluster))} == {33}
+    assert {max(decided_watermarks(cluster))} == {33}
     assert cluster.leaders() == []
     cluster.heal(3.0)
     assert cluster.is_whole()
-    assert min(through(cluster)) > 34
+    assert min(decided_watermarks(cluster)) > 34
     assert cluster.configuration(leader).version == 4
 
 
 @pytest.mark.parametrize("snapshot", [False, True])
-def test_restart_between_two_changes_within_one_window_forgets_neither(snapshot: bool) -> None:
+def test_two_changes_within_one_window_survive_a_restart(snapshot: bool) -> None:
     cluster, leader = changed_twice()
     if snapshot:
-        cluster.ask(leader, TakeSnapshot(3))
+        cluster.enqueue(leader, TakeSnapshot(3))
         assert cluster.snapshots[leader][0].through == 19
         assert cluster.compacted_through[leader] == 17
     else:  # what a node knows decided is durable with its next write at the latest
@@ -117,12 +123,12 @@ def test_restart_between_two_changes_within_one_window_forgets_neither(snapshot:
     assert {cluster.configuration(node).version for node in cluster.replicas} == {4}
 
 
-def test_leader_that_learns_of_two_changes_at_once_refuses_who_asked_for_a_third() -> None:
+def test_pending_change_is_rejected_when_the_leader_learns_of_two_others() -> None:
     """After a success response, an administrator would wipe a node that is still a member."""
     cluster, leader = started()
-    first = next_configuration(cluster.configuration(leader), voting(OLD, (4,)))
-    second = next_configuration(first, voting(OLD, (4, 5)))
-    ask(cluster, voting((*OLD, 9)), number=6)
+    first = next_configuration(cluster.configuration(leader), member_roles(OLD, (4,)))
+    second = next_configuration(first, member_roles(OLD, (4, 5)))
+    request_change(cluster, member_roles((*OLD, 9)), number=6)
     after = cluster.replicas[leader].learner.decided_through + 1
     values = tuple(Value(None, b"", Change(each)) for each in (first, second))
     for node in OLD:
@@ -131,6 +137,6 @@ def test_leader_that_learns_of_two_changes_at_once_refuses_who_asked_for_a_third
     cluster.run(1.0)
     assert cluster.configuration(leader) == second
     assert cluster.replicas[leader].status(cluster.now).settled
-    (answer,) = cluster.admin_answers()
+    (answer,) = cluster.admin_responses()
     assert (answer.number, answer.status) == (6, Status.REFUSED)
     assert "configuration 2 first" in answer.text

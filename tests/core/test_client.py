@@ -50,11 +50,11 @@ from paxos.core.messages import (
 
 A, B, C = "tcp://a", "tcp://b", "tcp://c"
 OPTIONS = ClientOptions()
-FAR = 1000.0
+FAR_DEADLINE = 1000.0
 BACKOFF = (OPTIONS.backoff_min_s / 2, OPTIONS.backoff_min_s)
 
 
-class Session:
+class ClientDriver:
     """A client with a virtual clock and shortcuts for common test steps."""
 
     def __init__(self, *endpoints: str, options: ClientOptions = OPTIONS) -> None:
@@ -70,7 +70,7 @@ class Session:
     def flush(self) -> list[ClientEffect]:
         return self.client.flush(self.now)
 
-    def submit(self, *commands: bytes, machine: str = "m", deadline: float = FAR) -> range:
+    def submit(self, *commands: bytes, machine: str = "m", deadline: float = FAR_DEADLINE) -> range:
         return self.client.submit(machine, commands, deadline)
 
     def pass_time(self, seconds: float) -> list[ClientEffect]:
@@ -101,9 +101,9 @@ def done(number: int, slot: int = 9, data: bytes = b"ok") -> Result:
     return Result(number, Status.DONE, slot, data)
 
 
-def opened(session: int = 5, **options: int) -> Session:
+def client_with_session(session: int = 5, **options: int) -> ClientDriver:
     """A session whose request 1 (token 1) has been done."""
-    each = Session(options=ClientOptions(**options))
+    each = ClientDriver(options=ClientOptions(**options))
     each.submit(b"first")
     each.open(session)
     assert each.answer(Results(session, (done(1, 3),))) == [Ended(1, Done(3, b"ok"))]
@@ -114,9 +114,9 @@ def opened(session: int = 5, **options: int) -> Session:
 
 
 def test_abandon_ends_sent_commands_as_unknown_and_the_rest_as_refused() -> None:
-    s = opened()
+    s = client_with_session()
     (sent,) = s.submit(b"sent")
-    watch = s.client.watch("m", b"", FAR)
+    watch = s.client.watch("m", b"", FAR_DEADLINE)
     s.flush()
     (unsent,) = s.submit(b"unsent")
     assert s.client.abandon("it was denied") == [
@@ -128,7 +128,7 @@ def test_abandon_ends_sent_commands_as_unknown_and_the_rest_as_refused() -> None
 
 
 def test_hold_delays_only_later_commands_until_it_is_released() -> None:
-    s = opened()
+    s = client_with_session()
     s.submit(b"before")
     first = s.client.hold_commands()
     s.submit(b"between")
@@ -146,14 +146,14 @@ def test_client_without_endpoints_is_refused() -> None:
         Client((), Random(1))
 
 
-def test_client_with_nothing_to_do_neither_connects_nor_wakes() -> None:
-    s = Session()
+def test_idle_client_does_not_connect_or_set_a_timer() -> None:
+    s = ClientDriver()
     assert s.flush() == []
     assert s.client.next_deadline() == math.inf
 
 
-def test_first_request_dials_opens_a_session_and_then_leaves() -> None:
-    s = Session()
+def test_first_request_is_sent_after_connecting_and_opening_a_session() -> None:
+    s = ClientDriver()
     assert s.submit(b"x", b"y") == range(1, 3)
     assert s.flush() == [Connect(A)]
     nonce = s.handle(Connected(A))[0]
@@ -170,8 +170,8 @@ def test_first_request_dials_opens_a_session_and_then_leaves() -> None:
     assert s.client.next_deadline() == math.inf
 
 
-def test_requests_of_one_machine_leave_as_one_submit_with_the_next_flush() -> None:
-    s = opened()
+def test_flush_batches_consecutive_commands_for_the_same_machine() -> None:
+    s = client_with_session()
     s.submit(b"a")
     s.submit(b"b", b"c")
     s.submit(b"d", machine="other")
@@ -183,8 +183,8 @@ def test_requests_of_one_machine_leave_as_one_submit_with_the_next_flush() -> No
     ]
 
 
-def test_requests_not_flushed_wait_for_the_flush_whatever_happens() -> None:
-    s = opened()
+def test_commands_are_not_sent_until_flushed() -> None:
+    s = client_with_session()
     s.submit(b"a")
     s.flush()
     s.submit(b"b")
@@ -192,8 +192,8 @@ def test_requests_not_flushed_wait_for_the_flush_whatever_happens() -> None:
     assert s.flush() == [Transmit(Submit(5, 3, 2, "m", (b"b",)))]
 
 
-def test_submits_are_cut_by_the_bounds_on_commands_and_bytes() -> None:
-    s = opened(submission_commands_max=3, submission_bytes_max=10)
+def test_submissions_are_split_at_the_command_and_byte_limits() -> None:
+    s = client_with_session(submission_commands_max=3, submission_bytes_max=10)
     s.submit(b"1", b"2", b"3", b"4", b"55555", b"66666", b"7" * 20, b"8")
     assert s.flush() == [
         Transmit(Submit(5, 2, 1, "m", (b"1", b"2", b"3"))),
@@ -204,8 +204,8 @@ def test_submits_are_cut_by_the_bounds_on_commands_and_bytes() -> None:
     ]
 
 
-def test_requests_over_the_window_leave_when_earlier_ones_have_ended() -> None:
-    s = opened(window_max=2)
+def test_requests_over_the_window_wait_for_earlier_ones_to_complete() -> None:
+    s = client_with_session(window_max=2)
     s.submit(b"a", b"b", b"c", b"d")
     assert s.flush() == [Transmit(Submit(5, 2, 1, "m", (b"a", b"b")))]
     assert s.answer(Results(5, (done(3),))) == [Ended(3, Done(9, b"ok"))]
@@ -215,16 +215,16 @@ def test_requests_over_the_window_leave_when_earlier_ones_have_ended() -> None:
     ]
 
 
-def test_request_that_the_state_machine_refused_ends_failed() -> None:
-    s = opened()
+def test_command_rejected_by_the_state_machine_has_failed_outcome() -> None:
+    s = client_with_session()
     s.submit(b"a")
     s.flush()
     refused = Result(2, Status.FAILED, 9, b"no such key \xff")
     assert s.answer(Results(5, (refused,))) == [Ended(2, Failed(9, "no such key \ufffd"))]
 
 
-def test_request_over_the_limit_is_refused_alone() -> None:
-    s = opened(command_bytes_max=5)
+def test_oversized_command_is_rejected_without_affecting_others() -> None:
+    s = client_with_session(command_bytes_max=5)
     s.submit(b"ok", b"longer")
     assert s.flush() == [
         Ended(3, Refused("a command may have 5 bytes, not 6")),
@@ -232,12 +232,12 @@ def test_request_over_the_limit_is_refused_alone() -> None:
     ]
 
 
-def test_requests_over_the_number_allowed_are_refused_at_once() -> None:
-    s = opened(requests_max=2)
+def test_requests_over_the_in_flight_limit_are_rejected_immediately() -> None:
+    s = client_with_session(requests_max=2)
     s.submit(b"a", b"b", b"c")
     s.submit(b"a", b"b")
-    reading = s.client.read(Level.LOCAL, "m", b"", FAR)
-    watching = s.client.watch("m", b"", FAR)
+    reading = s.client.read(Level.LOCAL, "m", b"", FAR_DEADLINE)
+    watching = s.client.watch("m", b"", FAR_DEADLINE)
     effects = s.flush()
     refused = [each.token for each in effects if isinstance(each, Ended)]
     assert refused == [2, 3, 4, reading, watching]
@@ -246,19 +246,19 @@ def test_requests_over_the_number_allowed_are_refused_at_once() -> None:
 
 
 @pytest.mark.parametrize("ask", ["submit", "read", "watch"])
-def test_name_of_a_machine_that_is_too_long_blames_the_caller(ask: str) -> None:
-    client, name = Session().client, "m" * 256
+def test_overlong_machine_name_raises_value_error(ask: str) -> None:
+    client, name = ClientDriver().client, "m" * 256
     calls: dict[str, Callable[[], object]] = {
-        "submit": lambda: client.submit(name, [b""], FAR),
-        "read": lambda: client.read(Level.LOCAL, name, b"", FAR),
-        "watch": lambda: client.watch(name, b"", FAR),
+        "submit": lambda: client.submit(name, [b""], FAR_DEADLINE),
+        "read": lambda: client.read(Level.LOCAL, name, b"", FAR_DEADLINE),
+        "watch": lambda: client.watch(name, b"", FAR_DEADLINE),
     }
     with pytest.raises(ValueError, match="at most 255 characters"):
         calls[ask]()
 
 
-def test_results_that_come_twice_or_for_nobody_are_ignored() -> None:
-    s = opened()
+def test_duplicate_and_unsolicited_results_are_ignored() -> None:
+    s = client_with_session()
     s.submit(b"a")
     s.flush()
     assert len(s.answer(Results(5, (done(2), done(2))))) == 1
@@ -267,15 +267,15 @@ def test_results_that_come_twice_or_for_nobody_are_ignored() -> None:
     assert s.answer(StatusAnswer(1, b"{}")) == []
 
 
-def test_second_session_for_one_wish_is_ignored() -> None:
-    s = opened()
+def test_extra_session_opened_response_is_ignored() -> None:
+    s = client_with_session()
     assert s.answer(SessionOpened(0, 6)) == []
     s.submit(b"a")
     assert s.flush() == [Transmit(Submit(5, 2, 1, "m", (b"a",)))]
 
 
-def test_session_that_was_expired_cannot_be_opened_again() -> None:
-    s = opened()
+def test_expired_session_id_is_not_reused() -> None:
+    s = client_with_session()
     s.submit(b"a", b"b")
     s.flush()
     [wish] = s.answer(Results(5, (Result(2, Status.EXPIRED, 9, b"session expired"),)))
@@ -286,8 +286,8 @@ def test_session_that_was_expired_cannot_be_opened_again() -> None:
     assert again == Transmit(Submit(6, 1, 0, "m", (b"a",)))
 
 
-def test_cancelled_request_is_never_heard_of_again() -> None:
-    s = opened()
+def test_canceled_request_has_no_outcome() -> None:
+    s = client_with_session()
     s.submit(b"a", b"b", b"c")
     s.client.cancel(3)
     assert s.flush() == [Transmit(Submit(5, 2, 1, "m", (b"a", b"c")))]
@@ -301,8 +301,8 @@ def test_cancelled_request_is_never_heard_of_again() -> None:
 # --- deadlines ----------------------------------------------------------------------------------
 
 
-def test_request_that_never_left_is_refused_at_its_deadline() -> None:
-    s = Session()
+def test_unsent_request_is_refused_at_its_deadline() -> None:
+    s = ClientDriver()
     s.submit(b"a", deadline=101.0)
     s.flush()
     assert s.client.next_deadline() == 101.0
@@ -310,8 +310,8 @@ def test_request_that_never_left_is_refused_at_its_deadline() -> None:
     assert ended == Ended(1, Refused("it was not taken before the deadline: no replica answered"))
 
 
-def test_request_that_left_is_unknown_at_its_deadline() -> None:
-    s = opened()
+def test_sent_request_has_unknown_outcome_at_its_deadline() -> None:
+    s = client_with_session()
     s.submit(b"a", deadline=101.0)
     s.flush()
     assert s.client.oldest[0] == RequestName(5, 2)
@@ -323,16 +323,16 @@ def test_request_that_left_is_unknown_at_its_deadline() -> None:
     assert s.answer(Results(5, (done(2),))) == []
 
 
-def test_deadline_of_one_submit_ends_only_what_is_left_of_it() -> None:
-    s = opened()
+def test_deadline_affects_only_the_unanswered_commands_of_a_submission() -> None:
+    s = client_with_session()
     s.submit(b"a", b"b", b"c", b"d", deadline=101.0)
     s.flush()
     s.answer(Results(5, (done(2), done(4))))
     assert [each.token for each in s.wake() if isinstance(each, Ended)] == [3, 5]
 
 
-def test_deadlines_of_ended_requests_do_not_pile_up() -> None:
-    s = opened()
+def test_deadlines_of_completed_requests_do_not_accumulate() -> None:
+    s = client_with_session()
     s.client.watch("m", b"", 150.0)
     for number in range(2, 400):
         s.submit(b"a", deadline=200.0 + number)
@@ -345,8 +345,8 @@ def test_deadlines_of_ended_requests_do_not_pile_up() -> None:
 # --- retries and unknown outcomes -----------------------------------------------------------------
 
 
-def test_request_unanswered_when_the_connection_breaks_is_sent_again_as_it_was() -> None:
-    s = opened()
+def test_unanswered_requests_are_resent_unchanged_after_reconnecting() -> None:
+    s = client_with_session()
     s.submit(b"a", b"b", b"c")
     s.flush()
     s.answer(Results(5, (done(3),)))
@@ -361,8 +361,8 @@ def test_request_unanswered_when_the_connection_breaks_is_sent_again_as_it_was()
     ]
 
 
-def test_expired_session_at_the_first_attempt_means_a_new_session_and_number() -> None:
-    s = opened()
+def test_session_expiry_on_the_first_attempt_retries_in_a_new_session() -> None:
+    s = client_with_session()
     s.submit(b"a", b"b")
     s.flush()
     s.submit(b"late")
@@ -377,8 +377,8 @@ def test_expired_session_at_the_first_attempt_means_a_new_session_and_number() -
     assert s.flush() == [Transmit(Submit(6, 3, 0, "m", (b"late",)))]
 
 
-def test_expired_session_after_an_attempt_in_doubt_ends_unknown() -> None:
-    s = opened()
+def test_session_expiry_after_an_unanswered_attempt_gives_unknown_outcome() -> None:
+    s = client_with_session()
     s.submit(b"a")
     s.flush()
     s.handle(Disconnected(A))
@@ -391,16 +391,16 @@ def test_expired_session_after_an_attempt_in_doubt_ends_unknown() -> None:
     assert list(s.client._sessions) == []
 
 
-def test_refused_request_at_the_first_attempt_ends_refused() -> None:
-    s = opened()
+def test_refusal_of_the_first_attempt_gives_refused_outcome() -> None:
+    s = client_with_session()
     s.submit(b"a")
     s.flush()
     refused = Result(2, Status.REFUSED, 9, b"too many requests open")
     assert s.answer(Results(5, (refused,))) == [Ended(2, Refused("too many requests open"))]
 
 
-def test_refused_request_after_an_attempt_in_doubt_ends_unknown() -> None:
-    s = opened()
+def test_refusal_after_an_unanswered_attempt_gives_unknown_outcome() -> None:
+    s = client_with_session()
     s.submit(b"a")
     s.flush()
     s.answer(Redirect(2), B)
@@ -411,8 +411,8 @@ def test_refused_request_after_an_attempt_in_doubt_ends_unknown() -> None:
     assert isinstance(ended.outcome, Unknown)
 
 
-def test_overloaded_replica_is_asked_again_after_a_pause_and_not_before() -> None:
-    s = opened()
+def test_overloaded_response_delays_the_retry() -> None:
+    s = client_with_session()
     s.submit(b"a", b"b")
     s.submit(b"c", machine="other")
     s.flush()
@@ -426,8 +426,8 @@ def test_overloaded_replica_is_asked_again_after_a_pause_and_not_before() -> Non
     ]
 
 
-def test_overloaded_replica_until_the_deadline_ends_refused_with_its_reason() -> None:
-    s = opened()
+def test_overload_until_the_deadline_gives_refused_outcome_with_the_reason() -> None:
+    s = client_with_session()
     s.submit(b"a", deadline=100.04)
     s.flush()
     s.answer(Overloaded(5, 2, 0, "busy"))
@@ -435,8 +435,8 @@ def test_overloaded_replica_until_the_deadline_ends_refused_with_its_reason() ->
     assert ended == Ended(2, Refused("it was not taken before the deadline: busy"))
 
 
-def test_overloaded_after_an_attempt_in_doubt_ends_unknown() -> None:
-    s = opened()
+def test_overload_after_an_unanswered_attempt_gives_unknown_outcome() -> None:
+    s = client_with_session()
     s.submit(b"a", deadline=100.04)
     s.flush()
     s.handle(Disconnected(A))
@@ -447,8 +447,8 @@ def test_overloaded_after_an_attempt_in_doubt_ends_unknown() -> None:
     assert isinstance(ended.outcome, Unknown)
 
 
-def test_overloaded_passes_over_requests_that_have_ended() -> None:
-    s = opened()
+def test_retry_after_overload_skips_canceled_requests() -> None:
+    s = client_with_session()
     tokens = s.submit(b"a", b"b", b"c")
     s.flush()
     s.client.cancel(tokens[1])
@@ -459,8 +459,8 @@ def test_overloaded_passes_over_requests_that_have_ended() -> None:
     ]
 
 
-def test_refusal_of_an_attempt_that_is_not_under_way_is_ignored() -> None:
-    s = opened()
+def test_refusal_of_a_request_that_is_not_in_flight_is_ignored() -> None:
+    s = client_with_session()
     s.submit(b"a")
     s.flush()
     s.answer(Overloaded(5, 2, 0, "busy"))
@@ -468,8 +468,8 @@ def test_refusal_of_an_attempt_that_is_not_under_way_is_ignored() -> None:
 
 
 @pytest.mark.parametrize("message", [Overloaded(6, 2, 0, ""), Overloaded(5, 9, 0, "")])
-def test_overloaded_for_nothing_that_was_sent_is_ignored(message: Overloaded) -> None:
-    s = opened()
+def test_overloaded_response_for_an_unknown_request_is_ignored(message: Overloaded) -> None:
+    s = client_with_session()
     s.submit(b"a")
     s.flush()
     s.answer(message)
@@ -477,8 +477,8 @@ def test_overloaded_for_nothing_that_was_sent_is_ignored(message: Overloaded) ->
     assert s.flush() == [Transmit(Submit(5, 3, 1, "m", (b"b",)))]
 
 
-def test_overloaded_wish_for_a_session_is_repeated() -> None:
-    s = Session()
+def test_open_session_is_retried_after_overload() -> None:
+    s = ClientDriver()
     s.submit(b"a")
     s.flush()
     [wish] = s.handle(Connected(A))
@@ -491,8 +491,8 @@ def test_overloaded_wish_for_a_session_is_repeated() -> None:
     assert s.wake() == [wish]
 
 
-def test_wish_for_a_session_is_repeated_on_a_new_connection() -> None:
-    s = Session()
+def test_open_session_is_retried_on_a_new_connection() -> None:
+    s = ClientDriver()
     s.submit(b"a")
     s.flush()
     wish = s.handle(Connected(A))
@@ -503,8 +503,8 @@ def test_wish_for_a_session_is_repeated_on_a_new_connection() -> None:
 # --- redirects and failover -----------------------------------------------------------------------
 
 
-def test_redirect_with_a_hint_is_followed_at_once_the_first_time() -> None:
-    s = opened()
+def test_first_redirect_is_followed_immediately() -> None:
+    s = client_with_session()
     s.submit(b"a")
     s.flush()
     assert s.answer(Redirect(2), B) == [Connect(B)]
@@ -512,8 +512,8 @@ def test_redirect_with_a_hint_is_followed_at_once_the_first_time() -> None:
     assert s.handle(Connected(B)) == [Transmit(Submit(5, 2, 1, "m", (b"a",)))]
 
 
-def test_request_refused_at_its_deadline_says_why_the_leader_could_not_be_used() -> None:
-    s = Session()
+def test_timeout_error_includes_why_the_leader_connection_failed() -> None:
+    s = ClientDriver()
     s.submit(b"a", deadline=s.now + 1.0)
     s.flush()
     s.handle(Disconnected(A, "its certificate has expired"))
@@ -523,8 +523,8 @@ def test_request_refused_at_its_deadline_says_why_the_leader_could_not_be_used()
     assert s.pass_time(1.0) == [Ended(1, Refused(f"it was not taken before the deadline: {why}"))]
 
 
-def test_redirect_in_circles_is_slowed_down() -> None:
-    s = opened()
+def test_redirect_loop_backs_off() -> None:
+    s = client_with_session()
     s.submit(b"a")
     s.flush()
     s.answer(Redirect(2), B)
@@ -536,8 +536,10 @@ def test_redirect_in_circles_is_slowed_down() -> None:
 
 
 @pytest.mark.parametrize("hint", [None, A], ids=["no hint", "a hint to itself"])
-def test_redirect_that_helps_nobody_tries_the_others_after_a_pause(hint: str | None) -> None:
-    s = opened()
+def test_redirect_without_a_usable_hint_tries_other_endpoints_after_backoff(
+    hint: str | None,
+) -> None:
+    s = client_with_session()
     s.submit(b"a")
     s.flush()
     for elsewhere in (B, C, A, B):
@@ -548,8 +550,8 @@ def test_redirect_that_helps_nobody_tries_the_others_after_a_pause(hint: str | N
         hint = elsewhere if hint else None
 
 
-def test_redirect_to_where_it_just_failed_is_not_followed_at_once() -> None:
-    s = opened()
+def test_redirect_to_a_recently_failed_endpoint_is_not_followed_immediately() -> None:
+    s = client_with_session()
     s.submit(b"a")
     s.flush()
     assert s.handle(Disconnected(A)) == [Connect(B)]
@@ -563,16 +565,16 @@ def test_redirect_to_where_it_just_failed_is_not_followed_at_once() -> None:
     assert s.wake() == [Connect(A)]
 
 
-def test_redirect_to_a_url_that_was_not_given_is_followed_and_left_again() -> None:
-    s = opened()
+def test_redirect_to_an_unlisted_url_is_followed_with_fallback_on_failure() -> None:
+    s = client_with_session()
     s.submit(b"a")
     s.flush()
     assert s.answer(Redirect(9), "tcp://elsewhere") == [Connect("tcp://elsewhere")]
     assert s.handle(Disconnected("tcp://elsewhere")) == [Connect(B)]
 
 
-def test_progress_makes_the_next_hint_worth_following_at_once() -> None:
-    s = opened()
+def test_successful_request_resets_the_redirect_backoff() -> None:
+    s = client_with_session()
     s.submit(b"a")
     s.flush()
     s.answer(Redirect(2), B)
@@ -583,8 +585,8 @@ def test_progress_makes_the_next_hint_worth_following_at_once() -> None:
     assert s.answer(Redirect(3), C) == [Connect(C)]
 
 
-def test_endpoints_that_cannot_be_reached_are_tried_in_turn_ever_more_slowly() -> None:
-    s = Session()
+def test_unreachable_endpoints_are_tried_round_robin_with_exponential_backoff() -> None:
+    s = ClientDriver()
     s.submit(b"a", deadline=math.inf)
     [connect] = s.flush()
     tried, pauses = [], []
@@ -602,8 +604,8 @@ def test_endpoints_that_cannot_be_reached_are_tried_in_turn_ever_more_slowly() -
     assert all(most / 2 <= each <= most for each, most in zip(pauses, longest, strict=True))
 
 
-def test_connection_that_breaks_before_it_says_anything_counts_as_a_setback() -> None:
-    s = Session(A)
+def test_disconnect_before_any_response_counts_toward_backoff() -> None:
+    s = ClientDriver(A)
     s.submit(b"a")
     s.flush()
     s.handle(Connected(A))
@@ -613,8 +615,8 @@ def test_connection_that_breaks_before_it_says_anything_counts_as_a_setback() ->
     assert s.pause >= BACKOFF[0]
 
 
-def test_idle_client_that_loses_its_connection_dials_only_when_there_is_work() -> None:
-    s = opened()
+def test_idle_client_reconnects_only_when_it_has_a_request() -> None:
+    s = client_with_session()
     assert s.handle(Disconnected(A)) == []
     assert s.client.next_deadline() == math.inf
     s.submit(b"a")
@@ -622,8 +624,8 @@ def test_idle_client_that_loses_its_connection_dials_only_when_there_is_work() -
 
 
 @pytest.mark.parametrize("event", [Connected(C), Disconnected(C), Connected(A)])
-def test_news_of_another_connection_is_ignored(event: ClientEvent) -> None:
-    s = opened()
+def test_stale_connection_events_are_ignored(event: ClientEvent) -> None:
+    s = client_with_session()
     s.submit(b"a")
     s.flush()
     assert s.handle(event) == []
@@ -631,7 +633,7 @@ def test_news_of_another_connection_is_ignored(event: ClientEvent) -> None:
 
 
 def test_disconnect_while_waiting_to_dial_is_ignored() -> None:
-    s = opened()
+    s = client_with_session()
     s.submit(b"a")
     s.flush()
     s.answer(Redirect(0))
@@ -642,8 +644,8 @@ def test_disconnect_while_waiting_to_dial_is_ignored() -> None:
 # --- idle timeouts --------------------------------------------------------------------------------
 
 
-def test_silence_while_an_answer_is_due_means_the_connection_is_dead() -> None:
-    s = opened()
+def test_idle_timeout_with_a_request_in_flight_triggers_failover() -> None:
+    s = client_with_session()
     s.now += 60.0
     s.submit(b"a")
     s.flush()
@@ -651,8 +653,8 @@ def test_silence_while_an_answer_is_due_means_the_connection_is_dead() -> None:
     assert s.wake() == [Connect(B)]
 
 
-def test_silence_is_counted_from_the_last_word() -> None:
-    s = opened()
+def test_each_response_restarts_the_idle_timeout() -> None:
+    s = client_with_session()
     s.submit(b"a", b"b")
     s.flush()
     s.now += 1.5
@@ -660,9 +662,9 @@ def test_silence_is_counted_from_the_last_word() -> None:
     assert s.pause == pytest.approx(OPTIONS.silence_timeout_s)
 
 
-def test_endpoints_that_were_learned_are_tried_after_those_given() -> None:
-    session = Session(A)
-    session.client.learn([B, "", A])
+def test_discovered_endpoints_are_used_for_failover() -> None:
+    session = ClientDriver(A)
+    session.client.update_endpoints([B, "", A])
     session.submit(b"x")
     assert session.flush() == [Connect(A)]
     assert session.handle(Disconnected(A)) == [Connect(B)]
@@ -670,16 +672,16 @@ def test_endpoints_that_were_learned_are_tried_after_those_given() -> None:
     assert session.wake() == [Connect(A)]
 
 
-def test_endpoint_that_is_given_twice_hides_no_other() -> None:
-    session = Session(A, A, B)
+def test_duplicate_endpoint_does_not_prevent_failover() -> None:
+    session = ClientDriver(A, A, B)
     session.submit(b"x")
     assert session.flush() == [Connect(A)]
     assert session.handle(Disconnected(A)) == [Connect(B)]
 
 
-def test_endpoint_that_is_no_member_is_tried_after_those_that_are() -> None:
-    session = Session(A, B)
-    session.client.learn([C, C, A])
+def test_member_endpoints_are_tried_before_nonmembers() -> None:
+    session = ClientDriver(A, B)
+    session.client.update_endpoints([C, C, A])
     session.submit(b"x")
     assert session.flush() == [Connect(A)]
     assert session.handle(Disconnected(A)) == [Connect(C)]
@@ -687,111 +689,111 @@ def test_endpoint_that_is_no_member_is_tried_after_those_that_are() -> None:
     assert session.wake() == [Connect(B)]
 
 
-def test_endpoints_that_were_learned_before_are_forgotten_for_the_latest() -> None:
-    session = Session(A)
-    session.client.learn([B])
-    session.client.learn([C])
+def test_discovered_endpoints_replace_those_discovered_earlier() -> None:
+    session = ClientDriver(A)
+    session.client.update_endpoints([B])
+    session.client.update_endpoints([C])
     session.submit(b"x")
     session.flush()
     assert session.handle(Disconnected(A)) == [Connect(C)]
 
 
-def test_silence_of_a_dial_means_another_endpoint() -> None:
-    s = Session()
+def test_connect_timeout_triggers_failover() -> None:
+    s = ClientDriver()
     s.submit(b"a")
     assert s.flush() == [Connect(A)]
     assert s.wake() == [Connect(B)]
 
 
-def test_silence_of_an_overloaded_replica_is_counted_from_the_end_of_the_pause() -> None:
-    s = opened()
+def test_idle_timeout_starts_after_the_overload_backoff() -> None:
+    s = client_with_session()
     s.submit(b"a", machine="m")
     s.submit(b"b", machine="n")
     s.flush()
     s.now += 1.9
     s.answer(Overloaded(5, 2, 1000, "busy"))
     assert s.pause == pytest.approx(1.0)
-    assert s.client._answer_due() == pytest.approx(s.now + 1.0 + OPTIONS.silence_timeout_s)
+    assert s.client._response_deadline() == pytest.approx(s.now + 1.0 + OPTIONS.silence_timeout_s)
 
 
-SIGN_OF_LIFE = Transmit(Read(0, Level.LOCAL, "", b"", 0))
-CALL_S = OPTIONS.watch_silence_timeout_s / 2
+LIVENESS_PROBE = Transmit(Read(0, Level.LOCAL, "", b"", 0))
+PROBE_INTERVAL_S = OPTIONS.watch_silence_timeout_s / 2
 
 
-def watching(options: ClientOptions = OPTIONS) -> Session:
+def watching(options: ClientOptions = OPTIONS) -> ClientDriver:
     """Return a client with one watch in flight and nothing else."""
-    s = Session(options=options)
+    s = ClientDriver(options=options)
     s.client.watch("m", b"", math.inf)
     s.flush()
     s.handle(Connected(A))
     return s
 
 
-def test_replica_that_hangs_while_only_a_watch_waits_is_left_within_seconds() -> None:
+def test_watching_client_fails_over_after_an_unanswered_probe() -> None:
     assert OPTIONS.watch_silence_timeout_s <= 5.0
     s = watching()
     began = s.now
-    assert s.wake() == [SIGN_OF_LIFE]
+    assert s.wake() == [LIVENESS_PROBE]
     assert s.wake() == [Connect(B)]
     assert s.now - began == pytest.approx(OPTIONS.watch_silence_timeout_s)
 
 
-def test_replica_is_left_after_as_long_as_the_program_chose() -> None:
+def test_watch_idle_timeout_is_configurable() -> None:
     s = watching(ClientOptions(watch_silence_timeout_s=60.0))
     began = s.now
-    assert [s.wake(), s.wake()] == [[SIGN_OF_LIFE], [Connect(B)]]
+    assert [s.wake(), s.wake()] == [[LIVENESS_PROBE], [Connect(B)]]
     assert s.now - began == pytest.approx(60.0)
 
 
-def test_replica_with_nothing_to_tell_a_watch_is_kept_for_ever() -> None:
+def test_watching_client_stays_connected_while_probes_are_answered() -> None:
     s = watching()
     for _ in range(100):
-        assert s.wake() == [SIGN_OF_LIFE]
+        assert s.wake() == [LIVENESS_PROBE]
         s.now += 0.1
         assert s.answer(ReadAnswer(0, Status.FAILED, 9, b"there is no such machine")) == []
-        assert s.pause == pytest.approx(CALL_S)
+        assert s.pause == pytest.approx(PROBE_INTERVAL_S)
 
 
-def test_program_that_was_held_up_itself_asks_before_it_calls_a_replica_silent() -> None:
+def test_paused_client_probes_before_failing_over() -> None:
     s = watching()
-    assert s.pass_time(600.0) == [SIGN_OF_LIFE]
-    assert s.pause == pytest.approx(CALL_S)
+    assert s.pass_time(600.0) == [LIVENESS_PROBE]
+    assert s.pause == pytest.approx(PROBE_INTERVAL_S)
 
 
-def test_read_beside_a_watch_is_waited_for_as_any_read() -> None:
+def test_read_during_a_watch_uses_the_normal_idle_timeout() -> None:
     s = watching()
-    s.now += CALL_S / 2
-    token = s.client.read(Level.LOCAL, "m", b"", FAR)
+    s.now += PROBE_INTERVAL_S / 2
+    token = s.client.read(Level.LOCAL, "m", b"", FAR_DEADLINE)
     s.flush()
     assert s.pause == pytest.approx(OPTIONS.silence_timeout_s)
     s.answer(ReadAnswer(token, Status.DONE, 9, b""))
-    assert s.pause == pytest.approx(CALL_S)
+    assert s.pause == pytest.approx(PROBE_INTERVAL_S)
 
 
-def test_silence_of_a_watch_is_not_hidden_by_what_the_program_does() -> None:
+def test_flush_does_not_restart_the_watch_probe_timer() -> None:
     s = watching()
-    s.now += CALL_S / 2
+    s.now += PROBE_INTERVAL_S / 2
     assert s.flush() == []
-    assert s.pause == pytest.approx(CALL_S / 2)
+    assert s.pause == pytest.approx(PROBE_INTERVAL_S / 2)
 
 
-def silent_for(s: Session) -> float:
+def measure_idle_timeout(s: ClientDriver) -> float:
     """Accept the connection without responding, and return the client's idle timeout."""
-    s.handle(Connected(s.client._here))
+    s.handle(Connected(s.client._endpoint))
     pause = s.pause
     if not s.wake():
         s.wake()
     return pause
 
 
-def test_silence_of_one_replica_after_another_is_borne_ever_longer_up_to_a_bound() -> None:
+def test_idle_timeout_grows_with_jitter_up_to_its_maximum() -> None:
     """Without backoff, retries can fill every slot of a slow cluster."""
-    s = opened()
+    s = client_with_session()
     s.submit(b"a", deadline=math.inf)
     s.flush()
     assert s.pause == pytest.approx(OPTIONS.silence_timeout_s)
     assert s.wake() == [Connect(B)]  # the first failover is not delayed
-    borne = [silent_for(s) for _ in range(12)]
+    borne = [measure_idle_timeout(s) for _ in range(12)]
     assert all(each >= OPTIONS.silence_timeout_s for each in borne)
     assert borne[0] <= 2 * OPTIONS.silence_timeout_s
     assert all(after <= 2 * before for before, after in pairwise(borne))
@@ -800,8 +802,8 @@ def test_silence_of_one_replica_after_another_is_borne_ever_longer_up_to_a_bound
     assert len(set(borne)) == len(borne)  # jitter keeps clients from retrying together
 
 
-def test_silence_is_borne_longer_though_replicas_send_the_client_back_to_the_leader() -> None:
-    s = opened()
+def test_idle_timeout_keeps_growing_across_redirects() -> None:
+    s = client_with_session()
     s.submit(b"a", deadline=math.inf)
     s.flush()
     borne, effects = [s.pause], s.wake()
@@ -819,23 +821,25 @@ def test_silence_is_borne_longer_though_replicas_send_the_client_back_to_the_lea
     assert borne[-1] >= OPTIONS.silence_timeout_max_s / 2
 
 
-def test_silence_of_a_dial_is_borne_no_longer_than_at_first() -> None:
-    s = opened()
+def test_connect_timeout_does_not_grow() -> None:
+    s = client_with_session()
     s.submit(b"a", deadline=math.inf)
     s.flush()
     assert s.wake() == [Connect(B)]
-    silent_for(s)
+    measure_idle_timeout(s)
     assert s.pause == pytest.approx(OPTIONS.silence_timeout_s)
 
 
 @pytest.mark.parametrize("level", [None, Level.LINEARIZABLE, Level.LOCAL])
-def test_silence_after_an_answer_is_borne_no_longer_than_at_first(level: Level | None) -> None:
-    s = opened()
+def test_successful_response_resets_the_idle_timeout_to_its_initial_value(
+    level: Level | None,
+) -> None:
+    s = client_with_session()
     s.submit(b"a", deadline=math.inf)
     s.flush()
     assert s.wake() == [Connect(B)]
-    assert silent_for(s) > OPTIONS.silence_timeout_s
-    s.handle(Connected(s.client._here))
+    assert measure_idle_timeout(s) > OPTIONS.silence_timeout_s
+    s.handle(Connected(s.client._endpoint))
     if level is None:
         s.answer(Results(5, (done(2),)))
     else:
@@ -847,34 +851,34 @@ def test_silence_after_an_answer_is_borne_no_longer_than_at_first(level: Level |
     assert s.pause == pytest.approx(OPTIONS.silence_timeout_s)
 
 
-def test_silence_of_a_watch_with_nothing_to_tell_makes_nobody_more_patient() -> None:
+def test_watch_probe_timeout_does_not_increase_the_idle_timeout() -> None:
     s = watching()
-    assert [s.wake(), s.wake()] == [[SIGN_OF_LIFE], [Connect(B)]]
+    assert [s.wake(), s.wake()] == [[LIVENESS_PROBE], [Connect(B)]]
     s.handle(Connected(B))
     s.client.read(Level.LOCAL, "m", b"", math.inf)
     s.flush()
     assert s.pause == pytest.approx(OPTIONS.silence_timeout_s)
 
 
-def test_silence_timeout_above_its_own_bound_stays_as_it_is() -> None:
+def test_idle_timeout_configured_above_its_maximum_stays_constant() -> None:
     options = ClientOptions(silence_timeout_s=3.0, silence_timeout_max_s=1.0)
-    s = Session(options=options)
+    s = ClientDriver(options=options)
     s.submit(b"a", deadline=math.inf)
     s.flush()
-    assert [silent_for(s) for _ in range(3)] == pytest.approx([3.0] * 3)
+    assert [measure_idle_timeout(s) for _ in range(3)] == pytest.approx([3.0] * 3)
 
 
 # --- reads and watches --------------------------------------------------------------------------
 
 
-def test_reads_leave_with_the_level_and_slot_they_ask_for() -> None:
-    s = opened()
+def test_reads_are_sent_with_their_consistency_level_and_minimum_slot() -> None:
+    s = client_with_session()
     assert s.client.seen_through == 3
-    s.client.read(Level.LOCAL, "m", b"1", FAR)
-    s.client.read(Level.SESSION, "m", b"2", FAR)
-    s.client.read(Level.SESSION, "m", b"3", FAR, at_least=1)
-    s.client.read(Level.LINEARIZABLE, "m", b"4", FAR)
-    s.client.watch("m", b"5", FAR)
+    s.client.read(Level.LOCAL, "m", b"1", FAR_DEADLINE)
+    s.client.read(Level.SESSION, "m", b"2", FAR_DEADLINE)
+    s.client.read(Level.SESSION, "m", b"3", FAR_DEADLINE, at_least=1)
+    s.client.read(Level.LINEARIZABLE, "m", b"4", FAR_DEADLINE)
+    s.client.watch("m", b"5", FAR_DEADLINE)
     assert s.flush() == [
         Transmit(Read(2, Level.LOCAL, "m", b"1", 0)),
         Transmit(Read(3, Level.SESSION, "m", b"2", 3)),
@@ -884,17 +888,17 @@ def test_reads_leave_with_the_level_and_slot_they_ask_for() -> None:
     ]
 
 
-def test_reads_not_flushed_wait_for_the_flush() -> None:
-    s = opened()
-    s.client.read(Level.LOCAL, "m", b"1", FAR)
+def test_reads_are_not_sent_until_flushed() -> None:
+    s = client_with_session()
+    s.client.read(Level.LOCAL, "m", b"1", FAR_DEADLINE)
     assert s.pass_time(0.1) == []
     assert len(s.flush()) == 1
 
 
-def test_answers_end_reads_and_watches() -> None:
-    s = opened()
-    reading = s.client.read(Level.LINEARIZABLE, "m", b"", FAR)
-    watching = s.client.watch("m", b"", FAR)
+def test_responses_complete_reads_and_watches() -> None:
+    s = client_with_session()
+    reading = s.client.read(Level.LINEARIZABLE, "m", b"", FAR_DEADLINE)
+    watching = s.client.watch("m", b"", FAR_DEADLINE)
     s.flush()
     assert s.answer(ReadAnswer(reading, Status.DONE, 12, b"v")) == [Ended(reading, Done(12, b"v"))]
     assert s.client.seen_through == 12
@@ -904,27 +908,27 @@ def test_answers_end_reads_and_watches() -> None:
     ]
 
 
-def test_reads_and_watches_are_asked_again_on_a_new_connection() -> None:
-    s = opened()
-    s.client.read(Level.LINEARIZABLE, "m", b"1", FAR)
-    s.client.watch("m", b"2", FAR)
+def test_reads_and_watches_are_resent_after_reconnecting() -> None:
+    s = client_with_session()
+    s.client.read(Level.LINEARIZABLE, "m", b"1", FAR_DEADLINE)
+    s.client.watch("m", b"2", FAR_DEADLINE)
     asked = s.flush()
     assert s.answer(Redirect(2), B) == [Connect(B)]
     assert s.handle(Connected(B)) == asked
 
 
 @pytest.mark.parametrize("level", [Level.LOCAL, Level.SESSION])
-def test_read_that_any_replica_can_answer_is_refused_when_this_one_refuses(level: Level) -> None:
-    s = opened()
-    token = s.client.read(level, "m", b"", FAR)
+def test_refused_local_or_session_read_is_not_retried(level: Level) -> None:
+    s = client_with_session()
+    token = s.client.read(level, "m", b"", FAR_DEADLINE)
     s.flush()
     answer = ReadAnswer(token, Status.REFUSED, 9, b"too many reads")
     assert s.answer(answer) == [Ended(token, Refused("too many reads"))]
 
 
-def test_linearizable_reads_refused_by_a_leader_are_asked_again_there_first() -> None:
-    s = opened()
-    tokens = [s.client.read(Level.LINEARIZABLE, "m", b"", FAR) for _ in range(2)]
+def test_refused_linearizable_read_is_retried_once_before_failover() -> None:
+    s = client_with_session()
+    tokens = [s.client.read(Level.LINEARIZABLE, "m", b"", FAR_DEADLINE) for _ in range(2)]
     asked = s.flush()
     for token in tokens:
         assert s.answer(ReadAnswer(token, Status.REFUSED, 9, b"too many reads")) == []
@@ -934,7 +938,7 @@ def test_linearizable_reads_refused_by_a_leader_are_asked_again_there_first() ->
     assert s.wake() == [Connect(B)]
 
 
-def refuse(s: Session, *tokens: int) -> None:
+def refuse(s: ClientDriver, *tokens: int) -> None:
     for token in tokens:
         assert s.answer(ReadAnswer(token, Status.REFUSED, 9, b"too many reads")) == []
 
@@ -947,8 +951,8 @@ def numbers_sent(effects: list[ClientEffect]) -> list[int]:
 @pytest.mark.parametrize("response", [ReadAnswer, partial(FreshAnswer, age=0)])
 def test_reads_beyond_the_limit_of_a_slow_replica_all_complete_on_one_connection(response) -> None:
     """A failover would discard the reads that were already admitted."""
-    s = opened()
-    waiting = [s.client.read(Level.LINEARIZABLE, "m", b"", FAR) for _ in range(10)]
+    s = client_with_session()
+    waiting = [s.client.read(Level.LINEARIZABLE, "m", b"", FAR_DEADLINE) for _ in range(10)]
     s.flush()
     admitted = waiting.pop(0)
     while waiting:
@@ -961,9 +965,9 @@ def test_reads_beyond_the_limit_of_a_slow_replica_all_complete_on_one_connection
 
 
 @pytest.mark.parametrize("gives_up", [False, True], ids=["holds them", "refuses them later"])
-def test_replica_at_its_read_limit_that_completes_no_read_is_left(gives_up: bool) -> None:
-    s = opened()
-    admitted, excess = (s.client.read(Level.LINEARIZABLE, "m", b"", FAR) for _ in range(2))
+def test_client_fails_over_from_a_saturated_replica_that_completes_no_reads(gives_up: bool) -> None:
+    s = client_with_session()
+    admitted, excess = (s.client.read(Level.LINEARIZABLE, "m", b"", FAR_DEADLINE) for _ in range(2))
     s.flush()
 
     def seconds_until_failover(endpoint: str) -> float:
@@ -985,11 +989,11 @@ def test_replica_at_its_read_limit_that_completes_no_read_is_left(gives_up: bool
     assert first < seconds_until_failover(C) <= 2 * OPTIONS.silence_timeout_s + 2 * BACKOFF[1]
 
 
-def test_linearizable_read_refused_on_a_new_connection_is_asked_again_there_first() -> None:
+def test_read_refused_on_a_new_connection_is_retried_before_failover() -> None:
     """Leaving a busy leader immediately would cause a redirect loop."""
-    s = opened()
+    s = client_with_session()
     s.handle(Disconnected(A))
-    token = s.client.read(Level.LINEARIZABLE, "m", b"", FAR)
+    token = s.client.read(Level.LINEARIZABLE, "m", b"", FAR_DEADLINE)
     assert s.flush() == [Connect(B)]
     asked = s.handle(Connected(B))
     assert [type(each) for each in asked] == [Transmit]
@@ -997,24 +1001,24 @@ def test_linearizable_read_refused_on_a_new_connection_is_asked_again_there_firs
     assert s.wake() == asked
 
 
-def test_read_that_is_answered_while_its_connection_is_being_left_ends() -> None:
-    s = opened()
-    token = s.client.read(Level.LINEARIZABLE, "m", b"", FAR)
+def test_read_response_after_a_redirect_still_completes_the_read() -> None:
+    s = client_with_session()
+    token = s.client.read(Level.LINEARIZABLE, "m", b"", FAR_DEADLINE)
     s.flush()
     s.answer(Redirect(0))
     assert s.answer(ReadAnswer(token, Status.DONE, 9, b"x")) == [Ended(token, Done(9, b"x"))]
 
 
-def test_linearizable_read_refused_until_its_deadline_ends_refused_with_the_reason() -> None:
-    s = opened()
+def test_read_refused_until_its_deadline_reports_the_reason() -> None:
+    s = client_with_session()
     token = s.client.read(Level.LINEARIZABLE, "m", b"", 100.04)
     s.flush()
     s.answer(ReadAnswer(token, Status.REFUSED, 9, b"too many reads"))
     assert s.wake() == [Ended(token, Refused("too many reads"))]
 
 
-def test_read_at_its_deadline_ends_refused_though_it_was_asked() -> None:
-    s = opened()
+def test_sent_read_has_refused_outcome_at_its_deadline() -> None:
+    s = client_with_session()
     token = s.client.read(Level.LINEARIZABLE, "m", b"", 101.0)
     s.flush()
     [ended] = s.wake()
@@ -1023,10 +1027,10 @@ def test_read_at_its_deadline_ends_refused_though_it_was_asked() -> None:
     assert isinstance(ended.outcome, Refused)
 
 
-def test_watch_that_nobody_waits_for_any_more_is_taken_back() -> None:
-    s = opened()
+def test_expired_or_canceled_watch_is_canceled_on_the_replica() -> None:
+    s = client_with_session()
     first = s.client.watch("m", b"", 101.0)
-    second = s.client.watch("m", b"", FAR)
+    second = s.client.watch("m", b"", FAR_DEADLINE)
     s.flush()
     effects = s.wake()
     assert isinstance(effects[0], Ended)
@@ -1036,21 +1040,21 @@ def test_watch_that_nobody_waits_for_any_more_is_taken_back() -> None:
     assert s.flush() == []
 
 
-def test_watch_and_read_cancelled_before_they_left_are_never_asked() -> None:
-    s = opened()
-    s.client.cancel(s.client.watch("m", b"", FAR))
-    s.client.cancel(s.client.read(Level.LOCAL, "m", b"", FAR))
+def test_watch_and_read_canceled_before_the_flush_are_not_sent() -> None:
+    s = client_with_session()
+    s.client.cancel(s.client.watch("m", b"", FAR_DEADLINE))
+    s.client.cancel(s.client.read(Level.LOCAL, "m", b"", FAR_DEADLINE))
     assert s.flush() == []
 
 
 # --- dispatch and string forms --------------------------------------------------------------------
 
 
-def test_answers_as_dispatched_cover_every_type() -> None:
-    assert {*Session().client._answers, Redirect} == set(get_args(ClientAnswer))
+def test_dispatch_table_covers_every_response_type() -> None:
+    assert {*ClientDriver().client._response_handlers, Redirect} == set(get_args(ClientAnswer))
 
 
-def test_events_effects_and_outcomes_speak_briefly() -> None:
+def test_events_effects_and_outcomes_have_a_short_string_form() -> None:
     said = [
         Connected(A),
         Disconnected(A),
@@ -1079,13 +1083,13 @@ def test_events_effects_and_outcomes_speak_briefly() -> None:
     ]
 
 
-def test_answers_that_come_together_end_their_reads_as_those_that_come_alone() -> None:
+def test_batched_read_responses_behave_like_individual_ones() -> None:
     statuses = (Status.DONE, Status.REFUSED, Status.FAILED, Status.DONE)
 
-    def asked() -> Session:
-        each = opened()
+    def asked() -> ClientDriver:
+        each = client_with_session()
         for _ in statuses:
-            each.client.read(Level.LINEARIZABLE, "m", b"q", FAR)
+            each.client.read(Level.LINEARIZABLE, "m", b"q", FAR_DEADLINE)
         each.flush()
         return each
 
@@ -1098,9 +1102,9 @@ def test_answers_that_come_together_end_their_reads_as_those_that_come_alone() -
 
 
 def test_query_that_does_not_fit_a_frame_is_refused_before_it_is_sent() -> None:
-    each = opened(query_bytes_max=3)
-    long, short = each.client.read_all(Level.LOCAL, "m", [b"1234", b"123"], FAR)
-    watch = each.client.watch("m", b"1234", FAR)
+    each = client_with_session(query_bytes_max=3)
+    long, short = each.client.read_all(Level.LOCAL, "m", [b"1234", b"123"], FAR_DEADLINE)
+    watch = each.client.watch("m", b"1234", FAR_DEADLINE)
     refused = Refused("a query may have 3 bytes, not 4")
     assert each.flush() == [
         Ended(long, refused),
@@ -1109,6 +1113,6 @@ def test_query_that_does_not_fit_a_frame_is_refused_before_it_is_sent() -> None:
     ]
 
 
-def test_only_a_done_outcome_is_true() -> None:
+def test_only_a_done_outcome_is_truthy() -> None:
     outcomes = [Done(1, b""), Failed(1, "no"), Refused("no"), Unknown("no answer")]
     assert [bool(each) for each in outcomes] == [True, False, False, False]

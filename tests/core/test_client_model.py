@@ -14,7 +14,7 @@ from tests.core.client_model import ClientMachine
 pytestmark = pytest.mark.uncounted
 
 
-def test_client_whatever_the_cluster_does_keeps_its_promises() -> None:
+def test_client_invariants_hold_under_random_faults() -> None:
     run_state_machine_as_test(
         ClientMachine,
         settings=settings(stateful_step_count=50, suppress_health_check=list(HealthCheck)),
@@ -24,7 +24,7 @@ def test_client_whatever_the_cluster_does_keeps_its_promises() -> None:
 # --- mutants that the model must detect -----------------------------------------------------------
 
 
-class AnswersWithAnothersReply(Client):
+class SwapsResults(Client):
     """Results are matched to the wrong requests."""
 
     def _handle_results(self, message: Results, now: float, out: list[ClientEffect]) -> None:
@@ -33,29 +33,29 @@ class AnswersWithAnothersReply(Client):
         super()._handle_results(Results(message.session, tuple(moved)), now, out)
 
 
-class CallsUnknownFailed(Client):
+class ReportsUnknownAsRefused(Client):
     """A command that was sent and has no answer is reported as refused."""
 
-    def _overdue(self, entry: _Request | _Query) -> Refused | Unknown:
+    def _timeout_outcome(self, entry: _Request | _Query) -> Refused | Unknown:
         return Refused("no answer")
 
 
 class ForgetsLostAttempts(Client):
     """A retry of a command whose first attempt was lost counts as the first."""
 
-    def _leave(self, endpoint: str, dial_at: float) -> None:
-        super()._leave(endpoint, dial_at)
+    def _reconnect(self, endpoint: str, dial_at: float) -> None:
+        super()._reconnect(endpoint, dial_at)
         for session in self._sessions.values():
             for request in session.sent.values():
-                request.doubtful = False
+                request.maybe_applied = False
 
 
-class NumbersFromOneInEachPass(Client):
+class ReusesRequestNumbers(Client):
     """Numbers of ended requests are given out again."""
 
-    def _number(self, session: _Session, below: int) -> list[_Request]:
-        session.following = max(session.sent, default=0) + 1
-        return super()._number(session, below)
+    def _assign_numbers(self, session: _Session, token_limit: int) -> list[_Request]:
+        session.next_number = max(session.sent, default=0) + 1
+        return super()._assign_numbers(session, token_limit)
 
 
 class AcknowledgesTooMuch(Client):
@@ -72,35 +72,35 @@ class AcknowledgesTooMuch(Client):
 class IgnoresTheWindow(Client):
     """More requests are in flight than the replicas keep results for."""
 
-    def _number(self, session: _Session, below: int) -> list[_Request]:
+    def _assign_numbers(self, session: _Session, token_limit: int) -> list[_Request]:
         options, self._options = self._options, type(self._options)()
-        taken = super()._number(session, below)
+        taken = super()._assign_numbers(session, token_limit)
         self._options = options
         return taken
 
 
-class ForgetsToAskAgain(Client):
+class NeverResends(Client):
     """After a connection is lost, what was sent on it is never sent again."""
 
-    def _leave(self, endpoint: str, dial_at: float) -> None:
-        super()._leave(endpoint, dial_at)
+    def _reconnect(self, endpoint: str, dial_at: float) -> None:
+        super()._reconnect(endpoint, dial_at)
         self._resend = False
 
 
-MISTAKES = [
-    AnswersWithAnothersReply,
-    CallsUnknownFailed,
+MUTANTS = [
+    SwapsResults,
+    ReportsUnknownAsRefused,
     ForgetsLostAttempts,
-    NumbersFromOneInEachPass,
+    ReusesRequestNumbers,
     AcknowledgesTooMuch,
     IgnoresTheWindow,
-    ForgetsToAskAgain,
+    NeverResends,
 ]
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("mistaken", MISTAKES, ids=lambda each: each.__name__)
-def test_model_given_a_mistaken_client_finds_the_mistake(mistaken: type[Client]) -> None:
+@pytest.mark.parametrize("mistaken", MUTANTS, ids=lambda each: each.__name__)
+def test_model_detects_each_client_mutant(mistaken: type[Client]) -> None:
     class Machine(ClientMachine):
         client_class = mistaken
 

@@ -17,46 +17,46 @@ def watch(number: int) -> Watch:
     return Watch(number, "m", b"", 0)
 
 
-def test_route_results_go_where_the_session_last_asked() -> None:
-    routes = Routes(bound=2)
+def test_results_are_routed_to_the_latest_connection_of_the_session() -> None:
+    routes = Routes(limit=2)
     routes.add(1, 50)
     routes.add(2, 50)
     routes.add(2, 50)
     assert routes.owner(50) == 2
-    routes.gone(1)
+    routes.remove_client(1)
     assert routes.owner(50) == 2
-    routes.gone(2)
+    routes.remove_client(2)
     assert routes.owner(50) is None
 
 
-def test_route_oldest_of_a_connection_is_forgotten_at_the_bound() -> None:
-    routes = Routes(bound=2)
+def test_oldest_route_of_a_connection_is_evicted_at_the_limit() -> None:
+    routes = Routes(limit=2)
     for session in (50, 51, 52):
         routes.add(1, session)
     assert [routes.owner(session) for session in (50, 51, 52)] == [None, 1, 1]
     assert routes.clients() == [1]
 
 
-def test_route_of_a_nonce_is_not_that_of_a_session_with_its_number() -> None:
+def test_nonces_and_session_ids_are_routed_separately() -> None:
     clients = ClientRouting(LIMITS)
     clients.sessions.add(1, 50)
-    clients.openings.add(2, 50)
-    assert (clients.sessions.owner(50), clients.openings.owner(50)) == (1, 2)
-    assert clients.routed() == [2, 1]
-    clients.gone(2)
-    assert clients.routed() == [1]
+    clients.pending_opens.add(2, 50)
+    assert (clients.sessions.owner(50), clients.pending_opens.owner(50)) == (1, 2)
+    assert clients.routed_clients() == [2, 1]
+    clients.remove_client(2)
+    assert clients.routed_clients() == [1]
 
 
-def test_reads_are_taken_in_order_of_slot_and_arrival() -> None:
+def test_reads_are_released_in_slot_and_arrival_order() -> None:
     clients = ClientRouting(Limits())
     for number, slot in enumerate((5, 3, 5, 9), 1):
         assert clients.admit_read(1)
         clients.await_slot(slot, 1, read(number))
-    assert [r.number for _, r in clients.reads_at(5)] == [2, 1, 3]
-    assert clients.reads_at(8) == []
+    assert [r.number for _, r in clients.take_ready_reads(5)] == [2, 1, 3]
+    assert clients.take_ready_reads(8) == []
 
 
-def test_reads_over_the_bound_are_not_admitted_until_one_ends() -> None:
+def test_reads_over_the_limit_are_rejected_until_one_completes() -> None:
     clients = ClientRouting(LIMITS)
     assert [clients.admit_read(1) for _ in range(3)] == [True, True, False]
     assert clients.admit_read(2)
@@ -64,15 +64,15 @@ def test_reads_over_the_bound_are_not_admitted_until_one_ends() -> None:
     assert clients.admit_read(1)
 
 
-def test_read_of_a_client_that_left_meanwhile_is_dropped() -> None:
+def test_read_of_a_disconnected_client_is_dropped() -> None:
     clients = ClientRouting(LIMITS)
     clients.admit_read(1)
-    clients.gone(1)
+    clients.remove_client(1)
     clients.await_slot(0, 1, read(1))
-    assert clients.reads_at(9) == []
+    assert clients.take_ready_reads(9) == []
 
 
-def test_client_is_waiting_while_a_read_or_a_watch_of_it_is() -> None:
+def test_client_counts_as_waiting_while_it_has_a_read_or_watch() -> None:
     clients = ClientRouting(LIMITS)
     assert not clients.is_waiting(1)
     clients.admit_read(1)
@@ -84,18 +84,18 @@ def test_client_is_waiting_while_a_read_or_a_watch_of_it_is() -> None:
     assert not clients.is_waiting(1)
 
 
-def test_gone_client_leaves_the_others_reads_and_watches() -> None:
+def test_disconnect_keeps_the_reads_and_watches_of_other_clients() -> None:
     clients = ClientRouting(LIMITS)
     for client in (1, 2):
         clients.admit_read(client)
         clients.await_slot(1, client, read(client))
         clients.add_watch(client, watch(client))
-    clients.gone(1)
-    assert [c for c, _ in clients.reads_at(1)] == [2]
+    clients.remove_client(1)
+    assert [c for c, _ in clients.take_ready_reads(1)] == [2]
     assert [c for c, _ in clients.watches()] == [2]
 
 
-def test_watches_over_the_bound_are_refused_but_one_may_be_asked_again() -> None:
+def test_watch_limit_rejects_new_watches_but_allows_retries() -> None:
     clients = ClientRouting(LIMITS)
     assert [clients.add_watch(1, watch(n)) for n in (1, 2, 3, 2)] == [True, True, False, True]
     clients.drop_watch(1, 1)
@@ -109,8 +109,8 @@ def test_watches_are_counted_by_state_machine_until_each_is_dropped() -> None:
     for client, number in ((1, 1), (1, 1), (1, 2), (2, 1)):
         clients.add_watch(client, watch(number))
     clients.add_watch(2, Watch(2, "other", b"", 5))
-    assert clients.watched == {"m": 3, "other": 1}
-    assert clients.watched_from == 5
+    assert clients.watch_counts == {"m": 3, "other": 1}
+    assert clients.max_watch_slot == 5
     clients.drop_watch(1, 1)
-    clients.gone(2)
-    assert clients.watched == {"m": 1}
+    clients.remove_client(2)
+    assert clients.watch_counts == {"m": 1}

@@ -35,7 +35,7 @@ def due(compaction: Compaction, last: int, slot_bytes: int = 1, first: int = 1) 
 
 
 @pytest.mark.parametrize("name_of_limit", ["snapshot_log_bytes", "snapshot_entries"])
-def test_snapshots_without_a_distance_are_refused(name_of_limit: str) -> None:
+def test_zero_snapshot_interval_is_rejected(name_of_limit: str) -> None:
     with pytest.raises(ConfigurationInvalid, match=name_of_limit):
         replace(LIMITS, **{name_of_limit: 0})
 
@@ -45,34 +45,34 @@ def test_snapshot_is_due_at_every_multiple_of_entries_or_bytes() -> None:
     assert due(Compaction(LIMITS, None, 0), 20, slot_bytes=300) == [4, 7, 10, 14, 17, 20]
 
 
-def test_snapshots_larger_than_their_distance_stand_further_apart() -> None:
+def test_large_snapshots_are_taken_less_often() -> None:
     compaction = Compaction(LIMITS, None, 0)
-    compaction.saved(name(10, size=12_000), 10, 10)
+    compaction.on_saved(name(10, size=12_000), 10, 10)
     assert due(compaction, 50, first=11) == [20, 40]
-    compaction.saved(name(40, size=12_000), 40, 40)
+    compaction.on_saved(name(40, size=12_000), 40, 40)
     assert due(compaction, 90, first=41, slot_bytes=45) == [45, 60, 80, 89]
 
 
-def test_snapshot_is_passed_over_while_one_is_under_way() -> None:
+def test_snapshot_is_skipped_while_another_is_being_saved() -> None:
     compaction = Compaction(LIMITS, None, 0)
-    compaction.began(1)
+    compaction.on_save_started(1)
     assert due(compaction, 19) == []
-    compaction.ended()
+    compaction.on_save_ended()
     assert due(compaction, 25, first=20) == [20]
-    compaction.began(20)
-    compaction.ended()
-    compaction.saved(name(20), 25, 25)
+    compaction.on_save_started(20)
+    compaction.on_save_ended()
+    compaction.on_saved(name(20), 25, 25)
     assert due(compaction, 31, first=26) == [30]
 
 
-def test_snapshot_that_is_fetched_does_not_end_the_one_under_way() -> None:
+def test_fetched_snapshot_does_not_cancel_a_save_in_progress() -> None:
     compaction = Compaction(LIMITS, None, 0)
-    compaction.began(10)
-    compaction.saved(name(20), 20, 20)
+    compaction.on_save_started(10)
+    compaction.on_saved(name(20), 20, 20)
     assert compaction.saving == 10
-    compaction.saved(name(10), 20, 20)  # same slot, but the write continues
+    compaction.on_saved(name(10), 20, 20)  # same slot, but the write continues
     assert (compaction.saving, compaction.latest) == (10, name(20))
-    compaction.ended()
+    compaction.on_save_ended()
     assert compaction.saving == 0
 
 
@@ -91,36 +91,36 @@ def test_interval_grows_with_the_snapshot_and_gives_the_same_slots_everywhere(
     assert all(size <= 8 * gap * 100 <= max(2 * size, 8000) for gap in gaps)
 
 
-def test_snapshots_kept_are_the_latest_two() -> None:
+def test_latest_two_snapshots_are_retained() -> None:
     compaction = Compaction(LIMITS, name(10), 10)
-    compaction.saved(name(20), 20, 20)
-    compaction.saved(name(30), 30, 30)
+    compaction.on_saved(name(20), 20, 20)
+    compaction.on_saved(name(30), 30, 30)
     assert [compaction.has(name(slot)) for slot in (10, 20, 30)] == [False, True, True]
     assert (compaction.latest, compaction.covered) == (name(30), 30)
-    assert compaction.spoilt(name(30))
-    assert not compaction.spoilt(name(30))
+    assert compaction.discard_corrupt(name(30))
+    assert not compaction.discard_corrupt(name(30))
     assert compaction.latest == name(20)
 
 
-def test_peer_that_fetches_an_earlier_snapshot_holds_the_next_but_one_up() -> None:
+def test_peer_fetching_the_previous_snapshot_delays_new_snapshots() -> None:
     compaction = Compaction(LIMITS, name(10), 10)
     compaction.pin(VOTERS[0], 10, at(0.0))
     compaction.pin(VOTERS[1], 10, at(5.0))
     assert compaction.pinned(at(1.0)) == 10
     assert due(compaction, 20, first=11) == [20]
-    compaction.saved(name(20), 20, 20)
+    compaction.on_saved(name(20), 20, 20)
     assert due(compaction, 30, first=21) == []
     compaction.unpin(VOTERS[1])
     assert compaction.pinned(at(PIN_TIMEOUT_S + 0.1)) is None
     assert due(compaction, 40, first=31) == [40]
 
 
-def test_node_without_state_covers_what_others_hold_and_has_nothing_itself() -> None:
+def test_witness_tracks_snapshot_coverage_without_a_snapshot_of_its_own() -> None:
     compaction = Compaction(LIMITS, None, 0)
-    compaction.began(10)
-    compaction.ended()
-    compaction.cover(10)
-    compaction.cover(5)
+    compaction.on_save_started(10)
+    compaction.on_save_ended()
+    compaction.mark_covered(10)
+    compaction.mark_covered(5)
     assert (compaction.latest, compaction.covered, compaction.saving) == (None, 10, 0)
 
 
@@ -132,7 +132,7 @@ def configuration(phase2: int, witnesses: tuple[int, ...] = ()) -> Configuration
     return Configuration(1, Quorums(frozenset(VOTERS), 4 - phase2, phase2), members)
 
 
-def test_voters_cover_what_a_quorum_of_full_ones_has_saved_in_every_configuration() -> None:
+def test_snapshot_coverage_needs_a_quorum_of_full_voters_in_every_configuration() -> None:
     a, b, c = VOTERS
     saved = {a: 30, b: 20, c: 10}
     assert covered_by_voters(saved, [configuration(2)]) == 20
@@ -142,7 +142,7 @@ def test_voters_cover_what_a_quorum_of_full_ones_has_saved_in_every_configuratio
 
 
 @given(st.dictionaries(st.sampled_from(VOTERS), st.integers(0, 50)), st.integers(1, 3))
-def test_whatever_is_lost_beyond_a_quorum_the_state_is_still_had(
+def test_snapshot_coverage_is_the_highest_slot_saved_by_a_quorum(
     saved: dict[Voter, int], phase2: int
 ) -> None:
     covered = covered_by_voters(saved, [configuration(phase2)])
@@ -152,11 +152,11 @@ def test_whatever_is_lost_beyond_a_quorum_the_state_is_still_had(
     assert len(more) < phase2
 
 
-def test_pin_follows_a_peer_through_the_log_until_the_latest_snapshot() -> None:
+def test_log_pin_advances_with_the_peer_until_it_reaches_the_latest_snapshot() -> None:
     compaction = Compaction(Limits(), SnapshotName(30, 1, b""), 0)
     compaction.pin(VOTERS[0], 10, at(0.0))
     for decided_through, pinned in ((3, 10), (20, 20), (30, None)):
-        assert compaction.follow(VOTERS[0], decided_through, at(1.0)) is (pinned is None)
+        assert compaction.advance_pin(VOTERS[0], decided_through, at(1.0)) is (pinned is None)
         assert compaction.pinned(at(1.0)) == pinned
 
 
@@ -164,7 +164,7 @@ def test_save_that_outlasts_two_intervals_is_followed_by_another() -> None:
     for last, is_overdue in ((29, False), (30, True)):
         compaction = Compaction(LIMITS, None, 0)
         assert compaction.is_due(10, 0)
-        compaction.began(10)
+        compaction.on_save_started(10)
         assert not any(compaction.is_due(slot, 0) for slot in range(11, last + 1))
-        compaction.ended()
+        compaction.on_save_ended()
         assert compaction.is_overdue is is_overdue

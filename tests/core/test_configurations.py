@@ -25,7 +25,7 @@ from paxos.core.quorum import Quorums, QuorumSets
 
 VOTERS = tuple(Voter(node, 100 + node) for node in (1, 2, 3))
 A, B, C = VOTERS
-FOUNDING = Configuration(1, Quorums.majority(VOTERS))
+INITIAL_CONFIGURATION = Configuration(1, Quorums.majority(VOTERS))
 
 
 def version(number: int) -> Configuration:
@@ -38,11 +38,11 @@ def version(number: int) -> Configuration:
     alpha=st.integers(1, 5),
     log=st.lists(st.tuples(st.booleans(), st.integers(1, 5)), max_size=20),
 )
-def test_what_governs_is_the_latest_change_that_stands_alpha_slots_below(
+def test_change_takes_effect_alpha_slots_after_its_own_slot(
     alpha: int, log: list[tuple[bool, int]]
 ) -> None:
-    timeline = Configurations(FOUNDING, alpha)
-    standing: list[tuple[Slot, Configuration]] = [(1, FOUNDING)]
+    timeline = Configurations(INITIAL_CONFIGURATION, alpha)
+    standing: list[tuple[Slot, Configuration]] = [(1, INITIAL_CONFIGURATION)]
     for slot, (changes, named) in enumerate(log, 1):
         if not changes:
             continue
@@ -67,10 +67,13 @@ def test_what_governs_is_the_latest_change_that_stands_alpha_slots_below(
 @given(
     alpha=st.integers(1, 4), gaps=st.lists(st.integers(1, 4), max_size=6), cut=st.integers(0, 30)
 )
-def test_what_a_snapshot_holds_and_what_is_forgotten_leave_the_slots_above_as_they_were(
+def test_compaction_and_snapshot_install_preserve_configurations_of_later_slots(
     alpha: int, gaps: list[int], cut: int
 ) -> None:
-    timeline, short = Configurations(FOUNDING, alpha), Configurations(FOUNDING, alpha)
+    timeline, short = (
+        Configurations(INITIAL_CONFIGURATION, alpha),
+        Configurations(INITIAL_CONFIGURATION, alpha),
+    )
     slot = 0
     for number, gap in enumerate(gaps, 2):
         slot += gap
@@ -78,7 +81,7 @@ def test_what_a_snapshot_holds_and_what_is_forgotten_leave_the_slots_above_as_th
         short.decide(slot, Change(version(number)))
     through = min(cut, slot)
     short.forget(through)
-    installed = Configurations(FOUNDING, alpha)
+    installed = Configurations(INITIAL_CONFIGURATION, alpha)
     installed.install(timeline.governing(through))
     for each in range(through + 1, slot + alpha + 2):
         assert short.at(each) == timeline.at(each)
@@ -86,13 +89,13 @@ def test_what_a_snapshot_holds_and_what_is_forgotten_leave_the_slots_above_as_th
         assert installed.at(each) == timeline.at(each)
 
 
-def _founded_at(host: str) -> Configuration:
+def _bootstrapped_at(host: str) -> Configuration:
     members = [Member(*voter, url=f"tcp://{host}:{voter.node}") for voter in VOTERS]
-    return dataclasses.replace(FOUNDING, members=tuple(members))
+    return dataclasses.replace(INITIAL_CONFIGURATION, members=tuple(members))
 
 
-def test_snapshot_of_nodes_whose_files_have_other_addresses_holds_the_same() -> None:
-    mine, theirs = _founded_at("10.0.0.1"), _founded_at("db.example")
+def test_snapshot_does_not_depend_on_local_bootstrap_addresses() -> None:
+    mine, theirs = _bootstrapped_at("10.0.0.1"), _bootstrapped_at("db.example")
     change = dataclasses.replace(theirs, version=2)
     here, there = Configurations(mine, 3), Configurations(theirs, 3)
     assert here.recorded(1) == there.recorded(1)
@@ -106,18 +109,18 @@ def test_snapshot_of_nodes_whose_files_have_other_addresses_holds_the_same() -> 
     assert restored.governing(6) == (Governing(1, mine), Governing(8, change))
 
 
-def test_timeline_that_is_empty_or_out_of_order_is_a_broken_invariant() -> None:
-    timeline = Configurations(FOUNDING, 2)
+def test_empty_or_unordered_configuration_timeline_raises_invariant_broken() -> None:
+    timeline = Configurations(INITIAL_CONFIGURATION, 2)
     with pytest.raises(InvariantBroken, match="without a configuration"):
         timeline.install(())
     with pytest.raises(InvariantBroken, match="out of order"):
-        timeline.install((Governing(5, FOUNDING), Governing(5, version(2))))
+        timeline.install((Governing(5, INITIAL_CONFIGURATION), Governing(5, version(2))))
     timeline.decide(8, Change(version(2)))
     with pytest.raises(InvariantBroken, match="out of order"):
         timeline.decide(8, Change(version(3)))
 
 
-def test_configuration_names_its_members_by_their_parts() -> None:
+def test_configuration_lists_its_members_by_role() -> None:
     members = (Member(*A), Member(*B), Member(*C, Part.WITNESS), Member(7, 107, Part.LEARNER))
     configuration = Configuration(3, Quorums.majority(VOTERS), members)
     assert configuration.voters == VOTERS
@@ -133,33 +136,43 @@ def test_configuration_names_its_members_by_their_parts() -> None:
 @pytest.mark.parametrize(
     ("make", "text"),
     [
-        (lambda: dataclasses.replace(FOUNDING, version=0), "numbered from 1"),
-        (lambda: dataclasses.replace(FOUNDING, feature=0), "numbered from 1"),
-        (lambda: dataclasses.replace(FOUNDING, next_node=3), "above every member"),
-        (lambda: Configuration(1, FOUNDING.quorums, FOUNDING.members[::-1]), "order of their ids"),
+        (lambda: dataclasses.replace(INITIAL_CONFIGURATION, version=0), "numbered from 1"),
+        (lambda: dataclasses.replace(INITIAL_CONFIGURATION, feature=0), "numbered from 1"),
+        (lambda: dataclasses.replace(INITIAL_CONFIGURATION, next_node=3), "above every member"),
         (
-            lambda: Configuration(1, FOUNDING.quorums, FOUNDING.members[:2]),
+            lambda: Configuration(
+                1, INITIAL_CONFIGURATION.quorums, INITIAL_CONFIGURATION.members[::-1]
+            ),
+            "order of their ids",
+        ),
+        (
+            lambda: Configuration(
+                1, INITIAL_CONFIGURATION.quorums, INITIAL_CONFIGURATION.members[:2]
+            ),
             "do not match the voting",
         ),
         (
             lambda: Configuration(
-                1, FOUNDING.quorums, (Member(*A), *(Member(*v, Part.WITNESS) for v in (B, C)))
+                1,
+                INITIAL_CONFIGURATION.quorums,
+                (Member(*A), *(Member(*v, Part.WITNESS) for v in (B, C))),
             ),
             "add a full voter",
         ),
         (
             lambda: Configuration(
                 1,
-                FOUNDING.quorums,
-                (*FOUNDING.members, *(Member(n, 1, Part.LEARNER) for n in range(4, NODES_MAX + 2))),
+                INITIAL_CONFIGURATION.quorums,
+                (
+                    *INITIAL_CONFIGURATION.members,
+                    *(Member(n, 1, Part.LEARNER) for n in range(4, NODES_MAX + 2)),
+                ),
             ),
             "at most 99",
         ),
     ],
 )
-def test_configuration_that_makes_no_sense_is_refused(
-    make: Callable[[], Configuration], text: str
-) -> None:
+def test_invalid_configuration_is_rejected(make: Callable[[], Configuration], text: str) -> None:
     with pytest.raises(ConfigurationInvalid, match=text):
         make()
 
@@ -172,11 +185,11 @@ def sets(*quorums: tuple[Voter, ...]) -> frozenset[frozenset[Voter]]:
 
 
 POOL = [frozenset(chosen) for n in (1, 2, 3) for chosen in itertools.combinations(VOTERS, n)]
-SOME = st.frozensets(st.sampled_from(POOL), min_size=1, max_size=3)
+QUORUM_SETS = st.frozensets(st.sampled_from(POOL), min_size=1, max_size=3)
 
 
-@given(phase1=SOME, phase2=SOME)
-def test_named_quorums_are_refused_exactly_when_two_do_not_meet(
+@given(phase1=QUORUM_SETS, phase2=QUORUM_SETS)
+def test_explicit_quorums_are_accepted_only_if_they_intersect(
     phase1: frozenset[frozenset[Voter]], phase2: frozenset[frozenset[Voter]]
 ) -> None:
     if all(first & second for first in phase1 for second in phase2):
@@ -200,7 +213,7 @@ def test_named_quorums_are_refused_exactly_when_two_do_not_meet(
         (VOTERS, sets((A, B)), sets((C,)), "{1, 2} and the phase-2 quorum {3} do not intersect"),
     ],
 )
-def test_named_quorums_that_make_no_sense_are_refused(
+def test_invalid_explicit_quorums_are_rejected(
     voters: tuple[Voter, ...],
     phase1: frozenset[frozenset[Voter]],
     phase2: frozenset[frozenset[Voter]],

@@ -25,22 +25,22 @@ SUBMISSIONS = (
     Submit(6, 9, 0, "m", (b"c",)),
     Submit(5, 3, 0, "m", (b"d",)),
 )
-GAVE = [b"8 [(3, 7)]", b"5 3", b"1", b"2", b"3", b"6 1 anna", b"4"]
+RESULTS = [b"8 [(3, 7)]", b"5 3", b"1", b"2", b"3", b"6 1 anna", b"4"]
 
 
 def node(*results: bytes, submissions: Iterable[object] = SUBMISSIONS) -> Differences:
     return Differences(lambda _: list(results), lambda _: submissions)  # type: ignore[arg-type]
 
 
-def talk(one: Differences, other: Differences, times: int = 10) -> int:
+def exchange(one: Differences, other: Differences, times: int = 10) -> int:
     """Exchange pending messages in both directions and return how many were sent."""
     said = 0
     for _ in range(times):
         for speaker, listener, me, to in ((one, other, A, B), (other, one, B, A)):
-            told = speaker.tell(to, 8)
+            told = speaker.next_message(to, 8)
             if told is not None:
                 said += 1
-                listener.heard(me, told)
+                listener.on_results(me, told)
     return said
 
 
@@ -51,43 +51,43 @@ def talk(one: Differences, other: Differences, times: int = 10) -> int:
 def test_both_nodes_learn_the_first_command_that_differs_and_both_results(
     position: int, name: RequestName, command: bytes
 ) -> None:
-    other_results = [*GAVE[:position], b"x" * 2 * RESULT_BYTES_MAX, *GAVE[position + 1 :]]
-    one, other = node(*GAVE), node(*other_results)
-    assert talk(one, other) <= 2 * RESULT_REPEATS + 2
+    other_results = [*RESULTS[:position], b"x" * 2 * RESULT_BYTES_MAX, *RESULTS[position + 1 :]]
+    one, other = node(*RESULTS), node(*other_results)
+    assert exchange(one, other) <= 2 * RESULT_REPEATS + 2
     there = b"x" * RESULT_BYTES_MAX
-    assert one.found == {B: Difference(8, name, command, GAVE[position], there)}
-    assert other.found == {A: Difference(8, name, command, there, GAVE[position])}
+    assert one.by_peer == {B: Difference(8, name, command, RESULTS[position], there)}
+    assert other.by_peer == {A: Difference(8, name, command, there, RESULTS[position])}
     assert not one.wait()
     assert not other.wait()
     one.forget(B)
-    assert one.found == {}
+    assert one.by_peer == {}
 
 
-def test_results_are_told_although_the_log_does_not_say_any_more_whose_they_were() -> None:
+def test_differing_results_are_reported_even_if_the_command_is_unknown() -> None:
     for submissions in ((), (*SUBMISSIONS, Malformed(5, 4), Submit(5, 5, 0, "m", (b"e",)))):
-        one = node(*GAVE, submissions=submissions)
-        other = node(*GAVE[:2], b"x", *GAVE[3:], submissions=submissions)
-        talk(one, other)
-        assert one.found == {B: Difference(8, None, b"", b"1", b"x")}
+        one = node(*RESULTS, submissions=submissions)
+        other = node(*RESULTS[:2], b"x", *RESULTS[3:], submissions=submissions)
+        exchange(one, other)
+        assert one.by_peer == {B: Difference(8, None, b"", b"1", b"x")}
 
 
-def test_nodes_that_gave_another_number_of_results_name_no_command() -> None:
-    one, other = node(*GAVE), node(GAVE[0], b"5 1", b"1")
-    talk(one, other)
-    assert one.found == {B: Difference(8, None, b"", b"5 3", b"5 1")}
+def test_differing_result_counts_are_reported_without_a_command() -> None:
+    one, other = node(*RESULTS), node(RESULTS[0], b"5 1", b"1")
+    exchange(one, other)
+    assert one.by_peer == {B: Difference(8, None, b"", b"5 3", b"5 1")}
 
 
-def test_node_that_has_forgotten_its_results_is_not_waited_for() -> None:
-    one, other = node(*GAVE), node()
-    talk(one, other, 1)
-    assert one.found == other.found == {}
+def test_exchange_ends_if_the_peer_no_longer_has_its_results() -> None:
+    one, other = node(*RESULTS), node()
+    exchange(one, other, 1)
+    assert one.by_peer == other.by_peer == {}
     assert not one.wait()
     assert not other.wait()
 
 
-def test_silent_node_is_waited_for_for_so_many_heartbeats_and_no_longer() -> None:
-    target = node(*GAVE)
-    said = [target.tell(B, 8) for _ in range(EXCHANGE_MESSAGES_MAX + 5)]
+def test_exchange_with_an_unresponsive_peer_ends_at_the_message_limit() -> None:
+    target = node(*RESULTS)
+    said = [target.next_message(B, 8) for _ in range(EXCHANGE_MESSAGES_MAX + 5)]
     assert sum(each is not None for each in said) == EXCHANGE_MESSAGES_MAX
     assert not target.wait()
 
@@ -101,9 +101,9 @@ def test_silent_node_is_waited_for_for_so_many_heartbeats_and_no_longer() -> Non
         GaveResults(2**60, b"", 1, b""),
     ],
 )
-def test_nonsense_is_borne_and_the_next_slot_begins_anew(nonsense: GaveResults) -> None:
-    one, other = node(*GAVE), node(*GAVE[:2], b"x", *GAVE[3:])
-    one.heard(B, nonsense)
-    one.tell(B, 7)
-    talk(one, other)
-    assert one.found[B].there == b"x"
+def test_invalid_message_does_not_break_the_next_exchange(nonsense: GaveResults) -> None:
+    one, other = node(*RESULTS), node(*RESULTS[:2], b"x", *RESULTS[3:])
+    one.on_results(B, nonsense)
+    one.next_message(B, 7)
+    exchange(one, other)
+    assert one.by_peer[B].there == b"x"

@@ -9,10 +9,10 @@ from hypothesis import strategies as st
 
 from paxos.core.config import Configuration
 from paxos.core.divergence.detector import (
-    HALVINGS_MAX,
+    BISECTION_STEPS_MAX,
     SNAPSHOTS_COMPARED,
     Divergence,
-    majority_against,
+    opposing_majority,
 )
 from paxos.core.ids import Voter
 from paxos.core.messages import NO_DIGEST, SnapshotName, StateDigest
@@ -27,100 +27,100 @@ def name(slot: int, digest: bytes = b"good") -> SnapshotName:
     return SnapshotName(slot, 1, digest)
 
 
-def nothing(_: int) -> None:
+def no_digest(_: int) -> None:
     return None
 
 
-def told(target: Divergence, voter: Voter, slot: int, digest: bytes) -> bool:
-    return target.heard(voter, StateDigest(slot, digest), NO_DIGEST, nothing)
+def receive_digest(target: Divergence, voter: Voter, slot: int, digest: bytes) -> bool:
+    return target.on_digests(voter, StateDigest(slot, digest), NO_DIGEST, no_digest)
 
 
-def test_state_that_a_quorum_contradicts_stops_the_node_and_one_voter_does_not() -> None:
+def test_node_stops_if_a_quorum_has_another_digest_but_not_for_one_voter() -> None:
     target = Divergence(A, name(10))
-    assert not told(target, B, 10, b"good")
-    assert told(target, B, 10, b"bad!")
-    assert target.contradiction(THREE) == ""
-    assert told(target, C, 10, b"bad!")
-    assert "at slot 10 differs from that of nodes 2, 3" in target.contradiction(THREE)
+    assert not receive_digest(target, B, 10, b"good")
+    assert receive_digest(target, B, 10, b"bad!")
+    assert target.stop_reason(THREE) == ""
+    assert receive_digest(target, C, 10, b"bad!")
+    assert "at slot 10 differs from that of nodes 2, 3" in target.stop_reason(THREE)
 
 
-def test_fewer_than_a_quorum_contradict_nobody_even_if_nobody_else_is_heard() -> None:
+def test_disagreeing_minority_does_not_stop_the_node() -> None:
     five = [Configuration(1, Quorums.majority([A, B, C, D, E]))]
     target = Divergence(A, name(10))
-    told(target, B, 10, b"bad!")
-    told(target, C, 10, b"bad!")
-    assert target.contradiction(five) == ""
+    receive_digest(target, B, 10, b"bad!")
+    receive_digest(target, C, 10, b"bad!")
+    assert target.stop_reason(five) == ""
 
 
-def test_states_at_other_slots_say_nothing() -> None:
+def test_digests_of_different_slots_are_not_compared() -> None:
     target = Divergence(A, name(10))
     for voter in (B, C):
-        assert not told(target, voter, 9, b"bad!")
-    assert target.contradiction(THREE) == ""
+        assert not receive_digest(target, voter, 9, b"bad!")
+    assert target.stop_reason(THREE) == ""
 
 
-def test_state_that_others_have_first_is_compared_once_it_is_saved_here() -> None:
+def test_early_peer_digest_is_compared_once_the_local_snapshot_is_saved() -> None:
     target = Divergence(A, None)
     for voter in (B, C):
-        assert not told(target, voter, 10, b"bad!")
-    target.saved(name(10))
-    assert told(target, B, 0, b"")
-    assert target.contradiction(THREE)
+        assert not receive_digest(target, voter, 10, b"bad!")
+    target.on_saved(name(10))
+    assert receive_digest(target, B, 0, b"")
+    assert target.stop_reason(THREE)
 
 
-def test_others_that_disagree_with_each_other_contradict_nobody() -> None:
+def test_peers_that_disagree_with_each_other_do_not_stop_the_node() -> None:
     target = Divergence(A, name(10))
-    told(target, B, 10, b"bad!")
-    told(target, C, 10, b"evil")
-    assert target.contradiction(THREE) == ""
+    receive_digest(target, B, 10, b"bad!")
+    receive_digest(target, C, 10, b"evil")
+    assert target.stop_reason(THREE) == ""
 
 
-def test_small_quorum_of_wrong_nodes_does_not_stop_the_many_that_are_right() -> None:
+def test_small_diverged_quorum_does_not_stop_the_majority() -> None:
     six = [Configuration(1, Quorums(frozenset(VOTERS), 5, 2))]
     right, wrong = Divergence(A, name(10)), Divergence(F, name(10, b"bad!"))
     for voter in (B, C, D):
-        told(right, voter, 10, b"good")
-        told(wrong, voter, 10, b"good")
-    told(right, E, 10, b"bad!")
-    told(right, F, 10, b"bad!")
-    told(wrong, E, 10, b"bad!")
-    told(wrong, A, 10, b"good")
-    assert right.contradiction(six) == ""
-    assert "nodes 1, 2, 3, 4" in wrong.contradiction(six)
+        receive_digest(right, voter, 10, b"good")
+        receive_digest(wrong, voter, 10, b"good")
+    receive_digest(right, E, 10, b"bad!")
+    receive_digest(right, F, 10, b"bad!")
+    receive_digest(wrong, E, 10, b"bad!")
+    receive_digest(wrong, A, 10, b"good")
+    assert right.stop_reason(six) == ""
+    assert "nodes 1, 2, 3, 4" in wrong.stop_reason(six)
 
 
-def test_majority_against_must_be_one_in_every_live_configuration() -> None:
+def test_disagreeing_majority_is_required_in_every_active_configuration() -> None:
     differing = {B: b"bad", C: b"bad"}
     other = Configuration(2, Quorums.majority([A, B, D]))
-    assert majority_against(differing, {A}, THREE) == (B, C)
-    assert majority_against(differing, {A}, [*THREE, other]) == ()
-    assert majority_against(differing, {A, D}, THREE) == (B, C)  # D has no vote there
+    assert opposing_majority(differing, {A}, THREE) == (B, C)
+    assert opposing_majority(differing, {A}, [*THREE, other]) == ()
+    assert opposing_majority(differing, {A, D}, THREE) == (B, C)  # D has no vote there
 
 
-def test_node_without_a_vote_stops_when_it_alone_differs() -> None:
+def test_diverged_nonvoter_stops() -> None:
     target = Divergence(D, name(10, b"bad!"))
-    told(target, A, 10, b"good")
-    told(target, B, 10, b"good")
-    assert target.contradiction(THREE)
+    receive_digest(target, A, 10, b"good")
+    receive_digest(target, B, 10, b"good")
+    assert target.stop_reason(THREE)
 
 
 def test_node_that_left_is_no_longer_compared() -> None:
     target = Divergence(A, name(10))
-    told(target, B, 10, b"bad!")
-    target.heard(B, NO_DIGEST, StateDigest(5, b"x"), lambda _: b"y")
+    receive_digest(target, B, 10, b"bad!")
+    target.on_digests(B, NO_DIGEST, StateDigest(5, b"x"), lambda _: b"y")
     assert target.differing == {B: 5}
     target.forget(B)
     assert target.differing == {}
-    assert not told(target, B, 0, b"")
+    assert not receive_digest(target, B, 0, b"")
 
 
-def test_snapshots_remembered_are_bounded() -> None:
+def test_retained_snapshot_digests_are_limited() -> None:
     target = Divergence(A, None)
     for slot in range(1, 100):
-        target.saved(name(slot))
-        told(target, B, slot, b"good")
-    assert len(target._mine) == SNAPSHOTS_COMPARED
-    assert len(target._theirs[B]) == SNAPSHOTS_COMPARED
+        target.on_saved(name(slot))
+        receive_digest(target, B, slot, b"good")
+    assert len(target._local_digests) == SNAPSHOTS_COMPARED
+    assert len(target._peer_digests[B]) == SNAPSHOTS_COMPARED
 
 
 def results(wrong_from: int, known_from: int, last: int, wrong: bool):  # type: ignore[no-untyped-def]
@@ -133,94 +133,94 @@ def results(wrong_from: int, known_from: int, last: int, wrong: bool):  # type: 
 
 
 @given(st.integers(1, 5000), st.integers(0, 3000), st.integers(0, 2000))
-def test_first_slot_that_differs_is_found_by_halving(first: int, more: int, lost: int) -> None:
+def test_bisection_finds_the_first_diverged_slot(first: int, more: int, lost: int) -> None:
     """Three nodes exchange heartbeats; one went wrong at ``first``."""
     last = first + more
     known_from = max(1, first - lost)  # what is remembered begins at or below it
     nodes = {voter: Divergence(voter, None) for voter in (A, B, C)}
     at = {v: results(first, known_from, last, v == C) for v in nodes}
-    for _ in range(HALVINGS_MAX):
+    for _ in range(BISECTION_STEPS_MAX):
         for sender, receiver in permutations(nodes, 2):
-            told = nodes[sender].to_tell(receiver, last, at[sender])
-            nodes[receiver].heard(sender, NO_DIGEST, told, at[receiver])
-        if nodes[C].contradiction(THREE):
+            told = nodes[sender].digest_to_send(receiver, last, at[sender])
+            nodes[receiver].on_digests(sender, NO_DIGEST, told, at[receiver])
+        if nodes[C].stop_reason(THREE):
             break
-    assert nodes[A].contradiction(THREE) == nodes[B].contradiction(THREE) == ""
+    assert nodes[A].stop_reason(THREE) == nodes[B].stop_reason(THREE) == ""
     if known_from < first or first == 1:
-        assert nodes[C].contradiction(THREE).endswith(f"; slot {first} is the first to differ")
+        assert nodes[C].stop_reason(THREE).endswith(f"; slot {first} is the first to differ")
     else:
         assert nodes[A].differing == {C: first}
 
 
-def test_node_whose_snapshot_differs_too_stops_although_the_slot_cannot_be_found() -> None:
+def test_node_with_a_diverged_snapshot_stops_even_if_bisection_fails() -> None:
     target = Divergence(A, name(10))
-    for _ in range(HALVINGS_MAX + 1):
+    for _ in range(BISECTION_STEPS_MAX + 1):
         for voter in (B, C):
             differs = StateDigest(8, b"theirs")
-            target.heard(voter, StateDigest(10, b"bad!"), differs, lambda slot: b"mine")
-        if why := target.contradiction(THREE):
+            target.on_digests(voter, StateDigest(10, b"bad!"), differs, lambda slot: b"mine")
+        if why := target.stop_reason(THREE):
             break
     assert "one of the slots 1 to 8" in why
-    assert target._compared > HALVINGS_MAX
+    assert target._comparisons > BISECTION_STEPS_MAX
 
 
-def test_results_that_differ_above_the_first_known_to_say_nothing_new() -> None:
+def test_digests_above_a_known_divergence_are_ignored() -> None:
     target = Divergence(A, None)
     for slot in (8, 9):
-        target.heard(B, NO_DIGEST, StateDigest(slot, b"theirs"), lambda _: b"mine")
-    target.heard(B, NO_DIGEST, StateDigest(9, b"mine"), lambda _: b"mine")
+        target.on_digests(B, NO_DIGEST, StateDigest(slot, b"theirs"), lambda _: b"mine")
+    target.on_digests(B, NO_DIGEST, StateDigest(9, b"mine"), lambda _: b"mine")
     assert target.differing == {B: 8}
     assert target.agreed_through == 0
 
 
-def test_results_are_confirmed_through_the_highest_slot_on_which_a_connected_peer_agrees() -> None:
+def test_results_are_confirmed_up_to_the_highest_slot_that_a_peer_agrees_on() -> None:
     target = Divergence(A, None)
     for voter, slot in ((B, 7), (C, 9)):
-        target.heard(voter, NO_DIGEST, StateDigest(slot, b"mine"), lambda _: b"mine")
+        target.on_digests(voter, NO_DIGEST, StateDigest(slot, b"mine"), lambda _: b"mine")
     assert target.agreed_through == 9
     target.forget(C)
     assert target.agreed_through == 7
 
 
-def test_results_are_told_of_all_that_was_applied_in_peace_and_of_nothing_before() -> None:
+def test_node_without_divergence_sends_the_digest_of_its_last_applied_slot() -> None:
     target = Divergence(A, None)
-    assert target.to_tell(None, 0, nothing) == NO_DIGEST
-    assert target.to_tell(B, 7, lambda slot: b"%d" % slot) == StateDigest(7, b"7")
+    assert target.digest_to_send(None, 0, no_digest) == NO_DIGEST
+    assert target.digest_to_send(B, 7, lambda slot: b"%d" % slot) == StateDigest(7, b"7")
 
 
-def test_one_other_that_differs_stops_a_node_once_a_third_forgot_its_votes() -> None:
+def test_one_disagreeing_peer_stops_the_node_if_a_third_was_rolled_back() -> None:
     """Either may hold the true value, because the rolled-back node helped the other to decide."""
     target = Divergence(A, name(10))
-    target.went_back(C)
-    assert target.contradiction(THREE) == ""
-    told(target, B, 10, b"bad!")
-    why = target.contradiction(THREE)
+    target.on_rollback(C)
+    assert target.stop_reason(THREE) == ""
+    receive_digest(target, B, 10, b"bad!")
+    why = target.stop_reason(THREE)
     assert "node 3 went back to an older copy" in why
     assert "node 2 decided values that conflict" in why
 
 
-def test_first_slot_that_differs_is_told_once_the_one_before_is_known_to_agree() -> None:
+def test_first_diverged_slot_is_reported_once_the_previous_slot_matches() -> None:
     target = Divergence(A, None)
     for slot, digest in ((8, b"theirs"), (7, b"mine")):
-        assert target.contradiction(THREE) == ""
+        assert target.stop_reason(THREE) == ""
         for voter in (B, C):
-            target.heard(voter, NO_DIGEST, StateDigest(slot, digest), lambda _: b"mine")
-    assert target.contradiction(THREE).endswith("; slot 8 is the first to differ")
+            target.on_digests(voter, NO_DIGEST, StateDigest(slot, digest), lambda _: b"mine")
+    assert target.stop_reason(THREE).endswith("; slot 8 is the first to differ")
 
 
-def test_halving_goes_on_above_what_is_too_old_to_be_remembered() -> None:
+def test_bisection_skips_slots_whose_digests_were_discarded() -> None:
     target = Divergence(A, None)
-    target.heard(B, NO_DIGEST, StateDigest(64, b"theirs"), lambda _: b"mine")
+    target.on_digests(B, NO_DIGEST, StateDigest(64, b"theirs"), lambda _: b"mine")
 
     def at(slot: int) -> bytes | None:
         return b"%d" % slot if slot >= 50 else None
 
-    told = [target.to_tell(B, 64, at) for _ in range(2)]
+    told = [target.digest_to_send(B, 64, at) for _ in range(2)]
     assert told == [StateDigest(56, b"56"), StateDigest(64, b"64")]
 
 
-def test_node_that_forgot_its_votes_and_differs_stops_no_other_by_itself() -> None:
+def test_diverged_rolled_back_peer_does_not_stop_the_node() -> None:
     target = Divergence(A, name(10))
-    target.went_back(C)
-    target.heard(C, StateDigest(10, b"bad!"), StateDigest(9, b"theirs"), lambda _: b"mine")
-    assert target.contradiction(THREE) == ""
+    target.on_rollback(C)
+    target.on_digests(C, StateDigest(10, b"bad!"), StateDigest(9, b"theirs"), lambda _: b"mine")
+    assert target.stop_reason(THREE) == ""

@@ -25,7 +25,7 @@ def follower(chance: int) -> Elector:
     return elector
 
 
-def test_followers_whose_leader_falls_silent_become_due_at_different_times() -> None:
+def test_election_times_are_jittered_after_a_leader_timeout() -> None:
     due = {follower(chance)._election_at for chance in range(10)}
     assert len(due) == 10
     timeout = TIMING.election_timeout_s
@@ -33,7 +33,7 @@ def test_followers_whose_leader_falls_silent_become_due_at_different_times() -> 
     assert max(due) - min(due) > timeout / 4
 
 
-def test_followers_whose_leader_disconnects_become_due_at_different_times() -> None:
+def test_election_times_are_jittered_after_a_leader_disconnect() -> None:
     due = set()
     for chance in range(10):
         elector = follower(chance)

@@ -26,17 +26,17 @@ def at(seconds: float) -> Instant:
     return Instant(seconds, 0)
 
 
-def new(seed: int = 0, may_campaign: bool = True) -> Elector:
+def make_elector(seed: int = 0, may_campaign: bool = True) -> Elector:
     return Elector(ME, CONFIGURATIONS, DEFAULT_TIMING, random.Random(seed), may_campaign, at(0.0))
 
 
-def new_among(configuration: Configuration, accepts: bool = True) -> Elector:
+def make_elector_for(configuration: Configuration, accepts: bool = True) -> Elector:
     configurations = Configurations(configuration, 16)
     rng = random.Random(0)
     return Elector(ME, configurations, DEFAULT_TIMING, rng, True, at(0.0), accepts)
 
 
-def beat(elector: Elector, now: float) -> int:
+def send_heartbeat(elector: Elector, now: float) -> int:
     elector.heartbeat(BALLOT_ZERO, False, 0, at(now))
     return elector.number
 
@@ -47,192 +47,188 @@ def answer(
     return HeartbeatAnswer(number, promised, leader, True, decided, 0)
 
 
-def due(elector: Elector, now: float) -> Instant:
+def make_campaign_due(elector: Elector, now: float) -> Instant:
     """A moment at which a campaign is due, with fresh answers of both others just before it."""
-    number = beat(elector, now - 0.01)
+    number = send_heartbeat(elector, now - 0.01)
     elector.handle_answer(SECOND, answer(number), at(0.0))
     elector.handle_answer(THIRD, answer(number), at(0.0))
     return at(now)
 
 
 def test_heartbeat_goes_to_every_other_voter_with_a_new_number() -> None:
-    elector = new()
+    elector = make_elector()
     first = elector.heartbeat(B1, True, 5, at(0.0))
     assert [send.to for send in first] == [2, 3]
     assert first[0].message == Heartbeat(elector.number, B1, True, 5)
     number = elector.number
-    assert beat(elector, 0.1) == number + 1
+    assert send_heartbeat(elector, 0.1) == number + 1
 
 
-def test_heartbeat_numbers_of_two_lives_do_not_meet() -> None:
+def test_heartbeat_numbers_do_not_overlap_across_restarts() -> None:
     """A response to a heartbeat from before a restart must not confirm a read barrier."""
-    assert abs(beat(new(1), 0.0) - beat(new(2), 0.0)) > 1000
+    assert abs(send_heartbeat(make_elector(1), 0.0) - send_heartbeat(make_elector(2), 0.0)) > 1000
 
 
-def test_reached_means_answered_a_heartbeat_sent_within_a_timeout() -> None:
-    elector = new()
-    number = beat(elector, 1.0)
+def test_peer_is_reachable_for_one_timeout_after_an_answered_heartbeat() -> None:
+    elector = make_elector()
+    number = send_heartbeat(elector, 1.0)
     elector.handle_answer(SECOND, answer(number), at(0.0))
-    assert list(elector.reached(at(1.0 + TIMEOUT * 0.9))) == [SECOND]
-    assert elector.reached(at(1.0 + TIMEOUT * 1.1)) == {}
+    assert list(elector.reachable(at(1.0 + TIMEOUT * 0.9))) == [SECOND]
+    assert elector.reachable(at(1.0 + TIMEOUT * 1.1)) == {}
 
 
-def test_answer_to_a_heartbeat_never_sent_or_long_ago_is_ignored() -> None:
-    elector = new()
-    old = beat(elector, 0.0)
-    beat(elector, 2.0)
+def test_response_to_an_unknown_or_expired_heartbeat_is_ignored() -> None:
+    elector = make_elector()
+    old = send_heartbeat(elector, 0.0)
+    send_heartbeat(elector, 2.0)
     for number in (old, elector.number + 5):
         elector.handle_answer(SECOND, answer(number), at(0.0))
-    assert elector.reached(at(2.0)) == {}
+    assert elector.reachable(at(2.0)) == {}
 
 
-def test_late_answer_does_not_replace_a_later_one() -> None:
-    elector = new()
-    first, second = beat(elector, 0.0), beat(elector, 0.1)
+def test_delayed_response_does_not_replace_a_newer_one() -> None:
+    elector = make_elector()
+    first, second = send_heartbeat(elector, 0.0), send_heartbeat(elector, 0.1)
     elector.handle_answer(SECOND, answer(second, decided=9), at(0.0))
     elector.handle_answer(SECOND, answer(first, decided=3), at(0.0))
-    assert elector.reached(at(0.2))[SECOND].decided_through == 9
+    assert elector.reachable(at(0.2))[SECOND].decided_through == 9
 
 
-def test_clock_in_an_answer_counts_only_if_the_answer_did_not_wait() -> None:
+def test_clock_reading_in_a_delayed_response_is_ignored() -> None:
     """After a pause, queued responses are as stale as the pause was long."""
-    elector = new()
-    first, second = beat(elector, 1.0), beat(elector, 1.1)
+    elector = make_elector()
+    first, second = send_heartbeat(elector, 1.0), send_heartbeat(elector, 1.1)
     assert elector.handle_answer(SECOND, answer(first), at(1.0 + TIMEOUT * 0.9))
     assert not elector.handle_answer(SECOND, answer(first - 1), at(1.2))
     assert not elector.handle_answer(SECOND, answer(second), at(1.1 + TIMEOUT * 1.1))
 
 
-def test_clock_in_an_answer_that_lay_there_while_the_machine_slept_does_not_count() -> None:
+def test_clock_reading_from_before_a_system_suspend_is_ignored() -> None:
     """The monotonic clock does not advance during suspend."""
-    elector = new()
-    number = beat(elector, 1.0)
+    elector = make_elector()
+    number = send_heartbeat(elector, 1.0)
     assert not elector.handle_answer(SECOND, answer(number), Instant(1.1, 0, 60_000_000))
 
 
 def answered_in_order(elector: Elector, now: float, *voters: Voter) -> None:
-    number = beat(elector, now)
+    number = send_heartbeat(elector, now)
     for voter in voters:
         elector.handle_answer(voter, answer(number), at(0.0))
 
 
-def ask(elector: Elector, now: float) -> list[Send] | None:
-    return elector.ask_enough(B1, 7, at(now), snapshot=NO_DIGEST, results=lambda _: NO_DIGEST)
+def send_barrier_probe(elector: Elector, now: float) -> list[Send] | None:
+    return elector.heartbeat_quorum(B1, 7, at(now), snapshot=NO_DIGEST, results=lambda _: NO_DIGEST)
 
 
-def asked(elector: Elector, now: float) -> list[int] | None:
-    sends = ask(elector, now)
+def barrier_probe_targets(elector: Elector, now: float) -> list[int] | None:
+    sends = send_barrier_probe(elector, now)
     return None if sends is None else [send.to for send in sends]
 
 
 @pytest.mark.parametrize(("first", "second"), [(SECOND, THIRD), (THIRD, SECOND)])
-def test_question_goes_to_the_voter_that_answered_the_last_heartbeat_first(
-    first: Voter, second: Voter
-) -> None:
-    elector = new()
+def test_barrier_probe_goes_to_the_fastest_voter(first: Voter, second: Voter) -> None:
+    elector = make_elector()
     answered_in_order(elector, 0.0, second, first)
     answered_in_order(elector, 0.1, first, second)
     before = elector.number
-    (send,) = ask(elector, 0.15) or []
+    (send,) = send_barrier_probe(elector, 0.15) or []
     assert (send.to, send.message) == (first.node, Heartbeat(before + 1, B1, True, 7))
 
 
-def test_question_that_is_answered_tells_nothing_of_those_that_were_not_asked() -> None:
-    elector = new()
+def test_barrier_probe_response_does_not_change_the_voter_ranking() -> None:
+    elector = make_elector()
     answered_in_order(elector, 0.0, SECOND, THIRD)
-    to_all = beat(elector, 0.1)
-    assert asked(elector, 0.1) == [2]
+    to_all = send_heartbeat(elector, 0.1)
+    assert barrier_probe_targets(elector, 0.1) == [2]
     elector.handle_answer(THIRD, answer(to_all), at(0.0))
     elector.handle_answer(SECOND, answer(to_all), at(0.0))
     elector.handle_answer(SECOND, answer(elector.number), at(0.0))
-    assert asked(elector, 0.15) == [3]
+    assert barrier_probe_targets(elector, 0.15) == [3]
 
 
 @pytest.mark.parametrize(("near", "far"), [(SECOND, THIRD), (THIRD, SECOND)])
-def test_question_goes_to_the_nearer_voter_when_all_are_farther_than_heartbeats_apart(
-    near: Voter, far: Voter
-) -> None:
-    elector = new()
+def test_barrier_probe_prefers_the_nearer_voter_at_high_latency(near: Voter, far: Voter) -> None:
+    elector = make_elector()
     sent: list[int] = []
     for tick in range(9):  # the far one's answers take 0.25 s; the near one's 0.12 s, once it is up
-        sent.append(beat(elector, 0.1 * tick))
+        sent.append(send_heartbeat(elector, 0.1 * tick))
         if tick >= 3:
             elector.handle_answer(far, answer(sent[tick - 3]), at(0.0))
         if tick >= 5:
             elector.handle_answer(near, answer(sent[tick - 2]), at(0.0))
-    assert asked(elector, 0.85) == [near.node]
+    assert barrier_probe_targets(elector, 0.85) == [near.node]
 
 
-def test_question_goes_to_nobody_whose_connection_broke_before_it_while_others_are_enough() -> None:
-    elector = new()
+def test_barrier_probe_skips_a_disconnected_voter() -> None:
+    elector = make_elector()
     answered_in_order(elector, 0.0, SECOND, THIRD)
     elector.handle_disconnected(SECOND, at(0.04))
-    assert asked(elector, 0.05) == [3]
+    assert barrier_probe_targets(elector, 0.05) == [3]
     elector.handle_disconnected(Voter(9, 109), at(0.05))  # an unknown peer
     answered_in_order(elector, 0.1, SECOND, THIRD)
-    assert asked(elector, 0.15) == [2]
+    assert barrier_probe_targets(elector, 0.15) == [2]
 
 
-def test_question_goes_to_no_member_whose_vote_is_not_needed() -> None:
+def test_barrier_probe_skips_learners() -> None:
     learners = tuple(Voter(node, 100 + node) for node in (4, 5, 6))
     members = tuple(Member(*voter) for voter in VOTERS) + tuple(
         Member(*voter, part=Part.LEARNER) for voter in learners
     )
-    elector = new_among(Configuration(1, Quorums.majority(VOTERS), members))
+    elector = make_elector_for(Configuration(1, Quorums.majority(VOTERS), members))
     answered_in_order(elector, 0.0, *learners, THIRD, SECOND)
-    assert asked(elector, 0.05) == [3]
+    assert barrier_probe_targets(elector, 0.05) == [3]
 
 
-def test_question_goes_to_a_quorum_that_decides_not_one_that_elects() -> None:
+def test_barrier_probe_goes_to_a_phase_2_quorum() -> None:
     more = tuple(Voter(node, 100 + node) for node in (1, 2, 3, 4, 5, 6))
-    elector = new_among(Configuration(1, Quorums(frozenset(more), 5, 2)))
+    elector = make_elector_for(Configuration(1, Quorums(frozenset(more), 5, 2)))
     answered_in_order(elector, 0.0, *more[:0:-1])
-    assert asked(elector, 0.05) == [6]
+    assert barrier_probe_targets(elector, 0.05) == [6]
 
 
-def test_question_of_a_leader_without_a_vote_goes_to_a_quorum_of_the_others() -> None:
+def test_barrier_probe_of_a_nonvoting_leader_goes_to_a_full_quorum() -> None:
     others = tuple(Voter(node, 100 + node) for node in (2, 3, 4))
-    elector = new_among(Configuration(1, Quorums.majority(others)), accepts=False)
+    elector = make_elector_for(Configuration(1, Quorums.majority(others)), accepts=False)
     answered_in_order(elector, 0.0, *others)
-    assert asked(elector, 0.05) == [2, 3]
+    assert barrier_probe_targets(elector, 0.05) == [2, 3]
 
 
-def test_question_goes_to_another_once_a_heartbeat_was_not_answered() -> None:
-    elector = new()
+def test_barrier_probe_skips_a_voter_that_missed_a_heartbeat() -> None:
+    elector = make_elector()
     answered_in_order(elector, 0.0, SECOND, THIRD)
-    assert asked(elector, 0.05) == [2]
+    assert barrier_probe_targets(elector, 0.05) == [2]
     answered_in_order(elector, 0.1, THIRD)
-    assert asked(elector, 0.15) == [3]
+    assert barrier_probe_targets(elector, 0.15) == [3]
 
 
-def test_question_is_not_asked_while_too_few_are_reached() -> None:
-    elector = new()
-    assert asked(elector, 0.0) is None
+def test_barrier_probe_is_not_sent_without_a_reachable_quorum() -> None:
+    elector = make_elector()
+    assert barrier_probe_targets(elector, 0.0) is None
     number = elector.number
     answered_in_order(elector, 0.0, SECOND)
-    assert asked(elector, 2 * TIMEOUT) is None
+    assert barrier_probe_targets(elector, 2 * TIMEOUT) is None
     assert elector.number == number + 1  # of the heartbeat alone
 
 
-def test_question_puts_off_no_heartbeat() -> None:
-    elector = new()
+def test_barrier_probe_does_not_delay_the_next_heartbeat() -> None:
+    elector = make_elector()
     answered_in_order(elector, 0.0, SECOND, THIRD)
-    assert asked(elector, 0.09) == [2]
+    assert barrier_probe_targets(elector, 0.09) == [2]
     assert elector.heartbeat_due(at(DEFAULT_TIMING.heartbeat_interval_s))
 
 
-def test_question_goes_to_a_quorum_of_every_live_configuration() -> None:
+def test_barrier_probe_goes_to_a_quorum_of_every_active_configuration() -> None:
     more = tuple(Voter(node, 100 + node) for node in (1, 2, 3, 4, 5))
     configurations = Configurations(Configuration(1, Quorums.majority(VOTERS)), 16)
     elector = Elector(ME, configurations, DEFAULT_TIMING, random.Random(0), True, at(0.0))
     configurations.decide(1, Change(Configuration(2, Quorums.majority(more))))
     answered_in_order(elector, 0.0, *more[:0:-1])
-    assert asked(elector, 0.05) == [5, 4, 3]
+    assert barrier_probe_targets(elector, 0.05) == [5, 4, 3]
 
 
-def test_connected_leaves_out_who_promised_above_the_ballot() -> None:
-    elector = new()
-    number = beat(elector, 0.0)
+def test_connected_voters_exclude_those_that_promised_a_higher_ballot() -> None:
+    elector = make_elector()
+    number = send_heartbeat(elector, 0.0)
     elector.handle_answer(SECOND, answer(number, promised=B2), at(0.0))
     elector.handle_answer(THIRD, answer(number, promised=B1), at(0.0))
     assert elector.connected(B1, B1, at(0.1)) == {ME, THIRD}
@@ -240,8 +236,8 @@ def test_connected_leaves_out_who_promised_above_the_ballot() -> None:
     assert elector.highest_promised == B2
 
 
-def test_leader_is_heard_until_a_timeout_passes() -> None:
-    elector = new()
+def test_known_leader_expires_after_the_election_timeout() -> None:
+    elector = make_elector()
     elector.handle_heartbeat(SECOND, Heartbeat(1, B2, True, 0), at(1.0))
     assert elector.leader(at(1.0 + TIMEOUT * 0.9)) == B2
     assert elector.leader(at(1.0 + TIMEOUT)) == BALLOT_ZERO
@@ -252,15 +248,15 @@ def test_leader_is_heard_until_a_timeout_passes() -> None:
     [Heartbeat(2, B2, False, 0), Heartbeat(2, BALLOT_ZERO, False, 0), Heartbeat(2, B1, True, 0)],
     ids=["unconnected", "stopped leading", "another node's ballot"],
 )
-def test_leader_that_says_it_cannot_lead_is_lost_at_once(lost: Heartbeat) -> None:
-    elector = new()
+def test_known_leader_is_cleared_when_it_reports_that_it_cannot_lead(lost: Heartbeat) -> None:
+    elector = make_elector()
     elector.handle_heartbeat(SECOND, Heartbeat(1, B2, True, 0), at(1.0))
     elector.handle_heartbeat(SECOND, lost, at(1.1))
     assert elector.leader(at(1.1)) == BALLOT_ZERO
 
 
-def test_heartbeat_of_another_node_does_not_lose_the_leader() -> None:
-    elector = new()
+def test_heartbeats_from_other_nodes_do_not_clear_the_known_leader() -> None:
+    elector = make_elector()
     elector.handle_heartbeat(SECOND, Heartbeat(1, B2, True, 0), at(1.0))
     elector.handle_heartbeat(THIRD, Heartbeat(1, BALLOT_ZERO, False, 0), at(1.0))
     elector.handle_heartbeat(THIRD, Heartbeat(2, Ballot(1, 3), False, 0), at(1.0))
@@ -268,9 +264,9 @@ def test_heartbeat_of_another_node_does_not_lose_the_leader() -> None:
     assert elector.leader(at(1.1)) == B2
 
 
-def test_broken_connection_to_the_leader_asks_the_others_at_once() -> None:
-    elector = new()
-    beat(elector, 1.0)
+def test_leader_disconnect_triggers_an_immediate_heartbeat() -> None:
+    elector = make_elector()
+    send_heartbeat(elector, 1.0)
     elector.handle_heartbeat(SECOND, Heartbeat(1, B2, True, 0), at(1.0))
     elector.handle_disconnected(THIRD, at(1.01))
     assert elector.leader(at(1.01)) == B2
@@ -280,194 +276,198 @@ def test_broken_connection_to_the_leader_asks_the_others_at_once() -> None:
     assert elector.next_deadline() <= 1.01
 
 
-def test_new_connection_is_greeted_with_a_heartbeat() -> None:
-    elector = new()
-    beat(elector, 1.0)
+def test_new_connection_triggers_an_immediate_heartbeat() -> None:
+    elector = make_elector()
+    send_heartbeat(elector, 1.0)
     assert not elector.heartbeat_due(at(1.01))
     elector.handle_connected(at(1.01))
     assert elector.heartbeat_due(at(1.01))
 
 
-def test_campaign_is_advised_when_due_with_quorums_willing() -> None:
-    elector = new()
-    assert elector.judge_following(0, due(elector, 5.0)) is Verdict.CAMPAIGN
+def test_node_campaigns_after_the_timeout_if_the_pre_vote_succeeds() -> None:
+    elector = make_elector()
+    assert elector.check_follower(0, make_campaign_due(elector, 5.0)) is Verdict.CAMPAIGN
 
 
-def test_campaign_is_not_advised_before_its_time() -> None:
-    elector = new()
-    elector.campaigned(at(5.0))
-    assert elector.judge_following(0, due(elector, 5.0 + TIMEOUT * 0.9)) is Verdict.WAIT
-    assert not elector.waiting
+def test_node_does_not_campaign_before_the_timeout() -> None:
+    elector = make_elector()
+    elector.on_campaign(at(5.0))
+    assert (
+        elector.check_follower(0, make_campaign_due(elector, 5.0 + TIMEOUT * 0.9)) is Verdict.WAIT
+    )
+    assert not elector.is_campaign_due
 
 
 def test_campaign_without_a_quorum_waits_and_does_not_spin() -> None:
-    elector = new()
-    beat(elector, 5.0)
-    assert elector.judge_following(0, at(5.01)) is Verdict.WAIT
-    assert elector.waiting
+    elector = make_elector()
+    send_heartbeat(elector, 5.0)
+    assert elector.check_follower(0, at(5.01)) is Verdict.WAIT
+    assert elector.is_campaign_due
     assert elector.next_deadline() > 5.01
 
 
-def test_campaign_against_a_leader_that_others_hear_is_not_advised() -> None:
+def test_pre_vote_fails_while_peers_have_a_leader() -> None:
     """The pre-vote: a node that returns must not depose a leader that works."""
-    elector = new()
-    number = beat(elector, 5.0)
+    elector = make_elector()
+    number = send_heartbeat(elector, 5.0)
     elector.handle_answer(SECOND, answer(number, leader=B2), at(0.0))
     elector.handle_answer(THIRD, answer(number, leader=B2), at(0.0))
-    assert elector.judge_following(0, at(5.01)) is Verdict.WAIT
+    assert elector.check_follower(0, at(5.01)) is Verdict.WAIT
 
 
-def test_campaign_is_not_refused_because_others_still_hear_this_node_itself() -> None:
-    elector = new()
-    number = beat(elector, 5.0)
+def test_pre_vote_succeeds_if_peers_still_follow_this_node() -> None:
+    elector = make_elector()
+    number = send_heartbeat(elector, 5.0)
     elector.handle_answer(SECOND, answer(number, leader=B1), at(0.0))
-    assert elector.judge_following(0, at(5.01)) is Verdict.CAMPAIGN
+    assert elector.check_follower(0, at(5.01)) is Verdict.CAMPAIGN
 
 
 def test_node_that_may_not_campaign_never_does() -> None:
-    elector = new(may_campaign=False)
-    assert elector.judge_following(0, due(elector, 5.0)) is Verdict.WAIT
+    elector = make_elector(may_campaign=False)
+    assert elector.check_follower(0, make_campaign_due(elector, 5.0)) is Verdict.WAIT
     assert elector.next_deadline() == pytest.approx(4.99 + DEFAULT_TIMING.heartbeat_interval_s)
 
 
-def test_node_behind_catches_up_first_and_gives_up_without_progress() -> None:
-    elector = new()
-    number = beat(elector, 5.0)
+def test_lagging_node_delays_its_campaign_until_catch_up_stalls() -> None:
+    elector = make_elector()
+    number = send_heartbeat(elector, 5.0)
     elector.handle_answer(SECOND, answer(number, decided=9), at(0.0))
-    elector.judge_following(0, at(5.0))
-    assert elector.judge_following(4, at(5.1)) is Verdict.WAIT  # progress
-    assert elector.judge_following(4, at(5.2)) is Verdict.WAIT  # not yet hopeless
-    number = beat(elector, 5.1 + TIMEOUT)
+    elector.check_follower(0, at(5.0))
+    assert elector.check_follower(4, at(5.1)) is Verdict.WAIT  # progress
+    assert elector.check_follower(4, at(5.2)) is Verdict.WAIT  # not yet hopeless
+    number = send_heartbeat(elector, 5.1 + TIMEOUT)
     elector.handle_answer(SECOND, answer(number, decided=9), at(0.0))
-    assert elector.judge_following(4, at(5.1 + TIMEOUT)) is Verdict.CAMPAIGN
+    assert elector.check_follower(4, at(5.1 + TIMEOUT)) is Verdict.CAMPAIGN
 
 
-def test_node_just_found_behind_catches_up_however_long_it_was_level_before() -> None:
-    elector = new()
-    number = beat(elector, 5.0)
+def test_catch_up_timeout_starts_when_the_lag_is_detected() -> None:
+    elector = make_elector()
+    number = send_heartbeat(elector, 5.0)
     elector.handle_answer(SECOND, answer(number, decided=5), at(0.0))
-    elector.judge_following(5, at(5.0))
-    elector.campaigned(at(5.0))
-    number = beat(elector, 60.0)
+    elector.check_follower(5, at(5.0))
+    elector.on_campaign(at(5.0))
+    number = send_heartbeat(elector, 60.0)
     elector.handle_answer(SECOND, answer(number, decided=6), at(0.0))
-    assert elector.judge_following(5, at(60.0)) is Verdict.WAIT
+    assert elector.check_follower(5, at(60.0)) is Verdict.WAIT
 
 
-def test_voter_with_a_full_disk_does_not_count() -> None:
-    elector = new()
-    number = beat(elector, 5.0)
+def test_voter_with_a_full_disk_does_not_count_toward_a_quorum() -> None:
+    elector = make_elector()
+    number = send_heartbeat(elector, 5.0)
     unsound = HeartbeatAnswer(number, BALLOT_ZERO, BALLOT_ZERO, False, 0, 0)
     elector.handle_answer(SECOND, unsound, at(0.0))
     assert elector.connected(B1, B1, at(5.0)) == {ME}
-    assert elector.judge_following(0, at(5.0)) is Verdict.WAIT
+    assert elector.check_follower(0, at(5.0)) is Verdict.WAIT
 
 
-def test_leader_that_completes_barriers_but_decides_nothing_gives_way() -> None:
-    elector = new()
-    elector.led(at(0.0))
+def test_leader_steps_down_if_barriers_complete_but_writes_stall() -> None:
+    elector = make_elector()
+    elector.on_elected(at(0.0))
     now = TIMEOUT * 4
-    elector.handle_answer(SECOND, answer(beat(elector, now)), at(0.0))
-    elector.confirmed(at(now))
-    assert elector.judge_leading(B1, B1, 0, True, True, at(now)) is Verdict.GIVE_WAY
+    elector.handle_answer(SECOND, answer(send_heartbeat(elector, now)), at(0.0))
+    elector.on_reads_confirmed(at(now))
+    assert elector.check_leader(B1, B1, 0, True, True, at(now)) is Verdict.STEP_DOWN
 
 
-def test_leader_that_decides_but_completes_no_barrier_gives_way() -> None:
-    elector = new()
-    elector.led(at(0.0))
+def test_leader_steps_down_if_writes_complete_but_barriers_stall() -> None:
+    elector = make_elector()
+    elector.on_elected(at(0.0))
     now = TIMEOUT * 4
-    elector.handle_answer(SECOND, answer(beat(elector, now)), at(0.0))
-    elector.progressed(at(now))
-    assert elector.judge_leading(B1, B1, 0, True, True, at(now)) is Verdict.GIVE_WAY
+    elector.handle_answer(SECOND, answer(send_heartbeat(elector, now)), at(0.0))
+    elector.on_progress(at(now))
+    assert elector.check_leader(B1, B1, 0, True, True, at(now)) is Verdict.STEP_DOWN
 
 
 def test_node_that_has_caught_up_campaigns() -> None:
-    elector = new()
-    number = beat(elector, 5.0)
+    elector = make_elector()
+    number = send_heartbeat(elector, 5.0)
     elector.handle_answer(SECOND, answer(number, decided=9), at(0.0))
-    elector.judge_following(3, at(5.0))
-    assert elector.judge_following(9, at(5.01)) is Verdict.CAMPAIGN
+    elector.check_follower(3, at(5.0))
+    assert elector.check_follower(9, at(5.01)) is Verdict.CAMPAIGN
 
 
-def test_preempted_leader_takes_the_lead_back_unless_it_hears_of_a_leader_above() -> None:
+def test_preempted_leader_campaigns_again_unless_a_newer_leader_exists() -> None:
     for named, expected in ((B1, Verdict.CAMPAIGN), (Ballot(3, 3), Verdict.WAIT)):
-        elector = new()
-        elector.preempted(B1, BALLOT_ZERO, at(5.0))
-        number = beat(elector, 5.4)
+        elector = make_elector()
+        elector.on_preempted(B1, BALLOT_ZERO, at(5.0))
+        number = send_heartbeat(elector, 5.4)
         elector.handle_answer(SECOND, answer(number, leader=named), at(0.0))
         elector.handle_answer(THIRD, answer(number, leader=named), at(0.0))
-        assert elector.judge_following(0, at(5.0 + TIMEOUT)) is expected
+        assert elector.check_follower(0, at(5.0 + TIMEOUT)) is expected
 
 
-def test_preempted_leader_believes_the_leader_that_the_refusal_named() -> None:
-    elector = new()
-    elector.preempted(B1, Ballot(3, 3), at(5.0))
-    number = beat(elector, 5.4)
+def test_preempted_leader_defers_to_the_leader_named_in_the_rejection() -> None:
+    elector = make_elector()
+    elector.on_preempted(B1, Ballot(3, 3), at(5.0))
+    number = send_heartbeat(elector, 5.4)
     elector.handle_answer(SECOND, answer(number, leader=Ballot(3, 3)), at(0.0))
-    assert elector.judge_following(0, at(5.0 + TIMEOUT)) is Verdict.WAIT
+    assert elector.check_follower(0, at(5.0 + TIMEOUT)) is Verdict.WAIT
 
 
 def test_preempted_leader_that_hears_a_leader_follows_it() -> None:
-    elector = new()
+    elector = make_elector()
     elector.handle_heartbeat(SECOND, Heartbeat(1, B2, True, 0), at(5.0))
-    elector.preempted(B1, BALLOT_ZERO, at(5.0))
+    elector.on_preempted(B1, BALLOT_ZERO, at(5.0))
     elector.handle_heartbeat(SECOND, Heartbeat(2, B2, True, 0), at(5.2))
-    now = due(elector, 5.0 + TIMEOUT)
-    assert elector.judge_following(0, now) is Verdict.WAIT
+    now = make_campaign_due(elector, 5.0 + TIMEOUT)
+    assert elector.check_follower(0, now) is Verdict.WAIT
     assert elector.next_deadline() > now.monotonic
 
 
-def test_preempted_after_hearing_the_leader_waits_for_that_leader_to_fail() -> None:
-    elector = new()
+def test_preempted_node_waits_for_the_known_leader_to_time_out() -> None:
+    elector = make_elector()
     elector.handle_heartbeat(SECOND, Heartbeat(1, B2, True, 0), at(5.0))
-    elector.preempted(B1, B2, at(5.0))
-    now = due(elector, 5.0 + TIMEOUT * 0.99)
-    assert elector.judge_following(0, now) is Verdict.WAIT
+    elector.on_preempted(B1, B2, at(5.0))
+    now = make_campaign_due(elector, 5.0 + TIMEOUT * 0.99)
+    assert elector.check_follower(0, now) is Verdict.WAIT
     assert elector.next_deadline() > now.monotonic
 
 
-def test_lead_is_taken_back_at_most_once_per_timeout() -> None:
-    elector = new()
-    elector.preempted(B1, BALLOT_ZERO, at(5.0))
-    elector.campaigned(at(5.4))
-    elector.preempted(Ballot(3, 1), BALLOT_ZERO, at(5.4))
+def test_preempted_leader_campaigns_at_most_once_per_timeout() -> None:
+    elector = make_elector()
+    elector.on_preempted(B1, BALLOT_ZERO, at(5.0))
+    elector.on_campaign(at(5.4))
+    elector.on_preempted(Ballot(3, 1), BALLOT_ZERO, at(5.4))
     for now, expected in ((5.4 + TIMEOUT, Verdict.WAIT), (5.5 + TIMEOUT, Verdict.CAMPAIGN)):
-        number = beat(elector, now - 0.01)
+        number = send_heartbeat(elector, now - 0.01)
         elector.handle_answer(SECOND, answer(number, leader=B2), at(0.0))
-        assert elector.judge_following(0, at(now)) is expected
+        assert elector.check_follower(0, at(now)) is expected
 
 
-def test_leader_without_a_connected_quorum_gives_way() -> None:
+def test_leader_without_a_connected_quorum_steps_down() -> None:
     """Others can only take over once it does."""
-    elector = new()
-    elector.led(at(0.0))
-    number = beat(elector, 0.0)
+    elector = make_elector()
+    elector.on_elected(at(0.0))
+    number = send_heartbeat(elector, 0.0)
     elector.handle_answer(SECOND, answer(number), at(0.0))
-    assert elector.judge_leading(B1, B1, 0, False, False, at(0.1)) is Verdict.WAIT
-    assert elector.judge_leading(B1, B1, 0, False, False, at(TIMEOUT)) is Verdict.GIVE_WAY
+    assert elector.check_leader(B1, B1, 0, False, False, at(0.1)) is Verdict.WAIT
+    assert elector.check_leader(B1, B1, 0, False, False, at(TIMEOUT)) is Verdict.STEP_DOWN
 
 
-def test_leader_with_work_and_no_progress_gives_way_and_an_idle_one_does_not() -> None:
-    for has_work, expected in ((True, Verdict.GIVE_WAY), (False, Verdict.WAIT)):
-        elector = new()
-        elector.led(at(0.0))
+def test_stalled_leader_steps_down_but_idle_leader_does_not() -> None:
+    for has_work, expected in ((True, Verdict.STEP_DOWN), (False, Verdict.WAIT)):
+        elector = make_elector()
+        elector.on_elected(at(0.0))
         now = TIMEOUT * 4
-        elector.handle_answer(SECOND, answer(beat(elector, now)), at(0.0))
-        assert elector.judge_leading(B1, B1, 0, has_work, False, at(now)) is expected
-        elector.progressed(at(now))
-        assert elector.judge_leading(B1, B1, 0, True, False, at(now)) is Verdict.WAIT
+        elector.handle_answer(SECOND, answer(send_heartbeat(elector, now)), at(0.0))
+        assert elector.check_leader(B1, B1, 0, has_work, False, at(now)) is expected
+        elector.on_progress(at(now))
+        assert elector.check_leader(B1, B1, 0, True, False, at(now)) is Verdict.WAIT
 
 
-def test_leader_that_gave_way_lets_others_try_first() -> None:
-    elector = new()
-    elector.gave_way(at(5.0))
-    assert elector.judge_following(0, due(elector, 5.0 + TIMEOUT)) is Verdict.WAIT
-    assert elector.judge_following(0, due(elector, 5.0 + 4 * TIMEOUT)) is Verdict.CAMPAIGN
+def test_leader_that_stepped_down_delays_its_next_campaign() -> None:
+    elector = make_elector()
+    elector.on_step_down(at(5.0))
+    assert elector.check_follower(0, make_campaign_due(elector, 5.0 + TIMEOUT)) is Verdict.WAIT
+    assert (
+        elector.check_follower(0, make_campaign_due(elector, 5.0 + 4 * TIMEOUT)) is Verdict.CAMPAIGN
+    )
 
 
-def test_sole_voter_that_gave_way_campaigns_again_without_delay() -> None:
-    elector = new_among(Configuration(1, Quorums.majority([ME])))
-    elector.gave_way(at(5.0))
-    assert elector.judge_following(0, at(5.0)) is Verdict.CAMPAIGN
+def test_sole_voter_that_stepped_down_campaigns_again_immediately() -> None:
+    elector = make_elector_for(Configuration(1, Quorums.majority([ME])))
+    elector.on_step_down(at(5.0))
+    assert elector.check_follower(0, at(5.0)) is Verdict.CAMPAIGN
 
 
 @pytest.mark.parametrize(
@@ -478,6 +478,6 @@ def test_sole_voter_that_gave_way_campaigns_again_without_delay() -> None:
         ({"heartbeat_interval_s": 0.4}, "at least twice"),
     ],
 )
-def test_timing_that_cannot_work_is_refused(timing: dict[str, float], complaint: str) -> None:
+def test_invalid_timing_is_rejected(timing: dict[str, float], complaint: str) -> None:
     with pytest.raises(ConfigurationInvalid, match=complaint):
         Timing(**timing)

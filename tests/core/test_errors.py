@@ -23,17 +23,17 @@ ERRORS = [
 ]
 
 
-def told(error: Exception) -> tuple[type, str, dict[str, object]]:
+def error_fields(error: Exception) -> tuple[type, str, dict[str, object]]:
     return type(error), str(error), vars(error)
 
 
 @pytest.mark.parametrize("error", ERRORS, ids=lambda error: type(error).__name__)
 def test_copy_of_an_error_has_its_type_text_and_fields(error: Exception) -> None:
-    assert told(copy.deepcopy(error)) == told(error)
+    assert error_fields(copy.deepcopy(error)) == error_fields(error)
 
 
 @pytest.mark.processes
-def test_errors_that_go_through_a_pool_of_processes_come_back_whole() -> None:
+def test_errors_round_trip_through_a_process_pool() -> None:
     with ProcessPoolExecutor(1, get_context("spawn")) as pool:
         back = pool.submit(list, ERRORS).result(60)
-    assert list(map(told, back)) == list(map(told, ERRORS))
+    assert list(map(error_fields, back)) == list(map(error_fields, ERRORS))

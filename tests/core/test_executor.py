@@ -19,7 +19,7 @@ from paxos.core.snapshot import SESSIONS, Snapshot, SnapshotHead, SnapshotPart
 from paxos.core.state_machine import Stamp
 from paxos.core.value import NOOP, Value
 
-GOVERNING = (Governing(1, Configuration(1, Quorums.majority([Voter(1, 1)]))),)
+ACTIVE_CONFIGURATIONS = (Governing(1, Configuration(1, Quorums.majority([Voter(1, 1)]))),)
 
 Batch = list[Submit | OpenSession | Malformed]
 
@@ -45,7 +45,7 @@ class Tally:
         self.total = int(b"".join(chunks) or b"0")
 
 
-class Together(Tally):
+class BatchTally(Tally):
     """A counter that implements ``apply_all``."""
 
     def __init__(self) -> None:
@@ -66,7 +66,7 @@ class Together(Tally):
         return given
 
 
-class Log:
+class ExecutorDriver:
     """An executor, and batches by number instead of by bytes."""
 
     def __init__(self, sessions: int = 10, machine: type[Tally] = Tally) -> None:
@@ -89,13 +89,13 @@ def put(session: int, request: int, amount: int, machine: str = "a") -> Submit:
 
 def snapshot(executor: Executor) -> Snapshot:
     """Take one and read it now, so that it can be read again."""
-    taken = executor.snapshot(GOVERNING)
+    taken = executor.snapshot(ACTIVE_CONFIGURATIONS)
     parts = list(taken.parts())
     return Snapshot(taken.head, lambda: parts)
 
 
-def test_snapshot_restored_elsewhere_goes_on_alike() -> None:
-    log, other = Log(), Log()
+def test_restored_executor_behaves_like_the_original() -> None:
+    log, other = ExecutorDriver(), ExecutorDriver()
     log.apply(OpenSession(1), OpenSession(2), stamp=5)
     log.apply(put(1, 1, 7), put(2, 1, 8, "b"), stamp=9)
     log.executor.apply(3, NOOP)
@@ -119,10 +119,10 @@ def test_snapshot_restored_elsewhere_goes_on_alike() -> None:
         max_size=8,
     )
 )
-def test_commands_applied_together_give_what_they_give_one_by_one(
+def test_apply_all_gives_the_same_results_as_apply(
     submissions: list[tuple[int, list[bytes], int]],
 ) -> None:
-    logs = [Log(), Log(machine=Together)]
+    logs = [ExecutorDriver(), ExecutorDriver(machine=BatchTally)]
     for log in logs:
         log.apply(OpenSession(1))
         for first, commands, acked in submissions:
@@ -132,15 +132,15 @@ def test_commands_applied_together_give_what_they_give_one_by_one(
     assert one.digest() == other.digest()
 
 
-def test_commands_applied_together_have_the_stamps_that_they_would_have_alone() -> None:
-    class Stamped(Together):
+def test_apply_all_gives_commands_the_same_stamps_as_apply() -> None:
+    class Stamped(BatchTally):
         def apply(self, command: bytes, at: Stamp) -> bytes:
             return b"%d %d %d %d" % (*at, at.calendar)
 
         def apply_all(self, commands: Sequence[bytes], at: Stamp) -> list[bytes | Exception]:
             return [self.apply(each, at.moved_to(n)) for n, each in enumerate(commands, at[1])]
 
-    log = Log(machine=Stamped)
+    log = ExecutorDriver(machine=Stamped)
     log.apply(OpenSession(1))
     log.batches.append([put(1, 1, 5), Submit(1, 2, 0, "a", (b"1", b"1"))])
     applied = log.executor.apply(2, Value(7, b"1", None, 70))
@@ -149,37 +149,37 @@ def test_commands_applied_together_have_the_stamps_that_they_would_have_alone() 
 
 
 def test_new_commands_of_a_submission_are_applied_in_one_call() -> None:
-    log = Log(machine=Together)
+    log = ExecutorDriver(machine=BatchTally)
     log.apply(OpenSession(1))
     log.apply(put(1, 1, 5), Submit(1, 2, 0, "a", (b"1", b"x", b"1")))
     log.apply(Submit(1, 3, 0, "a", (b"x", b"1", b"1")))  # two of them again: one by one
     machine = log.machines["a"]
-    assert isinstance(machine, Together)
+    assert isinstance(machine, BatchTally)
     assert (machine.calls, machine.total) == ([(1, 3)], 8)
 
 
 def test_snapshot_lists_sessions_first_and_machines_by_name() -> None:
-    log = Log()
+    log = ExecutorDriver()
     log.apply(OpenSession(1))
     log.apply(put(1, 1, 1), put(1, 2, 2, "b"))
     taken = snapshot(log.executor)
     assert [part.section for part in taken.parts()] == [SESSIONS, "a", "b"]
-    assert taken.head == SnapshotHead(2, 1, 130, log.executor.results_digest, GOVERNING)
+    assert taken.head == SnapshotHead(2, 1, 130, log.executor.results_digest, ACTIVE_CONFIGURATIONS)
 
 
 def test_log_bytes_count_every_slot_and_its_value() -> None:
-    log = Log()
+    log = ExecutorDriver()
     log.executor.apply(1, NOOP)
     log.apply(OpenSession(1))
     assert log.executor.log_bytes == 2 * SLOT_OVERHEAD_BYTES + 1
 
 
-def test_snapshot_read_late_shows_the_moment_it_was_taken() -> None:
-    log, twin, restored = Log(), Log(), Log()
+def test_snapshot_is_unaffected_by_later_commands() -> None:
+    log, twin, restored = ExecutorDriver(), ExecutorDriver(), ExecutorDriver()
     for each in (log, twin):
         each.apply(OpenSession(1), OpenSession(2))
         each.apply(put(1, 1, 7), put(2, 1, 8, "b"))
-    late = log.executor.snapshot(GOVERNING)
+    late = log.executor.snapshot(ACTIVE_CONFIGURATIONS)
     parts = iter(late.parts())
     log.apply(put(1, 2, 100), put(2, 2, 100, "b"), OpenSession(3))
     first = next(parts)
@@ -190,19 +190,19 @@ def test_snapshot_read_late_shows_the_moment_it_was_taken() -> None:
     assert restored.executor.digest() == twin.executor.digest()
 
 
-def test_snapshot_before_the_latest_is_not_read_in_silence() -> None:
-    log = Log()
+def test_reading_a_superseded_snapshot_raises() -> None:
+    log = ExecutorDriver()
     log.apply(OpenSession(1))
-    early = log.executor.snapshot(GOVERNING)
-    log.executor.snapshot(GOVERNING)
+    early = log.executor.snapshot(ACTIVE_CONFIGURATIONS)
+    log.executor.snapshot(ACTIVE_CONFIGURATIONS)
     with pytest.raises(InvariantBroken, match="earlier capture"):
         list(early.parts())
-    late = log.executor.snapshot(GOVERNING)
+    late = log.executor.snapshot(ACTIVE_CONFIGURATIONS)
     log.executor.release_snapshot()
     assert list(late.parts())
 
 
-def test_digest_of_a_state_that_is_too_large_is_tried_once_per_slot_and_limit() -> None:
+def test_digest_of_an_oversized_state_is_attempted_once_per_slot_and_limit() -> None:
     attempts = []
 
     class Large(Tally):
@@ -210,7 +210,7 @@ def test_digest_of_a_state_that_is_too_large_is_tried_once_per_slot_and_limit() 
             attempts.append(self)
             return [bytes(10_000)]
 
-    log = Log(machine=Large)
+    log = ExecutorDriver(machine=Large)
     assert [log.executor.digest(limit) for limit in (2000, 2000, 1000)] == [b""] * 3
     assert len(attempts) == 1
     log.apply(OpenSession(1))
@@ -218,16 +218,18 @@ def test_digest_of_a_state_that_is_too_large_is_tried_once_per_slot_and_limit() 
     assert log.executor.digest(30_000)
 
 
-def test_head_without_state_is_not_restored() -> None:
-    log = Log()
+def test_header_only_snapshot_is_not_restored() -> None:
+    log = ExecutorDriver()
     log.apply(OpenSession(1))
     before = log.executor.digest()
-    assert not log.executor.restore(Snapshot(SnapshotHead(9, 0, 0, b"", GOVERNING), tuple))
+    assert not log.executor.restore(
+        Snapshot(SnapshotHead(9, 0, 0, b"", ACTIVE_CONFIGURATIONS), tuple)
+    )
     assert log.executor.digest() == before
 
 
-def test_machine_without_chunks_is_restored_to_nothing() -> None:
-    log, other = Log(), Log()
+def test_machine_without_snapshot_chunks_is_reset() -> None:
+    log, other = ExecutorDriver(), ExecutorDriver()
     log.apply(OpenSession(1))
     other.machines["b"].total = 5
     other.executor.restore(snapshot(log.executor))
@@ -246,14 +248,16 @@ def test_machine_without_chunks_is_restored_to_nothing() -> None:
         ),
     ],
 )
-def test_snapshot_of_other_machines_stops_the_node(
+def test_restore_rejects_unknown_missing_or_duplicate_sections(
     parts: list[SnapshotPart], error: type[Exception], text: str
 ) -> None:
     with pytest.raises(error, match=text):
-        Log().executor.restore(Snapshot(SnapshotHead(9, 0, 0, b"ran", GOVERNING), lambda: parts))
+        ExecutorDriver().executor.restore(
+            Snapshot(SnapshotHead(9, 0, 0, b"ran", ACTIVE_CONFIGURATIONS), lambda: parts)
+        )
 
 
-class Wary(Tally):
+class OneChunkTally(Tally):
     """A counter whose snapshot always has exactly one chunk."""
 
     def snapshot(self) -> Iterable[bytes]:
@@ -264,25 +268,25 @@ class Wary(Tally):
         self.total = int(chunk)
 
 
-def test_snapshot_without_a_machine_that_this_node_runs_stops_it() -> None:
-    log = Log()
+def test_restore_rejects_a_snapshot_that_lacks_a_hosted_machine() -> None:
+    log = ExecutorDriver()
     log.apply(OpenSession(1))
-    wider = Executor({"a": Tally(), "b": Tally(), "c": Wary()}, lambda _: [], 10, 100)
+    wider = Executor({"a": Tally(), "b": Tally(), "c": OneChunkTally()}, lambda _: [], 10, 100)
     with pytest.raises(ConfigurationInvalid, match="no state of 'c', which this node runs"):
         wider.restore(snapshot(log.executor))
 
 
-class Hungry(Tally):
+class OutOfMemoryTally(Tally):
     """A counter that runs out of memory in ``restore``."""
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         raise MemoryError
 
 
-def test_restore_of_nothing_without_memory_says_so_and_blames_no_configuration() -> None:
-    log = Log()
+def test_memory_error_in_restore_is_not_reported_as_misconfiguration() -> None:
+    log = ExecutorDriver()
     log.apply(OpenSession(1))
-    wider = Executor({"a": Tally(), "b": Tally(), "c": Hungry()}, lambda _: [], 10, 100)
+    wider = Executor({"a": Tally(), "b": Tally(), "c": OutOfMemoryTally()}, lambda _: [], 10, 100)
     with pytest.raises(MemoryError):
         wider.restore(snapshot(log.executor))
 
@@ -295,8 +299,8 @@ def test_machine_without_a_name_is_refused() -> None:
 # --- results ---
 
 
-def test_digest_of_a_state_that_is_too_large_is_empty_and_comes_when_asked_for_all() -> None:
-    log, twin = Log(), Log()
+def test_digest_is_empty_if_the_state_exceeds_the_size_limit() -> None:
+    log, twin = ExecutorDriver(), ExecutorDriver()
     for each in (log, twin):
         each.apply(OpenSession(1))
         each.apply(put(1, 1, 7))
@@ -310,7 +314,7 @@ def test_digest_of_a_state_that_is_too_large_is_empty_and_comes_when_asked_for_a
     assert log.executor.digest(0) == whole  # it is known by now
 
 
-def test_results_digest_depends_on_every_result_and_on_where_it_stands() -> None:
+def test_results_digest_depends_on_every_result_and_its_position() -> None:
     digests = set()
     for batches in (
         [[put(1, 1, 1)]],
@@ -321,7 +325,7 @@ def test_results_digest_depends_on_every_result_and_on_where_it_stands() -> None
         [[put(1, 1, 1), OpenSession(9)]],
         [[], [put(1, 1, 1)]],
     ):
-        log = Log()
+        log = ExecutorDriver()
         log.apply(OpenSession(1), OpenSession(2))
         for batch in batches:
             log.apply(*batch)
@@ -329,8 +333,8 @@ def test_results_digest_depends_on_every_result_and_on_where_it_stands() -> None
     assert len(digests) == 7
 
 
-def test_results_digest_is_known_for_the_slots_of_the_window_only() -> None:
-    log = Log()
+def test_results_digest_is_retained_only_for_recent_slots() -> None:
+    log = ExecutorDriver()
     executor = log.executor
     assert executor.results_digest_at(0) is None
     assert executor.results_digest_at(1) is None
@@ -342,7 +346,7 @@ def test_results_digest_is_known_for_the_slots_of_the_window_only() -> None:
         executor.apply(slot, NOOP)
     assert executor.results_digest_at(RESULTS_WINDOW_SLOTS) is None
     assert executor.results_digest_at(RESULTS_WINDOW_SLOTS + 1) == first[:8]
-    other = Log().executor
+    other = ExecutorDriver().executor
     other.restore(snapshot(executor))
     last = executor.applied_through
     assert other.results_digest_at(last) == first[:8]
@@ -372,7 +376,7 @@ def change(table: SessionTable, action: str, number: int) -> None:
         )
 
 
-def test_table_whose_last_result_fills_a_chunk_ends_with_that_chunk() -> None:
+def test_session_snapshot_has_no_empty_trailing_chunk() -> None:
     table = SessionTable(4)
     session = table.use(table.open())
     assert session is not None
@@ -384,7 +388,7 @@ def test_table_whose_last_result_fills_a_chunk_ends_with_that_chunk() -> None:
 
 
 @given(ACTIONS, ACTIONS)
-def test_capture_of_sessions_is_of_its_moment_whatever_happens_while_it_is_read(
+def test_session_snapshot_is_unaffected_by_concurrent_changes(
     before: list[tuple[str, int]], during: list[tuple[str, int]]
 ) -> None:
     table = SessionTable(4)
@@ -406,7 +410,7 @@ def test_capture_of_sessions_is_of_its_moment_whatever_happens_while_it_is_read(
 
 
 @given(ACTIONS, st.integers(1, 100))
-def test_sessions_are_restored_wherever_their_chunks_are_cut(
+def test_sessions_are_restored_with_any_chunk_boundaries(
     actions: list[tuple[str, int]], width: int
 ) -> None:
     table = SessionTable(4)
@@ -421,7 +425,7 @@ def test_sessions_are_restored_wherever_their_chunks_are_cut(
             SessionTable(4).restore([spoilt])
 
 
-def test_sessions_that_stand_twice_in_a_snapshot_stop_the_node() -> None:
+def test_duplicate_session_in_a_snapshot_is_rejected() -> None:
     table = SessionTable(4)
     table.open()
     whole = b"".join(table.chunks())
@@ -429,14 +433,14 @@ def test_sessions_that_stand_twice_in_a_snapshot_stop_the_node() -> None:
         SessionTable(4).restore([whole[:8] + bytes(7) + b"\2" + whole[16:] * 2])
 
 
-def test_sessions_of_an_old_cluster_are_forgotten_and_their_ids_passed_over() -> None:
+def test_forget_all_drops_sessions_and_skips_their_ids() -> None:
     table = SessionTable(4)
     assert table.open() == 1
-    table.forget_all(100)
+    table.clear(100)
     assert (len(table), table.use(1), table.open()) == (0, None, 102)
 
 
-def test_capture_lets_go_of_the_table_once_it_is_read_and_only_of_its_own() -> None:
+def test_finished_session_snapshot_does_not_release_a_newer_one() -> None:
     table = SessionTable(4)
     table.open()
     first = iter(table.capture())
@@ -471,7 +475,7 @@ def test_apply_all_that_returns_the_wrong_type_or_count_fails_the_commands(
         def apply_all(self, commands: Sequence[bytes], at: Stamp) -> object:
             return given
 
-    log = Log(machine=Wrong)
+    log = ExecutorDriver(machine=Wrong)
     log.apply(OpenSession(1))
     log.batches.append([Submit(1, 1, 0, "a", (b"1", b"1"))])
     results = log.executor.apply(2, Value(7, b"1")).results[1]

@@ -7,7 +7,7 @@ import pytest
 from paxos.core.acl import ACCESS, Grant, change
 from paxos.core.executor import Executor
 from paxos.core.messages import OpenSession, Proved, Status, Submit
-from paxos.core.state_machine import Need, Ownership, SharedUse, StoredNeed
+from paxos.core.state_machine import Ownership, RequiredPermission, SharedUse, StoredNeed
 from paxos.core.value import Value
 
 
@@ -24,10 +24,14 @@ class Lockers:
         if command == b"?":
             yield StoredNeed("write", "payroll")
         kind = SharedUse if command.startswith(b"+") else Ownership
-        yield kind(command.decode().removeprefix("+"), "the locker", (Need("write", "lockers"),))
+        yield kind(
+            command.decode().removeprefix("+"),
+            "the locker",
+            (RequiredPermission("write", "lockers"),),
+        )
 
     def query_needs(self, query):
-        yield Need("read")
+        yield RequiredPermission("read")
 
     def query(self, query):
         return b""
@@ -48,7 +52,7 @@ def results(feature, name, commands, *grants):
         batch[:] = Proved(name), OpenSession(1)
         session = executor.apply(slot, Value(1, b"x"), feature).opened[0][1]
         batch[:] = Proved(name), Submit(session, 1, 0, machine, tuple(commands))
-        return executor.apply(slot + 1, Value(1, b"x"), feature).of_names[session, name]
+        return executor.apply(slot + 1, Value(1, b"x"), feature).results_by_sender[session, name]
 
     if grants:
         submit("anna", ACCESS, [change("grant", [Grant("anna", "administer"), *grants])])
@@ -92,9 +96,7 @@ def test_ownership_admits_the_owner_administrators_or_the_fallback(
 @pytest.mark.parametrize(
     ("feature", "readable", "is_named"), [(5, "x", True), (6, "x", False), (6, "payroll", True)]
 )
-def test_refusal_names_a_stored_path_only_to_its_readers_from_feature_level_6(
-    feature, readable, is_named
-):
+def test_denial_reveals_a_stored_path_only_to_its_readers_from_level_6(feature, readable, is_named):
     (result,) = results(feature, "bob", [b"?"], Grant("bob", "read", "", readable))
     assert result.data.startswith(b"not allowed: ")
     assert (b"payroll" in result.data) == is_named

@@ -8,24 +8,24 @@ from paxos.core.limits import Limits
 from paxos.core.messages import Accept, OpenSession, SessionOpened, Status
 from paxos.core.quorum import Quorums, QuorumSets
 from paxos.core.records import AcceptedRecord, DecidedRecord
-from paxos.testing.stepped import Stepped
-from tests.core.changes import ask, done, started
+from paxos.testing.stepped import SteppedCluster
+from tests.core.changes import complete_change, request_change, started
 from tests.core.test_replica import machines, put
 
 SIX = tuple(Voter(node, 100 + node) for node in range(1, 7))
 
 
-def open_sessions(cluster: Stepped, leader: NodeId, count: int, first: int = 1) -> None:
+def open_sessions(cluster: SteppedCluster, leader: NodeId, count: int, first: int = 1) -> None:
     for nonce in range(first, first + count):
         cluster.submit(leader, nonce, OpenSession(nonce))
         cluster.run(0.05)
 
 
-def opened(cluster: Stepped) -> int:
+def opened(cluster: SteppedCluster) -> int:
     return len([a for *_, a in cluster.replies if isinstance(a, SessionOpened)])
 
 
-def with_witness(limits: Limits | None = None) -> tuple[Stepped, NodeId]:
+def with_witness(limits: Limits | None = None) -> tuple[SteppedCluster, NodeId]:
     """Two full voters and a witness, node 3."""
     members = tuple(
         Member(node, 100 + node, Part.WITNESS if node == 3 else Part.VOTER) for node in (1, 2, 3)
@@ -34,7 +34,7 @@ def with_witness(limits: Limits | None = None) -> tuple[Stepped, NodeId]:
     return started(founding=founding, limits=limits)
 
 
-def test_six_nodes_decide_with_any_two_while_the_leader_stands() -> None:
+def test_leader_and_one_of_five_peers_can_commit_with_a_phase_2_quorum_of_two() -> None:
     cluster, leader = started(founding=Configuration(1, Quorums(frozenset(SIX), 5, 2)))
     friend = next(node for node in range(1, 7) if node != leader)
     for node in range(1, 7):
@@ -45,7 +45,7 @@ def test_six_nodes_decide_with_any_two_while_the_leader_stands() -> None:
     assert cluster.leaders() == [leader]
 
 
-def test_six_nodes_elect_with_five_and_not_with_four() -> None:
+def test_election_needs_the_phase_1_quorum_of_five_out_of_six() -> None:
     cluster, leader = started(founding=Configuration(1, Quorums(frozenset(SIX), 5, 2)))
     rest = [node for node in range(1, 7) if node != leader]
     cluster.stop(leader)
@@ -57,7 +57,7 @@ def test_six_nodes_elect_with_five_and_not_with_four() -> None:
     assert len(cluster.leaders()) == 1
 
 
-def test_six_nodes_in_rows_and_columns_decide_with_a_row() -> None:
+def test_grid_quorum_commits_with_one_row() -> None:
     """Explicit quorums: phase 2 is a row of two, phase 1 is a column of three."""
     rows = [frozenset(SIX[2 * row : 2 * row + 2]) for row in range(3)]
     columns = [frozenset(SIX[column::2]) for column in range(2)]
@@ -71,7 +71,7 @@ def test_six_nodes_in_rows_and_columns_decide_with_a_row() -> None:
     assert opened(cluster) == 2
 
 
-def test_witness_stands_in_for_a_full_voter_that_is_lost() -> None:
+def test_witness_keeps_the_cluster_available_after_a_full_voter_fails() -> None:
     cluster, leader = with_witness()
     assert leader != 3
     session = cluster.open_session(leader, 7)
@@ -87,7 +87,7 @@ def test_witness_stands_in_for_a_full_voter_that_is_lost() -> None:
     assert cluster.replicas[3].executor.applied_through == 0
 
 
-def test_witness_alone_knows_what_a_lost_leader_decided() -> None:
+def test_value_accepted_only_by_leader_and_witness_survives_failover() -> None:
     """The other full voter never heard of it: the witness's vote carries the value over."""
     cluster, leader = with_witness()
     other = next(node for node in (1, 2) if node != leader)
@@ -102,35 +102,33 @@ def test_witness_alone_knows_what_a_lost_leader_decided() -> None:
     assert cluster.replicas[other].executor.query("r", b"")[1] == b"x"
 
 
-def slots_kept(cluster: Stepped, node: NodeId) -> set[int]:
+def slots_kept(cluster: SteppedCluster, node: NodeId) -> set[int]:
     kept = (AcceptedRecord, DecidedRecord)
     return {record.slot for record in cluster.log[node] if isinstance(record, kept)}
 
 
-def test_full_voter_that_died_is_replaced_though_it_was_needed_to_confirm_the_latest_change() -> (
-    None
-):
+def test_dead_full_voter_can_be_replaced_while_the_last_change_is_unsettled() -> None:
     """Only a change that removes the dead voter can settle, and it settles earlier ones too."""
     cluster, leader = with_witness()
     dead = 3 - leader
     parts = {1: Part.VOTER, 2: Part.VOTER, 3: Part.WITNESS}
-    done(cluster, parts)
+    complete_change(cluster, parts)
     for node in parts:  # a restart discards the knowledge that the change is settled
         cluster.start(node)
     cluster.stop(dead)
     cluster.run(3.0)
     cluster.join(4)
-    ask(cluster, parts | {4: Part.LEARNER}, number=1)
+    request_change(cluster, parts | {4: Part.LEARNER}, number=1)
     cluster.run(2.0)
     assert cluster.configuration(leader).version == 3
-    assert len(cluster.admin_answers()) == 1
-    ask(cluster, {leader: Part.VOTER, 3: Part.WITNESS, 4: Part.VOTER}, number=2)
+    assert len(cluster.admin_responses()) == 1
+    request_change(cluster, {leader: Part.VOTER, 3: Part.WITNESS, 4: Part.VOTER}, number=2)
     cluster.run(2.0)
-    answers = cluster.admin_answers()[1:]
+    answers = cluster.admin_responses()[1:]
     assert [(a.number, a.status) for a in answers] == [(1, Status.DONE), (2, Status.DONE)]
 
 
-def test_witness_forgets_only_what_full_voters_have_in_snapshots() -> None:
+def test_witness_compacts_only_slots_that_full_voters_have_in_snapshots() -> None:
     """With one of them down the other's snapshot alone is not enough: it may be lost too."""
     limits = Limits(snapshot_entries=5, kept_entries=1)
     cluster, leader = with_witness(limits)
@@ -160,7 +158,9 @@ def test_accept_goes_to_voters_and_witnesses_and_not_to_learners() -> None:
         Member(4, 104, Part.LEARNER),
     )
     quorums = Quorums.majority([member.voter for member in members[:3]])
-    cluster = Stepped(founding=Configuration(1, quorums, members), machines=machines)
+    cluster = SteppedCluster(
+        initial_configuration=Configuration(1, quorums, members), machines=machines
+    )
     cluster.run(2.0)
     (leader,) = cluster.leaders()
     cluster.submit(leader, 7, OpenSession(1))

@@ -8,10 +8,10 @@ import pytest
 
 from paxos.codec import encode_submission, read_submission
 from paxos.core.events import Submitted
-from paxos.core.gather import MISSES_MAX, PAUSE_S, PROMPT_S, WAIT_MAX_S
+from paxos.core.gather import BUSY_WINDOW_S, MISSES_MAX, PAUSE_S, WAIT_MAX_S
 from paxos.core.messages import OpenSession
 from paxos.core.proposal_queue import SHARE_BYTES, ProposalQueue
-from paxos.testing.stepped import Stepped
+from paxos.testing.stepped import SteppedCluster
 
 SLOT_S = 0.001
 
@@ -26,7 +26,7 @@ class Leader:
 
     def sleep(self, seconds):
         self.now += seconds
-        self.queue.note_time(self.now)
+        self.queue.tick(self.now)
 
     def submit(self, *clients, size=10):
         """Queue one submission per connection, and return whether a batch is due."""
@@ -37,7 +37,7 @@ class Leader:
     def decide(self):
         """Build a batch and decide it. Return its connections."""
         batch = self.queue.take(self.now)
-        self.queue.decided(batch)
+        self.queue.on_decided(batch)
         self.sleep(self.slot_s)
         return sorted(batch.sizes)
 
@@ -80,13 +80,13 @@ def test_batch_waits_until_every_busy_connection_has_submitted():
     assert leader.queue.deadline == math.inf
 
 
-def test_two_groups_that_take_turns_are_merged():
+def test_alternating_writers_are_merged_into_one_batch():
     leader = Leader()
     leader.make_busy(1)
     assert leader.submit(1)
     in_flight = leader.queue.take(leader.now)
     assert not leader.submit(2)
-    leader.queue.decided(in_flight)
+    leader.queue.on_decided(in_flight)
     leader.sleep(SLOT_S)
     assert leader.submit(1)
     assert leader.decide() == [1, 2]
@@ -103,17 +103,17 @@ def test_connection_that_stops_costs_one_short_wait(slot_s):
     assert leader.submit(1)
 
 
-def test_connections_that_write_now_and_then_are_not_waited_for():
+def test_batch_does_not_wait_for_occasional_writers():
     leader = Leader()
     for _ in range(5):
         assert leader.submit(1, 2)
         leader.decide()
         assert leader.submit(3)
         leader.decide()
-        leader.sleep(PROMPT_S)
+        leader.sleep(BUSY_WINDOW_S)
 
 
-def test_connection_is_not_waited_for_long_after_its_results():
+def test_batch_does_not_wait_for_a_connection_that_became_idle():
     leader = Leader()
     leader.make_busy(1, 2)
     leader.sleep(WAIT_MAX_S)
@@ -141,7 +141,7 @@ def test_nothing_waits_on_a_frozen_clock_or_with_slow_slots(slot_s):
     assert leader.submit(1)
 
 
-def test_gathering_pauses_after_waits_that_gain_nothing():
+def test_group_commit_is_suspended_after_repeated_useless_waits():
     leader = Leader()
     for _ in range(MISSES_MAX):
         leader.make_busy(1, 2)
@@ -157,7 +157,7 @@ def test_gathering_pauses_after_waits_that_gain_nothing():
     assert not leader.submit(1)
 
 
-def test_gathering_continues_after_waits_that_gain_something():
+def test_group_commit_continues_while_waiting_enlarges_batches():
     leader = Leader()
     for _ in range(2 * MISSES_MAX):
         leader.make_busy(1, 2, 3)
@@ -168,7 +168,7 @@ def test_gathering_continues_after_waits_that_gain_something():
 
 
 def test_replica_proposes_a_waiting_batch_at_its_deadline():
-    cluster = Stepped()
+    cluster = SteppedCluster()
     cluster.run(2.0)
     (leader,) = cluster.leaders()
     proposer = cluster.replicas[leader].proposer

@@ -18,9 +18,9 @@ from paxos.core.config import FEATURE, FEATURE_STRICT_BATCHES
 from paxos.core.errors import Abort, MachineIncompatible
 from paxos.core.executor import Executor
 from paxos.core.messages import OpenSession, Proved, Status, Submit
-from paxos.core.state_machine import CRASHED, CommandFailed, Need
+from paxos.core.state_machine import CRASHED, CommandFailed, RequiredPermission
 from paxos.core.value import Value
-from tests.core.test_executor import GOVERNING
+from tests.core.test_executor import ACTIVE_CONFIGURATIONS
 
 
 class Custom(BaseException):
@@ -81,7 +81,7 @@ class Replica:
         self.batch: list[Any] = [Proved("ann"), OpenSession(1)]
         self.executor = Executor({"m": self.machine}, lambda _: self.batch, 10, 100)
         self.noted: list[BaseException] = []
-        self.executor.note = lambda _machine, _slot, error: self.noted.append(error)
+        self.executor.on_error = lambda _machine, _slot, error: self.noted.append(error)
         self.executor.apply(1, Value(1, b"x"), feature)
         self.requests = 0
 
@@ -90,10 +90,14 @@ class Replica:
         self.requests += len(commands)
         slot = self.executor.applied_through + 1
         applied = self.executor.apply(slot, Value(slot, b"x"), self.feature)
-        return [(each.status, each.data) for each in applied.of(1, "ann")]
+        return [(each.status, each.data) for each in applied.results_for(1, "ann")]
 
     def chunks(self) -> list[bytes]:
-        return [p.chunk for p in self.executor.snapshot(GOVERNING).parts() if p.section == "m"]
+        return [
+            p.chunk
+            for p in self.executor.snapshot(ACTIVE_CONFIGURATIONS).parts()
+            if p.section == "m"
+        ]
 
 
 def crashed(error: type[BaseException]) -> tuple[Status, bytes]:
@@ -118,9 +122,12 @@ def test_exception_from_apply_all_fails_its_commands(error: type[BaseException])
 
 @pytest.mark.parametrize(
     "hook",
-    [*map(raising, ERRORS), *map(returning, (None, 7, "write", Need("write"), [None]))],
+    [
+        *map(raising, ERRORS),
+        *map(returning, (None, 7, "write", RequiredPermission("write"), [None])),
+    ],
 )
-def test_needs_that_raise_or_are_junk_deny_the_request(hook: Callable[..., Any]) -> None:
+def test_failing_or_invalid_permission_hook_denies_the_request(hook: Callable[..., Any]) -> None:
     replica = Replica(command_needs=hook, query_needs=hook, apply=raising(Abort))
     replica.submit(b"grant\tann\tadminister\t\t", to=".access")
     ((status, data),) = replica.submit(b"a")
@@ -129,7 +136,7 @@ def test_needs_that_raise_or_are_junk_deny_the_request(hook: Callable[..., Any])
 
 
 @pytest.mark.parametrize("error", [MemoryError, Abort])
-def test_exception_that_depends_on_the_node_is_no_result(error: type[BaseException]) -> None:
+def test_node_local_exception_propagates_out_of_the_executor(error: type[BaseException]) -> None:
     with pytest.raises(error):
         Replica(apply=raising(error)).submit(b"a")
 
@@ -201,7 +208,7 @@ def like_trio(signum: int, frame: object) -> None:
         (lambda *_: sys.exit(), SystemExit),
     ],
 )
-def test_exception_from_a_signal_handler_is_never_a_result(
+def test_exception_from_a_signal_handler_propagates_out_of_the_executor(
     handler_of_sigint: Callable[[Any], object],
     hook: Callable[..., bytes],
     handler: Any,
@@ -237,14 +244,14 @@ def test_exception_that_is_its_own_context_fails_the_command() -> None:
 @pytest.mark.parametrize(
     "hook", [*map(raising, ERRORS), *map(returning, (None, 7, b"query", ["query"], [[]]))]
 )
-def test_failing_stirs_or_stirred_queries_polls_every_watch(hook: Callable[..., Any]) -> None:
+def test_failing_change_notification_hook_polls_every_watch(hook: Callable[..., Any]) -> None:
     executor = Replica(stirs=hook, stirred_queries=hook).executor
-    assert executor.stirred(by_query=True) == executor.stirred(by_query=False) == {}
+    assert executor.changed_watches(by_query=True) == executor.changed_watches(by_query=False) == {}
 
 
-def test_stirred_queries_are_read_once_and_without_duplicates() -> None:
+def test_changed_queries_are_read_once_and_deduplicated() -> None:
     executor = Replica(stirred_queries=returning(iter([b"a", b"b", b"a"]))).executor
-    assert list(executor.stirred(by_query=True)["m"]) == [b"a", b"b"]
+    assert list(executor.changed_watches(by_query=True)["m"]) == [b"a", b"b"]
 
 
 # --- timers ---
@@ -254,7 +261,7 @@ def test_stirred_queries_are_read_once_and_without_duplicates() -> None:
     ("given", "due"),
     [(1.5, 2), (Decimal(3), 3), (True, 1), (float("-inf"), 0), (float("inf"), None)],
 )
-def test_due_accepts_any_kind_of_number(given: object, due: int | None) -> None:
+def test_due_hook_may_return_any_numeric_type(given: object, due: int | None) -> None:
     assert hooks.checked_due(given) == due
 
 
@@ -275,7 +282,7 @@ def raising_later(error: type[BaseException]) -> Callable[..., Any]:
 )
 def test_failing_snapshot_raises_a_printable_exception_when_read(hook: Callable[..., Any]) -> None:
     executor = Replica(snapshot=hook).executor
-    snapshot = executor.snapshot(GOVERNING)
+    snapshot = executor.snapshot(ACTIVE_CONFIGURATIONS)
     with pytest.raises(Exception, match=r".*"):  # matching prints it
         list(snapshot.parts())
     assert executor.digest() == b""
@@ -286,10 +293,12 @@ def generator_function(self: Any) -> Iterator[bytes]:
 
 
 @pytest.mark.parametrize("snapshot", [generator_function, lambda self: self.log])
-def test_snapshot_that_captures_nothing_is_read_at_once(snapshot: Callable[..., Any]) -> None:
+def test_snapshot_that_references_live_state_is_copied_immediately(
+    snapshot: Callable[..., Any],
+) -> None:
     replica = Replica(snapshot=snapshot)
     replica.machine.log = [bytearray(b"before")]
-    taken = replica.executor.snapshot(GOVERNING)
+    taken = replica.executor.snapshot(ACTIVE_CONFIGURATIONS)
     replica.machine.log[0][:] = b"after"
     replica.machine.log.append(b"after")
     assert [part.chunk for part in taken.parts() if part.section == "m"] == [b"before"]
@@ -310,13 +319,13 @@ def test_failing_restore_or_skip_numbers_names_the_method(hook: Callable[..., An
         hooks.skip_numbers("m", machine, 1)
 
 
-def test_working_skip_numbers_is_called() -> None:
+def test_skip_numbers_hook_is_called() -> None:
     machine = Mock()
     hooks.skip_numbers("m", machine, 7)
     machine.skip_numbers.assert_called_once_with(7)
 
 
-def test_restore_that_raises_an_error_of_the_library_keeps_it() -> None:
+def test_library_error_from_restore_is_not_wrapped() -> None:
     with pytest.raises(SnapshotInvalid):
         hooks.restore("m", machine_with(restore=raising(SnapshotInvalid)), [])
 

@@ -16,13 +16,13 @@ from paxos.core.quorum import Quorums
 from paxos.core.results import Applied
 from paxos.core.sessions import SessionTable
 from paxos.core.snapshot import SESSIONS
-from paxos.core.state_machine import CommandFailed, Need, Stamp
+from paxos.core.state_machine import CommandFailed, RequiredPermission, Stamp
 from paxos.core.value import Value
 
-FOUNDING = Configuration(1, Quorums.majority([Voter(1, 1)]))
+INITIAL_CONFIGURATION = Configuration(1, Quorums.majority([Voter(1, 1)]))
 
 
-class Shelf:
+class PathStore:
     """Keeps texts under paths: ``path=text`` puts one, ``path`` alone asks for it."""
 
     def __init__(self) -> None:
@@ -39,13 +39,13 @@ class Shelf:
     def watch(self, query: bytes) -> bytes | None:
         return self.texts.get(query)
 
-    def command_needs(self, command: bytes) -> Iterator[Need]:
+    def command_needs(self, command: bytes) -> Iterator[RequiredPermission]:
         if b"=" not in command:
             raise CommandFailed("malformed: no text")
-        yield Need("write", command.partition(b"=")[0].decode())
+        yield RequiredPermission("write", command.partition(b"=")[0].decode())
 
-    def query_needs(self, query: bytes) -> Iterator[Need]:
-        yield Need("read", query.decode())
+    def query_needs(self, query: bytes) -> Iterator[RequiredPermission]:
+        yield RequiredPermission("read", query.decode())
 
     def snapshot(self) -> Iterable[bytes]:
         return [repr(sorted(self.texts.items())).encode()]
@@ -57,8 +57,8 @@ class Shelf:
 class Plain:
     """A state machine without permission hooks."""
 
-    apply, query = Shelf.apply, Shelf.query
-    snapshot, restore = Shelf.snapshot, Shelf.restore
+    apply, query = PathStore.apply, PathStore.query
+    snapshot, restore = PathStore.snapshot, PathStore.restore
 
     def __init__(self) -> None:
         self.texts: dict[bytes, bytes] = {}
@@ -67,16 +67,16 @@ class Plain:
 Item = Submit | OpenSession | Malformed | Proved
 
 
-class Log:
+class ExecutorDriver:
     """An executor, and batches by number instead of by bytes."""
 
     def __init__(self, sessions: int = 10) -> None:
         self.batches: list[list[Item]] = []
-        self.shelf = Shelf()
+        self.shelf = PathStore()
         machines = {"shelf": self.shelf, "plain": Plain()}
         self.executor = Executor(machines, self._unpack, sessions, 10)
         self.noted: list[str] = []
-        self.executor.note = lambda machine, slot, error: self.noted.append(str(error))
+        self.executor.on_error = lambda machine, slot, error: self.noted.append(str(error))
 
     def _unpack(self, commands: bytes) -> list[Item]:
         return self.batches[int(commands)]
@@ -98,8 +98,8 @@ class Log:
         if not name:
             return self.apply(submit).results[session][0]
         applied = self.apply(Proved(name), submit)
-        assert applied.of_names is not None
-        return applied.of_names[session, name][0]
+        assert applied.results_by_sender is not None
+        return applied.results_by_sender[session, name][0]
 
     def begin(self, *grants: Grant) -> int:
         """Make anna the administrator, add ``grants``, and return her session."""
@@ -115,8 +115,8 @@ BOB = Grant("bob", "write", "shelf", "bobs")
 REFUSED = b"not allowed: bob may not write annas in shelf; an administrator can allow it:"
 
 
-def test_command_is_judged_by_the_rights_at_its_place_in_the_log() -> None:
-    log = Log()
+def test_command_is_authorized_by_the_acl_at_its_log_position() -> None:
+    log = ExecutorDriver()
     annas = log.begin(BOB)
     bobs = log.open("bob")
     assert log.send("bob", bobs, 1, b"bobs/a=1").status == Status.DONE
@@ -130,8 +130,8 @@ def test_command_is_judged_by_the_rights_at_its_place_in_the_log() -> None:
     assert log.shelf.texts == {b"bobs/a": b"1"}
 
 
-def test_retry_gets_the_first_answer_whatever_was_granted_or_revoked_since() -> None:
-    log = Log()
+def test_retry_returns_the_original_result_after_an_acl_change() -> None:
+    log = ExecutorDriver()
     annas = log.begin(BOB)
     bobs = log.open("bob")
     done, refused = log.send("bob", bobs, 1, b"bobs=1"), log.send("bob", bobs, 2, b"annas=1")
@@ -143,21 +143,21 @@ def test_retry_gets_the_first_answer_whatever_was_granted_or_revoked_since() -> 
     assert log.send("bob", bobs, 3, b"annas=1").status == Status.DONE
 
 
-def test_session_of_another_name_is_expired_and_neither_used_nor_acknowledged() -> None:
-    log = Log(sessions=3)
+def test_session_of_another_user_appears_expired_and_is_unaffected() -> None:
+    log = ExecutorDriver(sessions=3)
     log.begin(BOB, Grant("eve", "read", "shelf"))
     bobs, eves = log.open("bob"), log.open("eve")
     done = log.send("bob", bobs, 1, b"bobs=1")
     stolen = log.apply(Proved("eve"), Submit(bobs, 1, 1, "shelf", (b"eves=1",)))
     slot = log.executor.applied_through
     expired = [Result(1, Status.EXPIRED, slot, b"session expired")]
-    assert (stolen.results, stolen.of_names) == ({}, {(bobs, "eve"): expired})
+    assert (stolen.results, stolen.results_by_sender) == ({}, {(bobs, "eve"): expired})
     assert log.send("bob", bobs, 1, b"bobs=1") == done
     assert log.send("eve", eves + 1, 1, b"a=1").status == Status.EXPIRED
 
 
-def test_who_has_no_right_opens_no_session_and_is_told_so() -> None:
-    log = Log()
+def test_user_without_permissions_gets_an_error_and_no_session() -> None:
+    log = ExecutorDriver()
     annas = log.begin(BOB)
     count = log.executor.sessions
     for name, text in (("eve", b"eve has no rights in this cluster"), ("", b"proved no name")):
@@ -170,8 +170,8 @@ def test_who_has_no_right_opens_no_session_and_is_told_so() -> None:
     assert log.send("eve", none, 1, b"a=1").status == Status.EXPIRED
 
 
-def test_session_from_before_the_first_right_is_its_authors_and_no_others() -> None:
-    log = Log()
+def test_enabling_the_acl_expires_all_sessions_except_the_administrators() -> None:
+    log = ExecutorDriver()
     old = log.open()
     annas = log.begin(BOB)
     again = change("grant", [Grant("anna", ADMINISTER), BOB])
@@ -182,8 +182,8 @@ def test_session_from_before_the_first_right_is_its_authors_and_no_others() -> N
     assert log.send("", old, 1, b"a=1").status == Status.EXPIRED
 
 
-def test_full_table_drops_a_session_of_the_name_that_has_most() -> None:
-    log = Log(sessions=5)
+def test_full_session_table_evicts_from_the_user_with_the_most_sessions() -> None:
+    log = ExecutorDriver(sessions=5)
     log.begin(BOB, Grant("eve", "read", "shelf"))
     old = log.open("")
     assert log.executor.sessions == 1, "nobody opens one"
@@ -195,15 +195,15 @@ def test_full_table_drops_a_session_of_the_name_that_has_most() -> None:
     assert log.send("", old, 1, b"a=1").status == Status.REFUSED
 
 
-def test_full_table_drops_first_what_nobody_can_use_any_more() -> None:
+def test_full_session_table_evicts_anonymous_sessions_first() -> None:
     table = SessionTable(2)
     annas, _old = table.open("anna"), table.open()
     assert table.owner(table.open("bob")) == "bob"
     assert table.owner(annas) == "anna"
 
 
-def test_machine_that_says_nothing_of_its_parts_takes_rights_as_a_whole() -> None:
-    log = Log()
+def test_machine_without_permission_hooks_uses_machine_wide_grants() -> None:
+    log = ExecutorDriver()
     log.begin(Grant("bob", "write", "plain"), Grant("eve", "read", "plain"), BOB)
     bobs, eves = log.open("bob"), log.open("eve")
     assert log.send("bob", bobs, 1, b"a=1", "plain").status == Status.DONE
@@ -212,16 +212,16 @@ def test_machine_that_says_nothing_of_its_parts_takes_rights_as_a_whole() -> Non
     assert log.executor.query("plain", b"a", "bob")[0] == Status.FAILED
 
 
-def test_what_is_no_command_is_refused_as_that_and_not_applied() -> None:
-    log = Log()
+def test_malformed_command_fails_without_being_applied() -> None:
+    log = ExecutorDriver()
     log.begin(BOB)
     malformed = log.send("bob", log.open("bob"), 1, b"bobs")
     assert (malformed.status, malformed.data) == (Status.FAILED, b"malformed: no text")
     assert log.shelf.texts == {}
 
 
-def test_query_and_each_answer_of_a_watch_are_judged_on_the_state_that_answers() -> None:
-    log = Log()
+def test_queries_and_watch_events_are_authorized_by_the_current_acl() -> None:
+    log = ExecutorDriver()
     annas = log.begin(Grant("eve", "read", "shelf", "a"))
     query, watch = log.executor.query, log.executor.watch
     assert query("shelf", b"a", "eve") == (Status.DONE, b"")
@@ -238,29 +238,29 @@ def test_query_and_each_answer_of_a_watch_are_judged_on_the_state_that_answers()
     assert b"eve may not read a in shelf" in answer[1]
 
 
-def test_rights_are_asked_for_by_who_proved_a_name_and_unknown_to_others() -> None:
-    log = Log()
+def test_acl_is_hidden_from_unauthenticated_clients() -> None:
+    log = ExecutorDriver()
     assert log.executor.query(ACCESS, b"mine", "bob") == (Status.DONE, b"\tbob")
     assert b"no state machine is named '.access'" in log.executor.query(ACCESS, b"mine")[1]
     nobody = log.send("", log.open(), 1, change("grant", [Grant("x", ADMINISTER)]), ACCESS)
     assert b"no state machine is named '.access'" in nobody.data
-    assert not log.executor.rights.grants
+    assert not log.executor.acl.grants
 
 
-def test_malformed_submission_is_answered_to_its_sender() -> None:
-    log = Log()
+def test_error_for_a_malformed_submission_is_routed_to_its_sender() -> None:
+    log = ExecutorDriver()
     nonsense = Malformed(4, 1)
     applied = log.apply(Proved("eve"), nonsense, nonsense, Proved("bob"), nonsense)
     assert list(applied.results) == [4]
-    assert applied.of_names is not None
-    assert list(applied.of_names) == [(4, "eve"), (4, "bob")]
+    assert applied.results_by_sender is not None
+    assert list(applied.results_by_sender) == [(4, "eve"), (4, "bob")]
 
 
-def test_snapshot_has_rights_in_a_section_of_their_own_and_only_if_there_are_any() -> None:
-    log, other = Log(), Log()
-    governing = (Governing(1, FOUNDING),)
+def test_snapshot_has_an_acl_section_only_if_grants_exist() -> None:
+    log, other = ExecutorDriver(), ExecutorDriver()
+    governing = (Governing(1, INITIAL_CONFIGURATION),)
 
-    def sections(taken: Log) -> list[str]:
+    def sections(taken: ExecutorDriver) -> list[str]:
         return [part.section for part in taken.executor.snapshot(governing).parts()]
 
     assert sections(log) == [SESSIONS, "plain", "shelf"]
@@ -273,17 +273,17 @@ def test_snapshot_has_rights_in_a_section_of_their_own_and_only_if_there_are_any
     assert other.executor.digest() == before
     assert other.send("bob", bobs, 1, b"bobs=1").status == Status.DONE
     assert other.send("eve", bobs, 1, b"bobs=1").status == Status.EXPIRED
-    assert other.executor.restore(Log().executor.snapshot(governing)) is True
-    assert not other.executor.rights.grants
+    assert other.executor.restore(ExecutorDriver().executor.snapshot(governing)) is True
+    assert not other.executor.acl.grants
 
 
-def test_who_changed_the_members_is_remembered() -> None:
-    log = Log()
+def test_membership_change_is_audited_with_its_requester() -> None:
+    log = ExecutorDriver()
     log.begin()
-    log.executor.apply(3, Value(None, b"anna", Change(FOUNDING)))
-    assert log.executor.rights.did[-1][2:] == ("anna", "change members to configuration 1")
+    log.executor.apply(3, Value(None, b"anna", Change(INITIAL_CONFIGURATION)))
+    assert log.executor.acl.did[-1][2:] == ("anna", "change members to configuration 1")
 
 
-def test_machine_of_the_rights_name_is_refused() -> None:
+def test_reserved_acl_machine_name_is_rejected() -> None:
     with pytest.raises(InvariantBroken, match="can be named"):
-        Executor({ACCESS: Shelf()}, lambda _: [], 1, 1)
+        Executor({ACCESS: PathStore()}, lambda _: [], 1, 1)

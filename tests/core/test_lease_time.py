@@ -10,14 +10,14 @@ from paxos.core.messages import Accept, OpenSession
 from paxos.core.quorum import Quorums
 from paxos.core.replicated_clock import CHECKPOINT_US, TIMER_CHECKPOINT_US
 from paxos.core.state_machine import Stamp
-from paxos.testing.stepped import Stepped
+from paxos.testing.stepped import SteppedCluster
 from statemachines.edge_config.lease_requests import grant_command
 from statemachines.edge_config.machine import EdgeConfig
 
 S = 1_000_000
 
 
-class Cluster(Stepped):
+class Cluster(SteppedCluster):
     wall_error = 0
 
     def _set_clock(self, monotonic: float) -> None:
@@ -108,7 +108,7 @@ def test_only_a_pipelined_batch_at_the_new_feature_level_names_its_predecessor(
     feature: int,
 ) -> None:
     quorums = Quorums.majority({Voter(node, 100 + node) for node in (1, 2, 3)})
-    cluster = Cluster(founding=Configuration(1, quorums, feature=feature))
+    cluster = Cluster(initial_configuration=Configuration(1, quorums, feature=feature))
     leader = cluster.leader()
     for client in (2, 3):
         cluster.submit(leader, client, OpenSession(client))

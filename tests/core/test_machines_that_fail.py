@@ -14,7 +14,7 @@ from paxos.core.state_machine import Stamp, pass_time
 from paxos.core.value import Value
 from tests.core.test_executor import Tally
 
-GOVERNING = (Governing(1, Configuration(1, Quorums.majority([Voter(1, 1)]))),)
+ACTIVE_CONFIGURATIONS = (Governing(1, Configuration(1, Quorums.majority([Voter(1, 1)]))),)
 
 
 class Alarm:
@@ -57,27 +57,27 @@ def executor(machine: Alarm) -> tuple[Executor, list[str]]:
     """Return an executor that has applied one slot, and the errors that it reports."""
     made = Executor({"a": machine}, lambda _: [], 10, 10)
     told: list[str] = []
-    made.note = lambda name, slot, error: told.append(f"{name} {slot} {error}")
+    made.on_error = lambda name, slot, error: told.append(f"{name} {slot} {error}")
     made.apply(1, Value(5, b"", None, 5))
     return made, told
 
 
-def test_state_that_cannot_be_written_has_no_digest_and_is_told_of() -> None:
+def test_failing_snapshot_hook_is_reported_and_gives_an_empty_digest() -> None:
     made, told = executor(Alarm("snapshot"))
     assert made.digest() == b""
     assert told == ["a 1 no snapshot"]
     assert executor(Alarm())[0].digest()
 
 
-def test_snapshot_that_a_machine_refuses_fails_only_where_it_is_read() -> None:
+def test_failing_snapshot_hook_raises_only_when_the_snapshot_is_read() -> None:
     made, _ = executor(Alarm("snapshot"))
-    snapshot = made.snapshot(GOVERNING)
+    snapshot = made.snapshot(ACTIVE_CONFIGURATIONS)
     with pytest.raises(RuntimeError, match="no snapshot"):
         list(snapshot.parts())
 
 
 @pytest.mark.parametrize("call", ["digest", "snapshot", "due", "pass_time"])
-def test_lack_of_memory_is_of_this_node_alone_and_ends_it(call: str) -> None:
+def test_memory_error_in_a_hook_propagates(call: str) -> None:
     """Other nodes may succeed, so continuing would make this node diverge."""
     made, told = executor(Alarm())
     made._machines["a"]._broken = "snapshot" if call == "digest" else call  # type: ignore[attr-defined]
@@ -86,20 +86,20 @@ def test_lack_of_memory_is_of_this_node_alone_and_ends_it(call: str) -> None:
         if call == "digest":
             made.digest()
         elif call == "snapshot":
-            made.snapshot(GOVERNING)
+            made.snapshot(ACTIVE_CONFIGURATIONS)
         else:
             made.apply(2, Value(20, b"", None, 20))
     assert told == []
 
 
-def test_time_passes_in_a_machine_without_a_replica_when_something_is_due() -> None:
+def test_pass_time_fires_a_due_timer_without_a_replica() -> None:
     alarm = Alarm()
     for time in (9, 10, 11):
         pass_time(alarm, Stamp(1, 0, time))
     assert alarm.rang == [10]
 
 
-def test_time_changes_nothing_in_a_machine_that_does_not_ask_for_it() -> None:
+def test_pass_time_ignores_a_machine_without_timers() -> None:
     machine = Tally()
     pass_time(machine, Stamp(1, 0, 10))
     assert machine.total == 0

@@ -12,7 +12,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.core.churned import STEPS, Churned
+from tests.core.churned import STEPS, ChurnCluster
 
 pytestmark = pytest.mark.costly
 
@@ -24,10 +24,10 @@ pytestmark = pytest.mark.costly
     alpha=st.sampled_from([1, 2, 3, 16]),
     steps=st.lists(st.sampled_from(STEPS), min_size=4, max_size=20),
 )
-def test_chain_of_changes_under_any_schedule_is_safe_and_ends_whole(
+def test_random_changes_under_faults_are_safe_and_the_cluster_recovers(
     seed: int, alpha: int, steps: list[str]
 ) -> None:
-    cluster = Churned(seed, alpha)
+    cluster = ChurnCluster(seed, alpha)
     cluster.run(1.5)
     for step in steps:
         cluster.step(step)
@@ -39,11 +39,11 @@ def test_chain_of_changes_under_any_schedule_is_safe_and_ends_whole(
 
 
 @pytest.mark.uncounted
-def test_random_changes_do_change_the_members() -> None:
+def test_random_schedules_complete_changes_and_wipe_nodes() -> None:
     """Guards against a vacuous test: the random schedules must complete changes and wipe nodes."""
     versions, wiped = 0, 0
     for seed in range(6):
-        cluster = Churned(seed, alpha=3)
+        cluster = ChurnCluster(seed, alpha=3)
         cluster.run(1.5)
         for _ in range(8):
             cluster.some_change()

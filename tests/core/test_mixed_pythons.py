@@ -7,13 +7,13 @@ import pytest
 from paxos.core.config import FEATURE
 from paxos.core.events import PeerConnected
 from paxos.core.ids import NodeId
-from paxos.testing.stepped import Stepped
+from paxos.testing.stepped import SteppedCluster
 from tests.core.test_membership import started
 
 MAJORITY = "3.13"
 
 
-def tell(cluster: Stepped, pythons: dict[NodeId, str]) -> None:
+def announce_versions(cluster: SteppedCluster, pythons: dict[NodeId, str]) -> None:
     """Announce Python versions as the handshake does: empty if both peers run the same one."""
     for node, mine in pythons.items():
         for other, theirs in pythons.items():
@@ -22,25 +22,25 @@ def tell(cluster: Stepped, pythons: dict[NodeId, str]) -> None:
                 cluster.handle(node, PeerConnected(cluster.identity[other], FEATURE, python))
 
 
-def leaders(cluster: Stepped) -> list[NodeId]:
+def leaders(cluster: SteppedCluster) -> list[NodeId]:
     return [node for node, replica in cluster.replicas.items() if replica.proposer.leading]
 
 
-def test_leader_on_a_python_that_most_do_not_run_gives_way_to_one_of_those() -> None:
+def test_leader_on_a_minority_python_version_steps_down() -> None:
     cluster, leader = started()
     others = [node for node in (1, 2, 3) if node != leader]
-    tell(cluster, {leader: "3.11", others[0]: "3.11", others[1]: MAJORITY})
+    announce_versions(cluster, {leader: "3.11", others[0]: "3.11", others[1]: MAJORITY})
     cluster.run(2.0)
     assert leaders(cluster) == [leader]
-    tell(cluster, {leader: "3.11", others[0]: MAJORITY, others[1]: MAJORITY})
+    announce_versions(cluster, {leader: "3.11", others[0]: MAJORITY, others[1]: MAJORITY})
     cluster.run(5.0)
     (successor,) = leaders(cluster)
     assert successor in others
 
 
 @pytest.mark.parametrize("pythons", [("3.11", "3.12", "3.13"), ("3.12", "3.12", "3.12")])
-def test_leader_stays_where_no_python_is_run_by_more(pythons: tuple[str, str, str]) -> None:
+def test_leader_stays_if_no_python_version_is_more_common(pythons: tuple[str, str, str]) -> None:
     cluster, leader = started()
-    tell(cluster, dict(zip((1, 2, 3), pythons, strict=True)))
+    announce_versions(cluster, dict(zip((1, 2, 3), pythons, strict=True)))
     cluster.run(3.0)
     assert leaders(cluster) == [leader]

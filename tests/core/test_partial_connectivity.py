@@ -12,7 +12,7 @@ from paxos.core.ballot import Ballot
 from paxos.core.events import Received
 from paxos.core.ids import NodeId
 from paxos.core.messages import OpenSession, Prepare, SessionOpened
-from paxos.testing.stepped import Stepped, Transit
+from paxos.testing.stepped import InFlightMessage, SteppedCluster
 
 pytestmark = pytest.mark.uncounted
 
@@ -25,14 +25,14 @@ def both_ways(*pairs: tuple[NodeId, NodeId]) -> Links:
     return {link for a, b in pairs for link in ((a, b), (b, a))}
 
 
-def with_leader(seed: int, voters: tuple[NodeId, ...] = FIVE) -> tuple[Stepped, NodeId]:
-    cluster = Stepped(voters=voters, seed=seed)
+def with_leader(seed: int, voters: tuple[NodeId, ...] = FIVE) -> tuple[SteppedCluster, NodeId]:
+    cluster = SteppedCluster(voters=voters, seed=seed)
     cluster.run(3.0)
     (leader,) = cluster.leaders()
     return cluster, leader
 
 
-def decides(cluster: Stepped, links: Links, seconds: float) -> bool:
+def decides(cluster: SteppedCluster, links: Links, seconds: float) -> bool:
     """Whether some leader decides a new command within ``seconds`` over these links only."""
     end = cluster.now.monotonic + seconds
     client = 0
@@ -47,7 +47,7 @@ def decides(cluster: Stepped, links: Links, seconds: float) -> bool:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_quorum_loss_leader_sees_only_the_hub_and_the_hub_takes_over(seed: int) -> None:
+def test_hub_becomes_leader_in_a_star_partition(seed: int) -> None:
     """Everyone is connected to one node only; the old leader must let the hub lead."""
     cluster, leader = with_leader(seed)
     hub = next(node for node in FIVE if node != leader)
@@ -58,12 +58,12 @@ def test_quorum_loss_leader_sees_only_the_hub_and_the_hub_takes_over(seed: int) 
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_constrained_election_only_a_node_with_an_old_log_reaches_a_quorum(seed: int) -> None:
+def test_cluster_commits_if_only_a_lagging_node_reaches_a_quorum(seed: int) -> None:
     """The leader is cut off entirely; of the rest only one node, which lags, has a quorum."""
     cluster, leader = with_leader(seed)
     hub, *others = (node for node in FIVE if node != leader)
 
-    def behind(transit: Transit) -> bool:
+    def behind(transit: InFlightMessage) -> bool:
         return hub not in (transit.source, transit.target)
 
     for client in range(10, 20):
@@ -79,7 +79,7 @@ def test_constrained_election_only_a_node_with_an_old_log_reaches_a_quorum(seed:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_chained_nodes_at_the_ends_do_not_depose_each_other_forever(seed: int) -> None:
+def test_leadership_is_stable_in_a_chain_topology(seed: int) -> None:
     """Three nodes in a chain: whichever leads, the far end hears of it from the middle."""
     cluster, leader = with_leader(seed, (1, 2, 3))
     first, second = (node for node in (1, 2, 3) if node != leader)
@@ -93,7 +93,7 @@ def test_chained_nodes_at_the_ends_do_not_depose_each_other_forever(seed: int) -
 
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("deaf", [True, False])
-def test_one_way_links_of_the_leader_are_survived(seed: int, deaf: bool) -> None:
+def test_leader_with_one_way_connectivity_is_replaced(seed: int, deaf: bool) -> None:
     """The leader still sends but hears nobody (deaf), or hears but cannot send."""
     cluster, leader = with_leader(seed)
     every = {(a, b) for a in FIVE for b in FIVE if a != b}
@@ -104,7 +104,7 @@ def test_one_way_links_of_the_leader_are_survived(seed: int, deaf: bool) -> None
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_returning_node_does_not_depose_a_leader_that_works(seed: int) -> None:
+def test_rejoining_node_does_not_depose_a_healthy_leader(seed: int) -> None:
     """A node is cut off for long, comes back, and the same ballot still leads."""
     cluster, leader = with_leader(seed)
     away = next(node for node in FIVE if node != leader)
@@ -116,13 +116,13 @@ def test_returning_node_does_not_depose_a_leader_that_works(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_minority_keeps_no_leader_and_majority_gets_one(seed: int) -> None:
+def test_leadership_moves_to_the_majority_partition(seed: int) -> None:
     """The leader steps down in a minority of two, and the other three elect a new one."""
     cluster, leader = with_leader(seed)
     friend = next(node for node in FIVE if node != leader)
     minority = {leader, friend}
 
-    def same_side(transit: Transit) -> bool:
+    def same_side(transit: InFlightMessage) -> bool:
         return (transit.source in minority) == (transit.target in minority)
 
     cluster.run(4.0, same_side)
@@ -130,7 +130,7 @@ def test_minority_keeps_no_leader_and_majority_gets_one(seed: int) -> None:
     assert new not in minority
 
 
-def test_leader_refused_for_a_ballot_nobody_leads_takes_the_lead_back() -> None:
+def test_cluster_recovers_from_preemption_by_an_abandoned_ballot() -> None:
     """Voters promised a candidate that cannot win, so a higher ballot is needed."""
     cluster, leader = with_leader(1)
     ghost = next(node for node in FIVE if node != leader)

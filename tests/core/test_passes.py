@@ -10,10 +10,10 @@ from paxos.core.messages import CatchUp, ClientAnswer, Redirect, TakeOver
 from paxos.core.step_order import StepOrder
 
 ME, PEER = Voter(1, 101), Voter(2, 102)
-ASK, VOTE = CatchUp(7), TakeOver(Ballot(1, 1))
+REQUEST, VOTE = CatchUp(7), TakeOver(Ballot(1, 1))
 
 
-class Noted(StepOrder):
+class RecordingNode(StepOrder):
     """Records each step, with a fake replica that returns scripted effects."""
 
     def __init__(self, wants: dict[type, list[Effect]], durable: bool = True) -> None:
@@ -24,7 +24,7 @@ class Noted(StepOrder):
         self._wants = wants
         self._durable = durable
 
-    def _react(self, event: Event, now: Instant) -> list[Effect]:
+    def _step_replica(self, event: Event, now: Instant) -> list[Effect]:
         own = isinstance(event, Received) and event.sender == ME
         self.did.append("hears itself" if own else type(event).__name__)
         return [] if own else self._wants.get(type(event), [])
@@ -50,16 +50,16 @@ class Noted(StepOrder):
         self.did.append("reads clocks")
         return self._now
 
-    def _take_arrived(self) -> None:
+    def _process_input(self) -> None:
         for event in self.arrived:
             self._handle(event)
 
-    def _take_deadline(self) -> None:
+    def _process_deadline(self) -> None:
         self._handle(DeadlinePassed())
 
     def _post(self, send: Send) -> None:
         if send.to == ME.node:
-            self._to_self.append(send.message)
+            self._loopback.append(send.message)
         else:
             self.did.append(f"posts {type(send.message).__name__}")
 
@@ -69,13 +69,15 @@ class Noted(StepOrder):
     def _flush(self) -> None:
         self.did.append("sends")
 
-    def _keep(self, effect: object) -> None:
+    def _run_snapshot_effect(self, effect: object) -> None:
         self.did.append("keeps")
 
 
-def test_pass_sends_before_it_writes_and_votes_only_after() -> None:
+def test_votes_are_sent_after_the_write_and_other_messages_before() -> None:
     vote = Persist((), (Send(PEER.node, VOTE),))
-    node = Noted({DiskFull: [vote, Send(PEER.node, ASK), Reply(5, Redirect(0)), Compact(1)]})
+    node = RecordingNode(
+        {DiskFull: [vote, Send(PEER.node, REQUEST), Reply(5, Redirect(0)), Compact(1)]}
+    )
     assert node.make_pass(DiskFull(False))
     assert node.did == [
         *("DiskFull", "stages", "posts CatchUp", "answers", "keeps"),
@@ -83,31 +85,31 @@ def test_pass_sends_before_it_writes_and_votes_only_after() -> None:
     ]
 
 
-def test_leader_answers_before_it_writes() -> None:
-    node = Noted({Submitted: [Reply(5, Redirect(0))]})
+def test_leader_sends_ready_responses_before_the_log_write() -> None:
+    node = RecordingNode({Submitted: [Reply(5, Redirect(0))]})
     node.make_pass()
     assert node.did == [
         *("DeadlinePassed", "sends", "may apply", "answers", "sends", "writes", "applies")
     ]
 
 
-def test_follower_responds_after_it_writes() -> None:
-    node = Noted({Received: [Reply(5, Redirect(0))]})
+def test_follower_sends_responses_after_the_log_write() -> None:
+    node = RecordingNode({Received: [Reply(5, Redirect(0))]})
     node.make_pass()
     assert node.did[-4:] == ["writes", "applies", "answers", "sends"]
 
 
-def test_pass_whose_write_lasts_lets_nothing_leave_that_waits_for_it() -> None:
-    node = Noted({DiskFull: [Persist((), (Send(PEER.node, VOTE),))]}, durable=False)
+def test_votes_are_withheld_while_the_write_is_pending() -> None:
+    node = RecordingNode({DiskFull: [Persist((), (Send(PEER.node, VOTE),))]}, durable=False)
     assert not node.make_pass(DiskFull(False))
     assert node.did == [
         *("DiskFull", "stages", "DeadlinePassed", "sends", "may apply", "writes", "applies")
     ]
 
 
-def test_node_hears_itself_right_after_the_event_and_its_votes_after_the_write() -> None:
+def test_messages_to_self_are_immediate_but_own_votes_wait_for_the_write() -> None:
     own = Send(ME.node, VOTE)
-    node = Noted({DiskFull: [own, Persist((), (own,))]})
+    node = RecordingNode({DiskFull: [own, Persist((), (own,))]})
     node.make_pass(DiskFull(False), DiskFull(True))
     assert node.did == [
         *("DiskFull", "stages", "hears itself") * 2,

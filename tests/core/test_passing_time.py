@@ -14,7 +14,7 @@ from paxos.core.messages import OpenSession, Submit
 from paxos.core.quorum import Quorums
 from paxos.core.state_machine import Stamp, Timed
 from paxos.core.value import Value
-from paxos.testing.stepped import Stepped
+from paxos.testing.stepped import SteppedCluster
 
 SECOND = 1_000_000
 
@@ -47,7 +47,7 @@ class Alarm:
         assert not list(chunks)
 
 
-def cluster(feature: int = 3) -> tuple[Stepped, dict[int, Alarm]]:
+def cluster(feature: int = 3) -> tuple[SteppedCluster, dict[int, Alarm]]:
     alarms: list[Alarm] = []
 
     def machines() -> dict[str, Alarm]:
@@ -56,12 +56,12 @@ def cluster(feature: int = 3) -> tuple[Stepped, dict[int, Alarm]]:
 
     voters = frozenset(Voter(node, 100 + node) for node in (1, 2, 3))
     founding = Configuration(1, Quorums.majority(voters), feature=feature)
-    stepped = Stepped(machines=machines, founding=founding)
+    stepped = SteppedCluster(machines=machines, initial_configuration=founding)
     stepped.run(3)
     return stepped, dict(zip((1, 2, 3), alarms, strict=True))
 
 
-def set_alarm(stepped: Stepped, after: int) -> int:
+def set_alarm(stepped: SteppedCluster, after: int) -> int:
     """Set the alarm through the leader and return the leader."""
     (leader,) = stepped.leaders()
     session = stepped.open_session(leader, 7)
@@ -70,11 +70,11 @@ def set_alarm(stepped: Stepped, after: int) -> int:
     return leader
 
 
-def test_alarm_is_a_timed_state_machine_without_inheriting() -> None:
+def test_timed_protocol_is_satisfied_without_inheritance() -> None:
     assert isinstance(Alarm(), Timed)
 
 
-def test_time_passes_in_a_cluster_that_nobody_writes_to() -> None:
+def test_timer_fires_in_an_idle_cluster() -> None:
     stepped, alarms = cluster()
     leader = set_alarm(stepped, 2 * SECOND)
     slot = stepped.replicas[leader].learner.decided_through
@@ -91,7 +91,7 @@ def test_time_passes_in_a_cluster_that_nobody_writes_to() -> None:
     assert stepped.replicas[leader].learner.decided_through == slot + 1  # and none after it
 
 
-def test_time_goes_on_under_the_next_leader() -> None:
+def test_timer_fires_after_failover() -> None:
     stepped, alarms = cluster()
     leader = set_alarm(stepped, 2 * SECOND)
     due = alarms[leader].at
@@ -103,7 +103,7 @@ def test_time_goes_on_under_the_next_leader() -> None:
     assert due <= alarms[left[0]].rang[0].time <= due + 0.2 * SECOND
 
 
-def test_time_passes_for_no_state_machine_before_all_replicas_know_how() -> None:
+def test_timers_do_not_fire_below_feature_level_3() -> None:
     stepped, alarms = cluster(feature=2)
     leader = set_alarm(stepped, SECOND)
     slot = stepped.replicas[leader].learner.decided_through
@@ -113,13 +113,15 @@ def test_time_passes_for_no_state_machine_before_all_replicas_know_how() -> None
     assert not alarms[leader].rang
 
 
-class Log:
+class ExecutorDriver:
     """An executor with state machines, fed with one batch after another."""
 
     def __init__(self, **machines: Alarm) -> None:
         self.executor = Executor(machines, codec.unpack_batch, 10, 10)
         self.faults: list[tuple[str, int, str]] = []
-        self.executor.note = lambda name, slot, error: self.faults.append((name, slot, str(error)))
+        self.executor.on_error = lambda name, slot, error: self.faults.append(
+            (name, slot, str(error))
+        )
         self.apply(1, codec.wrap_submission(codec.encode(OpenSession(1))))
 
     def apply(self, time: int, commands: bytes = b"") -> None:
@@ -130,18 +132,18 @@ class Log:
         self.apply(time, codec.wrap_submission(codec.encode(submit)))
 
 
-def test_what_is_due_happens_before_the_commands_of_the_batch() -> None:
+def test_due_timer_fires_before_the_commands_of_the_batch() -> None:
     alarm = Alarm()
-    log = Log(a=alarm)
+    log = ExecutorDriver(a=alarm)
     log.set_alarm("a", 10, 5)
     log.set_alarm("a", 15, 7, number=2)
     assert [(at.slot, at.position, at.time) for at in alarm.rang] == [(3, 0, 15)]
     assert (alarm.at, log.executor.due) == (22, 22)
 
 
-def test_the_first_of_several_state_machines_is_due() -> None:
+def test_next_deadline_is_the_earliest_of_all_machines() -> None:
     one, other = Alarm(), Alarm()
-    log = Log(one=one, other=other)
+    log = ExecutorDriver(one=one, other=other)
     assert log.executor.due is None
     log.set_alarm("one", 10, 50)
     log.set_alarm("other", 11, 5, number=2)
@@ -151,21 +153,21 @@ def test_the_first_of_several_state_machines_is_due() -> None:
     assert log.executor.due == 60
 
 
-class Broken(Alarm):
+class FailingPassTime(Alarm):
     """An alarm that raises when it fires."""
 
     def pass_time(self, at: Stamp) -> None:
         raise RuntimeError("cannot ring")
 
 
-class Clueless(Alarm):
+class FailingDue(Alarm):
     def due(self) -> int | None:
         raise RuntimeError("no idea")
 
 
-def test_a_state_machine_that_fails_to_pass_time_is_told_of_and_stops_nobody() -> None:
+def test_failing_timer_is_reported_and_does_not_block_other_machines() -> None:
     sound = Alarm()
-    log = Log(broken=Broken(), clueless=Clueless(), sound=sound)
+    log = ExecutorDriver(broken=FailingPassTime(), clueless=FailingDue(), sound=sound)
     log.set_alarm("broken", 10, 5)
     log.set_alarm("sound", 11, 5, number=2)
     log.faults.clear()
@@ -175,14 +177,14 @@ def test_a_state_machine_that_fails_to_pass_time_is_told_of_and_stops_nobody() -
     assert log.executor.due == 20  # the broken one is due again, from the time of its failure
 
 
-class Exhausted(Alarm):
+class OutOfMemory(Alarm):
     def due(self) -> int | None:
         raise MemoryError
 
 
-def test_without_memory_a_node_stops_instead_of_missing_what_is_due() -> None:
-    log = Log(exhausted=Alarm())
-    log.executor._timers.machines["exhausted"] = Exhausted()
+def test_memory_error_in_the_due_hook_propagates() -> None:
+    log = ExecutorDriver(exhausted=Alarm())
+    log.executor._timers.machines["exhausted"] = OutOfMemory()
     with pytest.raises(MemoryError):
         _ = log.executor.due
     with pytest.raises(MemoryError):

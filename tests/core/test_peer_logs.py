@@ -9,80 +9,89 @@ from paxos.core.ids import NodeId, Voter
 from paxos.core.messages import NO_LOG_END, Heartbeat, LogEnd, OpenSession
 from paxos.core.peer_log_positions import PeerLogs
 from paxos.core.records import PeerLogRecord, replay
-from paxos.testing.stepped import Stepped
+from paxos.testing.stepped import SteppedCluster
 from tests.core.test_replica import others, started
 
 A, B, C = (Voter(node, 100 + node) for node in (1, 2, 3))
-NEAR, FAR = LogEnd(4, b"a" * 16), LogEnd(9, b"a" * 16)
+EARLIER, LATER = LogEnd(4, b"a" * 16), LogEnd(9, b"a" * 16)
 
 
-def tell(cluster: Stepped, node: NodeId, of: NodeId, end: LogEnd) -> list[Persist]:
+def report_position(
+    cluster: SteppedCluster, node: NodeId, of: NodeId, end: LogEnd
+) -> list[Persist]:
     """Deliver a heartbeat with a log position and return the resulting writes."""
     beat = Heartbeat(1, BALLOT_ZERO, False, 0, log_end=end)
     effects = cluster.react(node, Received(cluster.identity[of], beat))
     return [effect for effect in effects if isinstance(effect, Persist)]
 
 
-def test_furthest_end_of_each_log_is_remembered_whatever_comes_late() -> None:
-    logs = PeerLogs({B: FAR})
-    logs.heard(B, NEAR)
-    assert (logs.of(B), logs.of(C), logs.unwritten) == (FAR, NO_LOG_END, False)
-    logs.heard(C, NEAR)
-    logs.heard(C, FAR)
-    assert logs.unwritten
-    assert logs.take() == (PeerLogRecord(C, FAR),)
-    assert (logs.take(), logs.unwritten) == ((), False)
+def test_peer_position_never_decreases() -> None:
+    logs = PeerLogs({B: LATER})
+    logs.update(B, EARLIER)
+    assert (logs.position(B), logs.position(C), logs.has_unwritten) == (LATER, NO_LOG_END, False)
+    logs.update(C, EARLIER)
+    logs.update(C, LATER)
+    assert logs.has_unwritten
+    assert logs.take() == (PeerLogRecord(C, LATER),)
+    assert (logs.take(), logs.has_unwritten) == ((), False)
 
 
-def test_ends_of_members_alone_are_written_again() -> None:
-    logs = PeerLogs({A: NEAR, B: FAR})
-    logs.repeat([B, C])
-    assert logs.unwritten
-    assert logs.take() == (PeerLogRecord(B, FAR),)
-    assert logs.of(A) == NO_LOG_END
-    logs.repeat([C])
-    assert not logs.unwritten
+def test_only_positions_of_members_are_rewritten() -> None:
+    logs = PeerLogs({A: EARLIER, B: LATER})
+    logs.schedule_rewrite([B, C])
+    assert logs.has_unwritten
+    assert logs.take() == (PeerLogRecord(B, LATER),)
+    assert logs.position(A) == NO_LOG_END
+    logs.schedule_rewrite([C])
+    assert not logs.has_unwritten
 
 
-def test_end_of_a_peers_log_is_written_beside_the_next_record_and_found_again() -> None:
+def test_peer_position_is_written_with_the_next_record_and_survives_restart() -> None:
     cluster, leader = started()
     node, other = others(cluster, leader)
-    tell(cluster, node, other, NEAR)  # the first position on a connection is written at once
-    assert tell(cluster, node, other, FAR) == []
+    report_position(
+        cluster, node, other, EARLIER
+    )  # the first position on a connection is written at once
+    assert report_position(cluster, node, other, LATER) == []
     cluster.submit(leader, 7, OpenSession(1))
     cluster.run(0.1)
-    assert PeerLogRecord(cluster.identity[other], FAR) in cluster.log[node]
-    assert replay(cluster.log[node]).peer_logs == {cluster.identity[other]: FAR}
+    assert PeerLogRecord(cluster.identity[other], LATER) in cluster.log[node]
+    assert replay(cluster.log[node]).peer_logs == {cluster.identity[other]: LATER}
     cluster.stop(node)
-    assert cluster.start(node).peer_logs.of(cluster.identity[other]) == FAR
+    assert cluster.start(node).peer_logs.position(cluster.identity[other]) == LATER
 
 
-def test_first_new_position_on_a_connection_gets_a_write_of_its_own_once_there_is_room() -> None:
+def test_first_new_position_on_a_connection_is_written_once_disk_space_allows() -> None:
     cluster, leader = started()
     node, other = others(cluster, leader)
     peer = cluster.identity[other]
     cluster.react(node, PeerConnected(peer))
-    assert tell(cluster, node, other, NEAR) == [Persist((PeerLogRecord(peer, NEAR),), ())]
+    assert report_position(cluster, node, other, EARLIER) == [
+        Persist((PeerLogRecord(peer, EARLIER),), ())
+    ]
     cluster.react(node, PeerConnected(peer))
-    assert tell(cluster, node, other, NEAR) == []
+    assert report_position(cluster, node, other, EARLIER) == []
     cluster.react(node, DiskFull(True))
-    assert tell(cluster, node, other, FAR) == []
-    assert Persist((PeerLogRecord(peer, FAR),), ()) in cluster.react(node, DiskFull(False))
+    assert report_position(cluster, node, other, LATER) == []
+    assert Persist((PeerLogRecord(peer, LATER),), ()) in cluster.react(node, DiskFull(False))
 
 
-def test_ends_of_logs_are_written_again_once_the_log_that_held_them_is_compacted() -> None:
+def test_peer_positions_are_rewritten_after_compaction() -> None:
     cluster, leader = started()
     node, other = others(cluster, leader)
-    tell(cluster, node, other, FAR)
+    report_position(cluster, node, other, LATER)
     cluster.open_session(leader, 7)
     cluster.run(0.3)
     cluster.log[node].clear()
     replica = cluster.replicas[node]
     assert replica.learner.decided_through == 1
-    replica.agreement.forget(1, [])
-    tell(cluster, node, leader, NEAR)
+    replica.agreement.compact(1, [])
+    report_position(cluster, node, leader, EARLIER)
     cluster.submit(leader, 8, OpenSession(2))
     cluster.run(0.1)
     found = [each for each in cluster.log[node] if isinstance(each, PeerLogRecord)]
     identity = cluster.identity
-    assert found == [PeerLogRecord(identity[other], FAR), PeerLogRecord(identity[leader], NEAR)]
+    assert found == [
+        PeerLogRecord(identity[other], LATER),
+        PeerLogRecord(identity[leader], EARLIER),
+    ]

@@ -28,7 +28,7 @@ def at(seconds: float) -> Instant:
     return Instant(seconds, int(seconds * 1e6))
 
 
-def new(alpha: int = 8, limits: Limits | None = None, feature: int = FEATURE) -> Proposer:
+def make_proposer(alpha: int = 8, limits: Limits | None = None, feature: int = FEATURE) -> Proposer:
     configuration = Configuration(1, Quorums.majority(VOTERS), feature=feature)
     configurations = Configurations(configuration, alpha)
     return Proposer(ME, configurations, BALLOT_ZERO, limits or Limits(), DEFAULT_TIMING)
@@ -65,7 +65,7 @@ def sent(effects: list[Effect]) -> list[tuple[int, type, bool]]:
 
 
 def test_phases_go_from_idle_through_preparing_to_leading_and_back() -> None:
-    proposer = new()
+    proposer = make_proposer()
     seen = [proposer.phase]
     proposer.campaign(BALLOT_ZERO, 0, {}, at(0.0))
     seen.append(proposer.phase)
@@ -80,7 +80,7 @@ def test_phases_go_from_idle_through_preparing_to_leading_and_back() -> None:
 
 
 def test_idle_proposer_does_nothing() -> None:
-    proposer = new()
+    proposer = make_proposer()
     proposer.submit(7, b"x")
     assert proposer.propose(0, 0, at(0.0)) == []
     assert not proposer.has_work
@@ -90,8 +90,8 @@ def test_idle_proposer_does_nothing() -> None:
     assert proposer.resend_to(SECOND, {}, 0) == []
 
 
-def test_promises_of_another_ballot_or_twice_are_ignored() -> None:
-    proposer = new()
+def test_duplicate_promises_and_those_for_another_ballot_are_ignored() -> None:
+    proposer = make_proposer()
     proposer.campaign(BALLOT_ZERO, 0, {}, at(0.0))
     proposer.handle_promise(SECOND, Promise(Ballot(9, 1), 0, None, 0, 0, 0, ()), 0, at(0.0))
     proposer.handle_promise(ME, promise(proposer), 0, at(0.0))
@@ -100,8 +100,8 @@ def test_promises_of_another_ballot_or_twice_are_ignored() -> None:
     assert proposer.issued == proposer.ballot
 
 
-def test_promise_in_parts_counts_only_when_they_cover_everything() -> None:
-    proposer = new()
+def test_multipart_promise_counts_only_when_complete() -> None:
+    proposer = make_proposer()
     proposer.campaign(BALLOT_ZERO, 0, {}, at(0.0))
     one = promise(proposer, Report(1, OLD, V), above=0, through=3)
     two = promise(proposer, Report(4, OLD, W), above=3, through=5)
@@ -115,17 +115,17 @@ def test_promise_in_parts_counts_only_when_they_cover_everything() -> None:
     assert propose(proposer) == [(1, b"v"), (2, b""), (3, b""), (4, b"w")]
 
 
-def test_parts_of_two_voters_are_not_put_together() -> None:
-    proposer = new()
+def test_promise_parts_from_different_voters_are_not_combined() -> None:
+    proposer = make_proposer()
     proposer.campaign(BALLOT_ZERO, 0, {}, at(0.0))
     proposer.handle_promise(SECOND, promise(proposer, above=0, through=3), 0, at(0.0))
     proposer.handle_promise(THIRD, promise(proposer, above=3), 0, at(0.0))
     assert proposer.promised == set()
 
 
-def test_late_promise_counts_for_slots_not_yet_proposed_and_only_those() -> None:
+def test_late_promise_affects_only_slots_not_yet_proposed() -> None:
     """The value is that of the highest ballot over all promises received, at that moment."""
-    proposer = leading(new(alpha=2), Report(1, OLD, V), Report(3, OLD, V))
+    proposer = leading(make_proposer(alpha=2), Report(1, OLD, V), Report(3, OLD, V))
     assert propose(proposer) == [(1, b"v"), (2, b"")]
     higher = Ballot(0, 3)
     reports = (Report(1, higher, W), Report(3, higher, W), Report(4, None, W))
@@ -146,14 +146,14 @@ def test_late_promise_counts_for_slots_not_yet_proposed_and_only_those() -> None
         (None, None, False),
     ],
 )
-def test_report_outweighs_another_only_by_ballot_or_decision(
+def test_reported_value_wins_if_it_is_decided_or_has_a_higher_ballot(
     ballot: Ballot | None, known: Ballot | None, wins: bool
 ) -> None:
     assert outweighs(ballot, known) is wins
 
 
-def test_batch_forms_from_all_that_arrived_while_the_last_write_was_under_way() -> None:
-    proposer = leading(new())
+def test_submissions_that_arrive_during_a_write_form_one_batch() -> None:
+    proposer = leading(make_proposer())
     proposer.submit(7, b"a")
     assert propose(proposer) == [(1, b"a")]
     for more in (b"b", b"c"):
@@ -164,8 +164,8 @@ def test_batch_forms_from_all_that_arrived_while_the_last_write_was_under_way() 
     assert proposer.pending_bytes == 0
 
 
-def test_batch_own_write_of_an_earlier_slot_does_not_free_the_next() -> None:
-    proposer = leading(new(), Report(1, OLD, V))
+def test_write_of_an_earlier_slot_or_ballot_does_not_release_the_next_batch() -> None:
+    proposer = leading(make_proposer(), Report(1, OLD, V))
     proposer.submit(7, b"a")
     assert propose(proposer) == [(1, b"v"), (2, b"a")]
     proposer.written(proposer.ballot, 1)
@@ -174,8 +174,8 @@ def test_batch_own_write_of_an_earlier_slot_does_not_free_the_next() -> None:
     assert propose(proposer) == []
 
 
-def test_batch_closes_at_its_bound_and_one_large_submission_goes_alone() -> None:
-    proposer = leading(new(limits=Limits(batch_bytes_max=4)))
+def test_batch_respects_the_size_limit_except_for_a_single_large_submission() -> None:
+    proposer = leading(make_proposer(limits=Limits(batch_bytes_max=4)))
     for submission in (b"aa", b"bb", b"c", b"dddddd"):
         proposer.submit(7, submission)
     out = propose(proposer)
@@ -185,25 +185,25 @@ def test_batch_closes_at_its_bound_and_one_large_submission_goes_alone() -> None
     assert out == [(1, b"aabb"), (2, b"c"), (3, b"dddddd")]
 
 
-def test_submissions_over_the_bound_are_not_taken() -> None:
-    proposer = leading(new(limits=Limits(pending_bytes_max=3)))
+def test_submissions_over_the_queue_limit_are_rejected() -> None:
+    proposer = leading(make_proposer(limits=Limits(pending_bytes_max=3)))
     assert proposer.submit(7, b"ab")
     assert not proposer.submit(7, b"cd")
     assert proposer.submit(7, b"e")
     assert proposer.pending_bytes == 3
 
 
-def test_submission_larger_than_the_bound_is_taken_when_nothing_waits() -> None:
+def test_oversized_submission_is_accepted_if_the_queue_is_empty() -> None:
     """Otherwise it would be rejected as overload forever."""
-    proposer = leading(new(limits=Limits(pending_bytes_max=3)))
+    proposer = leading(make_proposer(limits=Limits(pending_bytes_max=3)))
     assert proposer.submit(7, b"abcd")
     assert not proposer.submit(7, b"e")
     assert propose(proposer) == [(1, b"abcd")]
 
 
-def test_submissions_of_a_client_that_is_gone_get_no_slot_and_the_others_keep_their_order() -> None:
+def test_disconnect_drops_queued_submissions_and_keeps_the_rest_in_order() -> None:
     """Otherwise abandoned requests can fill every slot."""
-    proposer = leading(new())
+    proposer = leading(make_proposer())
     proposer.submit(7, b"a")
     assert propose(proposer) == [(1, b"a")]
     for client, submission in ((7, b"b"), (8, b"c"), (9, b"d"), (7, b"e"), (8, b"f")):
@@ -215,8 +215,8 @@ def test_submissions_of_a_client_that_is_gone_get_no_slot_and_the_others_keep_th
     assert (proposer.pending_bytes, list(proposer.in_flight)) == (0, [1, 2])
 
 
-def test_submissions_of_clients_that_are_all_gone_leave_nothing_to_do() -> None:
-    proposer = leading(new(limits=Limits(pending_bytes_max=3)))
+def test_queue_is_empty_after_all_clients_disconnect() -> None:
+    proposer = leading(make_proposer(limits=Limits(pending_bytes_max=3)))
     for client in (7, 8):
         proposer.submit(client, b"a")
     for client in (7, 8, 9):
@@ -227,8 +227,8 @@ def test_submissions_of_clients_that_are_all_gone_leave_nothing_to_do() -> None:
     assert propose(proposer) == [(1, b"bcd")]
 
 
-def test_submission_after_its_client_was_forgotten_is_taken_once() -> None:
-    proposer = leading(new())
+def test_submission_after_a_disconnect_is_proposed_once() -> None:
+    proposer = leading(make_proposer())
     proposer.submit(7, b"a")
     proposer.submit(8, b"b")
     proposer.forget(7)
@@ -239,9 +239,9 @@ def test_submission_after_its_client_was_forgotten_is_taken_once() -> None:
     assert propose(proposer) == []
 
 
-def test_clocks_in_promises_that_lay_there_while_the_machine_slept_do_not_count() -> None:
+def test_promise_clocks_from_before_a_system_suspend_are_ignored() -> None:
     slept = Instant(0.1, 61_100_000, 60_000_000)
-    proposer = new(feature=FEATURE_CALENDAR)
+    proposer = make_proposer(feature=FEATURE_CALENDAR)
     proposer.campaign(BALLOT_ZERO, 0, {}, at(0.0))
     for voter in (SECOND, THIRD):
         proposer.handle_promise(voter, promise(proposer), 0, slept)
@@ -252,9 +252,9 @@ def test_clocks_in_promises_that_lay_there_while_the_machine_slept_do_not_count(
     assert accept.value.calendar == 61_100_000
 
 
-def test_clocks_in_old_promises_do_not_count_although_the_prepare_was_just_repeated() -> None:
+def test_stale_promise_clocks_are_ignored_even_after_a_prepare_retry() -> None:
     later = Instant(60.0, 61_000_000)
-    proposer = new(feature=FEATURE_CALENDAR)
+    proposer = make_proposer(feature=FEATURE_CALENDAR)
     proposer.campaign(BALLOT_ZERO, 0, {}, at(0.0))
     proposer.handle_own_prepare(Prepare(proposer.ballot, 0))
     assert proposer.resend({}, 0, later)
@@ -267,9 +267,9 @@ def test_clocks_in_old_promises_do_not_count_although_the_prepare_was_just_repea
     assert accept.value.calendar == 61_000_000
 
 
-def test_stamp_has_the_voters_clock_and_is_fixed_with_the_value() -> None:
-    proposer = leading(new(feature=FEATURE_CALENDAR))
-    proposer.note_time(Moment(7, 7), at(0.0))
+def test_proposed_value_gets_its_calendar_time_from_the_voter_clocks() -> None:
+    proposer = leading(make_proposer(feature=FEATURE_CALENDAR))
+    proposer.record_applied_time(Moment(7, 7), at(0.0))
     proposer.start_clock(0, at(0.0))
     proposer.read_clock(
         THIRD, HeartbeatAnswer(1, proposer.ballot, OLD, True, 0, 3_000_000), at(0.0)
@@ -279,23 +279,23 @@ def test_stamp_has_the_voters_clock_and_is_fixed_with_the_value() -> None:
     assert (accept.value.stamp, accept.value.calendar) == (500_007, 1_500_000)
 
 
-def test_stamp_has_one_part_before_the_feature_that_brings_the_calendar() -> None:
-    proposer = leading(new(feature=FEATURE_CALENDAR - 1))
+def test_value_has_no_calendar_time_below_the_feature_level() -> None:
+    proposer = leading(make_proposer(feature=FEATURE_CALENDAR - 1))
     proposer.start_clock(0, at(0.0))
     proposer.submit(7, b"a")
     (accept,) = proposer.propose(0, 7, at(0.5))
     assert accept.value == Value(500_000, b"a")
 
 
-def test_proposer_without_a_vote_hears_of_its_own_ballot_too() -> None:
+def test_nonvoting_proposer_also_sends_prepare_to_itself() -> None:
     configurations = Configurations(Configuration(1, Quorums.majority(VOTERS)), 8)
     proposer = Proposer(Voter(9, 1), configurations, BALLOT_ZERO, Limits(), DEFAULT_TIMING)
     effects = proposer.campaign(BALLOT_ZERO, 0, {}, at(0.0))
     assert sent(effects) == [(node, Prepare, True) for node in (1, 2, 3, 9)]
 
 
-def test_slot_known_decided_above_a_hole_before_the_campaign_is_not_proposed() -> None:
-    proposer = new()
+def test_slot_already_decided_above_a_gap_is_not_proposed() -> None:
+    proposer = make_proposer()
     proposer.campaign(BALLOT_ZERO, 0, {3: V}, at(0.0))
     for voter in (SECOND, THIRD):
         reports = (Report(3, OLD, V), Report(4, OLD, W))
@@ -304,31 +304,31 @@ def test_slot_known_decided_above_a_hole_before_the_campaign_is_not_proposed() -
     assert propose(proposer) == [(1, b""), (2, b""), (4, b"w")]
 
 
-def test_window_moves_with_what_is_decided_elsewhere() -> None:
-    proposer = leading(new(alpha=2))
+def test_window_advances_with_decisions_learned_from_peers() -> None:
+    proposer = leading(make_proposer(alpha=2))
     for slot in range(1, 6):
         proposer.handle_decided(slot, V)
     proposer.submit(7, b"a")
     assert propose(proposer, decided=5) == [(6, b"a")]
 
 
-def test_decided_slot_above_a_hole_makes_the_hole_a_noop() -> None:
-    proposer = leading(new())
+def test_gap_below_a_decided_slot_is_filled_with_noops() -> None:
+    proposer = leading(make_proposer())
     assert proposer.handle_decided(3, V)
     assert proposer.has_work
     assert propose(proposer) == [(1, b""), (2, b"")]
 
 
-def test_decided_value_that_differs_from_the_proposed_one_is_told() -> None:
-    proposer = leading(new(), Report(1, OLD, V), Report(2, OLD, V))
+def test_decision_that_differs_from_the_proposal_is_detected() -> None:
+    proposer = leading(make_proposer(), Report(1, OLD, V), Report(2, OLD, V))
     propose(proposer)
     assert proposer.handle_decided(1, V)
     assert not proposer.handle_decided(2, W)
 
 
-def test_slot_without_a_quorum_of_promises_is_not_proposed_and_they_are_asked_for() -> None:
+def test_proposer_without_a_promise_quorum_sends_prepare_instead_of_accept() -> None:
     """Invariant 8: no Accept is ever sent without a quorum of promises."""
-    proposer = leading(new())
+    proposer = leading(make_proposer())
     proposer._attempt.promised.clear()
     proposer.submit(7, b"x")
     assert propose(proposer) == []
@@ -338,8 +338,8 @@ def test_slot_without_a_quorum_of_promises_is_not_proposed_and_they_are_asked_fo
     assert sent(again) == [(node, Prepare, True) for node in (1, 2, 3)]
 
 
-def test_reports_at_or_below_what_is_decided_meanwhile_are_not_proposed() -> None:
-    proposer = new()
+def test_reported_value_is_not_proposed_if_its_slot_was_decided_meanwhile() -> None:
+    proposer = make_proposer()
     proposer.campaign(BALLOT_ZERO, 0, {}, at(0.0))
     for voter in (ME, SECOND):
         proposer.handle_promise(voter, promise(proposer, Report(1, OLD, V)), 0, at(0.0))
@@ -349,9 +349,9 @@ def test_reports_at_or_below_what_is_decided_meanwhile_are_not_proposed() -> Non
     assert proposer.may_read(1)
 
 
-def test_prepare_is_sent_again_to_who_has_not_promised_and_only_behind_writes() -> None:
+def test_prepare_is_resent_to_missing_voters_only_once_the_ballot_is_durable() -> None:
     """A ballot must be durable before any of its Prepares is sent, including retries."""
-    proposer = new()
+    proposer = make_proposer()
     proposer.campaign(BALLOT_ZERO, 0, {}, at(0.0))
     proposer.handle_promise(ME, promise(proposer), 0, at(0.0))
     assert proposer.issuing
@@ -370,9 +370,9 @@ def test_prepare_is_sent_again_to_who_has_not_promised_and_only_behind_writes() 
     assert proposer.resend_to(Voter(3, 999), {}, 0) == []
 
 
-def test_accept_is_sent_again_to_who_has_not_answered() -> None:
+def test_accept_is_resent_only_to_voters_that_have_not_responded() -> None:
     """A lost Accept must be retransmitted."""
-    proposer = leading(new(), Report(1, OLD, V))
+    proposer = leading(make_proposer(), Report(1, OLD, V))
     propose(proposer)
     votes = {1: {ME, SECOND}}
     assert proposer.resend(votes, 0, at(LATER / 2)) == []
@@ -383,8 +383,8 @@ def test_accept_is_sent_again_to_who_has_not_answered() -> None:
     assert proposer.resend_to(SECOND, votes, 0) == []
 
 
-def test_notice_is_owed_until_something_carries_the_watermark() -> None:
-    proposer = leading(new())
+def test_commit_notice_stays_pending_until_a_message_carries_the_watermark() -> None:
+    proposer = leading(make_proposer())
     proposer.owe_notice(0, at(1.0))
     assert proposer.next_deadline() == math.inf
     proposer.owe_notice(3, at(1.0))
@@ -400,8 +400,8 @@ def test_notice_is_owed_until_something_carries_the_watermark() -> None:
     assert not proposer.notice_due(at(9.0))
 
 
-def test_stopped_proposer_keeps_nothing_of_its_ballot() -> None:
-    proposer = leading(new(), Report(1, OLD, V))
+def test_stop_discards_all_state_of_the_ballot() -> None:
+    proposer = leading(make_proposer(), Report(1, OLD, V))
     proposer.submit(7, b"x")
     propose(proposer)
     ballot = proposer.ballot
@@ -415,9 +415,9 @@ def test_stopped_proposer_keeps_nothing_of_its_ballot() -> None:
 # --- corruption, compaction and membership changes ------------------------------------------------
 
 
-def test_promise_of_a_voter_that_cannot_tell_does_not_count_for_that_slot_alone() -> None:
+def test_promise_does_not_count_for_slots_reported_as_corrupt() -> None:
     """Corruption may hide a chosen value in slot 2. Slots 1 and 3 are intact."""
-    proposer = new()
+    proposer = make_proposer()
     proposer.campaign(BALLOT_ZERO, 0, {}, at(0.0))
     hidden = dataclasses.replace(promise(proposer, Report(1, OLD, V)), unknown=((2, 2), (5, 9)))
     proposer.handle_promise(ME, promise(proposer, Report(3, OLD, W)), 0, at(0.0))
@@ -434,9 +434,9 @@ def test_promise_of_a_voter_that_cannot_tell_does_not_count_for_that_slot_alone(
     assert propose(proposer, decided=1) == [(2, b""), (3, b"w")]
 
 
-def test_read_waits_while_damage_hides_what_a_slot_of_the_window_holds() -> None:
+def test_read_waits_while_a_corrupt_slot_may_hide_a_chosen_value() -> None:
     """What was chosen there, and acknowledged, would be missing from the answer."""
-    proposer = new()
+    proposer = make_proposer()
     proposer.campaign(BALLOT_ZERO, 0, {}, at(0.0))
     hidden = dataclasses.replace(promise(proposer), unknown=((2, 2),))
     proposer.handle_promise(ME, promise(proposer), 0, at(0.0))
@@ -448,9 +448,9 @@ def test_read_waits_while_damage_hides_what_a_slot_of_the_window_holds() -> None
     assert proposer.may_read(0)
 
 
-def test_read_waits_for_what_a_voter_that_promised_late_has_forgotten() -> None:
+def test_read_waits_for_slots_that_a_late_promise_reports_as_compacted() -> None:
     """It was decided, and may have been acknowledged, though no promise reports it any more."""
-    proposer = leading(new(), decided=3)
+    proposer = leading(make_proposer(), decided=3)
     assert proposer.may_read(3)
     late = dataclasses.replace(promise(proposer, above=3), compacted_through=9)
     proposer.handle_promise(THIRD, late, 3, at(0.0))
@@ -458,9 +458,9 @@ def test_read_waits_for_what_a_voter_that_promised_late_has_forgotten() -> None:
     assert proposer.may_read(9)
 
 
-def test_leading_waits_for_slots_that_acceptors_have_forgotten() -> None:
+def test_candidate_catches_up_on_compacted_slots_before_leading() -> None:
     """They are decided: a value for one of them would overwrite what was chosen."""
-    proposer = new()
+    proposer = make_proposer()
     proposer.campaign(BALLOT_ZERO, 0, {}, at(0.0))
     forgotten = dataclasses.replace(promise(proposer, Report(7, None, V)), compacted_through=6)
     proposer.handle_promise(ME, promise(proposer), 0, at(0.0))
@@ -473,8 +473,8 @@ def test_leading_waits_for_slots_that_acceptors_have_forgotten() -> None:
     assert proposer.start_leading(6)
 
 
-def test_late_promise_of_who_has_forgotten_stops_proposals_until_it_is_caught_up() -> None:
-    proposer = leading(new(), Report(1, OLD, V), Report(2, OLD, V))
+def test_late_compaction_report_pauses_proposals_until_catch_up() -> None:
+    proposer = leading(make_proposer(), Report(1, OLD, V), Report(2, OLD, V))
     proposer.note_compacted(1)
     assert propose(proposer) == []
     assert proposer.has_work
@@ -482,9 +482,9 @@ def test_late_promise_of_who_has_forgotten_stops_proposals_until_it_is_caught_up
     assert propose(proposer, decided=1) == [(2, b"v")]
 
 
-def test_promise_of_a_late_voter_need_only_cover_what_is_not_decided() -> None:
+def test_late_promise_needs_to_cover_only_undecided_slots() -> None:
     """A leader of many slots asks a new voter about those above its watermark alone."""
-    proposer = leading(new())
+    proposer = leading(make_proposer())
     proposer.handle_decided(1, V)
     ask = proposer.resend_to(THIRD, {}, 1)
     assert ask == []  # no promise is missing
@@ -501,7 +501,7 @@ def with_change(alpha: int = 4) -> tuple[Proposer, Configurations, Configuration
     return leading(proposer), configurations, wanted
 
 
-def test_change_stands_alone_in_its_slot_before_what_waits() -> None:
+def test_membership_change_gets_its_own_slot_ahead_of_queued_commands() -> None:
     proposer, _, wanted = with_change()
     proposer.submit(7, b"a")
     proposer.submit_change(Change(wanted))
@@ -523,23 +523,23 @@ def test_change_goes_ahead_of_a_batch_that_waits_for_the_disk() -> None:
     assert accept.value.change == Change(wanted)
 
 
-def test_change_taken_back_is_not_proposed() -> None:
+def test_withdrawn_change_is_not_proposed() -> None:
     proposer, _, wanted = with_change()
     proposer.submit_change(Change(wanted))
     proposer.submit_change(None)
     assert propose(proposer) == []
 
 
-def test_reported_change_is_a_change_on_its_way() -> None:
+def test_change_reported_in_a_promise_counts_as_in_flight() -> None:
     _, _, wanted = with_change()
-    proposer = new()
+    proposer = make_proposer()
     proposer.campaign(BALLOT_ZERO, 0, {}, at(0.0))
     report = Report(1, OLD, Value(None, b"", Change(wanted)))
     proposer.handle_promise(ME, promise(proposer, report), 0, at(0.0))
     assert proposer.is_changing
 
 
-def test_noops_and_batches_fill_the_slots_before_a_decided_change_governs() -> None:
+def test_noops_and_batches_fill_the_slots_until_a_change_takes_effect() -> None:
     proposer, configurations, wanted = with_change(alpha=4)
     proposer.submit_change(Change(wanted))
     (accept,) = proposer.propose(0, 0, at(0.0))
@@ -551,7 +551,7 @@ def test_noops_and_batches_fill_the_slots_before_a_decided_change_governs() -> N
     assert propose(proposer, decided=1) == []  # slot 5 has four voters, of which two promised
 
 
-def test_new_voters_are_asked_for_promises_and_slots_of_theirs_wait_for_them() -> None:
+def test_proposer_collects_promises_from_new_voters_before_using_their_slots() -> None:
     proposer, configurations, wanted = with_change(alpha=2)
     proposer.handle_own_prepare(Prepare(proposer.ballot, 0))
     assert not proposer.seek(wanted, 0)
@@ -570,8 +570,8 @@ def test_new_voters_are_asked_for_promises_and_slots_of_theirs_wait_for_them() -
     assert not proposer.seek(None, 2)
 
 
-def test_reach_out_is_for_a_ballot_that_is_open_and_durable() -> None:
-    proposer = new()
+def test_missing_promises_are_requested_only_for_an_active_durable_ballot() -> None:
+    proposer = make_proposer()
     assert proposer.reach_out(0, at(0.0)) == []
     proposer.campaign(BALLOT_ZERO, 0, {}, at(0.0))
     assert proposer.reach_out(0, at(0.0)) == []
@@ -582,8 +582,8 @@ def test_reach_out_is_for_a_ballot_that_is_open_and_durable() -> None:
     assert proposer.reach_out(0, at(0.0)) == []
 
 
-def test_snapshot_that_passes_what_is_in_flight_ends_the_ballot() -> None:
-    proposer = leading(new(), Report(1, OLD, V), Report(2, OLD, V))
+def test_snapshot_that_covers_in_flight_slots_ends_the_ballot() -> None:
+    proposer = leading(make_proposer(), Report(1, OLD, V), Report(2, OLD, V))
     assert proposer.handle_installed(9)
     propose(proposer)
     assert not proposer.handle_installed(1)
@@ -591,15 +591,15 @@ def test_snapshot_that_passes_what_is_in_flight_ends_the_ballot() -> None:
 
 
 def test_reports_of_slots_that_were_decided_elsewhere_are_dropped() -> None:
-    proposer = leading(new(alpha=1))
+    proposer = leading(make_proposer(alpha=1))
     for slot in (2, 3):
         proposer.handle_decided(slot, V)
     assert propose(proposer, decided=3) == []
     assert proposer._attempt.reports == {}
 
 
-def test_batch_after_skipped_slots_is_measured_from_the_last_decided_one() -> None:
-    proposer = leading(new(feature=FEATURE_CALENDAR))
+def test_timestamp_after_skipped_slots_continues_from_the_last_decided_one() -> None:
+    proposer = leading(make_proposer(feature=FEATURE_CALENDAR))
     proposer.start_clock(0, at(0.0))
     # Slot 1 was only reported, and a snapshot covers it. Slot 2 is decided, but not yet applied.
     proposer._merge(Report(1, OLD, Value(90_000_000, b"lost", None, 0)))

@@ -28,7 +28,9 @@ def subsets(members: frozenset[Voter]) -> list[frozenset[Voter]]:
 
 
 @given(st.integers(1, 5), st.integers(0, 6), st.integers(0, 6))
-def test_quorums_are_refused_exactly_when_two_need_not_meet(n: int, q1: int, q2: int) -> None:
+def test_quorum_sizes_are_accepted_only_if_the_phases_always_intersect(
+    n: int, q1: int, q2: int
+) -> None:
     everyone = voters(n)
     first = [s for s in subsets(everyone) if len(s) == q1]
     second = [s for s in subsets(everyone) if len(s) == q2]
@@ -52,36 +54,36 @@ def test_quorums_are_refused_exactly_when_two_need_not_meet(n: int, q1: int, q2:
         (4, 0, "sizes 4 and 0 must lie between 1 and 4 voters"),
     ],
 )
-def test_quorum_sizes_that_cannot_be_safe_are_refused_with_the_reason(
+def test_unsafe_quorum_sizes_are_rejected_with_the_reason(
     phase1: int, phase2: int, complaint: str
 ) -> None:
     with pytest.raises(ConfigurationInvalid, match=complaint):
         Quorums(voters(4), phase1, phase2)
 
 
-def test_quorums_of_nobody_are_refused() -> None:
+def test_empty_voter_set_is_rejected() -> None:
     with pytest.raises(ConfigurationInvalid, match="at least one voter"):
         Quorums(frozenset(), 1, 1)
 
 
-def test_quorums_strangers_do_not_count() -> None:
+def test_nonmembers_do_not_count_toward_a_quorum() -> None:
     quorums = Quorums.majority(voters(3))
     strangers = {Voter(1, 100 + 1), Voter(2, 999), Voter(9, 109)}
     assert not quorums.is_phase1(strangers)
     assert not quorums.is_phase2(strangers)
 
 
-def test_configuration_two_incarnations_of_one_node_are_refused() -> None:
+def test_configuration_with_two_incarnations_of_one_node_is_rejected() -> None:
     with pytest.raises(ConfigurationInvalid, match="share a node id"):
         Configuration(1, Quorums.majority([Voter(1, 1), Voter(1, 2), Voter(2, 1)]))
 
 
-def test_configurations_alpha_below_one_is_refused() -> None:
+def test_alpha_below_one_is_rejected() -> None:
     with pytest.raises(ConfigurationInvalid, match="alpha"):
         Configurations(Configuration(1, Quorums.majority(voters(3))), 0)
 
 
-def test_ensure_false_condition_stops_the_node() -> None:
+def test_ensure_raises_invariant_broken_for_a_false_condition() -> None:
     with pytest.raises(InvariantBroken, match="why"):
         ensure([], "why")
     ensure([1], "why")

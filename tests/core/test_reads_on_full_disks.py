@@ -18,11 +18,11 @@ from paxos.core.messages import (
     SessionOpened,
 )
 from paxos.core.value import NOOP
-from paxos.testing.stepped import Stepped, Transit
+from paxos.testing.stepped import InFlightMessage, SteppedCluster
 from tests.core.test_replica import answers, machines, others, put, read, started
 
 
-def ask(cluster: Stepped, node: NodeId, message: Read) -> list[int]:
+def answered_reads(cluster: SteppedCluster, node: NodeId, message: Read) -> list[int]:
     """Read at a node; return the numbers of the reads answered within half a second."""
     cluster.replies.clear()
     cluster.handle(node, ReadsRequested([(7, message)]))
@@ -30,7 +30,7 @@ def ask(cluster: Stepped, node: NodeId, message: Read) -> list[int]:
     return [answer.number for _, _, answer in answers(cluster, ReadAnswer)]  # type: ignore[attr-defined]
 
 
-def fill(cluster: Stepped, *nodes: NodeId, full: bool = True) -> None:
+def set_disk_full(cluster: SteppedCluster, *nodes: NodeId, full: bool = True) -> None:
     for node in nodes:
         cluster.handle(node, DiskFull(full))
         cluster.run(0.5)
@@ -43,11 +43,11 @@ def test_leader_answers_reads_while_too_many_disks_are_full_to_decide(
     cluster, leader = started()
     ballot = cluster.replicas[leader].proposer.ballot
     full = [*others(cluster, leader)[:followers], *([leader] if leader_too else [])]
-    fill(cluster, *full)
+    set_disk_full(cluster, *full)
     cluster.run(5.0)
     written = {node: len(log) for node, log in cluster.log.items()}
     for number in (1, 2, 3):
-        assert ask(cluster, leader, read(number)) == [number]
+        assert answered_reads(cluster, leader, read(number)) == [number]
         cluster.run(1.0)
     assert {node: len(log) for node, log in cluster.log.items()} == written
     # There is no leader for writes: none is proposed, and the client is redirected.
@@ -56,7 +56,7 @@ def test_leader_answers_reads_while_too_many_disks_are_full_to_decide(
     cluster.replies.clear()
     cluster.submit(leader, 8, OpenSession(9))
     assert [answer.leader for _, _, answer in answers(cluster, Redirect)] == [0]  # type: ignore[attr-defined]
-    fill(cluster, *full, full=False)
+    set_disk_full(cluster, *full, full=False)
     cluster.run(3.0)
     (new,) = cluster.leaders()
     assert cluster.replicas[new].proposer.ballot >= ballot
@@ -65,39 +65,39 @@ def test_leader_answers_reads_while_too_many_disks_are_full_to_decide(
     assert len(answers(cluster, SessionOpened)) == 1
 
 
-def test_full_leader_records_nothing_of_what_a_late_promise_marks_decided() -> None:
-    cluster = Stepped(machines=machines)
+def test_leader_with_a_full_disk_does_not_log_decisions_from_a_late_promise() -> None:
+    cluster = SteppedCluster(machines=machines)
     cluster.run(2.0, lambda each: not (each.source == 3 and isinstance(each.message, Promise)))
     (leader,) = cluster.leaders()
     first, late = others(cluster, leader)
     assert late == 3
-    fill(cluster, first, leader)
-    assert ask(cluster, leader, read(1)) == [1]
+    set_disk_full(cluster, first, leader)
+    assert answered_reads(cluster, leader, read(1)) == [1]
     replica, written = cluster.replicas[leader], len(cluster.log[leader])
     promise = Promise(replica.proposer.ballot, 0, None, 1, 0, 0, (Report(1, None, NOOP),))
     cluster.handle(leader, Received(cluster.identity[late], promise))
     assert (replica.learner.decided_through, len(cluster.log[leader])) == (0, written)
 
 
-def test_full_leader_gives_way_once_others_can_decide_without_it() -> None:
+def test_leader_with_a_full_disk_steps_down_once_the_others_form_a_quorum() -> None:
     cluster, leader = started()
     first, second = others(cluster, leader)
-    fill(cluster, first, leader)
-    assert ask(cluster, leader, read(1)) == [1]
-    fill(cluster, first, full=False)
+    set_disk_full(cluster, first, leader)
+    assert answered_reads(cluster, leader, read(1)) == [1]
+    set_disk_full(cluster, first, full=False)
     cluster.run(3.0)
     (new,) = cluster.leaders()
     assert new in (first, second)
     cluster.open_session(new, 8)
 
 
-def test_leader_that_only_reads_answers_nothing_once_others_may_have_decided() -> None:
+def test_deposed_read_only_leader_serves_no_stale_reads() -> None:
     cluster, leader = started()
     first = others(cluster, leader)[0]
-    fill(cluster, first, leader)
-    assert ask(cluster, leader, read(1)) == [1]
+    set_disk_full(cluster, first, leader)
+    assert answered_reads(cluster, leader, read(1)) == [1]
 
-    def apart(transit: Transit) -> bool:
+    def apart(transit: InFlightMessage) -> bool:
         return leader not in (transit.source, transit.target)
 
     cluster.handle(first, DiskFull(False))
@@ -114,7 +114,7 @@ def test_leader_that_only_reads_answers_nothing_once_others_may_have_decided() -
     assert cluster.leaders() == [new]
 
 
-def test_full_leader_records_nothing_of_what_was_in_flight_until_it_has_room() -> None:
+def test_leader_with_a_full_disk_defers_in_flight_decisions_until_space_is_freed() -> None:
     """This includes a slot that is decided above a gap."""
     cluster, leader = started()
     session = cluster.open_session(leader, 8)
@@ -130,8 +130,8 @@ def test_full_leader_records_nothing_of_what_was_in_flight_until_it_has_room() -
     cluster.deliver(lambda each: isinstance(each.message, Accepted) and each.message.slot == last)
     cluster.run(2.0)
     assert len(cluster.log[leader]) == written
-    assert ask(cluster, leader, read(1)) == [1]
-    fill(cluster, *cluster.identity, full=False)
+    assert answered_reads(cluster, leader, read(1)) == [1]
+    set_disk_full(cluster, *cluster.identity, full=False)
     cluster.run(3.0)
     assert {replica.learner.decided_through >= last for replica in cluster.replicas.values()} == {
         True

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from paxos.core.divergence.recent_results import KEPT_BYTES_MAX, RecentResults
+from paxos.core.divergence.recent_results import BUFFER_BYTES_MAX, RecentResults
 
 
 def add(recent: RecentResults, *pieces: bytes) -> None:
@@ -13,25 +13,25 @@ def add(recent: RecentResults, *pieces: bytes) -> None:
 
 
 @given(st.lists(st.lists(st.binary(max_size=9), max_size=5), max_size=9))
-def test_pieces_of_any_slot_are_found_as_they_were(slots: list[list[bytes]]) -> None:
+def test_results_of_each_slot_round_trip(slots: list[list[bytes]]) -> None:
     recent = RecentResults()
     for slot, pieces in enumerate(slots):
         add(recent, b"%d []" % slot, *pieces)
     for slot, pieces in enumerate(slots):
-        assert recent.beginning_with(b"%d [" % slot) == [b"%d []" % slot, *pieces]
-    assert recent.beginning_with(b"%d [" % len(slots)) == []
+        assert recent.find_by_prefix(b"%d [" % slot) == [b"%d []" % slot, *pieces]
+    assert recent.find_by_prefix(b"%d [" % len(slots)) == []
 
 
-def test_only_the_latest_are_kept_and_one_that_is_too_large_is_not() -> None:
-    recent, large = RecentResults(), bytes(KEPT_BYTES_MAX // 8)
+def test_old_and_oversized_results_are_dropped() -> None:
+    recent, large = RecentResults(), bytes(BUFFER_BYTES_MAX // 8)
     for slot in range(20):
         add(recent, b"%d [" % slot, large)
-    found = [bool(recent.beginning_with(b"%d [" % slot)) for slot in range(20)]
+    found = [bool(recent.find_by_prefix(b"%d [" % slot)) for slot in range(20)]
     assert found == [False] * 16 + [True] * 4
-    add(recent, b"20 [", bytes(KEPT_BYTES_MAX))
+    add(recent, b"20 [", bytes(BUFFER_BYTES_MAX))
     add(recent, b"21 [", b"x")
-    assert recent.beginning_with(b"20 [") == []
-    assert recent.beginning_with(b"21 [") == [b"21 [", b"x"]
+    assert recent.find_by_prefix(b"20 [") == []
+    assert recent.find_by_prefix(b"21 [") == [b"21 [", b"x"]
 
 
 def test_result_whose_length_needs_more_than_32_bits_is_not_kept() -> None:
@@ -41,4 +41,4 @@ def test_result_whose_length_needs_more_than_32_bits_is_not_kept() -> None:
 
     recent = RecentResults()
     recent.add([b"1 [", Huge()], Huge())
-    assert recent.beginning_with(b"1 [") == []
+    assert recent.find_by_prefix(b"1 [") == []

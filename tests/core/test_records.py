@@ -26,7 +26,7 @@ V, W = Value(1, b"v"), Value(2, b"w")
 B1, B2 = Ballot(1, 1), Ballot(2, 2)
 
 
-def test_replay_of_nothing_is_an_empty_memory() -> None:
+def test_replay_of_an_empty_log_gives_the_initial_state() -> None:
     state = replay([])
     assert (state.promised, state.issued, state.held) == (BALLOT_ZERO, BALLOT_ZERO, {})
 
@@ -36,7 +36,7 @@ def test_replay_promise_and_issued_round_never_decrease() -> None:
     assert (state.promised, state.issued) == (B2, B2)
 
 
-def test_replay_acceptance_is_a_promise() -> None:
+def test_replayed_acceptance_implies_a_promise() -> None:
     assert replay([AcceptedRecord(B2, 1, V)]).promised == B2
 
 
@@ -45,22 +45,22 @@ def test_replay_later_acceptance_replaces_the_earlier() -> None:
     assert state.held == {1: Held(B2, W, False)}
 
 
-def test_replay_watermark_is_believed_only_at_its_own_ballot() -> None:
+def test_watermark_decides_only_values_accepted_at_its_ballot() -> None:
     state = replay([AcceptedRecord(B1, 1, V), AcceptedRecord(B2, 2, W), WatermarkRecord(B2, 2)])
     assert [state.held[slot].decided for slot in (1, 2)] == [False, True]
 
 
-def test_replay_watermark_is_not_believed_above_its_end() -> None:
+def test_watermark_does_not_decide_higher_slots() -> None:
     state = replay([AcceptedRecord(B1, 1, V), AcceptedRecord(B1, 2, W), WatermarkRecord(B1, 1)])
     assert [state.held[slot].decided for slot in (1, 2)] == [True, False]
 
 
-def test_replay_watermark_says_nothing_of_what_is_accepted_after_it() -> None:
+def test_watermark_does_not_decide_values_logged_after_it() -> None:
     state = replay([WatermarkRecord(B1, 1), AcceptedRecord(B1, 1, V)])
     assert not state.held[1].decided
 
 
-def test_replay_slot_once_believed_stays_believed() -> None:
+def test_decided_slot_stays_decided_after_a_later_acceptance() -> None:
     state = replay([AcceptedRecord(B1, 1, V), WatermarkRecord(B1, 1), AcceptedRecord(B2, 1, V)])
     assert state.held[1] == Held(B2, V, True)
 

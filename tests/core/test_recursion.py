@@ -30,7 +30,7 @@ def _restored_limit() -> Iterator[None]:
 @pytest.mark.uncounted  # overflowing the stack disables the tracer
 @pytest.mark.usefixtures("_restored_limit")
 @pytest.mark.parametrize("limit", [300, 1000, 10_000])
-def test_command_has_a_fixed_budget_and_the_host_keeps_its_own(limit: int) -> None:
+def test_command_stack_budget_is_independent_of_the_host_recursion_limit(limit: int) -> None:
     def apply(*_: object) -> bytes:
         assert sys.getrecursionlimit() == limit
         assert host.submit(frames_left).result() > limit - 20
@@ -48,14 +48,16 @@ def test_command_has_a_fixed_budget_and_the_host_keeps_its_own(limit: int) -> No
         host.submit(node).result()
 
 
-def test_search_finds_the_same_counter_at_any_depth() -> None:
+def test_recursion_counter_is_located_at_any_stack_depth() -> None:
     def offset(depth: int) -> int:
         return offset(depth - 1) if depth else recursion.locate_counter.__wrapped__()[1]
 
     assert offset(0) == offset(50) == recursion.locate_counter()[1]
 
 
-def test_interpreter_without_the_counter_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_interpreter_without_a_recursion_counter_is_rejected(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(recursion, "_FIELDS_SEARCHED", 2)
     with pytest.raises(ConfigurationInvalid, match="recursion counter"):
         recursion.locate_counter.__wrapped__()

@@ -42,12 +42,12 @@ from tests.core.test_versions import (
 BEFORE = FEATURE_REHEARSALS - 1
 
 
-class Other(Notes2):
+class DifferentMigration(Notes2):
     def migrate(self, at):
         self.notes.append(b"migrated differently")
 
 
-class Picky(Notes2):
+class DataDependentMigration(Notes2):
     """Its migration fails, after a change, while the last note is ``bad``."""
 
     def migrate(self, at):
@@ -63,7 +63,7 @@ def typed_2(**members):
 def hold(fleet, is_held=True):
     latest = fleet.configuration(fleet.leader)
     wanted = replace(latest, version=latest.version + 1, holds_versions=is_held)
-    fleet.ask(fleet.leader, Reconfigure(1, wanted))
+    fleet.enqueue(fleet.leader, Reconfigure(1, wanted))
 
 
 def held(code):
@@ -80,7 +80,7 @@ def until_rehearsal(fleet, *, is_final):
     before = fleet.replicas[fleet.leader].executor.applied_through
 
     def has_begun():
-        own = rehearsals._own.get("m")
+        own = rehearsals._local.get("m")
         return own is not None and own.slot > before and bool(own.entry.agreed) == is_final
 
     while not has_begun():
@@ -123,7 +123,7 @@ def test_corrected_migration_takes_effect_only_when_every_member_has_it(order):
     for node in order:
         assert fleet.write(b"b") == b"b v1"
         fleet.deploy(Notes2, node)
-        fleet.ask(fleet.leader, TransferLeader(1, node))
+        fleet.enqueue(fleet.leader, TransferLeader(1, node))
         fleet.run(2.0)
     assert fleet.write(b"c") == b"c v2"
     assert len(fleet.notes()) == 6
@@ -131,7 +131,7 @@ def test_corrected_migration_takes_effect_only_when_every_member_has_it(order):
 
 def test_migrations_with_different_results_do_not_take_effect_and_can_be_rolled_back():
     fleet = running(Notes2, Notes2, Notes)
-    fleet.deploy(Other, 3)
+    fleet.deploy(DifferentMigration, 3)
     assert "differs between node 1, 2 and node 3" in fleet.status(fleet.leader).migration_error
     assert fleet.write(b"b") == b"b v1"
     fleet.deploy(Notes)
@@ -142,7 +142,7 @@ def test_failed_rehearsal_is_repeated_only_on_request():
     fleet = running(Letters, Letters, Letters)
     fleet.deploy(typed_2(migration_error=KeyError("x")))
     fleet.write(b"a")
-    fleet.ask(fleet.leader, TransferLeader(1, fleet.follower))
+    fleet.enqueue(fleet.leader, TransferLeader(1, fleet.follower))
     fleet.run(70.0, step=0.1)
     assert [each.rehearsals for each in fleet.machine.values()] == [1, 1, 1]
     for machine in fleet.machine.values():
@@ -190,14 +190,14 @@ def test_large_result_is_hashed_in_steps_while_commands_continue():
     assert len(read) == 3 * (40 + CHECKED_BYTES // STEP_BYTES)
 
 
-def test_rehearsals_of_two_machines_proceed_side_by_side():
+def test_rehearsals_of_two_machines_run_concurrently():
     executor = Executor({"a": Notes2(), "b": Notes2()}, codec.unpack_batch, 10, 10)
     apply(executor, OpenSession(1))
     rehearsals = Rehearsals(Voter(1, 1), executor, 0.5)
     for name in "ab":
         rehearsals.begin(Rehearse(name, 2, b""))
         assert rehearsals.advance(Instant(1.0, 0, 0))
-    assert (rehearsals.passed("a"), rehearsals.passed("b")) == (2, 2)
+    assert (rehearsals.passed_version("a"), rehearsals.passed_version("b")) == (2, 2)
 
 
 def test_replay_at_startup_rehearses_nothing():
@@ -209,7 +209,7 @@ def test_replay_at_startup_rehearses_nothing():
     assert fleet.machine[3].rehearsals == 0
 
 
-def test_report_of_an_unknown_machine_and_a_rehearsal_of_unknown_code_are_ignored():
+def test_rehearsal_messages_for_an_unknown_machine_or_version_are_ignored():
     fleet = running(Notes2, Notes2, Notes)
     fleet.handle(1, Received(fleet.identity[2], Rehearsed("other", 2, 1, 1, b"")))
     for node, entry in ((3, Rehearse("m", 2, b"")), (1, Rehearse("m", 2, b"not agreed"))):
@@ -221,8 +221,8 @@ def test_report_of_an_unknown_machine_and_a_rehearsal_of_unknown_code_are_ignore
 # --- between the rehearsal and the switch ---------------------------------------------------------
 
 
-def test_data_that_arrives_after_the_full_rehearsal_and_breaks_the_migration_stops_no_node():
-    fleet = held(Picky)
+def test_late_data_that_breaks_the_migration_stops_no_node():
+    fleet = held(DataDependentMigration)
     hold(fleet, is_held=False)
     until_rehearsal(fleet, is_final=False)
     send(fleet, b"bad")
@@ -235,13 +235,13 @@ def test_data_that_arrives_after_the_full_rehearsal_and_breaks_the_migration_sto
     assert fleet.write(b"c") == b"c v2"
 
 
-def test_commands_wait_from_the_final_rehearsal_to_the_switch_across_a_failover():
-    fleet = held(Picky)
+def test_commands_are_paused_until_activation_even_across_a_failover():
+    fleet = held(DataDependentMigration)
     hold(fleet, is_held=False)
     until_rehearsal(fleet, is_final=True)
     slot, successor = fleet.replicas[fleet.leader].executor.applied_through, fleet.follower
     fleet.run(0.1, lambda transit: not is_report(transit))
-    fleet.ask(fleet.leader, TransferLeader(1, successor))
+    fleet.enqueue(fleet.leader, TransferLeader(1, successor))
     fleet.run(0.1, lambda transit: not is_report(transit))
     assert fleet.leader == successor
     results = send(fleet, b"bad")
@@ -249,8 +249,8 @@ def test_commands_wait_from_the_final_rehearsal_to_the_switch_across_a_failover(
     assert (results(), fleet.status(1).activated_at) == ([b"bad v2"], slot + 1)
 
 
-@pytest.mark.parametrize("code", [Notes, Other, Broken])
-def test_member_that_restarts_with_other_code_after_the_final_rehearsal_prevents_the_switch(code):
+@pytest.mark.parametrize("code", [Notes, DifferentMigration, Broken])
+def test_code_change_after_the_final_rehearsal_prevents_activation(code):
     fleet = held(Notes2)
     hold(fleet, is_held=False)
     until_rehearsal(fleet, is_final=True)
@@ -265,7 +265,7 @@ def test_member_that_restarts_with_other_code_after_the_final_rehearsal_prevents
     assert fleet.write(b"c") == b"c v1"
 
 
-def test_migration_gets_the_state_and_stamp_of_its_final_rehearsal_although_a_timer_is_due():
+def test_due_timer_does_not_change_state_between_final_rehearsal_and_migration():
     seen = []
 
     class Timed(Notes):
@@ -298,7 +298,7 @@ class Unstorable(Notes2):
     ("code", "why"),
     [(Notes2, "gives a different result"), (Broken, "raised Zero"), (Unstorable, "be stored")],
 )
-def test_code_that_migrates_differently_than_the_cluster_did_stops_at_the_switch(code, why):
+def test_node_whose_migration_differs_from_the_cluster_stops_at_activation(code, why):
     executor = executor_of(code())
     apply(executor, OpenSession(1))
     apply(executor, Rehearse("m", 2, b""))
@@ -306,14 +306,14 @@ def test_code_that_migrates_differently_than_the_cluster_did_stops_at_the_switch
         apply(executor, Activate("m", 1, 2, b"", b"another digest"))
 
 
-def test_memory_error_in_the_check_of_a_migration_is_not_blamed_on_the_code():
+def test_memory_error_in_the_migration_check_propagates():
     executor = executor_of(type("Large", (Unstorable,), {"error": MemoryError})())
     apply(executor, OpenSession(1))
     with pytest.raises(MemoryError):
         apply(executor, Activate("m", 1, 2, b"", b"digest"))
 
 
-def test_same_code_replays_the_switch():
+def test_log_replay_reproduces_the_migration():
     fleet = running(Notes2, Notes2, Notes)
     fleet.deploy(Notes2, 3)
     machine = Notes3()
@@ -326,7 +326,7 @@ def test_same_code_replays_the_switch():
 # --- the hold -------------------------------------------------------------------------------------
 
 
-def test_hold_survives_restarts_and_snapshots_until_it_is_released():
+def test_version_hold_survives_restarts_and_snapshots_until_released():
     fleet = held(Notes2)
     fleet.snapshot_all()
     fleet.deploy(Notes2)
@@ -360,7 +360,7 @@ def test_rehearsal_leaves_a_machine_unchanged_although_its_copy_shares_container
     assert vars(machine) == {"notes": deque([b"a"])}
 
 
-def test_machine_without_a_migration_is_not_restored():
+def test_rehearsal_skips_restore_for_a_machine_without_a_migration():
     machine = type("Plain", (Notes,), {"machine_version": 2, "restore": None})()
     assert list(rehearse("m", machine, 2, Stamp(5, 0, 0))) == []
 

@@ -55,12 +55,12 @@ from paxos.core.messages import (
 )
 from paxos.core.proposer import Phase
 from paxos.core.quorum import Quorums
-from paxos.core.reads.handler import FEW_WATCHES
+from paxos.core.reads.handler import POLL_ALL_WATCHES_MAX
 from paxos.core.records import DecidedRecord, WatermarkRecord, replay
 from paxos.core.replica import Replica, Role
 from paxos.core.state_machine import Stamp, StateMachine
 from paxos.core.value import NOOP, Value
-from paxos.testing.stepped import Stepped, Transit
+from paxos.testing.stepped import InFlightMessage, SteppedCluster
 
 
 class Register:
@@ -90,18 +90,22 @@ def machines() -> Mapping[str, StateMachine]:
     return {"r": Register()}
 
 
-def started(seed: int = 0, limits: Limits | None = None, alpha: int = 16) -> tuple[Stepped, NodeId]:
-    cluster = Stepped(machines=machines, seed=seed, limits=limits, alpha=alpha)
+def started(
+    seed: int = 0, limits: Limits | None = None, alpha: int = 16
+) -> tuple[SteppedCluster, NodeId]:
+    cluster = SteppedCluster(machines=machines, seed=seed, limits=limits, alpha=alpha)
     cluster.run(2.0)
     (leader,) = cluster.leaders()
     return cluster, leader
 
 
-def others(cluster: Stepped, node: NodeId) -> list[NodeId]:
+def others(cluster: SteppedCluster, node: NodeId) -> list[NodeId]:
     return [each for each in cluster.identity if each != node]
 
 
-def answers(cluster: Stepped, kind: type[ClientAnswer]) -> list[tuple[NodeId, int, ClientAnswer]]:
+def answers(
+    cluster: SteppedCluster, kind: type[ClientAnswer]
+) -> list[tuple[NodeId, int, ClientAnswer]]:
     return [entry for entry in cluster.replies if isinstance(entry[2], kind)]
 
 
@@ -113,9 +117,9 @@ def put(session: int, request: int, command: bytes) -> Submit:
     return Submit(session, request, 0, "r", (command,))
 
 
-def alone(roles: frozenset[Role] | None = None) -> Stepped:
+def single_node_cluster(roles: frozenset[Role] | None = None) -> SteppedCluster:
     """One voter: every quorum is itself."""
-    cluster = Stepped(voters=(1,), machines=machines)
+    cluster = SteppedCluster(voters=(1,), machines=machines)
     cluster.run(2.0)
     return cluster
 
@@ -124,7 +128,7 @@ def alone(roles: frozenset[Role] | None = None) -> Stepped:
 
 
 def test_cluster_of_one_decides_and_reads_by_itself() -> None:
-    cluster = alone()
+    cluster = single_node_cluster()
     session = cluster.open_session(1, 7)
     cluster.submit(1, 7, put(session, 1, b"x"))
     cluster.handle(1, ReadsRequested([(7, read(5)), (7, read(6))]))
@@ -132,7 +136,7 @@ def test_cluster_of_one_decides_and_reads_by_itself() -> None:
     assert data == [b"x", b"x"]
 
 
-def test_restarted_node_has_applied_what_its_log_knows_decided() -> None:
+def test_restart_applies_the_decided_slots_from_the_log() -> None:
     cluster, leader = started()
     session = cluster.open_session(leader, 7)
     cluster.submit(leader, 7, put(session, 1, b"x"))
@@ -150,7 +154,7 @@ def test_restarted_node_has_applied_what_its_log_knows_decided() -> None:
 # --- durable before visible ---
 
 
-def test_votes_and_prepares_appear_only_behind_writes() -> None:
+def test_votes_and_prepares_are_sent_only_after_a_durable_write() -> None:
     """Invariant 7, structurally: over a whole run, no bare Send carries one."""
     cluster, _ = started()
     seen: list[Effect] = []
@@ -164,7 +168,7 @@ def test_votes_and_prepares_appear_only_behind_writes() -> None:
     assert not [m for m in bare if isinstance(m, (Prepare, Promise, Accepted))]
 
 
-def test_leaders_accept_leaves_before_its_own_write_and_its_vote_after() -> None:
+def test_leader_sends_accept_before_its_own_write_and_votes_after_it() -> None:
     cluster, leader = started()
     cluster.hold_writes(leader)
     cluster.submit(leader, 7, OpenSession(1))
@@ -178,15 +182,15 @@ def test_leaders_accept_leaves_before_its_own_write_and_its_vote_after() -> None
     assert cluster.replicas[leader].learner.decided_through == 1
 
 
-def test_ballot_not_yet_durable_is_not_prepared_again_by_a_timer() -> None:
+def test_prepare_is_not_resent_until_its_ballot_is_durable() -> None:
     """A slow disk: the repeat of a Prepare waits behind the write that issued its ballot."""
     cluster, leader = started()
     cluster.stop(leader)
     for node in cluster.replicas:
         cluster.hold_writes(node)
-    prepared: list[Transit] = []
+    prepared: list[InFlightMessage] = []
 
-    def unless_prepare(transit: Transit) -> bool:
+    def unless_prepare(transit: InFlightMessage) -> bool:
         if isinstance(transit.message, Prepare):
             prepared.append(transit)
         return not isinstance(transit.message, Prepare)
@@ -202,7 +206,7 @@ def test_ballot_not_yet_durable_is_not_prepared_again_by_a_timer() -> None:
     assert prepared != []
 
 
-def test_leader_whose_disk_hangs_gives_way_though_reads_go_on() -> None:
+def test_leader_with_a_hung_disk_steps_down_although_reads_succeed() -> None:
     """Without its own writes no batch forms; barriers that complete must not hide that."""
     cluster, leader = started()
     cluster.hold_writes(leader)
@@ -215,7 +219,7 @@ def test_leader_whose_disk_hangs_gives_way_though_reads_go_on() -> None:
     assert cluster.leaders() != [leader]
 
 
-def test_campaign_cut_off_in_the_middle_is_given_up() -> None:
+def test_partitioned_candidate_abandons_its_campaign() -> None:
     """Otherwise it would depose a newly elected leader once the partition heals."""
     cluster, old = started()
     cluster.stop(old)
@@ -234,7 +238,7 @@ def test_campaign_cut_off_in_the_middle_is_given_up() -> None:
 # --- the watermark ---
 
 
-def test_follower_learns_from_the_watermark_only_what_it_accepted_at_that_ballot() -> None:
+def test_follower_fetches_a_slot_below_the_watermark_that_it_never_accepted() -> None:
     cluster, leader = started()
     deaf = others(cluster, leader)[0]
     cluster.submit(leader, 7, OpenSession(1))
@@ -250,14 +254,14 @@ def test_follower_learns_from_the_watermark_only_what_it_accepted_at_that_ballot
     assert any(isinstance(record, DecidedRecord) for record in cluster.log[deaf])
 
 
-def test_followers_hear_of_a_decision_soon_without_further_traffic() -> None:
+def test_followers_learn_a_decision_without_further_writes() -> None:
     cluster, leader = started()
     cluster.open_session(leader, 7)
     cluster.run(0.06)
     assert {r.learner.decided_through for r in cluster.replicas.values()} == {1}
 
 
-def test_accept_with_a_watermark_beyond_what_is_held_asks_for_the_rest_once() -> None:
+def test_accept_that_reveals_a_gap_triggers_one_catch_up_request() -> None:
     cluster, leader = started()
     deaf = others(cluster, leader)[0]
     session = cluster.open_session(leader, 7)
@@ -276,7 +280,7 @@ def test_accept_with_a_watermark_beyond_what_is_held_asks_for_the_rest_once() ->
 # --- catch-up ---
 
 
-def test_catch_up_asks_again_only_after_patience_or_a_broken_connection() -> None:
+def test_catch_up_is_retried_only_after_a_timeout_or_disconnect() -> None:
     cluster, leader = started()
     node, other = others(cluster, leader)
 
@@ -314,7 +318,7 @@ def test_catch_up_asks_again_only_after_patience_or_a_broken_connection() -> Non
     assert asked() == [other]
 
 
-def test_catch_up_asked_of_a_peer_that_is_no_further_itself_is_asked_of_another() -> None:
+def test_catch_up_switches_peers_if_the_source_is_no_longer_ahead() -> None:
     cluster, leader = started()
     node, other = others(cluster, leader)
     ahead = Heartbeat(1, BALLOT_ZERO, False, 9)
@@ -325,7 +329,7 @@ def test_catch_up_asked_of_a_peer_that_is_no_further_itself_is_asked_of_another(
     assert [t.target for t in cluster.messages if isinstance(t.message, CatchUp)] == [leader]
 
 
-def test_catch_up_of_what_the_leaders_watermark_will_tell_is_not_asked_of_a_follower() -> None:
+def test_catch_up_of_an_accepted_slot_is_skipped_while_the_leader_is_alive() -> None:
     cluster, leader = started()
     node, other = others(cluster, leader)
     ballot = cluster.replicas[leader].proposer.ballot
@@ -341,8 +345,8 @@ def test_catch_up_of_what_the_leaders_watermark_will_tell_is_not_asked_of_a_foll
     assert [t.target for t in cluster.messages if isinstance(t.message, CatchUp)] == [other]
 
 
-def test_catch_up_on_a_slow_link_is_asked_of_one_peer() -> None:
-    cluster = Stepped(voters=(1, 2, 3, 4, 5))
+def test_catch_up_on_a_slow_connection_uses_only_one_peer() -> None:
+    cluster = SteppedCluster(voters=(1, 2, 3, 4, 5))
     cluster.run(3.0)
     (leader,) = cluster.leaders()
     node = others(cluster, leader)[0]
@@ -353,7 +357,7 @@ def test_catch_up_on_a_slow_link_is_asked_of_one_peer() -> None:
     asked: list[NodeId] = []
     busy: set[NodeId] = set()
 
-    def overtaken(transit: Transit) -> bool:
+    def overtaken(transit: InFlightMessage) -> bool:
         return transit.target == node and transit.source in busy
 
     for _ in range(40):  # 0.4 s; a Decided takes longer, and what follows it waits behind it
@@ -361,12 +365,12 @@ def test_catch_up_on_a_slow_link_is_asked_of_one_peer() -> None:
         while cluster.messages:
             asked += [t.target for t in cluster.messages if isinstance(t.message, CatchUp)]
             busy.update(t.source for t in cluster.messages if isinstance(t.message, Decided))
-            cluster.lose(overtaken)
+            cluster.drop(overtaken)
             cluster.deliver()
     assert len(asked) == 1
 
 
-def test_catch_up_serves_only_what_is_known_decided() -> None:
+def test_catch_up_serves_only_decided_slots() -> None:
     cluster, leader = started()
     cluster.open_session(leader, 7)
     cluster.hold_writes(leader)
@@ -380,7 +384,7 @@ def test_catch_up_serves_only_what_is_known_decided() -> None:
         cluster.messages.clear()
 
 
-def test_decided_values_in_parts_are_asked_for_until_nothing_is_missing() -> None:
+def test_catch_up_requests_further_batches_until_complete() -> None:
     cluster, leader = started(limits=Limits(promise_bytes_max=40))
     away = others(cluster, leader)[0]
     cluster.stop(away)
@@ -393,7 +397,7 @@ def test_decided_values_in_parts_are_asked_for_until_nothing_is_missing() -> Non
     assert cluster.replicas[away].digest() == cluster.replicas[leader].digest()
 
 
-def test_decided_values_that_are_known_are_neither_executed_nor_recorded_again() -> None:
+def test_duplicate_decisions_are_not_applied_or_logged_again() -> None:
     cluster, leader = started()
     cluster.open_session(leader, 7)
     cluster.run(0.2)
@@ -407,9 +411,9 @@ def test_decided_values_that_are_known_are_neither_executed_nor_recorded_again()
     assert cluster.log[node][written:] == [DecidedRecord(2, NOOP)]
 
 
-def test_decided_by_marks_in_a_promise_are_learned_and_recorded() -> None:
+def test_decisions_reported_in_a_promise_are_learned_and_logged() -> None:
     """A node far behind that wins phase 1 learns from the promises what is decided."""
-    cluster = Stepped(machines=machines)
+    cluster = SteppedCluster(machines=machines)
     replica = cluster.replicas[1]
     cluster.advance(0.0)
     now = Instant(5.0, 0)
@@ -441,7 +445,7 @@ def test_decided_by_marks_in_a_promise_are_learned_and_recorded() -> None:
 # --- losing leadership ---
 
 
-def test_leader_that_hears_a_connected_leader_above_it_stops_and_redirects_its_clients() -> None:
+def test_leader_that_sees_a_newer_leader_steps_down_and_redirects_clients() -> None:
     cluster, leader = started()
     cluster.open_session(leader, 7)
     other = others(cluster, leader)[0]
@@ -453,7 +457,7 @@ def test_leader_that_hears_a_connected_leader_above_it_stops_and_redirects_its_c
     assert redirects == [(7, Redirect(other)), (8, Redirect(other))]
 
 
-def test_leader_whose_proposal_lost_to_another_value_stops() -> None:
+def test_leader_steps_down_if_another_value_is_decided_in_its_slot() -> None:
     cluster, leader = started()
     cluster.hold_writes(leader)
     cluster.submit(leader, 7, OpenSession(1))
@@ -464,7 +468,7 @@ def test_leader_whose_proposal_lost_to_another_value_stops() -> None:
     assert replica.learner.decided_through == 1
 
 
-def test_leader_without_progress_gives_way() -> None:
+def test_leader_without_progress_steps_down() -> None:
     """Reached but never accepted: votes are lost while heartbeats are answered."""
     cluster, leader = started()
     cluster.submit(leader, 7, OpenSession(1))
@@ -475,7 +479,7 @@ def test_leader_without_progress_gives_way() -> None:
     assert stopped
 
 
-def test_nack_of_an_old_ballot_changes_nothing_but_what_to_go_above() -> None:
+def test_nack_of_an_old_ballot_only_updates_the_highest_known_ballot() -> None:
     cluster, leader = started()
     other = cluster.identity[others(cluster, leader)[0]]
     nack = Nack(Ballot(0, leader), Ballot(70, 9), BALLOT_ZERO, 0)
@@ -485,7 +489,7 @@ def test_nack_of_an_old_ballot_changes_nothing_but_what_to_go_above() -> None:
     assert replica.elector.highest_promised == Ballot(70, 9)
 
 
-def test_own_request_that_comes_after_a_higher_promise_is_not_refused_to_oneself() -> None:
+def test_node_sends_no_nack_to_itself_for_a_preempted_request() -> None:
     """The retry was queued behind a peer's Prepare, so its ballot has already ended."""
     cluster, leader = started()
     ballot = cluster.replicas[leader].proposer.ballot
@@ -499,7 +503,7 @@ def test_own_request_that_comes_after_a_higher_promise_is_not_refused_to_oneself
     assert [type(each) for each in refused] == [Persist]  # the peer has made no higher promise
 
 
-def test_nack_of_the_present_ballot_ends_it() -> None:
+def test_nack_of_the_current_ballot_ends_leadership() -> None:
     cluster, leader = started()
     other = cluster.identity[others(cluster, leader)[0]]
     ballot = cluster.replicas[leader].proposer.ballot
@@ -511,7 +515,7 @@ def test_nack_of_the_present_ballot_ends_it() -> None:
 # --- what a peer may send ---
 
 
-def test_nonsense_of_a_peer_is_dropped_and_counted() -> None:
+def test_invalid_peer_messages_are_dropped_and_counted() -> None:
     cluster, leader = started()
     replica, other = cluster.replicas[leader], cluster.identity[others(cluster, leader)[0]]
     ballot = Ballot(80, other.node)
@@ -529,7 +533,7 @@ def test_nonsense_of_a_peer_is_dropped_and_counted() -> None:
     assert replica.acceptor.promised == before
 
 
-def test_contradiction_of_a_peer_is_dropped_and_counted() -> None:
+def test_conflicting_accept_is_dropped_and_counted() -> None:
     cluster, leader = started()
     ballot = cluster.replicas[leader].proposer.ballot
     follower = others(cluster, leader)[0]
@@ -551,7 +555,7 @@ def test_submission_to_a_follower_is_redirected_to_the_leader_once_per_client() 
     assert cluster.replies == [(follower, 7, Redirect(leader))]
 
 
-def test_submission_over_its_bound_is_refused_with_the_bound() -> None:
+def test_oversized_submission_is_rejected_with_the_limit() -> None:
     cluster, leader = started(limits=Limits(submission_bytes_max=10))
     cluster.handle(leader, Submitted([Submission(7, 1, 3, wrap_submission(b"x" * 9))]))
     ((_, _, answer),) = answers(cluster, Overloaded)
@@ -560,7 +564,7 @@ def test_submission_over_its_bound_is_refused_with_the_bound() -> None:
     assert "10 bytes" in answer.reason
 
 
-def test_submission_when_too_much_waits_is_refused_with_a_hint() -> None:
+def test_submission_to_a_full_queue_is_rejected_with_a_retry_delay() -> None:
     cluster, leader = started(limits=Limits(pending_bytes_max=10), alpha=1)
     cluster.hold_writes(leader)
     for first in range(1, 4):
@@ -569,7 +573,7 @@ def test_submission_when_too_much_waits_is_refused_with_a_hint() -> None:
     assert [(m.first, m.retry_after_ms > 0) for m in refused] == [(3, True)]
 
 
-def test_results_go_to_the_connection_that_asked_last() -> None:
+def test_results_go_to_the_latest_connection_of_the_session() -> None:
     cluster, leader = started()
     session = cluster.open_session(leader, 7)
     cluster.submit(leader, 7, put(session, 1, b"x"))
@@ -580,7 +584,7 @@ def test_results_go_to_the_connection_that_asked_last() -> None:
     assert len({m.results for _, _, m in results if isinstance(m, Results)}) == 1
 
 
-def test_results_for_a_client_that_left_are_not_sent() -> None:
+def test_results_for_a_disconnected_client_are_not_sent() -> None:
     cluster, leader = started()
     session = cluster.open_session(leader, 7)
     cluster.submit(leader, 7, put(session, 1, b"x"))
@@ -594,7 +598,7 @@ def test_results_for_a_client_that_left_are_not_sent() -> None:
     assert len(cluster.replies) == before
 
 
-def test_submission_of_a_client_that_left_before_it_had_a_slot_is_never_proposed() -> None:
+def test_queued_submission_of_a_disconnected_client_is_not_proposed() -> None:
     """The client retries on its next connection."""
     cluster, leader = started()
     session = cluster.open_session(leader, 7)
@@ -618,8 +622,8 @@ def test_submission_of_a_client_that_left_before_it_had_a_slot_is_never_proposed
     assert results == [(1, Status.DONE, 2, b"1"), (2, Status.DONE, 4, b"2")]
 
 
-def test_node_that_is_no_acceptor_votes_on_nothing() -> None:
-    cluster = Stepped(others={4: frozenset({Role.EXECUTOR})}, machines=machines)
+def test_node_without_the_acceptor_role_does_not_vote() -> None:
+    cluster = SteppedCluster(others={4: frozenset({Role.EXECUTOR})}, machines=machines)
     cluster.run(2.0)
     (leader,) = cluster.leaders()
     cluster.messages.clear()
@@ -651,72 +655,74 @@ def test_linearizable_read_is_answered_after_a_quorum_confirms_and_writes_nothin
     assert len(cluster.log[leader]) == written
 
 
-def asked_by(cluster: Stepped, leader: NodeId) -> list[NodeId]:
+def heartbeat_targets(cluster: SteppedCluster, leader: NodeId) -> list[NodeId]:
     """Return the recipients of the leader's in-flight heartbeats."""
     heartbeats = [t for t in cluster.messages if isinstance(t.message, Heartbeat)]
     return [t.target for t in heartbeats if t.source == leader]
 
 
-def test_linearizable_read_asks_no_more_voters_than_are_enough() -> None:
+def test_linearizable_read_contacts_only_a_minimal_quorum() -> None:
     cluster, leader = started()
     cluster.messages.clear()
     cluster.handle(leader, ReadsRequested([(7, read(1))]))
-    assert len(asked_by(cluster, leader)) == 1
+    assert len(heartbeat_targets(cluster, leader)) == 1
     cluster.settle()
     assert len(answers(cluster, ReadAnswer)) == 1
 
 
-def test_linearizable_read_whose_voter_is_silent_asks_all_with_the_next_heartbeat() -> None:
+def test_read_falls_back_to_the_next_heartbeat_if_its_voter_is_unresponsive() -> None:
     cluster, leader = started()
     cluster.messages.clear()
     cluster.handle(leader, ReadsRequested([(7, read(1))]))
-    (silent,) = asked_by(cluster, leader)
+    (silent,) = heartbeat_targets(cluster, leader)
     cluster.run(
         2 * DEFAULT_TIMING.heartbeat_interval_s, lambda t: silent not in (t.source, t.target)
     )
     assert len(answers(cluster, ReadAnswer)) == 1
     cluster.messages.clear()
     cluster.handle(leader, ReadsRequested([(7, read(2))]))
-    (prompt,) = asked_by(cluster, leader)
+    (prompt,) = heartbeat_targets(cluster, leader)
     assert prompt != silent
 
 
-def test_linearizable_read_asks_all_when_too_few_were_heard_of_late() -> None:
+def test_read_contacts_all_voters_if_too_few_responded_recently() -> None:
     cluster, leader = started()
     cluster.messages.clear()
     late = cluster.now.monotonic + DEFAULT_TIMING.election_timeout_s + 0.1
     cluster.now = Instant(late, cluster.now.wall)
     cluster.handle(leader, ReadsRequested([(7, read(1))]))
-    assert sorted(asked_by(cluster, leader)) == others(cluster, leader)
+    assert sorted(heartbeat_targets(cluster, leader)) == others(cluster, leader)
     cluster.settle()
     assert len(answers(cluster, ReadAnswer)) == 1
 
 
-def test_linearizable_read_asks_all_at_once_when_a_connection_breaks() -> None:
+def test_pending_read_contacts_all_voters_when_a_connection_breaks() -> None:
     cluster, leader = started()
     cluster.messages.clear()
     cluster.handle(leader, ReadsRequested([(7, read(1))]))
-    (gone,) = asked_by(cluster, leader)
+    (gone,) = heartbeat_targets(cluster, leader)
     cluster.messages.clear()
     cluster.handle(leader, PeerDisconnected(cluster.identity[gone]))
-    assert sorted(asked_by(cluster, leader)) == others(cluster, leader)
+    assert sorted(heartbeat_targets(cluster, leader)) == others(cluster, leader)
     cluster.settle(lambda t: gone not in (t.source, t.target))
     assert len(answers(cluster, ReadAnswer)) == 1
 
 
-def test_linearizable_read_after_a_connection_broke_asks_another_at_once() -> None:
+def test_read_after_a_peer_disconnect_contacts_another_voter() -> None:
     cluster, leader = started()
     cluster.handle(leader, ReadsRequested([(7, read(1))]))
-    (gone,) = asked_by(cluster, leader)
+    (gone,) = heartbeat_targets(cluster, leader)
     cluster.settle()
     cluster.handle(leader, PeerDisconnected(cluster.identity[gone]))
     cluster.handle(leader, ReadsRequested([(7, read(2))]))
-    assert asked_by(cluster, leader) == [node for node in others(cluster, leader) if node != gone]
+    assert heartbeat_targets(cluster, leader) == [
+        node for node in others(cluster, leader) if node != gone
+    ]
     cluster.settle(lambda t: gone not in (t.source, t.target))
     assert len(answers(cluster, ReadAnswer)) == 2
 
 
-def test_linearizable_read_tells_whom_it_asks_of_this_nodes_state_as_a_heartbeat_does() -> None:
+def test_read_barrier_heartbeat_carries_the_results_digest() -> None:
     """A heartbeat without a digest still counts as a comparison and ends bisection too early."""
     cluster, leader = started()
     session = cluster.open_session(leader, 7)
@@ -728,7 +734,7 @@ def test_linearizable_read_tells_whom_it_asks_of_this_nodes_state_as_a_heartbeat
     assert question.results.slot == applied > 0
 
 
-def decided(cluster: Stepped) -> dict[NodeId, Slot]:
+def decided(cluster: SteppedCluster) -> dict[NodeId, Slot]:
     """Return through which slot each node knows what is decided."""
     return {
         node: replica.status(cluster.now).decided_through
@@ -736,11 +742,11 @@ def decided(cluster: Stepped) -> dict[NodeId, Slot]:
     }
 
 
-def test_linearizable_read_after_a_decision_leaves_the_notice_to_all() -> None:
+def test_read_barrier_does_not_delay_the_commit_notice_to_other_followers() -> None:
     """Followers outside the read quorum still learn of the decision on time."""
     cluster, leader = started()
     session = cluster.open_session(leader, 7)
-    while sorted(asked_by(cluster, leader)) != others(cluster, leader):
+    while sorted(heartbeat_targets(cluster, leader)) != others(cluster, leader):
         cluster.settle()
         cluster.advance(0.005)
     cluster.settle()  # the next heartbeat is an interval away
@@ -754,7 +760,7 @@ def test_linearizable_read_after_a_decision_leaves_the_notice_to_all() -> None:
     assert set(decided(cluster).values()) == {known[leader]}
 
 
-def test_client_whose_read_cannot_be_answered_yet_is_known_to_wait() -> None:
+def test_client_with_a_pending_read_counts_as_waiting() -> None:
     cluster, leader = started()
     cluster.handle(leader, ReadsRequested([(7, read(1))]))
     replica = cluster.replicas[leader]
@@ -763,7 +769,7 @@ def test_client_whose_read_cannot_be_answered_yet_is_known_to_wait() -> None:
     assert not replica.is_waiting(7)
 
 
-def test_linearizable_read_at_a_cut_off_leader_is_never_answered() -> None:
+def test_partitioned_leader_never_answers_a_linearizable_read() -> None:
     """What it holds may be old, and it cannot know."""
     cluster, leader = started()
     cluster.handle(leader, ReadsRequested([(7, read(1))]))
@@ -772,7 +778,7 @@ def test_linearizable_read_at_a_cut_off_leader_is_never_answered() -> None:
     assert [(client, type(m)) for _, client, m in cluster.replies] == [(7, Redirect)]
 
 
-def test_answer_to_a_heartbeat_of_an_earlier_life_confirms_no_read() -> None:
+def test_heartbeat_response_from_before_a_restart_does_not_confirm_a_read() -> None:
     """It was sent before the read arrived, and its number may exceed any of this incarnation.
 
     This happens when a frame is replayed after a restart.
@@ -789,7 +795,7 @@ def test_answer_to_a_heartbeat_of_an_earlier_life_confirms_no_read() -> None:
     assert len(answers(cluster, ReadAnswer)) == 1
 
 
-def test_linearizable_read_right_after_an_election_waits_for_what_was_reported() -> None:
+def test_read_after_an_election_waits_for_recovered_slots() -> None:
     """Chosen under the old leader, not yet decided under the new one."""
     cluster, old = started()
     session = cluster.open_session(old, 7)
@@ -827,7 +833,7 @@ def test_local_read_is_answered_at_once_and_a_session_read_waits_for_its_slot() 
     assert numbers == [1, 3, 2]
 
 
-def test_reads_over_the_bound_are_refused() -> None:
+def test_reads_over_the_limit_are_rejected() -> None:
     cluster, leader = started(limits=Limits(reads_max=1))
     cluster.handle(leader, ReadsRequested([(7, read(1)), (7, read(2)), (8, read(3))]))
     ((_, client, answer),) = cluster.replies
@@ -839,7 +845,7 @@ def test_reads_over_the_bound_are_refused() -> None:
 
 
 def test_node_without_state_machines_sends_reads_and_watches_to_the_leader() -> None:
-    cluster = Stepped(voters=(1, 2, 3), voter_roles=frozenset({Role.ACCEPTOR}))
+    cluster = SteppedCluster(voters=(1, 2, 3), voter_roles=frozenset({Role.ACCEPTOR}))
     cluster.handle(1, ReadsRequested([(7, read(1, Level.LOCAL))]))
     cluster.handle(1, WatchRequested(7, Watch(2, "r", b"1", 0)))
     assert [type(m) for _, _, m in cluster.replies] == [Redirect, Redirect]
@@ -847,7 +853,7 @@ def test_node_without_state_machines_sends_reads_and_watches_to_the_leader() -> 
 
 def test_leader_without_state_machines_refuses_reads_and_watches() -> None:
     voter_roles = frozenset({Role.ACCEPTOR, Role.PROPOSER})
-    cluster = Stepped(voters=(1,), voter_roles=voter_roles)
+    cluster = SteppedCluster(voters=(1,), voter_roles=voter_roles)
     cluster.run(2.0)
     cluster.handle(1, ReadsRequested([(7, read(1))]))
     cluster.handle(1, WatchRequested(7, Watch(2, "r", b"1", 0)))
@@ -860,7 +866,7 @@ def test_leader_without_state_machines_refuses_reads_and_watches() -> None:
     assert cluster.replicas[1].executor.applied_through == 0
 
 
-def test_watch_is_answered_once_there_is_something_by_any_replica() -> None:
+def test_every_replica_answers_watches_after_a_matching_write() -> None:
     cluster, leader = started()
     session = cluster.open_session(leader, 7)
     cluster.run(0.2)
@@ -878,7 +884,7 @@ def test_watch_is_answered_once_there_is_something_by_any_replica() -> None:
     ]
 
 
-def test_watches_are_asked_again_only_when_their_machine_says_that_one_has_news() -> None:
+def test_watches_are_polled_only_when_their_machine_reports_a_change() -> None:
     class Knowing(Register):
         asked = 0
 
@@ -890,7 +896,7 @@ def test_watches_are_asked_again_only_when_their_machine_says_that_one_has_news(
             return self.count >= 3
 
     register = Knowing()
-    cluster = Stepped(voters=(1,), machines=lambda: {"r": register})
+    cluster = SteppedCluster(voters=(1,), machines=lambda: {"r": register})
     cluster.run(2.0)
     session = cluster.open_session(1, 7)
     cluster.handle(1, WatchRequested(8, Watch(1, "r", b"3", 0)))
@@ -901,7 +907,7 @@ def test_watches_are_asked_again_only_when_their_machine_says_that_one_has_news(
     assert answers(cluster, ReadAnswer) == [(1, 8, ReadAnswer(1, Status.DONE, 4, b"y"))]
 
 
-def test_watches_of_a_machine_without_news_are_not_asked_when_another_has_some() -> None:
+def test_change_in_one_machine_does_not_poll_the_watches_of_another() -> None:
     class Quiet(Register):
         asked = 0
 
@@ -913,7 +919,7 @@ def test_watches_of_a_machine_without_news_are_not_asked_when_another_has_some()
             return False
 
     quiet = Quiet()
-    cluster = Stepped(voters=(1,), machines=lambda: {"q": quiet, "r": Register()})
+    cluster = SteppedCluster(voters=(1,), machines=lambda: {"q": quiet, "r": Register()})
     cluster.run(2.0)
     session = cluster.open_session(1, 7)
     for machine, client in (("q", 8), ("r", 9)):
@@ -923,13 +929,13 @@ def test_watches_of_a_machine_without_news_are_not_asked_when_another_has_some()
     assert answers(cluster, ReadAnswer) == [(1, 9, ReadAnswer(1, Status.DONE, 2, b"x"))]
 
 
-def test_slot_costs_the_same_however_many_watches_wait_for_something_else() -> None:
+def test_write_cost_is_independent_of_the_number_of_idle_watches() -> None:
     class Quiet(Register):
         def stirs(self) -> bool:
             return False
 
     def calls(watches: int) -> int:
-        cluster = Stepped(voters=(1,), machines=lambda: {"r": Quiet()})
+        cluster = SteppedCluster(voters=(1,), machines=lambda: {"r": Quiet()})
         cluster.run(2.0)
         session = cluster.open_session(1, 7)
         for number in range(watches):
@@ -943,7 +949,7 @@ def test_slot_costs_the_same_however_many_watches_wait_for_something_else() -> N
 
 
 @pytest.mark.parametrize("named", [[b"1", b"gone"], None])
-def test_many_watches_are_polled_only_if_their_machine_names_their_query(named: Any) -> None:
+def test_only_watches_on_changed_queries_are_polled(named: Any) -> None:
     polled: list[bytes] = []
 
     class Indexed(Register):
@@ -957,10 +963,10 @@ def test_many_watches_are_polled_only_if_their_machine_names_their_query(named: 
         def stirred_queries(self) -> Any:
             return named
 
-    cluster = Stepped(voters=(1,), machines=lambda: {"r": Indexed(), "other": Register()})
+    cluster = SteppedCluster(voters=(1,), machines=lambda: {"r": Indexed(), "other": Register()})
     cluster.run(2.0)
     session = cluster.open_session(1, 7)
-    queries = [b"1", *(b"%d" % number for number in range(1, FEW_WATCHES + 1))]
+    queries = [b"1", *(b"%d" % number for number in range(1, POLL_ALL_WATCHES_MAX + 1))]
     for number, query in enumerate(queries):
         cluster.handle(1, WatchRequested(8, Watch(number, "r", query, 0)))
     cluster.handle(1, WatchRequested(9, Watch(0, "other", b"1", 0)))
@@ -970,7 +976,7 @@ def test_many_watches_are_polled_only_if_their_machine_names_their_query(named: 
     assert [answer.number for _, _, answer in answers(cluster, ReadAnswer)] == [0, 1]
 
 
-def test_watches_over_the_bound_are_refused() -> None:
+def test_watches_over_the_limit_are_rejected() -> None:
     cluster, leader = started(limits=Limits(watches_max=1))
     for number in (1, 2):
         cluster.handle(leader, WatchRequested(7, Watch(number, "r", b"1", 0)))
@@ -982,7 +988,7 @@ def test_watches_over_the_bound_are_refused() -> None:
 # --- the disk is full ---
 
 
-def test_full_disk_no_vote_no_write_no_campaign_but_reads_and_then_on_again() -> None:
+def test_node_with_a_full_disk_stops_writing_serves_reads_and_later_recovers() -> None:
     cluster, leader = started()
     cluster.open_session(leader, 7)
     cluster.run(0.2)
@@ -1010,7 +1016,7 @@ def test_full_disk_no_vote_no_write_no_campaign_but_reads_and_then_on_again() ->
     assert full.learner.decided_through == cluster.replicas[new].learner.decided_through
 
 
-def test_full_disk_a_watermark_above_a_hole_writes_nothing() -> None:
+def test_watermark_above_a_gap_is_not_logged_on_a_full_disk() -> None:
     """Slots that a watermark covers above a gap must not be logged."""
     cluster, leader = started()
     follower = others(cluster, leader)[0]
@@ -1024,7 +1030,7 @@ def test_full_disk_a_watermark_above_a_hole_writes_nothing() -> None:
     assert len(cluster.log[follower]) == written
 
 
-def test_full_disk_ends_a_campaign_until_there_is_room_again() -> None:
+def test_full_disk_stops_a_campaign_until_space_is_freed() -> None:
     cluster, old = started()
     cluster.stop(old)
     while not any(r.proposer.phase is Phase.PREPARING for r in cluster.replicas.values()):
@@ -1053,7 +1059,7 @@ def test_full_disk_of_a_follower_changes_nothing_for_the_leader() -> None:
 # --- time and status ---
 
 
-def test_deadlines_never_stand_still() -> None:
+def test_handling_a_deadline_always_advances_it() -> None:
     """A deadline in the past that handling it does not move would spin for ever."""
     cluster, leader = started()
     for node, replica in cluster.replicas.items():
@@ -1065,7 +1071,7 @@ def test_deadlines_never_stand_still() -> None:
     assert leader
 
 
-def test_leader_kept_busy_by_reads_still_notices_that_it_is_alone() -> None:
+def test_partitioned_leader_steps_down_despite_continuous_reads() -> None:
     """Barrier rounds also send heartbeats, but must not delay the leader's quorum check."""
     cluster, leader = started()
     for number in range(200):
@@ -1076,7 +1082,7 @@ def test_leader_kept_busy_by_reads_still_notices_that_it_is_alone() -> None:
     pytest.fail("the leader never gave way")
 
 
-def test_status_tells_role_leader_and_watermarks() -> None:
+def test_status_reports_role_leader_and_watermarks() -> None:
     cluster, leader = started()
     cluster.open_session(leader, 7)
     cluster.run(0.2)
@@ -1089,7 +1095,7 @@ def test_status_tells_role_leader_and_watermarks() -> None:
         assert (status.sessions, status.pending_bytes, status.node) == (1, 0, node)
 
 
-def test_new_leader_records_the_old_ones_watermark_before_its_own() -> None:
+def test_old_watermark_is_logged_before_that_of_the_new_leader() -> None:
     """What was decided at ballot b1 is durable before a watermark of b2 passes it."""
     cluster, leader = started()
     session = cluster.open_session(leader, 7)
@@ -1107,9 +1113,9 @@ def test_new_leader_records_the_old_ones_watermark_before_its_own() -> None:
         assert recovered.held[2].decided
 
 
-def test_recorded_watermark_says_no_more_than_its_leader_did() -> None:
+def test_logged_watermark_never_exceeds_the_one_that_the_leader_sent() -> None:
     """Otherwise it would mark an accepted value as decided if corruption hid the real decision."""
-    cluster = Stepped()
+    cluster = SteppedCluster()
     ballot, lost, chosen = Ballot(1, 2), Value(2, b""), Value(3, b"")
     two, three = cluster.identity[2], cluster.identity[3]
     cluster.handle(1, Received(two, Accept(ballot, 1, Value(1, b""), 0)))
@@ -1126,7 +1132,7 @@ def test_recorded_watermark_says_no_more_than_its_leader_did() -> None:
     assert state.unknown == ((2, 2),)
 
 
-def test_reply_is_for_clients_and_send_for_nodes() -> None:
+def test_submission_without_a_leader_produces_only_a_redirect_reply() -> None:
     replica = Replica(
         Voter(1, 101),
         Configurations(Configuration(1, Quorums.majority([Voter(1, 101)])), 16),
@@ -1142,15 +1148,15 @@ def test_reply_is_for_clients_and_send_for_nodes() -> None:
     assert effects == [Reply(3, Redirect(0))]
 
 
-def test_leader_says_which_slot_waits_for_whose_vote_and_who_is_silent() -> None:
-    cluster = Stepped(machines=machines)
+def test_status_reports_the_pending_slot_and_the_missing_voters() -> None:
+    cluster = SteppedCluster(machines=machines)
     cluster.run(2.0)
     (leader,) = cluster.leaders()
     session = cluster.open_session(leader, 7)
     assert cluster.replicas[leader].status(cluster.now).waiting is None
     gone, silent = others(cluster, leader)
     cluster.submit(leader, 7, put(session, 1, b"x"))
-    cluster.lose(lambda transit: transit.source != leader)
+    cluster.drop(lambda transit: transit.source != leader)
     cluster.sync(leader)
     cluster.advance(0.2)
     waiting = cluster.replicas[leader].status(cluster.now).waiting
@@ -1161,4 +1167,6 @@ def test_leader_says_which_slot_waits_for_whose_vote_and_who_is_silent() -> None
     assert set(waiting.silent) == {gone, silent}
     assert all(0.2 <= seconds < 1 for seconds in waiting.silent.values())
     assert cluster.replicas[gone].status(cluster.now).waiting is None
-    assert cluster.replicas[leader].elector.silent_s(Voter(99, 1), cluster.now) is None
+    assert (
+        cluster.replicas[leader].elector.seconds_since_response(Voter(99, 1), cluster.now) is None
+    )

@@ -10,12 +10,12 @@ from paxos.core.ids import NodeId, RequestName
 from paxos.core.limits import Limits
 from paxos.core.messages import Submit, TakeSnapshot
 from paxos.runtime.request_lookup import find_request
-from paxos.testing.stepped import Stepped
+from paxos.testing.stepped import SteppedCluster
 from tests.core.test_replica import machines
 
 
-def started(limits: Limits | None = None) -> tuple[Stepped, NodeId, int]:
-    cluster = Stepped(machines=machines, limits=limits)
+def started(limits: Limits | None = None) -> tuple[SteppedCluster, NodeId, int]:
+    cluster = SteppedCluster(machines=machines, limits=limits)
     cluster.run(2.0)
     (leader,) = cluster.leaders()
     return cluster, leader, cluster.open_session(leader, 7)
@@ -25,17 +25,19 @@ def put(session: int, request: int, acked: int = 0, machine: str = "r") -> Submi
     return Submit(session, request, acked, machine, (b"x", b"y"))
 
 
-def found(cluster: Stepped, node: NodeId, session: int, request: int) -> dict[str, Any]:
+def look_up(cluster: SteppedCluster, node: NodeId, session: int, request: int) -> dict[str, Any]:
     name = RequestName(session, request)
     return find_request(cluster.replicas[node], name, cluster.now)
 
 
-def stage(cluster: Stepped, node: NodeId, session: int, request: int) -> tuple[Any, Any, Any]:
-    told = found(cluster, node, session, request)
+def stage(
+    cluster: SteppedCluster, node: NodeId, session: int, request: int
+) -> tuple[Any, Any, Any]:
+    told = look_up(cluster, node, session, request)
     return told["stage"], told["slot"], told["failed"]
 
 
-def test_request_that_was_applied_is_found_with_its_slot_by_every_replica() -> None:
+def test_every_replica_finds_an_applied_request_and_its_slot() -> None:
     cluster, leader, session = started()
     cluster.submit(leader, 7, put(session, 1))
     cluster.submit(leader, 7, put(session, 3, machine="none"))
@@ -47,19 +49,19 @@ def test_request_that_was_applied_is_found_with_its_slot_by_every_replica() -> N
         assert stage(cluster, node, session + 1, 1) == ("unknown", None, None)
 
 
-def test_request_whose_result_is_forgotten_is_found_in_the_log_as_long_as_that_is_kept() -> None:
+def test_acknowledged_request_is_found_until_the_log_is_compacted() -> None:
     cluster, leader, session = started(Limits(kept_entries=0))
     cluster.submit(leader, 7, put(session, 1))
     cluster.submit(leader, 7, put(session, 3, acked=5))  # the client already canceled 3 to 5
     cluster.run(1.0)
     assert stage(cluster, leader, session, 1) == ("applied", 2, None)
     assert stage(cluster, leader, session, 3) == ("ended", None, None)
-    cluster.ask(leader, TakeSnapshot(1))
+    cluster.enqueue(leader, TakeSnapshot(1))
     cluster.run(1.0)
     assert stage(cluster, leader, session, 1) == ("ended", None, None)
 
 
-def test_request_that_came_after_its_client_gave_it_up_is_never_called_applied() -> None:
+def test_request_that_arrives_after_cancellation_is_not_reported_as_applied() -> None:
     cluster, leader, session = started()
     cluster.submit(leader, 7, put(session, 3, acked=2))
     cluster.submit(leader, 7, put(session, 1))
@@ -68,24 +70,24 @@ def test_request_that_came_after_its_client_gave_it_up_is_never_called_applied()
     assert stage(cluster, leader, session, 3) == ("applied", 2, False)
 
 
-def test_request_of_a_session_that_made_room_for_others_is_expired() -> None:
+def test_request_of_an_evicted_session_is_reported_as_expired() -> None:
     cluster, leader, session = started(Limits(sessions_max=1))
     cluster.open_session(leader, 8)
     assert stage(cluster, leader, session, 1) == ("expired", None, None)
 
 
-def test_request_that_waits_is_found_with_who_has_voted_or_without_a_slot() -> None:
+def test_pending_request_is_reported_as_proposed_or_queued() -> None:
     cluster, leader, session = started()
     cluster.hold_writes(leader)
     cluster.submit(leader, 7, put(session, 1))
     cluster.submit(leader, 7, put(session, 3))
     follower = next(node for node in cluster.replicas if node != leader)
     cluster.deliver(lambda transit: transit.target == follower)
-    told = found(cluster, leader, session, 1)
+    told = look_up(cluster, leader, session, 1)
     assert (told["stage"], told["slot"], told["waiting"]["slot"]) == ("proposed", 2, 2)
     assert told["waiting"]["voted"] == ()
     cluster.settle()
-    told = found(cluster, leader, session, 4)
+    told = look_up(cluster, leader, session, 4)
     assert (told["stage"], told["slot"]) == ("queued", None)
     assert stage(cluster, leader, session, 5) == ("unknown", None, None)
     cluster.sync(leader)
@@ -93,16 +95,16 @@ def test_request_that_waits_is_found_with_who_has_voted_or_without_a_slot() -> N
     assert stage(cluster, leader, session, 4) == ("applied", 3, False)
 
 
-def test_follower_finds_a_vote_of_its_own_for_what_is_not_known_decided() -> None:
+def test_follower_reports_an_accepted_undecided_request_as_proposed() -> None:
     cluster, leader, session = started()
     cluster.submit(leader, 7, put(session, 1))
     follower = next(node for node in cluster.replicas if node != leader)
     cluster.deliver(lambda transit: transit.target == follower)
-    told = found(cluster, follower, session, 1)
+    told = look_up(cluster, follower, session, 1)
     assert (told["stage"], told["slot"], told["waiting"]) == ("proposed", 2, None)
 
 
-def test_name_of_a_request_is_read_as_it_is_shown() -> None:
+def test_request_name_round_trips_and_rejects_invalid_text() -> None:
     name = RequestName(17, 42)
     assert RequestName.read(str(name)) == name
     for text in ("", "17", "17.", ".42", "17.x", "-1.2", "1.2.3", f"{2**63}.1", "9" * 50 + ".1"):

@@ -10,7 +10,7 @@ from paxos.core.acl import (
     EVERYONE,
     GRANTS_MAX,
     AccessControlList,
-    Did,
+    AuditEntry,
     Grant,
     NotAllowed,
     change,
@@ -20,13 +20,13 @@ from paxos.core.acl import (
     refusal,
 )
 from paxos.core.errors import InvariantBroken
-from paxos.core.state_machine import CommandFailed, Need, Stamp
+from paxos.core.state_machine import CommandFailed, RequiredPermission, Stamp
 
 ANNA = Grant("anna", ADMINISTER)
 AT = Stamp(7, 0, 1_000)
 
 
-def table(*grants: Grant) -> AccessControlList:
+def make_acl(*grants: Grant) -> AccessControlList:
     rights = AccessControlList()
     rights.apply("anna", change("grant", (ANNA, *grants)), AT)
     return rights
@@ -35,11 +35,11 @@ def table(*grants: Grant) -> AccessControlList:
 def may(
     rights: AccessControlList, name: str, right: str, path: str | None, machine: str = "config"
 ) -> bool:
-    return rights.why(name, machine, Need(right, path)) is not None
+    return rights.why(name, machine, RequiredPermission(right, path)) is not None
 
 
-def test_right_counts_at_its_path_and_below_by_whole_segments() -> None:
-    rights = table(Grant("bob", "read", "config", "site-7"))
+def test_grant_covers_its_path_and_descendants_by_whole_segments() -> None:
+    rights = make_acl(Grant("bob", "read", "config", "site-7"))
     assert may(rights, "bob", "read", "site-7")
     assert may(rights, "bob", "read", "site-7/cam-3/fps")
     assert may(rights, "bob", "read", None)
@@ -47,8 +47,8 @@ def test_right_counts_at_its_path_and_below_by_whole_segments() -> None:
         assert not may(rights, "bob", "read", path), path
 
 
-def test_right_counts_for_its_name_and_machine_alone() -> None:
-    rights = table(Grant("bob", "read", "config"))
+def test_grant_applies_only_to_its_user_permission_and_machine() -> None:
+    rights = make_acl(Grant("bob", "read", "config"))
     assert may(rights, "bob", "read", "")
     assert not may(rights, "bob", "read", "a", "other")
     assert not may(rights, "bob", "write", "a")
@@ -56,27 +56,27 @@ def test_right_counts_for_its_name_and_machine_alone() -> None:
     assert not may(rights, "", "read", "a")
 
 
-def test_right_that_names_no_machine_counts_in_all() -> None:
-    rights = table(Grant("bob", "read", "", "a"))
+def test_grant_without_a_machine_applies_to_all_machines() -> None:
+    rights = make_acl(Grant("bob", "read", "", "a"))
     assert may(rights, "bob", "read", "a/b", "other")
     assert may(rights, "bob", "read", None)
     assert not may(rights, "bob", "read", "b", "other")
 
 
 def test_administrator_may_do_everything_everywhere() -> None:
-    assert may(table(), "anna", "write", "a", "whatever")
+    assert may(make_acl(), "anna", "write", "a", "whatever")
 
 
-def test_who_may_submit_or_claim_may_see() -> None:
-    rights = table(Grant("bob", "submit", "tasks", "resize"), Grant("cam", "claim", "tasks"))
+def test_submit_or_claim_permission_implies_read() -> None:
+    rights = make_acl(Grant("bob", "submit", "tasks", "resize"), Grant("cam", "claim", "tasks"))
     assert may(rights, "bob", "read", "resize", "tasks")
     assert not may(rights, "bob", "read", "print", "tasks")
     assert may(rights, "cam", "read", "print", "tasks")
 
 
-def test_rights_of_a_group_are_those_of_its_members() -> None:
+def test_members_inherit_the_grants_of_their_group() -> None:
     cameras = Grant("group:cameras", "write", "config", "cams")
-    rights = table(
+    rights = make_acl(
         cameras, Grant("cam-1", "member", "", "cameras"), Grant("bob", "member", "", "b")
     )
     assert may(rights, "cam-1", "write", "cams/1")
@@ -87,30 +87,30 @@ def test_rights_of_a_group_are_those_of_its_members() -> None:
     assert not may(rights, "cam-1", "write", "cams/1")
 
 
-def test_rights_of_everyone_are_those_of_all_who_proved_a_name() -> None:
-    rights = table(Grant(EVERYONE, "read", "config"))
+def test_grant_to_everyone_applies_only_to_authenticated_users() -> None:
+    rights = make_acl(Grant(EVERYONE, "read", "config"))
     assert may(rights, "whoever", "read", "a")
     assert not may(rights, "", "read", "a")
     assert not rights.is_known("")
 
 
 HASH = "5" * 64
-CIS = Grant("ci", "token", "", HASH)
+CI_TOKEN = Grant("ci", "token", "", HASH)
 
 
-def test_name_proved_by_a_token_has_rights_until_that_is_revoked() -> None:
-    rights = table(CIS, Grant("ci", "write", "config", "a"))
+def test_token_has_the_permissions_of_its_user_until_revoked() -> None:
+    rights = make_acl(CI_TOKEN, Grant("ci", "write", "config", "a"))
     assert rights.tokens == {HASH: "ci"}
     assert may(rights, f"ci\t{HASH}", "write", "a")
     assert not may(rights, f"ci\t{HASH[1:]}6", "write", "a")
     assert not may(rights, f"anna\t{HASH}", "write", "a")
-    rights.apply("anna", change("revoke", [CIS]), AT)
+    rights.apply("anna", change("revoke", [CI_TOKEN]), AT)
     assert not rights.is_known(f"ci\t{HASH}")
     assert may(rights, "ci", "write", "a")
 
 
-def test_token_alone_gives_no_right_and_its_hash_is_told_to_nobody_who_is_refused() -> None:
-    rights, bearer = table(CIS), f"ci\t{HASH}"
+def test_token_alone_grants_nothing_and_errors_hide_its_hash() -> None:
+    rights, bearer = make_acl(CI_TOKEN), f"ci\t{HASH}"
     assert not rights.is_known(bearer)
     for refused in (refusal(bearer, Grant(bearer, "read")), no_rights(bearer)):
         assert "ci" in str(refused)
@@ -119,19 +119,19 @@ def test_token_alone_gives_no_right_and_its_hash_is_told_to_nobody_who_is_refuse
     assert rights.query(bearer, b"mine").startswith(b"\tci\n")
 
 
-def test_session_of_a_token_is_restored_as_its() -> None:
-    (chunk,) = table(CIS).capture([(4, f"ci\t{HASH}"), (5, "anna")])
+def test_session_owned_by_a_token_survives_a_snapshot() -> None:
+    (chunk,) = make_acl(CI_TOKEN).capture([(4, f"ci\t{HASH}"), (5, "anna")])
     assert AccessControlList().restore([chunk]) == {4: f"ci\t{HASH}", 5: "anna"}
 
 
-def test_first_right_is_to_administer_for_who_grants_it() -> None:
+def test_first_grant_must_make_the_caller_an_administrator() -> None:
     for first in (Grant("bob", ADMINISTER), Grant("anna", "read", "config")):
         with pytest.raises(CommandFailed, match="the first is your own to administer"):
             AccessControlList().apply("anna", change("grant", [first]), AT)
 
 
-def test_last_administrator_stays() -> None:
-    rights = table(Grant("group:admins", ADMINISTER))
+def test_last_administrator_cannot_be_revoked() -> None:
+    rights = make_acl(Grant("group:admins", ADMINISTER))
     with pytest.raises(CommandFailed, match="grant another name to administer first"):
         rights.apply("anna", change("revoke", [ANNA]), AT)
     assert rights.administers("anna")
@@ -140,14 +140,14 @@ def test_last_administrator_stays() -> None:
     assert not rights.administers("anna")
 
 
-def test_rights_are_changed_by_administrators_alone() -> None:
-    rights = table(Grant("bob", "read", "config"))
+def test_only_administrators_can_change_the_acl() -> None:
+    rights = make_acl(Grant("bob", "read", "config"))
     with pytest.raises(NotAllowed, match="bob may not administer"):
         rights.apply("bob", change("grant", [Grant("bob", ADMINISTER)]), AT)
 
 
-def test_changes_are_made_together_or_not_at_all() -> None:
-    rights = table()
+def test_acl_changes_are_atomic() -> None:
+    rights = make_acl()
     before = dict(rights.grants)
     changes = change("grant", [Grant("bob", "read", "config")])
     with pytest.raises(CommandFailed, match="there is no such grant: eve read"):
@@ -160,13 +160,13 @@ def test_changes_are_made_together_or_not_at_all() -> None:
 @pytest.mark.parametrize(
     "command", [b"", b"grant", b"give\tbob\tread\tconfig\t", b"grant\tbob\tread", b"\xff"]
 )
-def test_change_that_makes_no_sense_is_refused(command: bytes) -> None:
+def test_malformed_acl_command_is_rejected(command: bytes) -> None:
     with pytest.raises(CommandFailed, match="malformed"):
-        table().apply("anna", command, AT)
+        make_acl().apply("anna", command, AT)
 
 
 def test_change_over_a_limit_is_refused() -> None:
-    rights = table()
+    rights = make_acl()
     names = [Grant(f"n{number}", "read", "config") for number in range(GRANTS_MAX)]
     with pytest.raises(CommandFailed, match="too many changes at once"):
         rights.apply("anna", change("grant", names[: CHANGES_MAX + 1]), AT)
@@ -193,13 +193,13 @@ def test_change_over_a_limit_is_refused() -> None:
         (Grant("bob", "read", "config", "a\n"), "segments between single slashes"),
     ],
 )
-def test_grant_that_cannot_be_says_why(grant: Grant, fault: str) -> None:
+def test_invalid_grant_is_rejected_with_the_reason(grant: Grant, fault: str) -> None:
     assert fault in grant_fault(grant)
     with pytest.raises(CommandFailed, match=r"no|names|right"):
-        table().apply("anna", change("grant", [grant]), AT)
+        make_acl().apply("anna", change("grant", [grant]), AT)
 
 
-def test_refusal_names_the_command_that_would_allow_it() -> None:
+def test_denial_suggests_the_grant_command() -> None:
     lacking = Grant("node 3", "write", "stock", "it's")
     text = str(refusal("node 3", lacking))
     assert "node 3 may not write it's in stock" in text
@@ -209,9 +209,9 @@ def test_refusal_names_the_command_that_would_allow_it() -> None:
     assert "show a certificate" in str(refusal("", lacking))
 
 
-def test_everything_is_shown_to_administrators_and_to_others_what_is_theirs() -> None:
+def test_administrators_list_all_grants_and_other_users_only_their_own() -> None:
     bobs = Grant("bob", "read", "config", "a")
-    rights = table(bobs, Grant("eve", "read", "config"))
+    rights = make_acl(bobs, Grant("eve", "read", "config"))
     assert rights.query("bob", b"mine") == b"\tbob\ngrant\tbob\tread\tconfig\ta"
     with pytest.raises(NotAllowed):
         rights.query("bob", b"all")
@@ -222,27 +222,27 @@ def test_everything_is_shown_to_administrators_and_to_others_what_is_theirs() ->
     assert (me, told.grants.keys(), told.did) == ("anna", rights.grants.keys(), rights.did)
 
 
-def test_cluster_that_begins_with_old_rights_has_an_administrator_of_its_own() -> None:
-    rights = table()
+def test_administrator_can_be_added_to_an_inherited_acl() -> None:
+    rights = make_acl()
     rights.name_administrator("admin")
     assert rights.administers("admin")
     assert rights.administers("anna")
 
 
-def test_snapshot_is_of_its_moment_and_restores_all() -> None:
-    rights = table(Grant("bob", "member", "", "cams"), Grant("group:cams", "read", "config"))
+def test_acl_snapshot_is_point_in_time_and_round_trips() -> None:
+    rights = make_acl(Grant("bob", "member", "", "cams"), Grant("group:cams", "read", "config"))
     chunks = rights.capture([(4, "bob"), (5, "anna")])
     rights.apply("anna", change("revoke", [Grant("bob", "member", "", "cams")]), AT)
     other = AccessControlList()
     assert other.restore(chunks) == {4: "bob", 5: "anna"}
     assert may(other, "bob", "read", "a")
-    assert other.did[0] == Did(7, 1_000, "anna", "grant anna administer")
+    assert other.did[0] == AuditEntry(7, 1_000, "anna", "grant anna administer")
     assert b"".join(other.capture([])) != b"".join(rights.capture([]))
     assert other.restore([]) == {}
     assert not other.grants
     assert not other.did
 
 
-def test_snapshot_that_holds_something_else_is_refused() -> None:
+def test_snapshot_with_an_unknown_entry_type_is_rejected() -> None:
     with pytest.raises(InvariantBroken, match="unknown entry type 'what'"):
         AccessControlList().restore([b"what\tis\tthis"])

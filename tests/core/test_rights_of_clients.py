@@ -29,11 +29,11 @@ from paxos.core.messages import (
 )
 from paxos.core.quorum import Quorums
 from paxos.core.value import Value
-from paxos.testing.stepped import Stepped
-from tests.core.changes import ask, next_configuration, started, voting
+from paxos.testing.stepped import SteppedCluster
+from tests.core.changes import member_roles, next_configuration, request_change, started
 from tests.core.test_replica import put
 
-ANNA, BOB, EVE, NOBODY = 11, 12, 13, 14
+ANNA, BOB, EVE, ANONYMOUS = 11, 12, 13, 14
 NAMES = {ANNA: "anna", BOB: "bob", EVE: "eve"}
 
 
@@ -42,14 +42,14 @@ def submissions(value: Value | None) -> list[object]:
     return list(codec.unpack_batch(value.commands))
 
 
-class World:
+class AclCluster:
     """A cluster with a leader, and clients that are authenticated to all nodes."""
 
     def __init__(self, **options: Any) -> None:
         self.cluster, self.leader = started(**options)
         for node in self.cluster.replicas:
             for client, name in NAMES.items():
-                self.cluster.prove(node, client, name)
+                self.cluster.authenticate(node, client, name)
         self.annas = self.cluster.open_session(self.leader, ANNA)
         self._requests = 0
 
@@ -90,8 +90,8 @@ class World:
         return self.value(self.cluster.replicas[self.leader].learner.decided_through)
 
 
-def test_log_names_nobody_until_there_are_rights() -> None:
-    world = World()
+def test_log_records_identities_only_once_the_acl_is_enabled() -> None:
+    world = AclCluster()
     asked = put(world.annas, 8, b"x")
     world.submit(ANNA, asked)
     assert submissions(world.last) == [asked]
@@ -100,12 +100,12 @@ def test_log_names_nobody_until_there_are_rights() -> None:
     asked = put(world.annas, 9, b"y")
     world.submit(ANNA, asked)
     assert submissions(world.last) == [Proved("anna"), asked]
-    world.submit(NOBODY, asked)
+    world.submit(ANONYMOUS, asked)
     assert submissions(world.last) == [asked]
 
 
-def test_results_go_to_the_name_whose_session_it_is() -> None:
-    world = World()
+def test_results_go_only_to_the_session_owner() -> None:
+    world = AclCluster()
     world.begin(Grant("bob", "write", "r"), Grant("eve", "write", "r"))
     bobs = world.cluster.open_session(world.leader, BOB)
     world.cluster.submit(world.leader, BOB, put(bobs, 1, b"x"))
@@ -116,9 +116,9 @@ def test_results_go_to_the_name_whose_session_it_is() -> None:
     assert (to_eve.session, to_eve.results[0].status) == (bobs, Status.EXPIRED)
 
 
-def test_rights_are_not_asked_for_before_every_member_knows_them() -> None:
+def test_acl_changes_are_rejected_below_feature_level_3() -> None:
     voters = Quorums.majority([Voter(node, 100 + node) for node in (1, 2, 3)])
-    world = World(founding=Configuration(1, voters, feature=2))
+    world = AclCluster(founding=Configuration(1, voters, feature=2))
     grants = change("grant", [Grant("anna", ADMINISTER)])
     assert world.submit(ANNA, Submit(world.annas, 1, 0, ACCESS, (grants,))) == []
     refused = world.answers(ANNA)[-1]
@@ -126,27 +126,27 @@ def test_rights_are_not_asked_for_before_every_member_knows_them() -> None:
     assert "paxos upgrade" in refused.reason
 
 
-def read(cluster: Stepped, node: NodeId, client: int, machine: str = "r") -> ReadAnswer:
+def read(cluster: SteppedCluster, node: NodeId, client: int, machine: str = "r") -> ReadAnswer:
     cluster.handle(node, ReadsRequested([(client, Read(1, Level.LOCAL, machine, b"", 0))]))
     answer = cluster.replies[-1][2]
     assert isinstance(answer, ReadAnswer)
     return answer
 
 
-def test_any_replica_judges_reads_by_its_own_state() -> None:
-    world = World()
+def test_every_replica_authorizes_reads_locally() -> None:
+    world = AclCluster()
     other = next(node for node in (1, 2, 3) if node != world.leader)
     world.begin(Grant("bob", "read", "r"))
     for node in (world.leader, other):
         assert read(world.cluster, node, BOB).status == Status.DONE
         assert read(world.cluster, node, EVE).status == Status.FAILED
-        assert read(world.cluster, node, NOBODY).status == Status.FAILED
+        assert read(world.cluster, node, ANONYMOUS).status == Status.FAILED
         assert read(world.cluster, node, ANNA, ACCESS).data.startswith(b"\tanna\ngrant\tanna")
         assert read(world.cluster, node, BOB, ACCESS).status == Status.FAILED
 
 
-def test_waiting_watch_ends_when_its_right_is_revoked() -> None:
-    world = World()
+def test_pending_watch_fails_when_its_permission_is_revoked() -> None:
+    world = AclCluster()
     right = Grant("bob", "read", "r")
     world.begin(right)
     cluster, leader = world.cluster, world.leader
@@ -165,40 +165,40 @@ def test_waiting_watch_ends_when_its_right_is_revoked() -> None:
     assert b"bob may not read in r" in refused.data
 
 
-def test_only_administrators_change_members_hand_over_and_take_snapshots() -> None:
-    world = World()
+def test_only_administrators_can_reconfigure_transfer_leadership_or_snapshot() -> None:
+    world = AclCluster()
     world.begin(Grant("bob", "write", "r"))
     cluster, leader = world.cluster, world.leader
     other = next(node for node in (1, 2, 3) if node != leader)
-    wanted = next_configuration(cluster.configuration(leader), voting((1, 2, 3)))
+    wanted = next_configuration(cluster.configuration(leader), member_roles((1, 2, 3)))
     for request in (Reconfigure(1, wanted), TransferLeader(1, 0), TakeSnapshot(1)):
-        cluster.ask(leader, request, client=BOB)
+        cluster.enqueue(leader, request, client=BOB)
         refused = world.answers(BOB)[-1]
         assert isinstance(refused, AdminAnswer)
         assert refused.status == Status.REFUSED
         assert "paxos access grant bob administer" in refused.text
-    cluster.ask(other, Reconfigure(1, wanted), client=BOB)
+    cluster.enqueue(other, Reconfigure(1, wanted), client=BOB)
     assert world.answers(BOB)[-1] == Redirect(leader)
-    cluster.ask(leader, Reconfigure(2, wanted), client=ANNA)
+    cluster.enqueue(leader, Reconfigure(2, wanted), client=ANNA)
     cluster.run(0.5)
     assert world.answers(ANNA)[-1].status == Status.DONE
     assert cluster.configuration(other).version == 2
-    assert cluster.replicas[other].executor.rights.did[-1][2:] == (
+    assert cluster.replicas[other].executor.acl.did[-1][2:] == (
         "anna",
         "change members to configuration 2",
     )
 
 
-def test_change_of_members_is_judged_when_all_below_its_slot_is_applied() -> None:
+def test_membership_change_is_authorized_after_earlier_slots_are_applied() -> None:
     """The change is requested while the permission's revocation is still undecided."""
-    world = World()
+    world = AclCluster()
     world.begin(Grant("bob", ADMINISTER))
     cluster, leader = world.cluster, world.leader
     through = cluster.replicas[leader].learner.decided_through
     revoke = change("revoke", [Grant("bob", ADMINISTER)])
     cluster.submit(leader, ANNA, Submit(world.annas, 2, 0, ACCESS, (revoke,)))
-    wanted = next_configuration(cluster.configuration(leader), voting((1, 2, 3)))
-    cluster.ask(leader, Reconfigure(1, wanted), client=BOB)
+    wanted = next_configuration(cluster.configuration(leader), member_roles((1, 2, 3)))
+    cluster.enqueue(leader, Reconfigure(1, wanted), client=BOB)
     proposed = {t.message.slot for t in cluster.messages if isinstance(t.message, Accept)}
     assert proposed == {through + 1}, "nothing new is proposed above it"
     cluster.run(0.5)
@@ -208,21 +208,21 @@ def test_change_of_members_is_judged_when_all_below_its_slot_is_applied() -> Non
     assert world.submit(ANNA, put(world.annas, 3, b"x"))[0].status == Status.DONE
 
 
-def test_change_that_waits_for_its_voters_holds_up_no_write() -> None:
-    world = World()
+def test_change_waiting_for_new_voters_does_not_block_writes() -> None:
+    world = AclCluster()
     world.begin()
     cluster, leader = world.cluster, world.leader
-    wanted = next_configuration(cluster.configuration(leader), voting((1, 2, 3, 4)))
-    cluster.ask(leader, Reconfigure(1, wanted), client=ANNA)  # node 4 is not there
+    wanted = next_configuration(cluster.configuration(leader), member_roles((1, 2, 3, 4)))
+    cluster.enqueue(leader, Reconfigure(1, wanted), client=ANNA)  # node 4 is not there
     for number in (2, 3):
         cluster.submit(leader, ANNA, put(world.annas, number, b"x"))
     assert len(cluster.replicas[leader].proposer.in_flight) == 2
 
 
-def test_change_asked_for_before_the_first_right_is_nobodys() -> None:
-    world = World()
-    ask(world.cluster, voting((1, 2, 3, 4)))
+def test_pending_anonymous_change_is_rejected_once_the_acl_is_enabled() -> None:
+    world = AclCluster()
+    request_change(world.cluster, member_roles((1, 2, 3, 4)))
     world.begin()
-    (refused,) = world.cluster.admin_answers()
+    (refused,) = world.cluster.admin_responses()
     assert refused.status == Status.REFUSED
     assert "proved no name" in refused.text

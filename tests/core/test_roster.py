@@ -16,15 +16,17 @@ from paxos.core.messages import Activate, Reconfigure, Status
 from paxos.core.quorum import Quorums
 from paxos.core.state_machine import UNKNOWN_MACHINE
 from paxos.core.value import Value
-from paxos.core.versions import for_batch
-from paxos.testing.stepped import Stepped
+from paxos.core.versions import encode_batch_item
+from paxos.testing.stepped import SteppedCluster
 from tests.core import deployments
 from tests.core.test_versions import Broken, Notes, Notes2, Notes3, Only3, letters
 
 OLD = {"m": Notes}
 NEW = {"m": Notes, "audit": Notes}
 REFUSED = f"{UNKNOWN_MACHINE} 'audit'; this cluster has: m".encode()
-GOVERNING = (Governing(1, Configuration(1, Quorums.majority([Voter(1, 1)]), feature=FEATURE)),)
+ACTIVE_CONFIGURATIONS = (
+    Governing(1, Configuration(1, Quorums.majority([Voter(1, 1)]), feature=FEATURE)),
+)
 
 
 class Fleet(deployments.Fleet):
@@ -33,7 +35,7 @@ class Fleet(deployments.Fleet):
     def start_replica(self, node):
         self.machine[node] = {name: make() for name, make in self.code[node].items()}
         self._machines = lambda: self.machine[node]
-        replica = Stepped.start(self, node)
+        replica = SteppedCluster.start(self, node)
         replica.activation.maintain_roster()
         return replica
 
@@ -47,7 +49,7 @@ class Fleet(deployments.Fleet):
     def hold(self, is_held):
         latest = self.configuration(self.leader)
         wanted = replace(latest, version=latest.version + 1, holds_versions=is_held)
-        self.ask(self.leader, Reconfigure(1, wanted))
+        self.enqueue(self.leader, Reconfigure(1, wanted))
         self.run(2.0)
 
 
@@ -60,7 +62,9 @@ def running(**options):
 def executor(code, *batches):
     made = Executor({name: make() for name, make in code.items()}, codec.unpack_batch, 8, 8)
     for slot, entries in enumerate(batches, 1):
-        made.apply(slot, Value(slot, b"".join(map(for_batch, entries)), calendar=slot), FEATURE)
+        made.apply(
+            slot, Value(slot, b"".join(map(encode_batch_item, entries)), calendar=slot), FEATURE
+        )
     return made
 
 
@@ -93,14 +97,14 @@ def test_code_without_an_added_machine_is_refused():
         fleet.deploy(OLD, 1)
 
 
-def test_member_that_is_down_delays_the_addition():
+def test_member_that_is_down_delays_adding_a_machine():
     fleet = running()
     fleet.stop(3)
     fleet.deploy(NEW, 1, 2)
     assert fleet.audit(b"b") == REFUSED
 
 
-def test_hold_delays_the_addition():
+def test_version_hold_delays_adding_a_machine():
     fleet = running()
     fleet.hold(True)
     fleet.deploy(NEW)
@@ -110,7 +114,7 @@ def test_hold_delays_the_addition():
 
 
 @pytest.mark.parametrize("code", [(OLD, NEW, NEW), (NEW, OLD, NEW), (NEW, NEW, OLD)])
-def test_new_cluster_starts_with_the_machines_that_all_founders_have(code):
+def test_new_cluster_starts_with_the_machines_common_to_all_members(code):
     fleet = Fleet(*code)
     assert fleet.audit(b"a") == REFUSED
     fleet.deploy(NEW, code.index(OLD) + 1)
@@ -165,20 +169,20 @@ def test_node_that_ran_a_new_machine_before_the_first_roster_stops():
     with pytest.raises(MachineIncompatible, match="Start the node once without it"):
         executor(NEW, *log)
     with pytest.raises(MachineIncompatible, match="Start the node once without it"):
-        executor(NEW, []).restore(executor(OLD, *log).snapshot(GOVERNING))
+        executor(NEW, []).restore(executor(OLD, *log).snapshot(ACTIVE_CONFIGURATIONS))
 
 
 def test_lagging_node_adds_the_machine_from_a_snapshot():
     first = [roster.entry(0, OLD)]
     lagging, ahead = executor(NEW, first), executor(NEW, first, [roster.entry(1, NEW)])
     ahead.versions.machines["audit"].notes.append(b"kept")
-    lagging.restore(ahead.snapshot(GOVERNING))
+    lagging.restore(ahead.snapshot(ACTIVE_CONFIGURATIONS))
     assert lagging.digest() == ahead.digest()
 
 
-def test_snapshot_from_before_the_first_batch_fits_any_machines():
+def test_snapshot_from_before_the_first_batch_restores_with_any_machines():
     source, target = executor({"one": Notes}), executor({"other": Notes})
     for each in (*source.versions.machines.values(), *target.versions.machines.values()):
         each.notes.append(b"initial")
-    assert target.restore(source.snapshot(GOVERNING))
+    assert target.restore(source.snapshot(ACTIVE_CONFIGURATIONS))
     assert target.query("other", b"") == (Status.DONE, b"initial")

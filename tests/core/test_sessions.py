@@ -14,7 +14,7 @@ from paxos.core.authorizer import Authorizer
 from paxos.core.errors import InvariantBroken
 from paxos.core.executor import Executor
 from paxos.core.messages import Malformed, OpenSession, Result, Status, Submit
-from paxos.core.recursion import RECURSION_ROOM
+from paxos.core.recursion import RECURSION_BUDGET
 from paxos.core.sessions import SessionTable
 from paxos.core.state_machine import CommandFailed, Stamp, StateMachine
 from paxos.core.value import NOOP, Value
@@ -63,7 +63,7 @@ class Watched(Journal):
         return b"more" if len(self.entries) > int(query) else None
 
 
-class Log:
+class ExecutorDriver:
     """An executor, and batches by number instead of by bytes."""
 
     def __init__(self, machine: StateMachine | None = None, sessions: int = 10, window: int = 5):
@@ -94,40 +94,40 @@ def outcome(results: list[Result]) -> list[tuple[int, int, bytes]]:
     return [(r.request, r.status, r.data) for r in results]
 
 
-def test_request_applied_once_and_answered_again() -> None:
+def test_retry_returns_the_stored_result() -> None:
     """Invariant 9: a retry gets the stored result, slot included."""
-    log = Log()
+    log = ExecutorDriver()
     session = log.open()
     first = log.apply(submit(session, 1, b"a"))
     again = log.apply(submit(session, 1, b"a"))
     assert first == again == [Result(1, Status.DONE, 2, b"1")]
 
 
-def test_request_number_used_for_another_command_gets_the_first_ones_result() -> None:
-    log = Log()
+def test_reused_request_number_returns_the_original_result() -> None:
+    log = ExecutorDriver()
     session = log.open()
     log.apply(submit(session, 1, b"a", b"b"))
     assert outcome(log.apply(submit(session, 2, b"c"))) == [(2, Status.DONE, b"2")]
 
 
 def test_acknowledged_request_is_never_applied_again_and_not_answered() -> None:
-    log = Log()
+    log = ExecutorDriver()
     session = log.open()
     log.apply(submit(session, 1, b"a", b"b"))
     log.apply(submit(session, 3, b"c", acked=2))
     assert log.apply(submit(session, 1, b"a", b"b", b"c")) == [Result(3, Status.DONE, 3, b"3")]
 
 
-def test_acknowledgement_never_goes_back() -> None:
-    log = Log()
+def test_acknowledged_position_never_decreases() -> None:
+    log = ExecutorDriver()
     session = log.open()
     log.apply(submit(session, 1, b"a", acked=0))
     log.apply(submit(session, 2, b"b", acked=1))
     assert log.apply(submit(session, 1, b"a", acked=0)) == []
 
 
-def test_acknowledgement_far_beyond_everything_costs_nothing() -> None:
-    log = Log()
+def test_very_large_acknowledgment_is_handled_without_iterating() -> None:
+    log = ExecutorDriver()
     session = log.open()
     log.apply(submit(session, 1, b"a"))
     far = 2**62
@@ -137,7 +137,7 @@ def test_acknowledgement_far_beyond_everything_costs_nothing() -> None:
 
 
 def test_request_beyond_the_window_is_refused_and_not_applied() -> None:
-    log = Log(window=2)
+    log = ExecutorDriver(window=2)
     session = log.open()
     results = log.apply(submit(session, 1, b"a", b"b", b"c"))
     assert [r.status for r in results] == [Status.DONE, Status.DONE, Status.REFUSED]
@@ -145,13 +145,13 @@ def test_request_beyond_the_window_is_refused_and_not_applied() -> None:
 
 
 def test_unknown_session_is_expired_and_nothing_is_applied() -> None:
-    log = Log()
+    log = ExecutorDriver()
     assert [r.status for r in log.apply(submit(5, 1, b"a", b"b"))] == [Status.EXPIRED] * 2
     assert log.executor.query("j", b"") == (Status.DONE, b"")
 
 
 def test_least_recently_used_session_is_evicted_and_its_retry_is_never_applied() -> None:
-    log = Log(sessions=2)
+    log = ExecutorDriver(sessions=2)
     old, young = log.open(), log.open()
     log.apply(submit(old, 1, b"a"))  # now the young one is the least recently used
     newest = log.open()
@@ -161,9 +161,9 @@ def test_least_recently_used_session_is_evicted_and_its_retry_is_never_applied()
     assert newest == 3
 
 
-def test_command_that_raises_fails_alike_everywhere_and_stops_nothing() -> None:
+def test_command_that_raises_fails_deterministically_and_the_batch_continues() -> None:
     """Only the text of CommandFailed is returned, because only it must be deterministic."""
-    log = Log()
+    log = ExecutorDriver()
     session = log.open()
     results = log.apply(submit(session, 1, b"refuse", b"crash", b"wrong type", b"fine"))
     assert outcome(results) == [
@@ -176,7 +176,7 @@ def test_command_that_raises_fails_alike_everywhere_and_stops_nothing() -> None:
 
 def test_command_out_of_memory_stops_the_node() -> None:
     """MemoryError is not deterministic, so it must not become a result."""
-    log = Log()
+    log = ExecutorDriver()
     session = log.open()
     with pytest.raises(MemoryError):
         log.apply(submit(session, 1, b"out of memory"))
@@ -202,23 +202,23 @@ def _untraced() -> Iterator[None]:
 
 
 @pytest.mark.usefixtures("_untraced")
-def test_command_may_recurse_exactly_as_deep_as_in_every_release() -> None:
+def test_recursion_depth_limit_matches_earlier_releases() -> None:
     """A release that gave it another frame would make replicas differ while both run."""
     commands = [b"%d" % deep for deep in range(890, 905)]
-    log = Log(Nested(), window=100)
+    log = ExecutorDriver(Nested(), window=100)
     results = log.apply(submit(log.open(), 1, *commands))
     assert [r.data for r in results if r.status == Status.DONE] == commands[:8]
 
 
 @pytest.mark.parametrize("above", [0, 40, 200])
-def test_command_may_recurse_as_deep_whatever_called_it(above: int) -> None:
+def test_recursion_depth_limit_is_independent_of_the_caller_stack(above: int) -> None:
     """Stack depths differ on leaders, on followers and in replay, but the result must not."""
 
     def deeper(frames: int) -> list[Result]:
         if frames:
             return deeper(frames - 1)
-        commands = [b"%d" % deep for deep in range(RECURSION_ROOM - 60, RECURSION_ROOM + 10)]
-        log = Log(Nested(), window=100)
+        commands = [b"%d" % deep for deep in range(RECURSION_BUDGET - 60, RECURSION_BUDGET + 10)]
+        log = ExecutorDriver(Nested(), window=100)
         return log.apply(submit(log.open(), 1, *commands))
 
     limit = sys.getrecursionlimit()
@@ -228,7 +228,7 @@ def test_command_may_recurse_as_deep_whatever_called_it(above: int) -> None:
 
 
 def test_command_for_an_unknown_machine_fails_and_names_the_known_ones() -> None:
-    log = Log()
+    log = ExecutorDriver()
     session = log.open()
     ((_, status, data),) = outcome(log.apply(submit(session, 1, b"a", to="x")))
     assert status == Status.FAILED
@@ -236,15 +236,15 @@ def test_command_for_an_unknown_machine_fails_and_names_the_known_ones() -> None
     assert b"this cluster has: j" in data
 
 
-def test_malformed_submission_is_refused_and_harms_no_other() -> None:
-    log = Log()
+def test_malformed_submission_is_rejected_without_affecting_others() -> None:
+    log = ExecutorDriver()
     session = log.open()
     results = log.apply(Malformed(9, 4), submit(session, 1, b"a"))
     assert outcome(results) == [(4, Status.REFUSED, b"malformed submission"), (1, 0, b"1")]
 
 
-def test_stamp_tells_slot_position_and_a_time_that_never_goes_back() -> None:
-    log = Log()
+def test_stamp_has_slot_position_and_monotonic_time() -> None:
+    log = ExecutorDriver()
     session = log.open()
     log.apply(submit(session, 1, b"a", b"b"), stamp=50)
     log.apply(submit(session, 3, b"c"), stamp=40)
@@ -253,8 +253,8 @@ def test_stamp_tells_slot_position_and_a_time_that_never_goes_back() -> None:
     assert log.executor.time == 50
 
 
-def test_position_counts_what_is_applied_over_all_submissions_of_a_batch() -> None:
-    log = Log()
+def test_stamp_position_counts_applied_commands_across_the_batch() -> None:
+    log = ExecutorDriver()
     session = log.open()
     log.apply(submit(session, 1, b"a"))
     log.apply(submit(session, 1, b"a"), submit(session, 2, b"b"), submit(session, 3, b"c"))
@@ -262,31 +262,31 @@ def test_position_counts_what_is_applied_over_all_submissions_of_a_batch() -> No
     assert [stamp.position for _, stamp in log.machine.entries] == [0, 0, 1]
 
 
-def test_noop_is_applied_as_nothing() -> None:
-    log = Log()
+def test_noop_advances_the_slot_without_results() -> None:
+    log = ExecutorDriver()
     applied = log.executor.apply(1, NOOP)
     assert (applied.results, applied.opened, log.executor.applied_through) == ({}, [], 1)
 
 
-def test_executor_refuses_a_gap_and_a_repetition() -> None:
+def test_executor_rejects_skipped_and_repeated_slots() -> None:
     """Invariant 5."""
-    executor = Log().executor
+    executor = ExecutorDriver().executor
     executor.apply(1, NOOP)
     for slot in (1, 3):
         with pytest.raises(InvariantBroken):
             executor.apply(slot, NOOP)
 
 
-def test_query_failures_are_answers() -> None:
-    executor = Log().executor
+def test_failing_query_returns_a_failed_status() -> None:
+    executor = ExecutorDriver().executor
     assert executor.query("j", b"refuse") == (Status.FAILED, b"unknown")
     assert executor.query("x", b"")[0] == Status.FAILED
     with pytest.raises(MemoryError):
         executor.query("j", b"out of memory")
 
 
-def test_watch_answers_once_there_is_something() -> None:
-    log = Log(Watched())
+def test_watch_returns_a_result_once_the_state_changes() -> None:
+    log = ExecutorDriver(Watched())
     session = log.open()
     assert log.executor.watch("j", b"0") is None
     log.apply(submit(session, 1, b"a"))
@@ -296,15 +296,15 @@ def test_watch_answers_once_there_is_something() -> None:
         log.executor.watch("j", b"out of memory")
 
 
-def test_watch_of_what_cannot_be_watched_fails() -> None:
-    executor = Log().executor
+def test_watch_on_a_machine_without_watch_support_fails() -> None:
+    executor = ExecutorDriver().executor
     assert executor.watch("j", b"0") == (Status.FAILED, b"state machine 'j' cannot be watched")
     assert executor.watch("x", b"0") is not None
 
 
-def test_digest_differs_by_state_by_results_and_by_time_and_is_kept_per_slot() -> None:
+def test_digest_depends_on_state_results_and_time() -> None:
     def after(*commands: bytes, stamp: int = 1) -> bytes:
-        log = Log()
+        log = ExecutorDriver()
         session = log.open()
         log.apply(submit(session, 1, *commands), stamp=stamp)
         assert log.executor.digest() == log.executor.digest()
@@ -315,9 +315,11 @@ def test_digest_differs_by_state_by_results_and_by_time_and_is_kept_per_slot() -
 
 
 @given(st.lists(st.tuples(st.integers(1, 3), st.integers(1, 4), st.integers(0, 3)), max_size=40))
-def test_sessions_against_a_naive_twin(steps: list[tuple[int, int, int]]) -> None:
+def test_requests_are_applied_at_most_once_under_random_retries(
+    steps: list[tuple[int, int, int]],
+) -> None:
     """Random retries and acknowledgements: each request is applied at most once, ever."""
-    log = Log(sessions=3, window=100)
+    log = ExecutorDriver(sessions=3, window=100)
     for _ in range(3):
         log.open()
     applied: set[tuple[int, int]] = set()
@@ -331,7 +333,7 @@ def test_sessions_against_a_naive_twin(steps: list[tuple[int, int, int]]) -> Non
     assert len(log.machine.entries) == len(applied)
 
 
-def test_table_chunks_are_equal_exactly_for_equal_tables() -> None:
+def test_session_table_serialization_is_canonical() -> None:
     def table(*steps: tuple[int, int]) -> bytes:
         made = SessionTable(5)
         for _ in range(2):
@@ -353,13 +355,13 @@ def test_tie_between_owners_evicts_the_least_recently_used_from_level_7(feature,
     table = SessionTable(3)
     authorizer = Authorizer({}, table)
     grants = [Grant("a", "administer"), Grant("everyone", "read")]
-    authorizer.rights.apply("a", change("grant", grants), Stamp(1, 0, 0))
-    authorizer.rights.feature = feature
+    authorizer.acl.apply("a", change("grant", grants), Stamp(1, 0, 0))
+    authorizer.acl.feature = feature
     opened = [authorizer.open_session(name) for name in "abzy"]
     assert [table.owner(each) for each in opened if each in table] == kept
 
 
-def test_owner_with_the_most_sessions_loses_one_although_another_is_older() -> None:
+def test_eviction_prefers_the_owner_with_the_most_sessions_over_the_oldest() -> None:
     table = SessionTable(3)
-    opened = [table.open(name, ties_by_use=True) for name in "abbc"]
+    opened = [table.open(name, lru_tiebreak=True) for name in "abbc"]
     assert [each in table for each in opened] == [True, False, True, True]

@@ -75,7 +75,7 @@ from paxos.core.snapshots.compaction import PIN_TIMEOUT_S
 from paxos.core.snapshots.coordinator import REQUESTS_MAX
 from paxos.core.state_machine import Stamp, StateMachine
 from paxos.core.value import Value
-from paxos.testing.stepped import Stepped
+from paxos.testing.stepped import SteppedCluster
 
 TINY = Limits(
     snapshot_entries=10,
@@ -113,12 +113,12 @@ def machines() -> Mapping[str, StateMachine]:
     return {"l": Ledger()}
 
 
-class World(Stepped):
+class SnapshotCluster(SteppedCluster):
     """A cluster with one client, and every effect that concerned a snapshot."""
 
     def __init__(self, limits: Limits = TINY, founding: Configuration | None = None) -> None:
         self.seen: list[tuple[NodeId, Effect]] = []
-        super().__init__(machines=machines, limits=limits, founding=founding, alpha=4)
+        super().__init__(machines=machines, limits=limits, initial_configuration=founding, alpha=4)
         self.sent = 0
         self.run(2.0)
         self.session = self.open_session(self.leader, 7)
@@ -169,21 +169,21 @@ def admin(client: int) -> AdminRequested:
     return AdminRequested(client, TakeSnapshot(client))
 
 
-def fetching(world: World, node: NodeId) -> NodeId:
+def run_until_fetching(world: SnapshotCluster, node: NodeId) -> NodeId:
     """Run until ``node`` has fetched part of a snapshot, and return the source node."""
     fetcher = world.replicas[node].snapshots.fetcher
     while not fetcher.offset:
         world.advance(0.01)
         world.deliver()
-    assert fetcher.helper is not None
-    return fetcher.helper.node
+    assert fetcher.source is not None
+    return fetcher.source.node
 
 
 # --- saving and compaction ---
 
 
-def test_snapshots_stand_at_the_same_slots_on_all_nodes_and_the_log_goes_after() -> None:
-    world = World()
+def test_all_nodes_snapshot_at_the_same_slots_and_then_compact() -> None:
+    world = SnapshotCluster()
     world.put(25)
     world.run(0.5)
     names = {node: world.replicas[node].snapshots.latest for node in world.replicas}
@@ -198,27 +198,29 @@ def test_snapshots_stand_at_the_same_slots_on_all_nodes_and_the_log_goes_after()
         assert replica.status(world.now).snapshot_through == 20
 
 
-def test_snapshots_of_a_cluster_of_the_first_feature_are_never_taken() -> None:
+def test_no_snapshots_are_taken_at_feature_level_1() -> None:
     voters = [Voter(n, 100 + n) for n in (1, 2, 3)]
-    world = World(founding=Configuration(1, Quorums.majority(voters), feature=FEATURE_FIRST))
+    world = SnapshotCluster(
+        founding=Configuration(1, Quorums.majority(voters), feature=FEATURE_FIRST)
+    )
     world.put(25)
-    world.ask(world.leader, TakeSnapshot(5))
+    world.enqueue(world.leader, TakeSnapshot(5))
     assert not world.seen
-    (answer,) = world.admin_answers()
+    (answer,) = world.admin_responses()
     assert (answer.status, "upgrade" in answer.text) == (Status.REFUSED, True)
     assert world.replicas[1].snapshots.results(None).slot == 0
 
 
 def test_heartbeats_confirm_the_results_of_every_replica() -> None:
-    world = World()
+    world = SnapshotCluster()
     world.put(3)
     world.run(1.0)
     for replica in world.replicas.values():
         assert replica.snapshots.agreed_through == replica.executor.applied_through > 0
 
 
-def test_restart_from_snapshot_and_log_gives_the_state_of_before() -> None:
-    world = World()
+def test_restart_recovers_the_state_from_snapshot_and_log() -> None:
+    world = SnapshotCluster()
     world.put(25)
     world.run(0.5)
     node = world.follower
@@ -238,9 +240,9 @@ def test_restart_from_snapshot_and_log_gives_the_state_of_before() -> None:
     assert world.entries(node) == world.entries(world.leader)
 
 
-def test_restart_repeats_no_request_that_only_the_snapshot_remembers() -> None:
+def test_retry_after_a_restart_from_a_snapshot_is_deduplicated() -> None:
     """The session table is part of the state."""
-    world = World()
+    world = SnapshotCluster()
     world.put(12)
     for node in (1, 2, 3):
         world.stop(node)
@@ -255,21 +257,21 @@ def test_restart_repeats_no_request_that_only_the_snapshot_remembers() -> None:
     assert b"again" not in world.entries(world.leader)
 
 
-def test_snapshot_on_request_is_of_this_moment_and_offered_once_durable() -> None:
-    world = World()
+def test_requested_snapshot_covers_the_last_applied_slot() -> None:
+    world = SnapshotCluster()
     world.put(3)
     node = world.follower
     through = world.replicas[node].executor.applied_through
-    world.ask(node, TakeSnapshot(5), client=77)
-    world.ask(node, TakeSnapshot(6), client=78)
+    world.enqueue(node, TakeSnapshot(5), client=77)
+    world.enqueue(node, TakeSnapshot(6), client=78)
     offers = [(c, m) for _, c, m in world.replies if isinstance(m, SnapshotOffer)]
     assert [(c, m.name.through) for c, m in offers] == [(77, through), (78, through)]
     assert len(world.run_effects(node, SaveSnapshot)) == 1
     assert world.replicas[node].acceptor.compacted_through == through - TINY.kept_entries
 
 
-def test_snapshot_that_is_under_way_is_followed_by_one_that_was_asked_for_meanwhile() -> None:
-    world = World()
+def test_snapshot_requested_during_a_save_is_taken_afterward() -> None:
+    world = SnapshotCluster()
     world.put(3)
     replica, now = world.replicas[world.follower], world.now
     taken = [e for e in replica.handle(admin(1), now) if isinstance(e, SaveSnapshot)]
@@ -285,8 +287,8 @@ def test_snapshot_that_is_under_way_is_followed_by_one_that_was_asked_for_meanwh
     assert [e.client for e in effects if isinstance(e, Reply)] == [2]
 
 
-def test_snapshot_without_room_is_refused_and_taken_again_when_the_next_is_due() -> None:
-    world = World()
+def test_snapshot_fails_on_a_full_disk_and_is_retried_at_the_next_interval() -> None:
+    world = SnapshotCluster()
     world.put(3)
     replica, now = world.replicas[world.follower], world.now
     through = replica.executor.applied_through
@@ -302,12 +304,12 @@ def test_snapshot_without_room_is_refused_and_taken_again_when_the_next_is_due()
     assert world.run_effects(world.follower, SaveSnapshot)
 
 
-def test_snapshot_is_refused_to_too_many_who_wait_and_before_anything_is_decided() -> None:
-    world = Stepped(voters=(1, 2, 3), machines=machines, limits=TINY)
+def test_snapshot_request_is_rejected_with_an_empty_log_or_too_many_waiters() -> None:
+    world = SteppedCluster(voters=(1, 2, 3), machines=machines, limits=TINY)
     (effect,) = world.replicas[1].handle(admin(1), world.now)
     assert isinstance(effect, Reply)
     assert isinstance(effect.message, AdminAnswer)
-    larger = World()
+    larger = SnapshotCluster()
     larger.put(1)
     replica = larger.replicas[1]
     for client in range(REQUESTS_MAX):
@@ -318,11 +320,11 @@ def test_snapshot_is_refused_to_too_many_who_wait_and_before_anything_is_decided
     assert "too many" in effect.message.text
 
 
-def test_snapshot_that_is_the_latest_already_is_offered_at_once() -> None:
-    world = World()
+def test_snapshot_request_reuses_an_up_to_date_snapshot() -> None:
+    world = SnapshotCluster()
     world.put(2)
-    world.ask(1, TakeSnapshot(5))
-    world.ask(1, TakeSnapshot(6))
+    world.enqueue(1, TakeSnapshot(5))
+    world.enqueue(1, TakeSnapshot(6))
     assert len(world.run_effects(1, SaveSnapshot)) == 1
     assert len([m for _, _, m in world.replies if isinstance(m, SnapshotOffer)]) == 2
 
@@ -331,7 +333,7 @@ def test_snapshot_that_is_the_latest_already_is_offered_at_once() -> None:
 
 
 def test_node_far_behind_fetches_a_snapshot_in_chunks_and_then_the_log() -> None:
-    world = World()
+    world = SnapshotCluster()
     node = world.follower
     world.put(40, without=node)
     world.run(1.0)
@@ -346,11 +348,11 @@ def test_node_far_behind_fetches_a_snapshot_in_chunks_and_then_the_log() -> None
     assert replica.digest() == world.replicas[world.leader].digest()
 
 
-def test_compaction_goes_on_once_a_peer_has_fetched_all() -> None:
-    world = World()
+def test_compaction_resumes_after_a_peer_finishes_fetching() -> None:
+    world = SnapshotCluster()
     node = world.follower
     world.put(40, without=node)
-    helper = world.replicas[fetching(world, node)]
+    helper = world.replicas[run_until_fetching(world, node)]
     fetched = world.replicas[node].snapshots.fetcher.name
     assert fetched is not None
     world.run(1.0)
@@ -358,8 +360,8 @@ def test_compaction_goes_on_once_a_peer_has_fetched_all() -> None:
     assert helper.acceptor.compacted_through > fetched.through
 
 
-def test_node_a_little_behind_is_served_from_the_log_that_was_kept() -> None:
-    world = World()
+def test_slightly_lagging_node_catches_up_from_the_retained_log() -> None:
+    world = SnapshotCluster()
     node = world.follower
     world.put(17)
     world.put(5, without=node)
@@ -368,13 +370,13 @@ def test_node_a_little_behind_is_served_from_the_log_that_was_kept() -> None:
     assert not world.run_effects(node, StoreChunk)
 
 
-def test_fetch_goes_on_at_another_helper_where_it_was() -> None:
-    world = World()
+def test_fetch_resumes_at_the_same_offset_on_another_peer() -> None:
+    world = SnapshotCluster()
     node, leader = world.follower, world.leader
     world.put(40, without=node)
     other = next(n for n in (1, 2, 3) if n not in (node, leader))
-    helper = fetching(world, node)
-    world.lose(lambda t: True)
+    helper = run_until_fetching(world, node)
+    world.drop(lambda t: True)
     (left,) = {leader, other} - {helper}
     before = world.replicas[node].snapshots.fetcher.offset
     assert before > 0
@@ -386,11 +388,11 @@ def test_fetch_goes_on_at_another_helper_where_it_was() -> None:
     assert world.run_effects(left, ServeSnapshot)
 
 
-def test_fetch_whose_helper_restarts_is_resumed_and_one_that_restarts_begins_anew() -> None:
-    world = World()
+def test_fetch_completes_despite_restarts_of_source_and_receiver() -> None:
+    world = SnapshotCluster()
     node = world.follower
     world.put(40, without=node)
-    helper = fetching(world, node)
+    helper = run_until_fetching(world, node)
     world.stop(helper)
     world.start(helper)
     world.handle(node, PeerDisconnected(world.identity[helper]))
@@ -402,12 +404,12 @@ def test_fetch_whose_helper_restarts_is_resumed_and_one_that_restarts_begins_ane
     assert world.entries(node) == world.entries(world.leader)
 
 
-def test_compaction_waits_for_a_peer_that_fetches_and_snapshots_wait_too() -> None:
+def test_fetching_peer_delays_compaction_and_new_snapshots() -> None:
     """It must find every slot above the snapshot that it has at the end."""
-    world = World()
+    world = SnapshotCluster()
     node = world.follower
     world.put(40, without=node)
-    helper = fetching(world, node)
+    helper = run_until_fetching(world, node)
     replica = world.replicas[helper]
     fetched = world.replicas[node].snapshots.fetcher.name
     assert fetched is not None
@@ -421,10 +423,10 @@ def test_compaction_waits_for_a_peer_that_fetches_and_snapshots_wait_too() -> No
 
 
 def test_log_after_a_downloaded_snapshot_is_kept_until_the_peer_has_caught_up() -> None:
-    world = World()
+    world = SnapshotCluster()
     node = world.follower
     world.put(40, without=node)
-    helper = fetching(world, node)
+    helper = run_until_fetching(world, node)
     fetched = world.replicas[node].snapshots.fetcher.name
     for _ in range(25):
         world.ask_for_one()
@@ -439,28 +441,28 @@ def test_log_after_a_downloaded_snapshot_is_kept_until_the_peer_has_caught_up() 
 
 @pytest.mark.parametrize("feature", [5, 8])
 def test_snapshot_restored_in_a_blank_executor_installs_the_same_state(monkeypatch, feature):
-    founding = World().replicas[1].agreement.configurations.latest
-    world = World(founding=replace(founding, feature=feature))
+    founding = SnapshotCluster().replicas[1].agreement.configurations.latest
+    world = SnapshotCluster(founding=replace(founding, feature=feature))
     node = world.follower
     world.put(12, without=node)
     executor = world.replicas[node].executor
-    assert executor.blank() is None
+    assert executor.empty_copy() is None
     monkeypatch.setattr(Ledger, "_blank", lambda _: Ledger(), raising=False)
     monkeypatch.setattr(Ledger, "_take_state", lambda a, b: a.restore(b.entries), raising=False)
     name, data = world.snapshots[world.leader]
     snapshot = snapshot_format.read(len(data), lambda at, length: data[at : at + length])
-    blank = executor.blank()
+    blank = executor.empty_copy()
     blank.restore(snapshot)
     world.react(node, SnapshotFetched(name, Snapshot(snapshot.head, tuple), blank))
     assert executor.digest() == blank.digest()
     assert world.replicas[node].snapshots.digest == world.replicas[world.leader].snapshots.digest
 
 
-def test_compaction_does_not_wait_for_ever_for_a_peer_that_no_longer_asks() -> None:
-    world = World()
+def test_compaction_resumes_after_a_fetching_peer_times_out() -> None:
+    world = SnapshotCluster()
     node = world.follower
     world.put(40, without=node)
-    helper = fetching(world, node)
+    helper = run_until_fetching(world, node)
     fetched = world.replicas[node].snapshots.fetcher.name
     assert fetched is not None
     world.run(PIN_TIMEOUT_S + 1, lambda t: node not in (t.source, t.target), step=0.1)
@@ -468,11 +470,11 @@ def test_compaction_does_not_wait_for_ever_for_a_peer_that_no_longer_asks() -> N
     assert world.replicas[helper].acceptor.compacted_through > fetched.through
 
 
-def test_spoilt_snapshot_is_fetched_anew_after_a_pause() -> None:
-    world = World()
+def test_corrupt_fetched_snapshot_is_fetched_again_after_a_delay() -> None:
+    world = SnapshotCluster()
     node = world.follower
     world.put(40, without=node)
-    fetching(world, node)
+    run_until_fetching(world, node)
     name = world.replicas[node].snapshots.fetcher.name
     assert name is not None
     world.handle(node, SnapshotSpoilt(name))
@@ -482,8 +484,8 @@ def test_spoilt_snapshot_is_fetched_anew_after_a_pause() -> None:
     assert world.entries(node) == world.entries(world.leader)
 
 
-def test_own_snapshot_that_can_no_longer_be_read_is_taken_again() -> None:
-    world = World()
+def test_corrupt_local_snapshot_is_taken_again() -> None:
+    world = SnapshotCluster()
     world.put(12)
     replica = world.replicas[1]
     name = replica.snapshots.latest
@@ -499,7 +501,7 @@ def test_own_snapshot_that_can_no_longer_be_read_is_taken_again() -> None:
 
 def test_snapshot_older_than_the_state_is_never_installed() -> None:
     """It would roll the state back."""
-    world = World()
+    world = SnapshotCluster()
     world.put(12)
     name, data = world.snapshots[1]
     old = snapshot_format.read(len(data), lambda at, length: data[at : at + length])
@@ -516,15 +518,15 @@ def test_snapshot_older_than_the_state_is_never_installed() -> None:
     assert replica.snapshots.latest.through > name.through
 
 
-def test_snapshot_of_the_slot_of_one_that_is_being_saved_begins_no_second_one() -> None:
+def test_snapshot_fetched_during_a_save_does_not_start_a_concurrent_save() -> None:
     """The fetch completed while the node reached the same slot through the log."""
-    world = World()
+    world = SnapshotCluster()
     world.put(12)
     node = world.follower
     replica = world.replicas[node]
     through = replica.executor.applied_through
     replica.handle(AdminRequested(5, TakeSnapshot(1)), world.now)  # is being saved from now on
-    fetched = brought(world, through)
+    fetched = fetched_snapshot(world, through)
     replica.handle(fetched, world.now)
     value = Value(None, b"")
     sender = world.identity[world.leader]
@@ -536,8 +538,8 @@ def test_snapshot_of_the_slot_of_one_that_is_being_saved_begins_no_second_one() 
     assert save.snapshot.head.through == through + 1
 
 
-def test_snapshot_that_the_log_has_overtaken_is_not_fetched_to_its_end() -> None:
-    world = World()
+def test_fetch_is_canceled_once_the_log_passes_the_snapshot() -> None:
+    world = SnapshotCluster()
     world.run(0.1)
     node, leader = world.follower, world.leader
     replica, values = world.replicas[node], []
@@ -548,14 +550,14 @@ def test_snapshot_that_the_log_has_overtaken_is_not_fetched_to_its_end() -> None
         held = world.replicas[leader].acceptor.held(slot)
         assert held is not None
         values.append(held.value)
-    fetching(world, node)
+    run_until_fetching(world, node)
     replica.handle(Received(world.identity[leader], Decided(first, tuple(values), 0)), world.now)
     assert world.entries(node) == world.entries(leader)
     assert replica.snapshots.fetcher.name is None
 
 
 def test_node_that_lost_its_snapshot_keeps_its_votes_and_fetches_the_state() -> None:
-    world = World()
+    world = SnapshotCluster()
     world.put(25)
     node = world.follower
     promised, held = world.replicas[node].acceptor.promised, world.replicas[node].acceptor.held(19)
@@ -570,9 +572,9 @@ def test_node_that_lost_its_snapshot_keeps_its_votes_and_fetches_the_state() -> 
     assert world.entries(node) == world.entries(world.leader)
 
 
-def test_leader_to_be_that_lost_its_state_catches_up_before_it_leads() -> None:
+def test_candidate_that_lost_its_snapshot_catches_up_before_leading() -> None:
     """Its own acceptor says that there is more than it knows."""
-    world = World()
+    world = SnapshotCluster()
     world.put(25)
     for node in (1, 2, 3):
         world.stop(node)
@@ -589,9 +591,9 @@ def test_leader_to_be_that_lost_its_state_catches_up_before_it_leads() -> None:
     assert len({world.entries(node) for node in (1, 2, 3)}) == 1
 
 
-def test_proposer_that_is_told_of_compacted_slots_leads_once_it_has_caught_up() -> None:
+def test_candidate_behind_the_compaction_point_leads_only_after_catching_up() -> None:
     """Compacted slots are decided, so they must never appear empty."""
-    world = World()
+    world = SnapshotCluster()
     node = world.follower
     world.put(40, without=node)
     replica = world.replicas[node]
@@ -611,8 +613,8 @@ def test_proposer_that_is_told_of_compacted_slots_leads_once_it_has_caught_up() 
     assert world.entries(node) == world.entries(others[0])
 
 
-def test_accept_for_a_forgotten_slot_is_answered_compacted_and_makes_its_sender_catch_up() -> None:
-    world = World()
+def test_accept_for_a_compacted_slot_makes_the_sender_catch_up() -> None:
+    world = SnapshotCluster()
     world.put(25)
     node, leader = world.follower, world.leader
     replica, ballot = world.replicas[node], world.replicas[leader].proposer.ballot
@@ -620,13 +622,13 @@ def test_accept_for_a_forgotten_slot_is_answered_compacted_and_makes_its_sender_
     (effect,) = replica.handle(Received(world.identity[leader], accept), world.now)
     assert isinstance(effect, Send)
     assert effect.message == Compacted(ballot, ballot, 17, replica.learner.decided_through)
-    asker = Stepped(voters=(1, 2, 3), machines=machines, limits=TINY).replicas[leader]
+    asker = SteppedCluster(voters=(1, 2, 3), machines=machines, limits=TINY).replicas[leader]
     answers = asker.handle(Received(world.identity[node], effect.message), world.now)
     assert Send(node, CatchUp(0)) in answers
 
 
-def test_leader_that_is_told_of_forgotten_slots_proposes_nothing_there() -> None:
-    world = World()
+def test_leader_does_not_propose_in_slots_that_a_peer_has_compacted() -> None:
+    world = SnapshotCluster()
     world.put(5)
     leader, node = world.replicas[world.leader], world.follower
     ballot = leader.proposer.ballot
@@ -636,11 +638,11 @@ def test_leader_that_is_told_of_forgotten_slots_proposes_nothing_there() -> None
     assert not leader.proposer.in_flight
 
 
-def test_node_that_regains_from_values_what_its_lost_snapshot_held_takes_another_at_once() -> None:
-    world = World()
+def test_node_that_rebuilds_a_lost_snapshot_from_the_log_saves_a_new_one() -> None:
+    world = SnapshotCluster()
     world.put(6)
     node = world.follower
-    world.ask(node, TakeSnapshot(1))
+    world.enqueue(node, TakeSnapshot(1))
     world.stop(node)
     del world.snapshots[node]
     replica = world.start(node)
@@ -651,9 +653,9 @@ def test_node_that_regains_from_values_what_its_lost_snapshot_held_takes_another
     assert replica.acceptor.held(replica.acceptor.compacted_through) is None
 
 
-def test_node_whose_snapshot_is_spoilt_is_not_settled_before_the_next_is_durable() -> None:
+def test_node_with_a_corrupt_snapshot_confirms_no_change_until_a_new_one_is_saved() -> None:
     """Removed members may be wiped after that, so state that is only in memory does not count."""
-    world = World()
+    world = SnapshotCluster()
     node = world.follower
     world.put(40)
     replica = world.replicas[node]
@@ -676,9 +678,9 @@ def test_node_whose_snapshot_is_spoilt_is_not_settled_before_the_next_is_durable
     assert settles()
 
 
-def test_older_snapshot_fetched_for_a_lost_one_lets_go_of_nothing_more() -> None:
+def test_replacing_a_lost_snapshot_with_an_older_one_does_not_compact() -> None:
     """Its log was compacted by the one that is lost: the slots between the two come from peers."""
-    world = World()
+    world = SnapshotCluster()
     node = world.follower
     world.put(12)
     name, data = world.snapshots[world.leader]
@@ -697,8 +699,8 @@ def test_older_snapshot_fetched_for_a_lost_one_lets_go_of_nothing_more() -> None
     assert replica.acceptor.compacted_through >= compacted
 
 
-def test_heartbeats_and_answers_say_what_the_state_is() -> None:
-    world = World()
+def test_heartbeat_response_carries_snapshot_and_results_digests() -> None:
+    world = SnapshotCluster()
     world.put(12)
     beat = Heartbeat(1, BALLOT_ZERO, False, 12)
     sends = world.replicas[1].handle(Received(world.identity[2], beat), world.now)
@@ -711,22 +713,22 @@ def test_heartbeats_and_answers_say_what_the_state_is() -> None:
     assert answer.results.slot == world.replicas[1].executor.applied_through
 
 
-def test_fetch_without_a_helper_goes_on_with_whoever_is_heard_next() -> None:
-    world = World()
+def test_fetch_without_a_source_resumes_with_the_next_live_peer() -> None:
+    world = SnapshotCluster()
     node = world.follower
     world.put(40, without=node)
-    helper = fetching(world, node)
+    helper = run_until_fetching(world, node)
     replica = world.replicas[node]
     late = Instant(world.now.monotonic + 100.0, world.now.wall)
     replica.handle(DeadlinePassed(), late)
-    assert replica.snapshots.fetcher.helper is None
+    assert replica.snapshots.fetcher.source is None
     beat = Heartbeat(1, BALLOT_ZERO, False, 12)
     effects = replica.handle(Received(world.identity[helper], beat), late)
     assert [e for e in effects if isinstance(e, Send) and isinstance(e.message, SnapshotRequest)]
 
 
-def test_leader_that_is_told_of_forgotten_slots_gives_way_if_they_are_of_a_higher_ballot() -> None:
-    world = World()
+def test_compacted_reply_with_a_higher_ballot_makes_the_leader_step_down() -> None:
+    world = SnapshotCluster()
     world.put(5)
     leader = world.replicas[world.leader]
     ballot, node = leader.proposer.ballot, world.follower
@@ -736,7 +738,7 @@ def test_leader_that_is_told_of_forgotten_slots_gives_way_if_they_are_of_a_highe
     assert Send(node, CatchUp(leader.learner.decided_through)) in effects
 
 
-def brought(world: World, through: int, version: int = 1) -> SnapshotFetched:
+def fetched_snapshot(world: SnapshotCluster, through: int, version: int = 1) -> SnapshotFetched:
     """The state of the last snapshot, as if it were of a much later slot."""
     name, data = world.snapshots[1]
     snapshot = snapshot_format.read(len(data), lambda at, length: data[at : at + length])
@@ -746,40 +748,40 @@ def brought(world: World, through: int, version: int = 1) -> SnapshotFetched:
     return SnapshotFetched(name._replace(through=through), Snapshot(head, snapshot.parts))
 
 
-def test_leader_with_proposals_that_a_snapshot_covers_gives_way() -> None:
+def test_leader_steps_down_if_a_snapshot_covers_its_proposals() -> None:
     """Their outcome is unknown: another ballot may have decided different values."""
-    world = World()
+    world = SnapshotCluster()
     world.put(12)
     leader = world.replicas[world.leader]
     put = Submit(world.session, 13, 12, "l", (b"lost",))
     world.submit(world.leader, 7, put)  # proposed, and heard by nobody yet
     assert leader.proposer.in_flight
-    leader.handle(brought(world, 90), world.now)
+    leader.handle(fetched_snapshot(world, 90), world.now)
     assert not leader.proposer.leading
     assert leader.learner.decided_through == 90
 
 
-def test_snapshot_of_another_slot_than_its_name_says_is_not_installed() -> None:
-    world = World()
+def test_snapshot_whose_slot_does_not_match_its_name_is_not_installed() -> None:
+    world = SnapshotCluster()
     world.put(12)
-    event = brought(world, 90)
+    event = fetched_snapshot(world, 90)
     spoilt = SnapshotFetched(event.name._replace(through=91), event.snapshot)
     assert world.replicas[2].handle(spoilt, world.now) == []
     assert world.replicas[2].learner.decided_through < 90
 
 
-def test_configuration_that_a_snapshot_brings_is_taken_over_with_it() -> None:
-    world = World()
+def test_installing_a_snapshot_adopts_its_configuration() -> None:
+    world = SnapshotCluster()
     world.put(12)
     replica = world.replicas[2]
-    replica.handle(brought(world, 90, version=3), world.now)
+    replica.handle(fetched_snapshot(world, 90, version=3), world.now)
     latest = replica.status(world.now).configuration
     assert latest is not None
     assert latest.version == 3
 
 
-def test_promise_says_what_is_compacted_and_reports_only_what_is_above() -> None:
-    world = World()
+def test_promise_reports_the_compaction_point_and_only_later_slots() -> None:
+    world = SnapshotCluster()
     world.put(25)
     replica, ballot = world.replicas[1], Ballot(99, 2)
     effects = replica.handle(Received(world.identity[2], Prepare(ballot, 0)), world.now)
@@ -789,9 +791,9 @@ def test_promise_says_what_is_compacted_and_reports_only_what_is_above() -> None
     assert slots == list(range(18, replica.acceptor.highest + 1))
 
 
-def test_catch_up_from_a_value_that_is_not_known_decided_is_answered_with_the_snapshot() -> None:
+def test_catch_up_offers_the_snapshot_if_the_log_lacks_decision_records() -> None:
     """After a restart the log may hold less knowledge than the snapshot does."""
-    world = World()
+    world = SnapshotCluster()
     world.put(21)
     world.stop(1)
     world.log[1] = [
@@ -810,13 +812,13 @@ def test_catch_up_from_a_value_that_is_not_known_decided_is_answered_with_the_sn
 # --- witnesses ---
 
 
-def with_witness() -> World:
+def with_witness() -> SnapshotCluster:
     members = tuple(Member(n, 100 + n, Part.WITNESS if n == 3 else Part.VOTER) for n in (1, 2, 3))
     voters = [member.voter for member in members]
-    return World(founding=Configuration(1, Quorums.majority(voters), members))
+    return SnapshotCluster(founding=Configuration(1, Quorums.majority(voters), members))
 
 
-def test_witness_forgets_only_what_full_voters_that_form_a_quorum_have_saved() -> None:
+def test_witness_compacts_only_what_a_quorum_of_full_voters_has_saved() -> None:
     world = with_witness()
     world.put(12)
     witness = world.replicas[3]
@@ -833,7 +835,7 @@ def test_witness_forgets_only_what_full_voters_that_form_a_quorum_have_saved() -
     assert witness.acceptor.compacted_through == 20 - TINY.kept_entries
 
 
-def test_witness_saves_one_head_at_a_time_and_then_the_latest() -> None:
+def test_witness_saves_one_snapshot_header_at_a_time() -> None:
     world = with_witness()
     world.put(12)
     witness, now = world.replicas[3], world.now
@@ -851,7 +853,7 @@ def test_witness_saves_one_head_at_a_time_and_then_the_latest() -> None:
     assert [e.snapshot.head.through for e in effects if isinstance(e, SaveSnapshot)] == [12]
 
 
-def test_witness_no_longer_counts_a_snapshot_that_its_voter_has_found_damaged() -> None:
+def test_witness_stops_counting_a_snapshot_that_its_voter_found_corrupt() -> None:
     world = with_witness()
     world.put(12)
     witness, now = world.replicas[3], world.now
@@ -868,7 +870,7 @@ def test_witness_no_longer_counts_a_snapshot_that_its_voter_has_found_damaged() 
     assert len(hear(1, 12)) == 1
 
 
-def test_witness_restarts_from_its_head_and_goes_on_voting() -> None:
+def test_witness_restarts_from_its_snapshot_header_and_keeps_voting() -> None:
     world = with_witness()
     world.put(12)
     world.stop(3)
@@ -878,11 +880,11 @@ def test_witness_restarts_from_its_head_and_goes_on_voting() -> None:
     world.stop(next(node for node in (1, 2) if node != world.leader))
     world.put(2)
     assert world.entries(world.leader).endswith(b"c14")
-    world.ask(3, TakeSnapshot(1))
-    assert "state machine" in world.admin_answers()[-1].text
+    world.enqueue(3, TakeSnapshot(1))
+    assert "state machine" in world.admin_responses()[-1].text
 
 
-def test_witness_far_behind_fetches_a_snapshot_and_still_forgets_by_its_own_rule() -> None:
+def test_witness_that_fetched_a_snapshot_still_waits_for_a_quorum_to_compact() -> None:
     """If the source were lost, no node might have the slots that the witness compacted."""
     world = with_witness()
     world.put(12)
@@ -905,7 +907,7 @@ def test_witness_far_behind_fetches_a_snapshot_and_still_forgets_by_its_own_rule
     assert witness.acceptor.compacted_through >= 47
 
 
-def test_node_that_is_behind_and_hears_a_witness_first_turns_to_a_full_voter() -> None:
+def test_lagging_node_switches_from_a_witness_to_a_full_voter_for_catch_up() -> None:
     """The witness has compacted the decided slots and has no snapshot to offer."""
     world = with_witness()
     world.put(5)
@@ -921,7 +923,7 @@ def test_node_that_is_behind_and_hears_a_witness_first_turns_to_a_full_voter() -
     assert world.replicas[behind].digest() == world.replicas[world.leader].digest()
 
 
-def test_former_witness_finds_that_its_head_has_no_state_and_fetches_one() -> None:
+def test_former_witness_fetches_a_full_snapshot() -> None:
     world = with_witness()
     world.put(12)
     world.stop(3)
@@ -935,13 +937,13 @@ def test_former_witness_finds_that_its_head_has_no_state_and_fetches_one() -> No
 # --- comparing states ---
 
 
-def spoil(world: World, node: NodeId) -> None:
+def corrupt_state(world: SnapshotCluster, node: NodeId) -> None:
     ledger = world.replicas[node].executor._machines["l"]
     assert isinstance(ledger, Ledger)
     ledger.entries = (*ledger.entries[:-1], b"rotten")
 
 
-def answer_wrongly(world: World, node: NodeId) -> Slot:
+def diverge_results(world: SnapshotCluster, node: NodeId) -> Slot:
     """Make a node's results diverge from the next slot on, and return that slot."""
     ledger = world.replicas[node].executor._machines["l"]
     assert isinstance(ledger, Ledger)
@@ -951,19 +953,19 @@ def answer_wrongly(world: World, node: NodeId) -> Slot:
     return slot
 
 
-def test_node_whose_results_differ_stops_and_names_the_first_slot_that_did() -> None:
-    world = World()
+def test_node_with_diverged_results_stops_and_reports_the_first_slot() -> None:
+    world = SnapshotCluster()
     world.put(6)
-    wrong = answer_wrongly(world, world.follower)
+    wrong = diverge_results(world, world.follower)
     with pytest.raises(InvariantBroken, match=f"; slot {wrong} is the first to differ"):
         world.run(3.0)
 
 
-def test_all_nodes_learn_which_command_gave_other_results_before_the_wrong_one_stops() -> None:
-    world = World()
+def test_all_nodes_identify_the_diverged_command_before_the_faulty_node_stops() -> None:
+    world = SnapshotCluster()
     world.put(6)
     wrong = world.follower
-    slot = answer_wrongly(world, wrong)
+    slot = diverge_results(world, wrong)
     with pytest.raises(StatesDiffer):
         world.run(3.0)
     identity = world.identity
@@ -976,12 +978,12 @@ def test_all_nodes_learn_which_command_gave_other_results_before_the_wrong_one_s
         replica = world.replicas[node]
         assert replica.status(world.now).differences == {wrong: here}
         # A client that requests the status may lack permission to read commands.
-        replica.executor.rights.grants = {Grant("anna", ADMINISTER): None}
+        replica.executor.acl.grants = {Grant("anna", ADMINISTER): None}
         assert replica.status(world.now).differences == {}
 
 
-def test_node_that_must_stop_tells_clients_nothing_while_it_waits() -> None:
-    world = World()
+def test_diverged_node_does_not_answer_clients_while_stopping() -> None:
+    world = SnapshotCluster()
     world.put(6)
     replica = world.replicas[world.follower]
     ask = ReadsRequested([(7, Read(1, Level.LOCAL, "l", b"", 0))])
@@ -990,9 +992,9 @@ def test_node_that_must_stop_tells_clients_nothing_while_it_waits() -> None:
     assert replica.handle(ask, world.now) == []
 
 
-def test_results_are_compared_only_by_nodes_that_have_any_and_where_all_know_how() -> None:
+def test_results_are_not_exchanged_by_witnesses_or_below_feature_level_4() -> None:
     voters = [Voter(n, 100 + n) for n in (1, 2, 3)]
-    old = World(founding=Configuration(1, Quorums.majority(voters), feature=3))
+    old = SnapshotCluster(founding=Configuration(1, Quorums.majority(voters), feature=3))
     witnessed = with_witness()
     for world, node in ((old, old.follower), (witnessed, 3)):
         world.put(4)
@@ -1006,19 +1008,19 @@ def test_results_are_compared_only_by_nodes_that_have_any_and_where_all_know_how
     assert witnessed.replicas[3].snapshots.differences == {}
 
 
-def test_node_whose_state_alone_differs_stops_at_the_next_snapshot() -> None:
-    world = World()
+def test_node_with_diverged_state_but_equal_results_stops_at_the_next_snapshot() -> None:
+    world = SnapshotCluster()
     world.put(4)
-    spoil(world, world.follower)
+    corrupt_state(world, world.follower)
     with pytest.raises(
         InvariantBroken, match=r"at slot 10 .* although all retained command results"
     ):
         world.put(10)
 
 
-def test_node_stops_that_differs_from_one_other_after_a_third_went_back() -> None:
+def test_node_stops_on_one_mismatch_after_a_third_node_was_rolled_back() -> None:
     """The other node may have decided again, using the votes that the rollback erased."""
-    world = World()
+    world = SnapshotCluster()
     world.put(4)
     node, leader = world.follower, world.leader
     (third,) = {1, 2, 3} - {node, leader}
@@ -1031,14 +1033,14 @@ def test_node_stops_that_differs_from_one_other_after_a_third_went_back() -> Non
 
 
 def test_leader_whose_state_differs_stops_too() -> None:
-    world = World()
+    world = SnapshotCluster()
     world.put(4)
-    spoil(world, world.leader)
+    corrupt_state(world, world.leader)
     with pytest.raises(InvariantBroken, match="replace"):
         world.put(10)
 
 
-def asked_for_a_read(world: World) -> list[tuple[NodeId, Heartbeat]]:
+def read_barrier_heartbeats(world: SnapshotCluster) -> list[tuple[NodeId, Heartbeat]]:
     """Send a read to the leader and return its heartbeats with their recipients."""
     world.handle(world.leader, ReadsRequested([(9, Read(1, Level.LINEARIZABLE, "l", b"", 0))]))
     sent = [(t.target, t.message) for t in world.messages if t.source == world.leader]
@@ -1046,28 +1048,28 @@ def asked_for_a_read(world: World) -> list[tuple[NodeId, Heartbeat]]:
     return [(node, message) for node, message in sent if isinstance(message, Heartbeat)]
 
 
-def test_leader_that_differs_from_two_tells_whom_a_read_asks_what_that_one_must_hear() -> None:
+def test_read_barrier_heartbeat_carries_the_bisection_digest_for_its_recipient() -> None:
     """With the digests meant for the other peer, bisection would never find the first slot."""
-    world = World(Limits())
+    world = SnapshotCluster(Limits())
     world.put(4)
     world.run(0.3)
     replica = world.replicas[world.leader]
     agreed = replica.executor.applied_through
     world.put_at_once(12)
-    ((asked, _),) = asked_for_a_read(world)
+    ((asked, _),) = read_barrier_heartbeats(world)
     (other,) = {1, 2, 3} - {world.leader, asked}
     for node, slot in ((other, agreed + 12), (asked, agreed + 4)):
         differs = StateDigest(slot, b"another state!!!")
         beat = Heartbeat(1, BALLOT_ZERO, False, agreed, NO_DIGEST, differs)
         replica.handle(Received(world.identity[node], beat), world.now)
     assert replica.status(world.now).differs == {other: agreed + 12, asked: agreed + 4}
-    ((again, question),) = asked_for_a_read(world)
+    ((again, question),) = read_barrier_heartbeats(world)
     assert again == asked
     assert agreed < question.results.slot <= agreed + 4
 
 
-def test_nodes_that_agree_say_that_another_differs_and_go_on() -> None:
-    world = World()
+def test_one_mismatching_peer_is_only_counted_but_two_stop_the_node() -> None:
+    world = SnapshotCluster()
     world.put(12)
     follower, leader = world.follower, world.leader
     replica = world.replicas[leader]
@@ -1097,11 +1099,11 @@ def test_nodes_that_agree_say_that_another_differs_and_go_on() -> None:
         max_size=12,
     )
 )
-def test_nodes_end_alike_wherever_they_restart_fetch_and_lose_snapshots(
+def test_nodes_converge_after_random_restarts_fetches_and_snapshot_losses(
     steps: list[tuple[str, int, int]],
 ) -> None:
     """One node at a time is disturbed; nothing that was answered is lost, and all end equal."""
-    world = World()
+    world = SnapshotCluster()
     for step, node, number in steps:
         if step in {"put", "deaf"}:
             world.put(number, without=node if step == "deaf" and node != world.leader else 0)
@@ -1115,7 +1117,7 @@ def test_nodes_end_alike_wherever_they_restart_fetch_and_lose_snapshots(
         elif step == "pause":
             world.run(0.1 * number, lambda t: node not in (t.source, t.target))  # noqa: B023
         elif step == "take":
-            world.ask(node, TakeSnapshot(1))
+            world.enqueue(node, TakeSnapshot(1))
         else:  # deliver only part of what is in flight
             world.deliver(lambda t: t.target == node)  # noqa: B023
     world.run(5.0)

@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.core.story import STORIES, play
+from tests.core.story import SCENARIOS, run_scenario
 
 
-@pytest.mark.parametrize("path", sorted(STORIES.glob("*.txt")), ids=lambda path: path.stem)
-def test_story_is_told_as_it_happens(path: Path) -> None:
+@pytest.mark.parametrize("path", sorted(SCENARIOS.glob("*.txt")), ids=lambda path: path.stem)
+def test_scenario_produces_its_recorded_trace(path: Path) -> None:
     told = path.read_text()
-    assert play(told) == told
+    assert run_scenario(told) == told

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from paxos.core.ids import ClientId
-from paxos.core.proposal_queue import MEMORY_S, SHARE_BYTES, ProposalQueue
-from tests.core.slot_queue import Pipe, median
+from paxos.core.proposal_queue import SHARE_BYTES, WRITER_CLASS_TTL_S, ProposalQueue
+from tests.core.slot_queue import PipelineModel, median
 
 LARGE = 1024 * 1024
 SMALL, BIG, OTHER = 1, 2, 3
@@ -27,22 +27,25 @@ def names(submissions: list[bytes]) -> str:
 
 @pytest.mark.costly
 @pytest.mark.parametrize("round_trip_s", [0.001, 0.01, 0.1], ids=["near", "region", "far"])
-def test_one_write_beside_ten_thousand_waits_a_few_times_as_long_as_alone(
+def test_heavy_writer_raises_light_writer_latency_less_than_fourfold(
     round_trip_s: float,
 ) -> None:
-    alone, beside = Pipe({SMALL: 1}, round_trip_s), Pipe({SMALL: 1, BIG: 10_000}, round_trip_s)
+    alone, beside = (
+        PipelineModel({SMALL: 1}, round_trip_s),
+        PipelineModel({SMALL: 1, BIG: 10_000}, round_trip_s),
+    )
     for each in (alone, beside):
         each.run(3.0)
     assert median(beside.latencies[SMALL]) < 4 * median(alone.latencies[SMALL])
     # The heavy writer is not starved either.
-    busy = Pipe({BIG: 10_000}, round_trip_s)
+    busy = PipelineModel({BIG: 10_000}, round_trip_s)
     busy.run(3.0)
     assert beside.applied[BIG] > busy.applied[BIG] / 3
 
 
-def test_connections_that_write_alike_share_slots_as_large_as_ever() -> None:
+def test_equal_writers_share_large_batches_fairly() -> None:
     for outstanding in (64, 2_000):
-        alike = Pipe(dict.fromkeys(range(1, 9), outstanding), 0.001)
+        alike = PipelineModel(dict.fromkeys(range(1, 9), outstanding), 0.001)
         alike.run(1.0)
         # The commands in flight are packed into as few slots as possible.
         rounds = sum(alike.applied.values()) / (8 * outstanding)
@@ -50,50 +53,50 @@ def test_connections_that_write_alike_share_slots_as_large_as_ever() -> None:
         assert max(alike.applied.values()) < 1.5 * min(alike.applied.values())
 
 
-def test_submissions_of_a_connection_keep_their_order_whoever_writes_beside_it() -> None:
-    pipe = Pipe({SMALL: 1, BIG: 5_000, OTHER: 3_000}, 0.001)
+def test_submissions_keep_their_order_per_connection() -> None:
+    pipe = PipelineModel({SMALL: 1, BIG: 5_000, OTHER: 3_000}, 0.001)
     pipe.run(1.0)
     for order in pipe.order.values():
         assert len(order) > 10
         assert order == sorted(order)
 
 
-def test_connections_take_turns_in_a_slot() -> None:
+def test_batch_is_filled_round_robin() -> None:
     submissions = queue((1, b"a"), (1, b"b"), (1, b"c"), (2, b"d"), (3, b"e"), (2, b"f"))
     assert names(submissions.take(0.0).submissions) == "adebfc"
     assert not submissions
     assert submissions.waiting_bytes == 0
 
 
-def test_slot_that_is_full_leaves_the_next_turn_to_whom_it_passed_over() -> None:
+def test_next_batch_starts_with_the_connection_that_did_not_fit() -> None:
     submissions = queue((1, b"aaa"), (1, b"bbb"), (2, b"ccc"), (3, b"ddd"), batch_bytes_max=7)
     taken = [names(submissions.take(0.0).submissions) for _ in range(2)]
     assert taken == ["ac", "db"]
 
 
-def test_submission_that_fills_a_slot_has_its_turn_beside_small_ones() -> None:
+def test_large_and_small_submissions_take_turns() -> None:
     submissions = queue((BIG, b"L" * LARGE), (BIG, b"M" * LARGE), (SMALL, b"s"))
     first = submissions.take(0.0)
     assert names(first.submissions) == "L"
     assert submissions.is_due(0.0)  # for the small one, while the large slot is on its way
     assert names(submissions.take(0.0).submissions) == "s"
     assert not submissions.is_due(0.0)
-    submissions.decided(first)
+    submissions.on_decided(first)
     submissions.add(SMALL, b"t")
     assert submissions.is_due(0.01)
     assert names(submissions.take(0.01).submissions) == "M"
 
 
-def test_who_writes_much_fills_slots_again_once_nobody_writes_a_little() -> None:
+def test_heavy_writer_gets_full_batches_once_light_writers_are_idle() -> None:
     chunk = b"x" * (SHARE_BYTES // 2)
     submissions = queue(*[(BIG, chunk)] * 100, (SMALL, b"s"))
     assert len(submissions.take(0.0).submissions) == 3
     assert not submissions.is_due(0.0)
-    assert submissions.is_due(MEMORY_S)
-    assert len(submissions.take(MEMORY_S).submissions) == 98
+    assert submissions.is_due(WRITER_CLASS_TTL_S)
+    assert len(submissions.take(WRITER_CLASS_TTL_S).submissions) == 98
 
 
-def test_connection_that_begins_with_a_little_is_not_held_back_for_its_own_sake() -> None:
+def test_connection_is_not_throttled_by_its_own_earlier_small_write() -> None:
     submissions = queue((BIG, b"a"))
     submissions.take(0.0)
     for _ in range(10):
@@ -103,34 +106,34 @@ def test_connection_that_begins_with_a_little_is_not_held_back_for_its_own_sake(
     assert submissions.is_due(0.002)
 
 
-def test_connection_that_wrote_much_once_counts_as_one_that_writes_a_little_later() -> None:
+def test_former_heavy_writer_later_counts_as_light() -> None:
     submissions = queue((BIG, b"x" * SHARE_BYTES), (BIG, b"y"))
-    submissions.decided(submissions.take(0.0))
+    submissions.on_decided(submissions.take(0.0))
     submissions.add(BIG, b"z")
-    assert submissions.is_due(MEMORY_S / 2)
-    submissions.decided(submissions.take(MEMORY_S / 2))
+    assert submissions.is_due(WRITER_CLASS_TTL_S / 2)
+    submissions.on_decided(submissions.take(WRITER_CLASS_TTL_S / 2))
     submissions.add(BIG, b"z")
     submissions.add(OTHER, b"x" * 2 * SHARE_BYTES)
-    assert names(submissions.take(2 * MEMORY_S).submissions) == "xz"
+    assert names(submissions.take(2 * WRITER_CLASS_TTL_S).submissions) == "xz"
 
 
-def test_share_of_who_writes_much_grows_only_where_it_is_used() -> None:
+def test_heavy_writer_share_does_not_grow_while_unused() -> None:
     submissions = queue((BIG, b"x" * 2 * SHARE_BYTES), (SMALL, b"s"))
     for now in (0.00, 0.01, 0.02):
-        submissions.decided(submissions.take(now))
+        submissions.on_decided(submissions.take(now))
         submissions.add(BIG, b"y")
         submissions.add(SMALL, b"s")
         assert submissions.is_due(now + 0.01)
         assert submissions._share == 2 * SHARE_BYTES
 
 
-def test_connection_that_is_gone_leaves_nothing_behind() -> None:
+def test_disconnect_removes_all_queue_state_of_the_connection() -> None:
     submissions = queue((BIG, b"x" * SHARE_BYTES), (BIG, b"y"), (SMALL, b"s"))
     batch = submissions.take(0.0)
     submissions.add(BIG, b"z")
     submissions.forget(BIG)
     submissions.forget(OTHER)
     assert (submissions.waiting_bytes, bool(submissions)) == (0, False)
-    submissions.decided(batch)
+    submissions.on_decided(batch)
     assert not submissions._outstanding
     assert not submissions._heavy

@@ -126,11 +126,11 @@ SNAPSHOT = Snapshot(SnapshotHead(50, 0, 0, b"", (Governing(1, SECOND),)), tuple)
         ),
     ],
 )
-def test_text_of_what_travels_is_short_and_stable(thing: object, text: str) -> None:
+def test_messages_events_and_effects_have_a_stable_string_form(thing: object, text: str) -> None:
     assert str(thing) == text
 
 
-def test_value_knows_a_noop_from_an_empty_batch() -> None:
+def test_noop_is_distinct_from_an_empty_batch() -> None:
     """An empty batch has a time stamp, and so advances replicated time; a no-op has none."""
     assert NOOP.is_noop
     assert not Value(0, b"").is_noop

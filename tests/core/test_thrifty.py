@@ -12,12 +12,12 @@ from paxos.core.ids import Instant
 from paxos.core.limits import Timing
 from paxos.core.messages import Accept, CatchUp, Heartbeat, OpenSession
 from paxos.core.thrifty import BATCH_MAX, HEDGE_S, Thrifty
-from paxos.testing.stepped import Stepped
+from paxos.testing.stepped import SteppedCluster
 
 TIMING = Timing()
 
 
-class Cluster(Stepped):
+class Cluster(SteppedCluster):
     """Nodes with thrifty replication. The leader has decided one slot with ``near``'s vote."""
 
     def __init__(self, voters=(1, 2, 3), **options):
@@ -169,7 +169,7 @@ def test_deposed_leader_drops_its_deferred_accepts():
     assert cluster.deadline == math.inf
 
 
-def test_write_survives_the_leader_although_one_follower_never_got_it():
+def test_write_survives_leader_failure_although_one_follower_never_received_it():
     cluster = Cluster()
     cluster.write()
     cluster.settle()
@@ -182,7 +182,7 @@ def test_write_survives_the_leader_although_one_follower_never_got_it():
         assert cluster.replicas[node].acceptor.held(2).value == value
 
 
-def test_accept_of_a_slot_that_is_already_decided_is_passed_on():
+def test_accept_for_a_decided_slot_is_not_deferred():
     cluster = Cluster()
     replica = cluster.replicas[cluster.leader]
     thrifty = Thrifty(replica.agreement, TIMING)

@@ -13,7 +13,7 @@ from paxos.core.ids import Voter
 from paxos.core.quorum import Quorums
 from paxos.core.state_machine import Stamp
 from paxos.core.timers import BACKOFF_MAX_US, Timers
-from paxos.testing.stepped import Stepped
+from paxos.testing.stepped import SteppedCluster
 from tests.core.test_hooks import each_error, machine_with, raising, returning
 from tests.core.test_passing_time import SECOND, Alarm, set_alarm
 
@@ -28,7 +28,7 @@ def fire(timers: Timers, time: int) -> None:
 
 
 @pytest.mark.parametrize("given", [datetime(2030, 1, 1, tzinfo=UTC), "5", [5], float("nan")])
-def test_due_that_is_no_time_never_fires_and_is_reported(given: object) -> None:
+def test_invalid_due_time_never_fires_and_is_reported(given: object) -> None:
     timers, noted = timers_of(machine_with(due=returning(given), pass_time=pytest.fail))
     assert timers.next_batch_at() is None
     assert timers.errors() == {"m": "due() failed with TypeError"}
@@ -89,7 +89,7 @@ def test_leader_backs_off_and_replicas_agree(pass_time: Callable[..., None]) -> 
     failing = type("Failing", (Alarm,), {"pass_time": pass_time})
     voters = frozenset(Voter(node, 100 + node) for node in (1, 2, 3))
     founding = Configuration(1, Quorums.majority(voters), feature=FEATURE)
-    cluster = Stepped(machines=lambda: {"alarm": failing()}, founding=founding)
+    cluster = SteppedCluster(machines=lambda: {"alarm": failing()}, initial_configuration=founding)
     cluster.run(3)
     executor = cluster.replicas[set_alarm(cluster, 5)].executor
     before = executor.applied_through

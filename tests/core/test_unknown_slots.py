@@ -8,12 +8,12 @@ from paxos.core.events import ReadsRequested
 from paxos.core.ids import NodeId
 from paxos.core.messages import Level, Read, ReadAnswer
 from paxos.core.records import AcceptedRecord, DecidedRecord, WatermarkRecord
-from paxos.testing.stepped import Stepped
+from paxos.testing.stepped import SteppedCluster
 from tests.core.changes import started
 from tests.core.test_replica import put
 
 
-def chosen_and_hidden() -> tuple[Stepped, NodeId, NodeId, NodeId]:
+def cluster_with_corrupt_chosen_slot() -> tuple[SteppedCluster, NodeId, NodeId, NodeId]:
     """Choose slot 2 on the leader and one follower, stop the leader, and corrupt the other copy."""
     cluster, leader = started()
     damaged, third = (node for node in (1, 2, 3) if node != leader)
@@ -31,16 +31,16 @@ def chosen_and_hidden() -> tuple[Stepped, NodeId, NodeId, NodeId]:
         if not isinstance(record, AcceptedRecord | DecidedRecord) or record.slot != 2
         if not isinstance(record, WatermarkRecord) or record.through < 2
     ]
-    cluster.unknown[damaged] = ((2, 2),)
+    cluster.corrupt_slots[damaged] = ((2, 2),)
     cluster.start(damaged)
     return cluster, leader, damaged, third
 
 
 @pytest.mark.parametrize("seed_seconds", [2.0, 4.0])
-def test_slot_that_damage_hides_at_one_of_two_voters_is_neither_filled_nor_read_past(
+def test_possibly_chosen_corrupt_slot_blocks_reads_and_writes_until_repaired(
     seed_seconds: float,
 ) -> None:
-    cluster, leader, damaged, third = chosen_and_hidden()
+    cluster, leader, damaged, third = cluster_with_corrupt_chosen_slot()
     cluster.run(seed_seconds)
     for new in cluster.leaders():
         cluster.handle(new, ReadsRequested([(9, Read(1, Level.LINEARIZABLE, "r", b"", 0))]))
@@ -57,14 +57,14 @@ def test_slot_that_damage_hides_at_one_of_two_voters_is_neither_filled_nor_read_
     assert cluster.replicas[damaged].acceptor.unknown == ()
 
 
-def test_slot_that_damage_hides_is_free_once_enough_others_know_nothing_of_it() -> None:
+def test_corrupt_slot_is_reused_once_a_quorum_reports_it_empty() -> None:
     """The two healthy voters never accepted it, so it was not chosen."""
     cluster, leader = started()
     damaged = next(node for node in (1, 2, 3) if node != leader)
     cluster.open_session(leader, 7)
     cluster.run(0.3)
     cluster.stop(damaged)
-    cluster.unknown[damaged] = ((2, 5),)
+    cluster.corrupt_slots[damaged] = ((2, 5),)
     cluster.start(damaged)
     cluster.run(0.5)
     cluster.stop(leader)

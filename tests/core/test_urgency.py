@@ -12,8 +12,8 @@ from paxos.core.config import FEATURE_URGENT
 from paxos.core.messages import Level, Overloaded, Read, Results, Submit, UrgentSubmit, Watch
 from paxos.core.proposal_queue import ProposalQueue
 from paxos.core.urgency import Handover, Urgent
-from tests.core.slot_queue import Pipe
-from tests.core.test_client import FAR, A, B, done, opened
+from tests.core.slot_queue import PipelineModel
+from tests.core.test_client import FAR_DEADLINE, A, B, client_with_session, done
 
 BULK = b"b" * (WINDOW_BYTES // 2)
 
@@ -29,7 +29,7 @@ def sent(effects):
 
 
 def test_commands_beyond_the_window_wait_in_order_unless_they_are_urgent():
-    s = opened()
+    s = client_with_session()
     s.submit(BULK, BULK, BULK, b"small", Urgent(b"renew"), Handover(b"end"))
     assert sent(s.flush()) == b"bbRE"
     assert sent(s.answer(Results(5, (done(4), done(5))))) == b""
@@ -38,21 +38,21 @@ def test_commands_beyond_the_window_wait_in_order_unless_they_are_urgent():
 
 
 def test_urgent_command_within_the_window_keeps_its_place():
-    s = opened()
+    s = client_with_session()
     s.submit(b"a", Urgent(b"renew"), b"c")
     assert sent(s.flush()) == b"aRc"
 
 
-def test_handover_stays_behind_commands_that_nobody_awaits():
-    s = opened()
-    s.client.submit("m", [BULK] * 3, FAR, awaited=False)
+def test_handover_command_does_not_overtake_fire_and_forget_commands():
+    s = client_with_session()
+    s.client.submit("m", [BULK] * 3, FAR_DEADLINE, awaited=False)
     s.submit(Handover(b"end"), Urgent(b"renew"))
     assert sent(s.flush()) == b"bbR"
     assert sent(s.answer(Results(5, (done(2), done(3))))) == b"be"
 
 
 def test_hold_delays_a_handover_but_not_a_renewal():
-    s = opened()
+    s = client_with_session()
     hold = s.client.hold_commands()
     s.submit(Handover(b"end"), Urgent(b"renew"))
     assert sent(s.flush()) == b"R"
@@ -61,7 +61,7 @@ def test_hold_delays_a_handover_but_not_a_renewal():
 
 
 def test_renewal_is_sent_while_bulk_writes_back_off():
-    s = opened()
+    s = client_with_session()
     s.submit(BULK)
     s.flush()
     s.answer(Overloaded(5, 2, 100, "full"))
@@ -71,7 +71,7 @@ def test_renewal_is_sent_while_bulk_writes_back_off():
 
 @pytest.mark.parametrize(("limit", "refused"), [("window_max", 0), ("requests_max", 1)])
 def test_renewals_have_a_bounded_reserve_above_each_limit(limit, refused):
-    s = opened(**{limit: 8})
+    s = client_with_session(**{limit: 8})
     s.submit(*[b"a"] * 8)
     s.submit(Urgent(b"renew"))
     s.submit(Urgent(b"excess"))
@@ -81,7 +81,7 @@ def test_renewals_have_a_bounded_reserve_above_each_limit(limit, refused):
 
 
 def test_node_of_an_earlier_release_gets_a_plain_submit():
-    s = opened()
+    s = client_with_session()
     s.submit(Urgent(b"renew"))
     s.flush()
     s.handle(Disconnected(A, ""))
@@ -106,8 +106,8 @@ def test_leader_proposes_a_renewal_ahead_of_all_heavy_writers():
     assert b"again" not in list(queue)
 
 
-def test_urgent_submission_leaves_only_the_queue_of_a_heavy_writer():
-    proposer = Pipe({}, 0.001).proposer
+def test_urgent_submission_bypasses_only_the_queue_of_a_heavy_writer():
+    proposer = PipelineModel({}, 0.001).proposer
     for client, submission in ((1, BULK), (2, b"light"), (3, b"other")):
         proposer.submit(client, submission)
     proposer.submit(1, b"renew 1", True)

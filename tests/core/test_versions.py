@@ -8,7 +8,7 @@ import pytest
 
 from paxos import codec
 from paxos.core import versions
-from paxos.core.activation import COMPARISONS_KEPT, RECHECK_S
+from paxos.core.activation import RECHECK_S, SCHEMA_CACHE_SIZE
 from paxos.core.config import FEATURE, FEATURE_VERSIONS, Part
 from paxos.core.divergence.detector import NOT_COMPUTED
 from paxos.core.effects import Send
@@ -42,7 +42,7 @@ from paxos.core.state_machine import CRASHED, CommandFailed, start_at_newest
 from paxos.core.value import Value
 from paxos.testing.stepped import WITNESS_ROLES
 from tests.core import deployments
-from tests.core.changes import ask, change, voting
+from tests.core.changes import change, member_roles, request_change
 
 
 class Notes:
@@ -183,7 +183,7 @@ def test_learner_with_old_code_delays_the_version_and_a_witness_does_not():
     fleet.code |= {4: Notes, 5: Notes}
     fleet.join(4)
     fleet.join(5, WITNESS_ROLES)
-    change(fleet, voting([1, 2, 3], [4]) | {5: Part.WITNESS})
+    change(fleet, member_roles([1, 2, 3], [4]) | {5: Part.WITNESS})
     fleet.deploy(Notes2, 1, 2, 3)
     assert fleet.write(b"b") == b"b v1"
     fleet.deploy(Notes2, 4)
@@ -194,7 +194,7 @@ def test_version_waits_for_a_membership_change_that_is_in_progress():
     fleet = running(Notes2, Notes2, Notes)
     fleet.stop(3)
     fleet.run(2.0)
-    ask(fleet, voting([1, 2, 3, 4]))  # node 4 does not exist, so the change waits
+    request_change(fleet, member_roles([1, 2, 3, 4]))  # node 4 does not exist, so the change waits
     fleet.deploy(Notes2, 3)
     assert fleet.versions() == [1, 1, 1]
     fleet.run(6.0)
@@ -230,7 +230,7 @@ def test_skipped_version_is_migrated_too():
     assert [note[:13] for note in fleet.notes()[1:]] == [b"migrated to 2", b"migrated to 3"]
 
 
-def test_new_cluster_starts_at_the_newest_version_without_waiting_for_an_absent_member():
+def test_new_cluster_starts_at_the_newest_version_despite_an_absent_member():
     fleet = Fleet(Notes3, Notes3, Notes3)
     assert fleet.write(b"a") == b"a v3"
     fleet = Fleet(Only3, Only3, Notes)
@@ -261,7 +261,7 @@ def test_no_report_is_sent_to_a_release_that_could_not_decode_it():
 
 
 @pytest.mark.parametrize("has_snapshot", [True, False])
-def test_old_code_refuses_to_start_and_the_new_code_finds_everything(has_snapshot):
+def test_old_code_refuses_to_start_after_activation_without_losing_data(has_snapshot):
     fleet = running(Notes2, Notes2, Notes2)
     if has_snapshot:
         fleet.snapshot_all()
@@ -271,35 +271,35 @@ def test_old_code_refuses_to_start_and_the_new_code_finds_everything(has_snapsho
     assert fleet.notes()[-1] == b"a v2"
 
 
-def test_old_code_stops_when_it_catches_up_with_the_switch():
+def test_old_code_stops_when_catch_up_reaches_the_activation():
     fleet = running(Notes, Notes, Notes)
     fleet.deploy(Notes2)
     fleet.code[4] = Notes
     fleet.join(4)
-    ask(fleet, voting([1, 2, 3], [4]))
+    request_change(fleet, member_roles([1, 2, 3], [4]))
     with pytest.raises(MachineIncompatible, match="cannot be rolled back"):
         fleet.run(2.0)
 
 
-def test_code_without_the_old_version_refuses_to_start_before_the_switch():
+def test_code_without_the_active_version_refuses_to_start():
     fleet = running(Notes, Notes, Notes)
     with pytest.raises(MachineIncompatible, match=r"needs version 1.* only version 3 and later"):
         fleet.deploy(Only3, 3)
 
 
-def test_member_without_the_old_code_joins_from_a_snapshot_although_the_log_is_complete():
+def test_member_without_the_old_code_joins_from_a_snapshot():
     fleet = running(Notes, Notes, Notes)
     fleet.deploy(Notes3)
     fleet.deploy(Only3)
     assert fleet.replicas[1].acceptor.compacted_through == 0
     fleet.code[4] = Only3
     fleet.join(4)
-    change(fleet, voting([1, 2, 3, 4]))
+    change(fleet, member_roles([1, 2, 3, 4]))
     assert fleet.write(b"b") == b"b v3"
     assert len(fleet.notes()) == 4
 
 
-def test_peer_that_is_past_the_switch_catches_up_from_the_log():
+def test_peer_past_the_activation_catches_up_from_the_log():
     fleet = running(Notes, Notes, Notes)
     fleet.deploy(Notes2)
     fleet.write(b"b")
@@ -318,7 +318,7 @@ def test_member_without_a_removed_command_joins_from_a_snapshot():
             fleet.deploy(Letters, node)
         fleet.code[4] = Letters
         fleet.join(4)
-        change(fleet, voting([1, 2, 3, 4]))
+        change(fleet, member_roles([1, 2, 3, 4]))
         assert fleet.notes() == (b"a v1", b"b v1")
 
 
@@ -339,17 +339,17 @@ def test_lagging_member_without_a_removed_command_gets_a_snapshot(others):
     assert fleet.notes() == (b"a v1", b"b v1")
 
 
-def test_witness_leaves_a_lagging_member_to_the_nodes_that_have_a_snapshot():
+def test_witness_does_not_serve_catch_up_for_slots_that_a_snapshot_covers():
     fleet = running(Letters, Letters, Letters)
     fleet.code[4] = Notes
     fleet.join(4, WITNESS_ROLES)
-    change(fleet, voting([1, 2, 3]) | {4: Part.WITNESS})
+    change(fleet, member_roles([1, 2, 3]) | {4: Part.WITNESS})
     fleet.write(b"a")
     after = fleet.replicas[1].learner.decided_through - 1
     request = Received(fleet.identity[3], CatchUp(after))
     (send,) = fleet.replicas[4].handle(request, fleet.now)
     assert isinstance(send.message, Decided)
-    fleet.ask(1, TakeSnapshot(1))
+    fleet.enqueue(1, TakeSnapshot(1))
     fleet.run(1.0)
     assert not fleet.replicas[4].handle(request, fleet.now)
 
@@ -401,13 +401,15 @@ def test_members_with_conflicting_schemas_activate_nothing():
     before = fleet.status(1).activated_at
     fleet.stop(3)
     fleet.run(2.0)
-    fleet.replicas[fleet.leader].executor.versions.described("m").common_schema = lambda *_: None
+    fleet.replicas[fleet.leader].executor.versions.typed_machine("m").common_schema = lambda *_: (
+        None
+    )
     fleet.deploy(letters(b"ab"), 3)
     assert fleet.status(1).activated_at == before
 
 
 @pytest.mark.parametrize("has_changed_members", [True, False])
-def test_removed_command_that_waits_for_a_leader_is_refused(has_changed_members):
+def test_removed_command_submitted_right_after_an_election_is_rejected(has_changed_members):
     fleet = running(*[letters(b"ab")] * 3)
     if has_changed_members:
         fleet.raise_feature_level()  # a new leader must settle this configuration again
@@ -421,7 +423,7 @@ def test_removed_command_that_waits_for_a_leader_is_refused(has_changed_members)
     assert fleet.write(b"b") == b"unknown"
 
 
-def test_commands_wait_briefly_for_a_returning_member_that_lacks_one():
+def test_commands_wait_for_the_schema_of_a_returning_member():
     fleet = running(*[letters(b"ab")] * 3)
     node = fleet.follower
     fleet.stop(node)
@@ -439,18 +441,18 @@ def test_leader_drops_its_removed_command_although_a_member_conflicts():
     leader = fleet.machine[fleet.leader]
     leader.common_schema = partial(common_schema, leader)
     report = Supports(False, (Support("m", 1, 1, b"x"),))
-    fleet.replicas[fleet.leader].activation._compared.clear()
+    fleet.replicas[fleet.leader].activation._schema_cache.clear()
     fleet.handle(fleet.leader, Received(fleet.identity[fleet.follower], report))
     fleet.run(0.5)
     assert fleet.status(1).disabled == ["b"]
 
 
-def test_schema_comparisons_are_not_kept_without_limit():
+def test_schema_comparison_cache_is_bounded():
     fleet = running(Letters, Letters, Letters)
-    for number in range(3 * COMPARISONS_KEPT):
+    for number in range(3 * SCHEMA_CACHE_SIZE):
         report = Supports(False, (Support("m", 1, 1, b"a%d" % number),))
         fleet.handle(fleet.leader, Received(fleet.identity[fleet.follower], report))
-    assert len(fleet.replicas[fleet.leader].activation._compared) <= COMPARISONS_KEPT
+    assert len(fleet.replicas[fleet.leader].activation._schema_cache) <= SCHEMA_CACHE_SIZE
 
 
 def test_new_cluster_whose_members_share_no_version_or_schema_activates_nothing():
@@ -467,7 +469,7 @@ def executor_of(machine):
 
 def apply(executor, *items):
     commands = b"".join(
-        versions.for_batch(item)
+        versions.encode_batch_item(item)
         if isinstance(item, VersionEntry)
         else codec.wrap_submission(codec.encode_submission(item))
         for item in items
@@ -524,7 +526,7 @@ def test_code_that_does_not_match_the_schema_stops(machine, why):
         apply(executor_of(machine()), Activate("m", 0, 1, b"!"))
 
 
-def test_memory_error_in_a_migration_is_not_blamed_on_the_code():
+def test_memory_error_in_a_migration_propagates():
     machine = Broken()
     machine.error = MemoryError
     with pytest.raises(MemoryError):
@@ -535,7 +537,7 @@ def test_snapshot_from_before_the_first_batch_has_no_version():
     restored = executor_of(Only3())
     assert restored.restore(executor_of(Only3()).snapshot(()))
     apply(restored, Activate("m", 0, 3, b""))
-    assert restored.versions.of("m") == 3
+    assert restored.versions.version_of("m") == 3
 
 
 @pytest.mark.parametrize(("oldest", "newest"), [(0, 1), (3, 2), (1, "2"), (True, 2), (1, 2**31)])
@@ -616,7 +618,7 @@ def test_snapshot_that_arrives_too_late_to_be_restored_is_not_compared():
     fetched = SnapshotFetched(SnapshotName(through, 1, b"x" * 16), snapshot)
     fleet.handle(node, fetched)
     assert fleet.replicas[node].snapshots.digest == (through, NOT_COMPUTED)
-    fleet.ask(other, TakeSnapshot(1))
+    fleet.enqueue(other, TakeSnapshot(1))
     fleet.run(2.0)
     assert all(not r.status(fleet.now).dropped for r in fleet.replicas.values())
 

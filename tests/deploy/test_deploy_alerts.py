@@ -90,7 +90,7 @@ def promtool_case(name, affected, changes, alerts):
     return {"name": name, "interval": "1m", "input_series": series, "promql_expr_test": [firing]}
 
 
-def test_every_alert_has_a_fault():
+def test_every_alert_rule_has_a_test_case():
     rules = [
         rule for group in yaml.safe_load(ALERTS.read_text())["groups"] for rule in group["rules"]
     ]

@@ -24,7 +24,9 @@ WAIT_S = 90
 pytestmark = [
     pytest.mark.processes,
     pytest.mark.slow,
-    pytest.mark.skipif(bool(namespaces.missing()), reason=namespaces.missing()),
+    pytest.mark.skipif(
+        bool(namespaces.unsupported_reason()), reason=namespaces.unsupported_reason()
+    ),
 ]
 
 # ``ip netns exec`` gives the process its own mounts. No name is ever looked up on the network.

@@ -26,7 +26,7 @@ def run(tool: str, *arguments: str | Path) -> subprocess.CompletedProcess[str]:
     )
 
 
-def test_systemd_unit_is_sound(tmp_path: Path) -> None:
+def test_systemd_unit_passes_verification(tmp_path: Path) -> None:
     unit = (DEPLOY / "paxos.service").read_text()
     assert "Type=notify" in unit
     assert "/opt/paxos/bin/paxos serve" in unit
@@ -35,14 +35,14 @@ def test_systemd_unit_is_sound(tmp_path: Path) -> None:
     assert (checked.returncode, checked.stderr) == (0, "")
 
 
-def test_systemd_makes_the_user_of_the_unit(tmp_path: Path) -> None:
+def test_sysusers_file_creates_the_service_user(tmp_path: Path) -> None:
     (tmp_path / "etc").mkdir()
     made = run("systemd-sysusers", f"--root={tmp_path}", DEPLOY / "paxos.sysusers")
     assert made.returncode == 0, made.stderr
     assert "\npaxos:" in "\n" + (tmp_path / "etc" / "passwd").read_text()
 
 
-def test_image_has_all_that_the_package_is_built_of(tmp_path: Path) -> None:
+def test_dockerfile_copies_every_build_input(tmp_path: Path) -> None:
     copied = re.findall(r"^COPY (?!--)(.+) \S+$", (DEPLOY / "Dockerfile").read_text(), re.M)
     sources = " ".join(copied).split()
     assert [each for each in sources if not (ROOT / each).exists()] == []
@@ -67,14 +67,14 @@ def test_compose_file_gives_each_replica_its_own_url_and_volume() -> None:
     assert volumes == list(file["volumes"])
 
 
-def test_compose_file_is_understood_by_docker() -> None:
+def test_compose_file_passes_docker_validation() -> None:
     if run("docker-compose", "version", "--short").stdout.startswith("1."):
         pytest.skip("docker-compose 1 does not know the present format: it wants 2")
     checked = run("docker-compose", "-f", DEPLOY / "compose.yaml", "config", "--quiet")
     assert checked.returncode == 0, checked.stderr
 
 
-def test_kubernetes_keeps_a_majority_and_probes_pages_that_exist() -> None:
+def test_kubernetes_manifest_has_disruption_budget_and_valid_probes() -> None:
     documents = list(yaml.safe_load_all((DEPLOY / "kubernetes.yaml").read_text()))
     by_kind: dict[str, Any] = {each["kind"]: each for each in documents}
     assert set(by_kind) == {"Service", "PodDisruptionBudget", "StatefulSet"}
@@ -98,7 +98,7 @@ def test_kubernetes_keeps_a_majority_and_probes_pages_that_exist() -> None:
 
 
 @pytest.mark.slow
-def test_kubernetes_manifest_fits_the_schemas_of_its_api() -> None:
+def test_kubernetes_manifest_passes_schema_validation() -> None:
     import kubernetes_validate
 
     *others, replicas = yaml.safe_load_all((DEPLOY / "kubernetes.yaml").read_text())
@@ -109,7 +109,7 @@ def test_kubernetes_manifest_fits_the_schemas_of_its_api() -> None:
         kubernetes_validate.validate(replicas, "1.34", strict=True)
 
 
-def test_prometheus_understands_the_rules_and_what_it_is_to_scrape() -> None:
+def test_prometheus_config_passes_promtool() -> None:
     checked = run("promtool", "check", "config", DEPLOY / "prometheus.yaml")
     assert checked.returncode == 0, checked.stdout + checked.stderr
 

@@ -14,13 +14,13 @@ import pytest
 import trio
 
 import paxos as library
-from paxos.cli.options import ENVIRONMENT
+from paxos.cli.options import CONFIG_ENV_VAR
 from paxos.cluster import load
 from paxos.cluster.credentials import transports_of
 from paxos.security import certificates
 from paxos.testing.processes import free_base_port
 from paxos.transport import Transport
-from tests.cli.replicas import Replicas, objects, paxos, replicas, wait_until
+from tests.cli.replicas import Replicas, json_lines, paxos, replicas, wait_until
 from tests.docs.pages import ROOT
 
 NGINX = shutil.which("nginx", path=f"{os.environ.get('PATH', '')}:/usr/sbin:/usr/local/sbin")
@@ -60,7 +60,7 @@ def nginx(directory: Path, server: str) -> Iterator[Path]:
         process.wait()
 
 
-def outside(port: int) -> str:
+def proxy_urls(port: int) -> str:
     return ",".join(f"wss://localhost:{port}/{node}" for node in (1, 2, 3))
 
 
@@ -119,7 +119,7 @@ def test_clients_write_read_and_watch_a_secure_cluster_through_nginx(
     issue(secure, "proxy", "outside", tmp_path / "proxy")
     issue(secure, "client", "alice", tmp_path / "alice")
     port = free_base_port(1)
-    urls = outside(port)
+    urls = proxy_urls(port)
     with nginx(tmp_path / "nginx", adapted(EXAMPLE, secure, port, tmp_path / "proxy")) as log:
         alice = load(tmp_path / "alice" / "cluster.toml")
 
@@ -134,7 +134,7 @@ def test_clients_write_read_and_watch_a_secure_cluster_through_nginx(
 
         trio.run(use_it)
         # Commands do the same, with the certificate that the environment's file names.
-        env = {ENVIRONMENT: str(alice.path)}
+        env = {CONFIG_ENV_VAR: str(alice.path)}
         told = paxos("config", "get", "site-7/fps", "--endpoints", urls, env=env)
         assert told.stdout == "31\n", told.output
         # Without a certificate nginx rejects the client, which would not trust nginx either.
@@ -142,9 +142,9 @@ def test_clients_write_read_and_watch_a_secure_cluster_through_nginx(
         assert refused.exit_code != 0
         assert "use a cluster.toml that sets a certificate in [tls]" in refused.output
         # A node never accepts a proxy's certificate as a node's.
-        node = {ENVIRONMENT: str(secure.config.parent / "node.toml")}
+        node = {CONFIG_ENV_VAR: str(secure.config.parent / "node.toml")}
         text = secure.config.read_text().replace("administrator-admin", "node-2")
-        Path(node[ENVIRONMENT]).write_text(text)
+        Path(node[CONFIG_ENV_VAR]).write_text(text)
         told = paxos("config", "get", "k", "--endpoints", urls, "--timeout", "2s", env=node)
         assert "the server authenticated as proxy outside, not as a node" in told.output
     assert re.search(r'"GET /[123] HTTP/1.1" 101', log.read_text())
@@ -169,7 +169,7 @@ def web_certificate(directory: Path) -> tuple[Path, Path]:
 
 
 @pytest.mark.slow
-def test_clients_need_no_file_where_nginx_has_a_certificate_of_the_web(
+def test_client_needs_no_cluster_file_if_nginx_has_a_public_certificate(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     authority, certificate = web_certificate(tmp_path)
@@ -184,10 +184,10 @@ def test_clients_need_no_file_where_nginx_has_a_certificate_of_the_web(
     with replicas(tmp_path / "c", "ws") as cluster:
         cluster.start(*cluster.nodes)
         with nginx(tmp_path / "nginx", adapted(server, cluster, port, tmp_path)):
-            urls = outside(port)
+            urls = proxy_urls(port)
             put = paxos("config", "put", "k", "1", "--endpoints", urls)
             assert put.exit_code == 0, put.output
-            rows = objects(paxos("status", "--endpoints", urls, "--json"))[0]["nodes"]
+            rows = json_lines(paxos("status", "--endpoints", urls, "--json"))[0]["nodes"]
             assert {row["node"] for row in rows if row["reachable"]} == {1, 2, 3}
             # The IP address reaches the same server, but the certificate does not cover it.
             told = paxos(

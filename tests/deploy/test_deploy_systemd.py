@@ -38,7 +38,7 @@ FailureAction=exit-force
 ExecStart=/bin/sh -c 'sh -eux /opt/paxos/story >/opt/paxos/said 2>/opt/paxos/trace'
 """
 
-STORY = """
+SCRIPT = """
 trap 'journalctl --unit paxos >&2' EXIT
 export PATH=/opt/paxos/bin:$PATH PAXOS_PEERS=tcp://127.0.0.1:7001
 show() {{ systemctl show paxos --value --property "$1"; }}
@@ -65,7 +65,7 @@ def test_replica_under_systemd_gets_ready_survives_a_kill_and_stops_cleanly(tmp_
         directory.mkdir(parents=True)
     (home / "bin" / "paxos").write_text(PAXOS)
     (home / "bin" / "paxos").chmod(0o755)
-    (home / "story").write_text(STORY.format(page=page))
+    (home / "story").write_text(SCRIPT.format(page=page))
     (root / "etc/systemd/system/story.service").write_text(UNIT)
     (root / "etc/machine-id").touch()  # else it is a first boot, which asks questions
     shutil.copy("/etc/os-release", root / "etc")

@@ -23,7 +23,7 @@ from typing import IO
 
 from paxos.testing.processes import free_base_port
 from tests.docs import newcomers
-from tests.docs.pages import ROOT, Command, shows
+from tests.docs.pages import ROOT, Command, output_matches
 
 COMMAND_TIMEOUT_S = 300.0
 INSTALL_TIMEOUT_S = 400.0
@@ -46,7 +46,7 @@ _KILL_AND_WAIT = re.compile(r"(?P<kill>kill .+); wait %(?P<job>\d)")
 READY = '{"event":"ready"...'
 
 
-class ShownOtherwise(AssertionError):
+class OutputMismatch(AssertionError):
     """A command's result differs from the page. The message has the line and both outputs."""
 
 
@@ -86,11 +86,11 @@ class Console:
         """Run commands in order.
 
         Raises:
-            ShownOtherwise: A command failed, or its output differs from the page.
+            OutputMismatch: A command failed, or its output differs from the page.
         """
         for command, following in zip(commands, [*commands[1:], None], strict=True):
             if command.text.startswith("make "):
-                check_goals(command)
+                check_make_targets(command)
             elif command.in_background:
                 self._start(command)
             elif waits := _KILL_AND_WAIT.fullmatch(command.text):
@@ -104,7 +104,7 @@ class Console:
         """Run a Python program in the session's directory.
 
         Raises:
-            ShownOtherwise: It failed.
+            OutputMismatch: It failed.
         """
         program = self._state / f"line_{line}.py"
         program.write_text(self._with_free_ports(text), encoding="utf-8")
@@ -114,7 +114,7 @@ class Console:
         """Compare the remaining background output, and stop every process.
 
         Raises:
-            ShownOtherwise: A background command's output differs from the page.
+            OutputMismatch: A background command's output differs from the page.
         """
         try:
             for command, process in self._owed:
@@ -135,11 +135,11 @@ class Console:
             printed, _ = process.communicate()
         actual = self._with_shown_ports(printed)
         if process.returncode != 0 and not may_fail:
-            raise ShownOtherwise(
+            raise OutputMismatch(
                 f"line {command.line}: exit status {process.returncode}: {command.text}\n{actual}"
             )
-        if command.output and not shows(command.output, actual):
-            raise ShownOtherwise(_difference(command, actual))
+        if command.output and not output_matches(command.output, actual):
+            raise OutputMismatch(_difference(command, actual))
 
     def _start(self, command: Command) -> None:
         text = command.text.removesuffix("&").rstrip()
@@ -160,9 +160,9 @@ class Console:
         with _killed_after(process, COMMAND_TIMEOUT_S):
             printed = "".join(process.stdout.readline() for _ in command.output)
         actual = self._with_shown_ports(printed)
-        if not shows(command.output, actual):
+        if not output_matches(command.output, actual):
             log = (self._state / "background.log").read_text(encoding="utf-8", errors="replace")
-            raise ShownOtherwise(_difference(command, f"{actual}--- log\n{log}"))
+            raise OutputMismatch(_difference(command, f"{actual}--- log\n{log}"))
 
     def _bash(self, command: str, stderr: int | IO[bytes]) -> subprocess.Popen[str]:
         text = self._with_free_ports(self._with_jobs(command))
@@ -241,17 +241,17 @@ def _difference(command: Command, printed: str) -> str:
     return f"line {command.line}: {command.text}\n--- shown\n{shown}\n--- printed\n{printed}"
 
 
-def check_goals(command: Command) -> None:
+def check_make_targets(command: Command) -> None:
     """Check that the targets of a ``make`` line exist. Running them would recurse into pytest.
 
     Raises:
-        ShownOtherwise: A target does not exist.
+        OutputMismatch: A target does not exist.
     """
     makefile = (ROOT / "Makefile").read_text(encoding="utf-8")
     goals = [word for word in command.text.split("#")[0].split()[1:] if "=" not in word]
     for goal in goals:
         if not re.search(rf"^{re.escape(goal)}:", makefile, re.MULTILINE):
-            raise ShownOtherwise(f"line {command.line}: the Makefile has no goal {goal}")
+            raise OutputMismatch(f"line {command.line}: the Makefile has no goal {goal}")
 
 
 @contextmanager

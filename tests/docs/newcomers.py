@@ -1,7 +1,7 @@
 """A new user's environment: only Python, git, a package index and a clone of this tree.
 
-The pages in ``FROM_NOTHING`` install the package themselves, so their session must not find it
-earlier, either on PATH or in the working directory.
+The pages in ``CLEAN_INSTALL_PAGES`` install the package themselves, so their session must not find
+it earlier, either on PATH or in the working directory.
 """
 
 from __future__ import annotations
@@ -14,10 +14,10 @@ from pathlib import Path
 
 from tests.docs.pages import ROOT, Command
 
-FROM_NOTHING = ("README.md", "docs/install.md", "docs/tutorial.md")
+CLEAN_INSTALL_PAGES = ("README.md", "docs/install.md", "docs/tutorial.md")
 PACKAGE = "multipaxos"
 
-_REACHES_THE_INDEX = ("PIP_", "SSL_", "HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY", "ALL_PROXY")
+_INDEX_VARIABLE_PREFIXES = ("PIP_", "SSL_", "HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY", "ALL_PROXY")
 
 
 def clone_into(home: Path) -> Path:
@@ -52,7 +52,7 @@ def environment(programs: Path) -> dict[str, str]:
     reach = {
         name: value
         for name, value in os.environ.items()
-        if name.upper().startswith(_REACHES_THE_INDEX)
+        if name.upper().startswith(_INDEX_VARIABLE_PREFIXES)
     }
     return reach | {
         "PATH": os.pathsep.join([str(programs), *others]),
@@ -67,7 +67,7 @@ def environment(programs: Path) -> dict[str, str]:
     }
 
 
-def each_installing(commands: list[Command]) -> list[Command]:
+def with_forced_reinstalls(commands: list[Command]) -> list[Command]:
     """Return the commands, with an uninstall before and a smoke test after each ``pip install``.
 
     pip skips a version that is already installed, so a page's second install command would
@@ -84,7 +84,7 @@ def each_installing(commands: list[Command]) -> list[Command]:
     return proven
 
 
-def index_answers(directory: Path) -> bool:
+def is_index_reachable(directory: Path) -> bool:
     """Return whether pip can download the build back end from a package index."""
     pip = [sys.executable, "-m", "pip", "--retries", "0", "--timeout", "15"]
     asked = subprocess.run(

@@ -125,7 +125,7 @@ def commands_of(block: Block) -> list[Command]:
     return commands
 
 
-def shows(output: tuple[str, ...], actual: str) -> bool:
+def output_matches(output: tuple[str, ...], actual: str) -> bool:
     """Return whether ``actual`` matches. ``...`` matches any text, or any lines if it is alone."""
     pattern = ""
     for line in output:

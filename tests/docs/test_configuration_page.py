@@ -20,7 +20,7 @@ def rows(section: str) -> dict[str, str]:
 
 
 def test_configuration_page_has_every_key_with_its_default(tmp_path: Path) -> None:
-    cluster.found(tmp_path / "cluster", replicas=3, machines={"m": "a:B"})
+    cluster.bootstrap_cluster(tmp_path / "cluster", replicas=3, machines={"m": "a:B"})
     text = (tmp_path / "cluster" / "cluster.toml").read_text(encoding="utf-8")
     later = "|".join(cluster.LATER_KEYS)
     written = tomllib.loads(re.sub(rf"(?m)^# ({later}) = ", r"\1 = ", text))

@@ -19,7 +19,7 @@ TIMEOUT_S = 300.0
 @pytest.mark.slow
 @pytest.mark.processes
 @pytest.mark.parametrize("example", EXAMPLES, ids=lambda path: path.stem)
-def test_example_run_in_an_empty_directory_ends_well(example: Path, tmp_path: Path) -> None:
+def test_example_succeeds_in_an_empty_directory(example: Path, tmp_path: Path) -> None:
     child = subprocess.run(
         [sys.executable, "-W", "error", str(example)],
         cwd=tmp_path,

@@ -48,7 +48,7 @@ def _sections(text: str) -> list[tuple[str, str]]:
     return list(zip(parts[::2], parts[1::2], strict=True))
 
 
-def unheld_sections(guarantees: str, verification: str) -> list[str]:
+def sections_without_tests(guarantees: str, verification: str) -> list[str]:
     """Return the headings in ``guarantees`` for which ``verification`` names no test."""
     tested = {title.lstrip("#") for title, body in _sections(verification) if _NAMED.search(body)}
     unheld = []
@@ -64,17 +64,17 @@ def unheld_sections(guarantees: str, verification: str) -> list[str]:
 
 
 @pytest.mark.parametrize("page", pages(), ids=lambda page: str(page.relative_to(ROOT)))
-def test_pages_that_name_tests_name_ones_that_exist(page: Path) -> None:
+def test_every_test_cited_in_the_manual_exists(page: Path) -> None:
     assert missing_tests(page.read_text(encoding="utf-8"), existing_tests()) == []
 
 
-def test_guarantees_section_by_section_are_held_by_tests() -> None:
+def test_every_guarantee_cites_a_test() -> None:
     text = GUARANTEES.read_text(encoding="utf-8")
-    assert "## Durability" in unheld_sections(text, "")
-    assert unheld_sections(text, VERIFICATION.read_text(encoding="utf-8")) == []
+    assert "## Durability" in sections_without_tests(text, "")
+    assert sections_without_tests(text, VERIFICATION.read_text(encoding="utf-8")) == []
 
 
-def test_names_of_tests_that_are_missing_are_found() -> None:
+def test_citation_of_a_missing_test_is_detected() -> None:
     existing = {"tests/a/test_a.py": {"test_one_two_three"}}
     assert missing_tests("`test_one_two_three`", existing) == []
     assert missing_tests("`tests/a/test_a.py::test_one_two_three[tcp]`", existing) == []
@@ -84,8 +84,8 @@ def test_names_of_tests_that_are_missing_are_found() -> None:
     ]
 
 
-def test_sections_that_promise_without_a_test_are_found() -> None:
+def test_guarantee_without_a_test_is_detected() -> None:
     text = "# All\nintro\n## Held\nwords\n## Loose\nwords\n## Not promised\n### Speed\nwords\n"
     tests = "### Held\n`test_a_b_c`\n### Loose\nwords\n"
-    assert unheld_sections(text, tests) == ["## Loose"]
-    assert unheld_sections(text + "## Later\nwords\n", tests) == ["## Loose", "## Later"]
+    assert sections_without_tests(text, tests) == ["## Loose"]
+    assert sections_without_tests(text + "## Later\nwords\n", tests) == ["## Loose", "## Later"]

@@ -32,11 +32,11 @@ def dead_links(text: str, page: Path) -> list[str]:
 
 
 @pytest.mark.parametrize("page", pages(), ids=lambda page: str(page.relative_to(ROOT)))
-def test_links_of_a_page_lead_to_what_exists(page: Path) -> None:
+def test_page_has_no_broken_links(page: Path) -> None:
     assert dead_links(page.read_text(encoding="utf-8"), page) == []
 
 
-def test_links_to_what_is_missing_are_found(tmp_path: Path) -> None:
+def test_broken_links_are_detected(tmp_path: Path) -> None:
     page = tmp_path / "page.md"
     text = "# One `a.b` page\n[x](#one-ab-page) [y](#two) [z](gone.md) [w](https://example.org)\n"
     page.write_text(text, encoding="utf-8")

@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.docs.consoles import Console, ShownOtherwise, console
-from tests.docs.newcomers import FROM_NOTHING, each_installing, index_answers
-from tests.docs.pages import ROOT, Block, PageInvalid, blocks_of, commands_of, pages, shows
+from tests.docs.consoles import Console, OutputMismatch, console
+from tests.docs.newcomers import CLEAN_INSTALL_PAGES, is_index_reachable, with_forced_reinstalls
+from tests.docs.pages import ROOT, Block, PageInvalid, blocks_of, commands_of, output_matches, pages
 
 SHOWN_ONLY = frozenset({"text", "mermaid", "diff"})
 """Languages of diagrams and listings, which are not run."""
@@ -24,7 +24,7 @@ def run_page(text: str, directory: Path, *, from_nothing: bool = False) -> None:
     """Run one page's blocks in order. Set ``from_nothing`` if the page installs ``paxos``.
 
     Raises:
-        ShownOtherwise: A block's result differs from the page.
+        OutputMismatch: A block's result differs from the page.
         PageInvalid: The page breaks the convention.
     """
     with console(directory, from_nothing=from_nothing) as session:
@@ -37,9 +37,9 @@ def _run_block(block: Block, session: Console) -> None:
     if "file" in block.comments:
         content = (ROOT / block.comments["file"]).read_text(encoding="utf-8")
         if block.text not in content:
-            raise ShownOtherwise(f"line {block.line}: {block.comments['file']} says otherwise")
+            raise OutputMismatch(f"line {block.line}: {block.comments['file']} says otherwise")
     elif block.language == "console":
-        session.run(each_installing(commands_of(block)))
+        session.run(with_forced_reinstalls(commands_of(block)))
     elif block.language == "python":
         session.run_program(block.text, block.line)
     elif block.language == "toml":
@@ -57,9 +57,9 @@ def _run_block(block: Block, session: Console) -> None:
 @pytest.mark.slow
 @pytest.mark.processes
 @pytest.mark.parametrize("page", pages(), ids=lambda page: str(page.relative_to(ROOT)))
-def test_page_run_from_top_to_bottom_shows_what_it_says(page: Path, tmp_path: Path) -> None:
-    from_nothing = str(page.relative_to(ROOT)) in FROM_NOTHING
-    if from_nothing and "CI" not in os.environ and not index_answers(tmp_path / "downloaded"):
+def test_page_commands_produce_the_documented_output(page: Path, tmp_path: Path) -> None:
+    from_nothing = str(page.relative_to(ROOT)) in CLEAN_INSTALL_PAGES
+    if from_nothing and "CI" not in os.environ and not is_index_reachable(tmp_path / "downloaded"):
         pytest.skip("this page installs the package, and no package index answers")
     run_page(page.read_text(encoding="utf-8"), tmp_path, from_nothing=from_nothing)
 
@@ -95,7 +95,7 @@ def in_console(*lines: str) -> str:
         "<!-- file: Makefile -->\n```text\n.PHONY: help\n```\n",
     ],
 )
-def test_page_that_says_what_happens_passes(page: str, tmp_path: Path) -> None:
+def test_page_with_matching_output_passes(page: str, tmp_path: Path) -> None:
     run_page(page, tmp_path)
 
 
@@ -112,8 +112,8 @@ def test_page_that_says_what_happens_passes(page: str, tmp_path: Path) -> None:
         "<!-- file: Makefile -->\n```text\nno such line\n```\n",
     ],
 )
-def test_page_that_says_otherwise_fails(page: str, tmp_path: Path) -> None:
-    with pytest.raises(ShownOtherwise):
+def test_page_with_a_failing_command_or_wrong_output_fails(page: str, tmp_path: Path) -> None:
+    with pytest.raises(OutputMismatch):
         run_page(page, tmp_path)
 
 
@@ -128,7 +128,7 @@ def test_page_that_says_otherwise_fails(page: str, tmp_path: Path) -> None:
         in_console("output in front of a command"),
     ],
 )
-def test_page_against_the_convention_is_refused(page: str, tmp_path: Path) -> None:
+def test_malformed_page_is_rejected(page: str, tmp_path: Path) -> None:
     with pytest.raises(PageInvalid):
         run_page(page, tmp_path)
 
@@ -146,7 +146,7 @@ def test_page_against_the_convention_is_refused(page: str, tmp_path: Path) -> No
         (("a",), "a\nb\n", False),
     ],
 )
-def test_output_compared_with_dots_stands_for_what_was_printed(
+def test_ellipsis_in_expected_output_is_a_wildcard(
     shown: tuple[str, ...], printed: str, *, same: bool
 ) -> None:
-    assert shows(shown, printed) is same
+    assert output_matches(shown, printed) is same

@@ -23,7 +23,7 @@ class Cluster:
 
     def __init__(self, directory: Path) -> None:
         machines = {"config": "statemachines.edge_config:EdgeConfig"}
-        self.file = cluster.found(directory, replicas=1, machines=machines)
+        self.file = cluster.bootstrap_cluster(directory, replicas=1, machines=machines)
         self.url = ANY_PORT
 
     @asynccontextmanager
@@ -34,7 +34,7 @@ class Cluster:
                 yield client
 
 
-async def settled(
+async def wait_for_value(
     client: paxos.Client, key: str, value: object, prefix: str = "site-7/"
 ) -> Listing:
     """Wait until a key has the value, and return the listing of the prefix."""
@@ -51,7 +51,7 @@ async def settled(
 
 
 @asynccontextmanager
-async def edge_of(
+async def edge_client(
     url: str, data: Path, scope: list[str] = SCOPE, via: str = "", **options: Any
 ) -> AsyncIterator[paxos.Client]:
     async with (
@@ -61,7 +61,7 @@ async def edge_of(
         yield client
 
 
-async def holds(client: paxos.Client, key: str, value: object) -> bool:
+async def has_value(client: paxos.Client, key: str, value: object) -> bool:
     try:
         return (await client.config.get(key)).value == value
     except paxos.CommandFailed:

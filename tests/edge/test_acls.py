@@ -7,7 +7,7 @@ import pytest
 from structlog.testing import capture_logs
 from trio.testing import trio_test
 
-from paxos.core.state_machine import Need, Stamp
+from paxos.core.state_machine import RequiredPermission, Stamp
 from paxos.edge import follower
 from paxos.edge.site import open_edge
 from paxos.fleet.validating_store import ValueRefused
@@ -15,7 +15,7 @@ from statemachines.config_copy.requests import digest_query, names_query, since_
 from statemachines.edge_config import permissions
 from statemachines.edge_config.client import put_command, range_query
 from statemachines.edge_config.machine import EdgeConfig
-from tests.edge.sites import ANY_PORT, settled, until
+from tests.edge.sites import ANY_PORT, until, wait_for_value
 from tests.runtime.test_secure_programs import Access, Grant, found, node_of
 
 
@@ -35,23 +35,25 @@ async def test_schemas_apply_at_an_edge_that_may_read_only_its_scope(spelling, t
             with pytest.raises(ValueRefused, match="maximum of 60"):
                 await edge.client.checked_config.put("site-7/fps", 90)
             await edge.client.checked_config.put("site-7/fps", 50)
-            await settled(node.client, "site-7/fps", 50)
+            await wait_for_value(node.client, "site-7/fps", 50)
 
 
 @trio_test
 async def test_edge_follows_a_cluster_that_cannot_serve_the_list_of_schemas(tmp_path, monkeypatch):
-    monkeypatch.setattr(permissions, "_replicated", permissions._whole)  # as in release 0.4.0
+    monkeypatch.setattr(
+        permissions, "_replication_path", permissions._parent_path
+    )  # as in release 0.4.0
     secure, scope = found(tmp_path / "c"), ["site-7/", ".schemas/"]
     async with node_of(secure) as node:
         await Access(node.client).grant(*grants(".schemas", "site-7"))
         async with open_edge(secure, tmp_path / "edge", scope=scope, listen=ANY_PORT) as edge:
             await node.client.config.put("site-7/fps", 25)
-            await settled(edge.client, "site-7/fps", 25)
+            await wait_for_value(edge.client, "site-7/fps", 25)
 
 
 @trio_test
 async def test_denied_upload_is_reported_as_such_and_resumes_with_the_grant(tmp_path, monkeypatch):
-    monkeypatch.setattr(follower, "FORBIDDEN_S", 0.05)
+    monkeypatch.setattr(follower, "FORBIDDEN_RETRY_S", 0.05)
     secure = found(tmp_path / "c")
     async with node_of(secure) as node:
         await Access(node.client).grant(*grants("site-7"))
@@ -64,7 +66,7 @@ async def test_denied_upload_is_reported_as_such_and_resumes_with_the_grant(tmp_
                 shown = edge.status()["edge"]
                 assert (shown["connected"], shown["upload_trouble"]["cause"]) == (True, "denied")
                 await Access(node.client).grant(Grant("admin", "write", "config", "site-7"))
-                await settled(node.client, "site-7/fps", 25)
+                await wait_for_value(node.client, "site-7/fps", 25)
                 await until(lambda: not edge.status()["edge"]["upload_trouble"])
     assert not [each for each in logs if "not reached" in each["event"]]
 
@@ -86,5 +88,5 @@ def test_permission_to_read_schemas_discloses_no_sibling_key(query):
             machine.apply(put_command(key, b"1"), Stamp(1, 0, 0))
         answers.append(msgpack.unpackb(machine.query(query)))
     assert answers[0] == answers[1]
-    assert list(machine.query_needs(query)) == [Need("read", ".schemas")]
-    assert list(machine.query_needs(range_query(".schemas"))) == [Need("read", "")]
+    assert list(machine.query_needs(query)) == [RequiredPermission("read", ".schemas")]
+    assert list(machine.query_needs(range_query(".schemas"))) == [RequiredPermission("read", "")]

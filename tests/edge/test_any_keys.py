@@ -13,11 +13,11 @@ from trio.testing import MockClock
 from paxos.core.config import FEATURE_KV
 from paxos.core.state_machine import CommandFailed, Stamp
 from paxos.edge.formats import format_of
-from paxos.exception_groups import plain_errors
+from paxos.exception_groups import unwrap_groups
 from statemachines.common.fields import unpack_fields
 from statemachines.common.requests import request
 from statemachines.config_copy.machine import PATHS_ONLY, REPLACE, UPLOAD_BYTES_MAX, ConfigCopy
-from statemachines.config_copy.requests import About, switch_commands, take_commands
+from statemachines.config_copy.requests import CopyPosition, apply_changes_commands, switch_commands
 from statemachines.edge_config import client
 from statemachines.edge_config import format as form
 from statemachines.edge_config.kv.client import KvClient
@@ -93,15 +93,15 @@ class Cluster(world.Cluster):
             self.changed = trio.Event()
 
 
-def wire_to(place):
-    return world.Wire(place, None, random.Random(0))
+def client_of(place):
+    return world.FakeClient(place, None, random.Random(0))
 
 
 def kv_of(place):
-    return KvClient(wire_to(place))
+    return KvClient(client_of(place))
 
 
-def virtual(test):
+def with_virtual_time(test):
     @wraps(test)
     def run(**arguments):
         trio.run(partial(test, **arguments), clock=MockClock(autojump_threshold=0))
@@ -111,7 +111,7 @@ def virtual(test):
 
 @asynccontextmanager
 async def following(*edges):
-    with plain_errors():
+    with unwrap_groups():
         async with trio.open_nursery() as nursery:
             for edge in edges:
                 nursery.start_soon(edge.run)
@@ -137,7 +137,7 @@ async def same_keys(edge, cluster):
 
 
 @pytest.mark.parametrize("is_relayed", [False, True])
-@virtual
+@with_virtual_time
 async def test_keys_leases_and_large_values_arrive_by_download_and_by_update(is_relayed):
     cluster, rng = Cluster(), random.Random(1)
     relay = world.Edge(cluster, rng)
@@ -164,7 +164,7 @@ async def test_keys_leases_and_large_values_arrive_by_download_and_by_update(is_
     assert edge.errors == []
 
 
-@virtual
+@with_virtual_time
 async def test_large_revision_is_applied_atomically_and_keeps_its_events():
     cluster, rng = Cluster(), random.Random(2)
     relay = world.Edge(cluster, rng)
@@ -184,12 +184,14 @@ async def test_large_revision_is_applied_atomically_and_keeps_its_events():
 
 def test_commands_for_long_keys_fit_the_command_limit():
     items = [("\U0001f600" * 60_000 + str(n), None, "", 0, 1, 0, 0) for n in range(20)]
-    commands = list(take_commands(About("id", ("",), 0), 1, items, form.FORMAT_WITH_LEASES))
+    commands = list(
+        apply_changes_commands(CopyPosition("id", ("",), 0), 1, items, form.FORMAT_WITH_LEASES)
+    )
     assert max(map(len, commands)) <= UPLOAD_BYTES_MAX
 
 
-@virtual
-async def test_edge_behind_an_old_relay_serves_paths_and_picks_up_the_rest_after_its_upgrade():
+@with_virtual_time
+async def test_edge_behind_old_relay_gets_non_path_keys_only_after_relay_upgrade():
     cluster, rng = Cluster(), random.Random(3)
     relay = world.Edge(cluster, rng)
     seen = Proxy(relay)
@@ -214,8 +216,8 @@ async def test_edge_behind_an_old_relay_serves_paths_and_picks_up_the_rest_after
     assert edge.errors == []
 
 
-@virtual
-async def test_upgrade_of_the_cluster_keeps_the_history_of_a_copy_that_lacked_nothing():
+@with_virtual_time
+async def test_cluster_upgrade_keeps_the_history_of_a_complete_copy():
     cluster = Cluster()
     cluster.machine.is_old = True
     edge = world.Edge(cluster, random.Random(4))
@@ -231,12 +233,12 @@ async def test_upgrade_of_the_cluster_keeps_the_history_of_a_copy_that_lacked_no
             await events_after(edge, 0)
         cluster.machine.is_old = True
         await settle()
-        assert await format_of(wire_to(edge), "config", world.SCOPE) == form.FORMAT
+        assert await format_of(client_of(edge), "config", world.SCOPE) == form.FORMAT
 
 
 def copy_of(scope, number=form.FORMAT_WITH_LEASES):
-    place = world.Place(ConfigCopy())
-    for command in switch_commands(About("id", scope, 5), [], REPLACE, number):
+    place = world.MachineHost(ConfigCopy())
+    for command in switch_commands(CopyPosition("id", scope, 5), [], REPLACE, number):
         place.apply(command)
     return place
 
@@ -258,7 +260,7 @@ def copy_of(scope, number=form.FORMAT_WITH_LEASES):
         (("",), b"\0", b"\0", True),
     ],
 )
-@virtual
+@with_virtual_time
 async def test_read_is_refused_unless_the_scope_covers_its_whole_range(scope, key, end, is_served):
     kv = kv_of(copy_of(scope))
     for read in (
@@ -274,7 +276,7 @@ async def test_read_is_refused_unless_the_scope_covers_its_whole_range(scope, ke
                 await read()
 
 
-@virtual
+@with_virtual_time
 async def test_pending_writes_are_hidden_from_etcd_clients_and_from_old_clients():
     place = copy_of(("",))
     place.apply(client.put_command("/a", b"1"))
@@ -286,7 +288,7 @@ async def test_pending_writes_are_hidden_from_etcd_clients_and_from_old_clients(
         await kv_of(place).put(Put(b"/a"))
 
 
-@virtual
+@with_virtual_time
 async def test_replay_rejects_a_write_that_an_earlier_release_rejected():
     with pytest.raises(CommandFailed, match="unknown format"):
         copy_of(("",), form.FORMAT).apply(client.put_command("/a", b"1"))

@@ -20,7 +20,7 @@ from paxos.edge.conflicts import UploadResult
 from paxos.edge.site import open_edge
 from paxos.testing.processes import free_base_port
 from statemachines.edge_config.client import EdgeConfigClient, put_command
-from tests.edge.sites import ANY_PORT, SCOPE, Cluster, edge_of, holds, settled
+from tests.edge.sites import ANY_PORT, SCOPE, Cluster, edge_client, has_value, wait_for_value
 from transports.tcp import TcpTransport
 
 RELAY = f"tcp://127.0.0.1:{free_base_port(1)}"
@@ -30,72 +30,72 @@ RELAY = f"tcp://127.0.0.1:{free_base_port(1)}"
 def hasty(monkeypatch: pytest.MonkeyPatch) -> None:
     """Shorten the refresh and retry intervals, so that changes missed by a watch arrive soon."""
     monkeypatch.setattr(follower, "REFRESH_S", 0.2)
-    monkeypatch.setattr(follower, "REACH_S", 1.0)
+    monkeypatch.setattr(follower, "CONNECT_TIMEOUT_S", 1.0)
     monkeypatch.setattr(follower, "RETRY_MIN_S", 0.05)
     monkeypatch.setattr(follower, "RETRY_MAX_S", 0.1)
 
 
 @trio_test
-async def test_edge_answers_with_a_link_without_one_and_after_a_restart_without_one(
+async def test_edge_serves_reads_online_offline_and_after_an_offline_restart(
     tmp_path: Path,
 ) -> None:
     main = Cluster(tmp_path / "cluster")
     async with main.up() as client:
         await client.config.put("site-7/fps", 25)
         await client.config.put("site-8/fps", 10)
-        async with edge_of(main.url, tmp_path / "edge") as edge:
-            there = await settled(edge, "site-7/fps", 25)
+        async with edge_client(main.url, tmp_path / "edge") as edge:
+            there = await wait_for_value(edge, "site-7/fps", 25)
             assert [each.key for each in there] == ["site-7/fps"]
             done = await client.config.put("site-7/fps", 30)
-            there = await settled(edge, "site-7/fps", 30)
+            there = await wait_for_value(edge, "site-7/fps", 30)
             assert there.entries[0].changed == done.revision
-    async with edge_of(main.url, tmp_path / "edge") as edge:
+    async with edge_client(main.url, tmp_path / "edge") as edge:
         assert (await edge.config.get("site-7/fps")).value == 30
         async with main.up() as client:
             await client.config.put("site-7/fps", 35)
-            await settled(edge, "site-7/fps", 35)
+            await wait_for_value(edge, "site-7/fps", 35)
         assert (await edge.config.get("site-7/fps")).value == 35
 
 
 @trio_test
-async def test_edge_that_was_away_for_longer_than_history_is_kept_comes_back(
+async def test_edge_offline_past_history_retention_resynchronizes(
     tmp_path: Path,
 ) -> None:
     main = Cluster(tmp_path / "cluster")
     async with main.up() as client:
         for number in range(20):
             await client.config.put(f"site-7/{number}", number)
-        async with edge_of(main.url, tmp_path / "edge") as edge:
-            await settled(edge, "site-7/19", 19)
+        async with edge_client(main.url, tmp_path / "edge") as edge:
+            await wait_for_value(edge, "site-7/19", 19)
         await client.config.delete("site-7/0")
         await client.config.put("site-7/1", "new")
         await EdgeConfigClient(client).retain(1)
-        async with edge_of(main.url, tmp_path / "edge") as edge:
-            there = await settled(edge, "site-7/1", "new")
+        async with edge_client(main.url, tmp_path / "edge") as edge:
+            there = await wait_for_value(edge, "site-7/1", "new")
             assert there == await client.config.list("site-7/")
 
 
 @trio_test
-async def test_writes_of_a_site_without_a_link_are_seen_there_and_reach_the_cluster_later(
+async def test_offline_writes_are_visible_locally_and_uploaded_after_reconnect(
     tmp_path: Path,
 ) -> None:
     main = Cluster(tmp_path / "cluster")
     async with main.up() as client:
         await client.config.put("site-7/fps", 25)
         await client.config.put("site-7/codec", "h264")
-        async with edge_of(main.url, tmp_path / "edge") as edge:
+        async with edge_client(main.url, tmp_path / "edge") as edge:
             assert len(await edge.config.list("site-7/")) == 2
-    async with edge_of(main.url, tmp_path / "edge") as edge:
+    async with edge_client(main.url, tmp_path / "edge") as edge:
         await edge.config.put("site-7/fps", 30)
         await edge.config.put("site-7/codec", "h265")
         assert (await edge.config.get("site-7/fps")).value == 30
     async with main.up() as client:
         await client.config.put("site-7/codec", "av1")  # the site does not know of it
-        async with edge_of(main.url, tmp_path / "edge") as edge:
+        async with edge_client(main.url, tmp_path / "edge") as edge:
             with trio.fail_after(20):
-                while not await holds(client, "site-7/fps", 30):
+                while not await has_value(client, "site-7/fps", 30):
                     pass
-            there = await settled(edge, "site-7/codec", "av1")
+            there = await wait_for_value(edge, "site-7/codec", "av1")
             assert {each.key: each.value for each in there}["site-7/fps"] == 30
             filed = [
                 each.value
@@ -114,22 +114,22 @@ async def test_edge_follows_another_edge_within_its_scope(tmp_path: Path) -> Non
         await client.config.put("site-7/yard/fps", 5)
         async with (
             open_edge([main.url], tmp_path / "1", scope=SCOPE, listen=ANY_PORT, pass_on=RELAY),
-            edge_of(main.url, tmp_path / "2", ["site-7/hall/"], via=RELAY) as edge,
+            edge_client(main.url, tmp_path / "2", ["site-7/hall/"], via=RELAY) as edge,
         ):
-            assert await holds(edge, "site-7/hall/fps", 25)
+            assert await has_value(edge, "site-7/hall/fps", 25)
             await client.config.put("site-7/hall/fps", 30)
             with trio.fail_after(20):
-                while not await holds(edge, "site-7/hall/fps", 30):
+                while not await has_value(edge, "site-7/hall/fps", 30):
                     pass
             await edge.config.put("site-7/hall/fps", 35)
             with trio.fail_after(20):
-                while not await holds(client, "site-7/hall/fps", 35):
+                while not await has_value(client, "site-7/hall/fps", 35):
                     pass
 
 
 @pytest.mark.slow
 @trio_test
-async def test_age_at_an_edge_rises_without_a_link_and_counts_that_of_the_edge_above(
+async def test_staleness_grows_offline_and_includes_the_staleness_of_the_relay(
     tmp_path: Path,
 ) -> None:
     main = Cluster(tmp_path / "cluster")
@@ -145,19 +145,19 @@ async def test_age_at_an_edge_rises_without_a_link_and_counts_that_of_the_edge_a
         await nursery.start(serve)
         async with (
             open_edge([main.url], tmp_path / "1", scope=SCOPE, listen=ANY_PORT, pass_on=RELAY),
-            edge_of(main.url, tmp_path / "2", ["site-7/hall/"], via=RELAY) as edge,
+            edge_client(main.url, tmp_path / "2", ["site-7/hall/"], via=RELAY) as edge,
         ):
-            assert await age(edge) < 5
+            assert await reported_staleness(edge) < 5
             lost.set()
             with trio.move_on_after(3):
                 await trio.sleep_forever()
             # The relay keeps responding, but its copy is stale.
-            assert await age(edge) >= 2
+            assert await reported_staleness(edge) >= 2
             with pytest.raises(paxos.RequestRefused, match=r"is an edge of .* copy is up to"):
                 await edge.config.get("site-7/hall/fps", max_age=1.0)
 
 
-async def age(edge: paxos.Client) -> float:
+async def reported_staleness(edge: paxos.Client) -> float:
     """Wait until the edge knows the staleness of its copy, and return it."""
     with trio.fail_after(20):
         while True:
@@ -170,12 +170,12 @@ async def age(edge: paxos.Client) -> float:
 
 
 @trio_test
-async def test_edge_tells_a_watch_what_happened_in_the_cluster(tmp_path: Path) -> None:
+async def test_watch_at_an_edge_receives_changes_from_the_cluster(tmp_path: Path) -> None:
     main = Cluster(tmp_path / "cluster")
     async with main.up() as client:
         await client.config.put("site-7/fps", 25)
-        async with edge_of(main.url, tmp_path / "edge") as edge:
-            there = await settled(edge, "site-7/fps", 25)
+        async with edge_client(main.url, tmp_path / "edge") as edge:
+            there = await wait_for_value(edge, "site-7/fps", 25)
             done = await client.config.put("site-7/fps", 30)
             with trio.fail_after(20):
                 change = await anext(edge.config.watch("site-7/", after=there.revision))
@@ -213,7 +213,7 @@ async def test_upload_results_reach_the_callback(keyword: str, tmp_path: Path) -
 
 
 @trio_test
-async def test_on_result_and_tell_together_are_refused(tmp_path: Path) -> None:
+async def test_passing_both_on_result_and_its_old_alias_raises_type_error(tmp_path: Path) -> None:
     with pytest.raises(TypeError, match="both on_result"):
         async with open_edge([ANY_PORT], tmp_path / "e", scope=SCOPE, on_result=print, tell=print):
             pass
@@ -221,7 +221,7 @@ async def test_on_result_and_tell_together_are_refused(tmp_path: Path) -> None:
 
 
 @trio_test
-async def test_directory_of_a_replica_is_not_taken_for_an_edge(tmp_path: Path) -> None:
+async def test_edge_rejects_the_data_directory_of_a_replica(tmp_path: Path) -> None:
     main = Cluster(tmp_path / "cluster")
     with pytest.raises(ConfigurationInvalid, match="holds a replica of a cluster, not an edge"):
         async with open_edge([main.url], tmp_path / "cluster", scope=SCOPE):
@@ -241,7 +241,7 @@ async def test_directory_of_a_replica_is_not_taken_for_an_edge(tmp_path: Path) -
     ids=["line end", "slash", "two slashes", "long", "slash in a rule", "rule elsewhere"],
 )
 @trio_test
-async def test_scope_or_rule_that_no_key_can_have_is_refused(
+async def test_scope_or_rule_that_can_match_no_key_is_rejected(
     scope: list[str], rules: dict[str, str], why: str, tmp_path: Path
 ) -> None:
     with pytest.raises(ConfigurationInvalid, match=why):
@@ -252,13 +252,13 @@ async def test_scope_or_rule_that_no_key_can_have_is_refused(
 
 @pytest.mark.parametrize("scope", [["site-7"], "site-7/"], ids=["no slash", "no list"])
 @trio_test
-async def test_scope_as_people_write_it_keeps_the_edges_own_keys_below_the_site(
+async def test_shorthand_scope_keeps_internal_keys_under_the_site_prefix(
     scope: Any, tmp_path: Path
 ) -> None:
     main = Cluster(tmp_path / "cluster")
-    async with main.up() as client, edge_of(main.url, tmp_path / "edge", scope) as edge:
+    async with main.up() as client, edge_client(main.url, tmp_path / "edge", scope) as edge:
         await edge.config.put("site-7/fps", 30)
-        await settled(client, "site-7/fps", 30)
+        await wait_for_value(client, "site-7/fps", 30)
         own = {each.key for each in await client.config.list()} - {"site-7/fps"}
         assert own
         assert all(key.startswith("site-7/.edge/") for key in own)
@@ -268,7 +268,7 @@ async def test_scope_as_people_write_it_keeps_the_edges_own_keys_below_the_site(
 
 @pytest.mark.slow
 @trio_test
-async def test_edge_answers_nobody_before_its_first_copy_and_says_what_it_waits_for(
+async def test_new_edge_waits_for_its_first_copy_and_logs_the_outage_once(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level("INFO", "paxos")
@@ -293,19 +293,19 @@ async def test_edge_answers_nobody_before_its_first_copy_and_says_what_it_waits_
     main = Cluster(tmp_path / "cluster")
     async with main.up() as client:
         await client.config.put("site-7/fps", 25)
-        async with edge_of(main.url, tmp_path / "edge") as edge:
+        async with edge_client(main.url, tmp_path / "edge") as edge:
             assert (await edge.config.get("site-7/fps")).value == 25
 
 
 @trio_test
-async def test_edge_with_another_scope_begins_from_nothing(tmp_path: Path) -> None:
+async def test_changing_the_scope_discards_the_old_copy(tmp_path: Path) -> None:
     main = Cluster(tmp_path / "cluster")
     async with main.up() as client:
         await client.config.put("site-7/fps", 25)
         await client.config.put("site-8/fps", 10)
-        async with edge_of(main.url, tmp_path / "edge") as edge:
+        async with edge_client(main.url, tmp_path / "edge") as edge:
             assert len(await edge.config.list("site-7/")) == 1
-        async with edge_of(main.url, tmp_path / "edge", ["site-8/"]) as edge:
+        async with edge_client(main.url, tmp_path / "edge", ["site-8/"]) as edge:
             assert len(await edge.config.list("site-8/")) == 1
             with pytest.raises(paxos.CommandFailed, match="not in the scope"):
                 await edge.config.get("site-7/fps")
@@ -313,11 +313,11 @@ async def test_edge_with_another_scope_begins_from_nothing(tmp_path: Path) -> No
 
 @pytest.mark.slow
 @trio_test
-async def test_command_line_says_of_a_write_at_an_edge_that_it_waits(tmp_path: Path) -> None:
+async def test_cli_shows_a_write_at_an_offline_edge_as_pending(tmp_path: Path) -> None:
     main = Cluster(tmp_path / "cluster")
     async with main.up() as client:
         await client.config.put("site-7/fps", 25)
-        async with edge_of(main.url, tmp_path / "edge"):
+        async with edge_client(main.url, tmp_path / "edge"):
             pass
     async with open_edge([main.url], tmp_path / "edge", scope=SCOPE, listen=ANY_PORT) as edge:
 
@@ -332,13 +332,13 @@ async def test_command_line_says_of_a_write_at_an_edge_that_it_waits(tmp_path: P
 
 @pytest.mark.slow
 @trio_test
-async def test_command_line_shows_and_forgets_writes_that_came_too_late(tmp_path: Path) -> None:
+async def test_cli_lists_and_deletes_write_conflicts(tmp_path: Path) -> None:
     main = Cluster(tmp_path / "cluster")
     async with main.up() as client:
         await client.config.put("site-7/fps", 25)
-        async with edge_of(main.url, tmp_path / "edge") as edge:
+        async with edge_client(main.url, tmp_path / "edge") as edge:
             pass
-    async with edge_of(main.url, tmp_path / "edge") as edge:
+    async with edge_client(main.url, tmp_path / "edge") as edge:
         await edge.config.put("site-7/fps", 30)
     async with main.up() as client:
         await client.config.put("site-7/fps", 20)
@@ -366,7 +366,7 @@ async def test_command_line_shows_and_forgets_writes_that_came_too_late(tmp_path
             assert await told() == ""
 
 
-class Metered:
+class MeteredTransport:
     """A transport that counts the bytes sent and received."""
 
     schemes = ("tcp",)
@@ -396,7 +396,7 @@ class Metered:
 @pytest.mark.slow
 @pytest.mark.parametrize("is_forgotten", [False, True])
 @trio_test
-async def test_edge_that_was_away_for_10_000_changes_fetches_under_200_kb(
+async def test_edge_that_missed_10_000_changes_fetches_under_200_kb(
     tmp_path: Path, is_forgotten: bool
 ) -> None:
     main = Cluster(tmp_path / "cluster")
@@ -407,7 +407,7 @@ async def test_edge_that_was_away_for_10_000_changes_fetches_under_200_kb(
                 f"site-7/device-{number:04}/settings": value for number in range(start, start + 100)
             }
             await client.config.transaction({}, put=keys)
-        async with edge_of(main.url, tmp_path / "edge") as edge:
+        async with edge_client(main.url, tmp_path / "edge") as edge:
             assert len(await edge.config.list("site-7/")) == 1000
         changes = [
             put_command(
@@ -419,7 +419,7 @@ async def test_edge_that_was_away_for_10_000_changes_fetches_under_200_kb(
         await client.submit_many("config", changes)
         if is_forgotten:
             await EdgeConfigClient(client).retain(1)
-        meter = Metered()
+        meter = MeteredTransport()
         opening = open_edge(
             [main.url],
             tmp_path / "edge",
@@ -428,7 +428,7 @@ async def test_edge_that_was_away_for_10_000_changes_fetches_under_200_kb(
             transport_for=lambda _: meter,
         )
         async with opening as node, service.open_client([node.url]) as edge:
-            there = await settled(edge, "site-7/device-0990/settings", b"y" * 200)
+            there = await wait_for_value(edge, "site-7/device-0990/settings", b"y" * 200)
             assert there == await client.config.list("site-7/")
         assert meter.bytes < 200_000
 
@@ -443,6 +443,6 @@ async def test_edge_on_a_unix_socket_serves_programs_and_the_command_line(tmp_pa
         paxos.open_client(url) as near,
     ):
         await near.config.put("site-7/fps", 25)
-        await settled(client, "site-7/fps", 25)
+        await wait_for_value(client, "site-7/fps", 25)
         get = [sys.executable, "-m", "paxos.cli", "config", "get", "site-7/fps", "--endpoints", url]
         assert (await trio.run_process(get, capture_stdout=True)).stdout.strip() == b"25"

@@ -7,15 +7,15 @@ from collections.abc import Sequence
 
 import pytest
 
-from paxos.client.sync.wrappers import finished
+from paxos.client.sync.wrappers import run_sync
 from paxos.core.state_machine import Stamp
 from paxos.edge.conflicts import Conflict, Rules, UploadResult
-from paxos.edge.uploader import Head, Uploader
+from paxos.edge.uploader import PendingWrite, Uploader
 from paxos.errors import OutcomeUnknown
 from paxos.logging.setup import logger
 from statemachines.edge_config import client
 from statemachines.edge_config.mvcc import VALUE
-from tests.edge.test_sender import AREA, Cluster, Edge
+from tests.edge.test_sender import INTERNAL_PREFIX, Cluster, Edge
 
 DOOR = "a/1"
 PATTERNS = {
@@ -54,7 +54,7 @@ def history(cluster: Cluster) -> tuple[bytes | None, ...]:
 
 def conflict_numbers(cluster: Cluster) -> list[int]:
     """Return the numbers of the writes that were saved as conflicts."""
-    prefix = f"{AREA}conflicts/"
+    prefix = f"{INTERNAL_PREFIX}conflicts/"
     page = client.decode_page(cluster.machine.query(client.range_query(prefix)))
     names = [item.key.removeprefix(prefix) for item in page.items]
     return sorted(int(name.partition("-")[0]) for name in names if "/" not in name)
@@ -99,25 +99,25 @@ def test_equal_writes_over_a_lossy_link_take_effect_once_each(values, rule) -> N
         check(edge, values, rule)
 
 
-class HeadOf030(Head):
+class HeadOf030(PendingWrite):
     @property
     def idempotency_key(self) -> bytes:
-        return self.mark
+        return self.digest
 
 
 def send_as_0_3_0(edge: Edge, *, crash: bool = False) -> None:
     """Upload one write with the key of 0.3.0; with ``crash``, stop before the edge records it."""
 
     class SenderOf030(Uploader):
-        async def _check_mark(self, head: Head) -> bool:
+        async def _check_marker(self, write: PendingWrite) -> bool:
             return False  # no response is lost here, so only a changed key fails a transaction
 
     def tell(_judged: UploadResult) -> None:
         if crash:
             raise OutcomeUnknown("the edge was killed")
 
-    sender = SenderOf030(edge.cluster, edge, "config", AREA, logger(), edge.rules, tell)
-    finished(sender.send(HeadOf030(*edge.head())))
+    sender = SenderOf030(edge.cluster, edge, "config", INTERNAL_PREFIX, logger(), edge.rules, tell)
+    run_sync(sender.send(HeadOf030(*edge.head())))
 
 
 @each_pattern

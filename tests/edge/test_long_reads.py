@@ -10,7 +10,7 @@ import trio
 from trio.testing import MockClock
 
 from paxos.client.freshness import Answer
-from paxos.client.sync.wrappers import finished
+from paxos.client.sync.wrappers import run_sync
 from statemachines.config_copy import views
 from statemachines.config_copy.machine import ConfigCopy
 from statemachines.edge_config import client
@@ -22,7 +22,7 @@ from tests.edge import test_sender, world
 from tests.statemachines.test_config_copy import follow
 
 
-class Busy:
+class InterleavingClient:
     """A client of a state machine that calls ``meanwhile`` before each query."""
 
     def __init__(self, holder, meanwhile):
@@ -101,7 +101,7 @@ def test_every_read_at_an_edge_shows_the_writes_acknowledged_before_it(
                 key, value = f"a/b/{rng.randrange(12)}", rng.choice([b"open", b"shut", None])
                 expected[key] = value
                 edge.apply(client.put_command(key, value) if value else client.delete_command(key))
-            found = finished(read(Busy(edge, meanwhile)))
+            found = run_sync(read(InterleavingClient(edge, meanwhile)))
             assert found == {key: value for key, value in expected.items() if value}, seed
 
 
@@ -110,11 +110,11 @@ def test_listing_at_a_past_revision_of_an_edge_shows_only_what_the_cluster_had()
     cluster.apply(client.put_command("a/b/1", b"before"))
     catch_up()
     edge.apply(client.put_command("a/b/1", b"after"))
-    store = client.EdgeConfigClient(Busy(edge, lambda: None))
-    assert finished(store.page("a/b/")).items[0].value == b"after"
+    store = client.EdgeConfigClient(InterleavingClient(edge, lambda: None))
+    assert run_sync(store.page("a/b/")).items[0].value == b"after"
     edge.send()
     catch_up()
-    assert finished(read_listing(store, ["a/b/"], revision=1)).items[0].value == b"before"
+    assert run_sync(read_listing(store, ["a/b/"], revision=1)).items[0].value == b"before"
 
 
 @pytest.mark.parametrize("keys_only", [False, True])
@@ -139,12 +139,12 @@ def test_listing_that_outlasts_the_history_is_the_state_at_its_revision(asked, k
             write()
         prefixes = ["a/"] if "limit" in asked else ["a/", "g/"]
         busy, quiet = (
-            client.EdgeConfigClient(Busy(cluster, write)),
+            client.EdgeConfigClient(InterleavingClient(cluster, write)),
             client.EdgeConfigClient(whole),
         )
-        found = finished(read_listing(busy, prefixes, keys_only=keys_only, **asked))
+        found = run_sync(read_listing(busy, prefixes, keys_only=keys_only, **asked))
         page = quiet.summary_page if keys_only else quiet.page
-        pages = [finished(page(each, revision=found.revision, **asked)) for each in prefixes]
+        pages = [run_sync(page(each, revision=found.revision, **asked)) for each in prefixes]
         assert found.items == tuple(item for each in pages for item in each.items), seed
 
 
@@ -154,7 +154,7 @@ def test_listing_at_a_given_revision_fails_once_that_revision_is_compacted():
     for _ in range(3):
         cluster.apply(client.put_command("a/1", b""))
     with pytest.raises(client.RevisionCompacted):
-        finished(read_listing(client.EdgeConfigClient(cluster), ["a/"], revision=1))
+        run_sync(read_listing(client.EdgeConfigClient(cluster), ["a/"], revision=1))
 
 
 @pytest.mark.parametrize("share_in_scope", [0.0, 0.1])

@@ -17,16 +17,16 @@ from paxos.cli.member.listing import list_
 from paxos.edge import follower, reporting
 from paxos.edge.site import open_edge
 from paxos.testing.processes import free_base_port
-from tests.edge.sites import ANY_PORT, SCOPE, Cluster, settled, until
+from tests.edge.sites import ANY_PORT, SCOPE, Cluster, until, wait_for_value
 
 
 @pytest.fixture(autouse=True)
 def hasty(monkeypatch):
-    monkeypatch.setattr(follower, "REACH_S", 0.3)
+    monkeypatch.setattr(follower, "CONNECT_TIMEOUT_S", 0.3)
     monkeypatch.setattr(follower, "RETRY_MIN_S", 0.02)
     monkeypatch.setattr(follower, "RETRY_MAX_S", 0.05)
-    monkeypatch.setattr(reporting, "SETTLE_S", 0.0)
-    monkeypatch.setattr(reporting, "SPREAD_S", 0.0)
+    monkeypatch.setattr(reporting, "DEBOUNCE_S", 0.0)
+    monkeypatch.setattr(reporting, "JITTER_S", 0.0)
 
 
 async def run(command, url, *arguments):
@@ -100,7 +100,7 @@ async def test_edge_advertises_the_url_on_which_it_listens(tmp_path):
 
 @trio_test
 async def test_fleet_shows_a_stopped_or_silent_edge_as_offline(tmp_path, monkeypatch):
-    monkeypatch.setattr(follower, "STOP_S", 30.0)
+    monkeypatch.setattr(follower, "STOP_TIMEOUT_S", 30.0)
     async with Cluster(tmp_path / "cluster").up() as client:
 
         async def state_becomes(wanted):
@@ -114,7 +114,7 @@ async def test_fleet_shows_a_stopped_or_silent_edge_as_offline(tmp_path, monkeyp
             ) as edge:
                 await state_becomes("fine")
                 await client.config.put("site-7/.edge/wake", 1)  # the edge has seen its own report
-                await settled(edge.client, "site-7/.edge/wake", 1)
+                await wait_for_value(edge.client, "site-7/.edge/wake", 1)
                 with monkeypatch.context() as later:
                     now = time.time()
                     later.setattr("paxos.fleet.sites.time", Clock(now + 3 * reporting.HEARTBEAT_S))

@@ -30,12 +30,12 @@ from paxos.core.messages import (
     Submit,
 )
 from paxos.edge.site import open_edge
-from tests.cli.replicas import Replicas, objects, replicas, wait_until
+from tests.cli.replicas import Replicas, json_lines, replicas, wait_until
 from tests.cli.replicas import paxos as command
 from tests.cli.workers import Worker, worker
 from tests.edge.sites import ANY_PORT, SCOPE, Cluster
 
-WHERE = tuple[Cluster, Path]
+SiteSetup = tuple[Cluster, Path]
 
 
 class Counter:
@@ -60,16 +60,16 @@ class Counter:
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> WHERE:
+def site(tmp_path: Path) -> SiteSetup:
     """A cluster with a counter, and the data directory for its edge."""
     main = Cluster(tmp_path / "cluster")
     machines = {**main.file.machines, "counter": f"{__name__}:Counter"}
-    main.file = cluster.found(tmp_path / "counting", replicas=1, machines=machines)
+    main.file = cluster.bootstrap_cluster(tmp_path / "counting", replicas=1, machines=machines)
     return main, tmp_path / "edge"
 
 
 @asynccontextmanager
-async def edge(site: WHERE) -> AsyncIterator[str]:
+async def edge(site: SiteSetup) -> AsyncIterator[str]:
     main, data = site
     async with open_edge([main.url], data, scope=SCOPE, listen=ANY_PORT) as node:
         yield node.url
@@ -77,13 +77,15 @@ async def edge(site: WHERE) -> AsyncIterator[str]:
 
 async def answer_to(talk: NodeConnection, *messages: object) -> object:
     for message in messages:
-        talk.say(message)
+        talk.send(message)
     with trio.fail_after(10):
-        return await talk.hear()
+        return await talk.receive()
 
 
 @trio_test
-async def test_command_that_a_site_sends_twice_is_applied_once_in_the_cluster(site: WHERE) -> None:
+async def test_command_that_a_site_sends_twice_is_applied_once_in_the_cluster(
+    site: SiteSetup,
+) -> None:
     async with site[0].up() as client:
         async with edge(site) as url, connect_to_node(url, transports.transport_for) as talk:
             while True:
@@ -105,7 +107,9 @@ async def test_command_that_a_site_sends_twice_is_applied_once_in_the_cluster(si
 
 
 @trio_test
-async def test_bug_in_a_state_machine_through_an_edge_raises_command_crashed(site: WHERE) -> None:
+async def test_bug_in_a_state_machine_through_an_edge_raises_command_crashed(
+    site: SiteSetup,
+) -> None:
     async with site[0].up(), edge(site) as url, service.open_client([url]) as client:
         for call in (client.submit, client.read):
             with pytest.raises(paxos.CommandCrashed) as caught:
@@ -115,7 +119,7 @@ async def test_bug_in_a_state_machine_through_an_edge_raises_command_crashed(sit
 
 @pytest.mark.slow
 @trio_test
-async def test_command_waits_for_the_link_within_the_time_that_it_has(site: WHERE) -> None:
+async def test_forwarded_command_waits_for_the_uplink_until_its_timeout(site: SiteSetup) -> None:
     async with site[0].up(), edge(site):
         pass
     async with edge(site) as url, service.open_client([url]) as client:
@@ -136,7 +140,9 @@ async def test_command_waits_for_the_link_within_the_time_that_it_has(site: WHER
 
 
 @trio_test
-async def test_client_that_saw_the_cluster_reads_the_copy_all_the_same(site: WHERE) -> None:
+async def test_session_read_of_the_local_copy_works_after_a_forwarded_command(
+    site: SiteSetup,
+) -> None:
     async with site[0].up() as main:
         await main.config.put("site-7/fps", 25)
         for _ in range(30):
@@ -151,7 +157,9 @@ async def test_client_that_saw_the_cluster_reads_the_copy_all_the_same(site: WHE
 
 
 @trio_test
-async def test_edge_survives_questions_that_no_client_of_ours_asks(site: WHERE) -> None:
+async def test_edge_survives_an_oversized_machine_name_and_a_huge_staleness_bound(
+    site: SiteSetup,
+) -> None:
     async with (
         site[0].up(),
         edge(site) as url,
@@ -185,7 +193,7 @@ def edge_process(main: Replicas, data: Path) -> Iterator[tuple[str, subprocess.P
             process.kill()
 
 
-def begin(url: str, directory: Path, script: str) -> None:
+def start_blocked_task(url: str, directory: Path, script: str) -> None:
     """Submit a task at the edge that waits for a file, and wait until it runs."""
     text = f"touch began; while ! test -e go; do sleep 0.05; done; {script}"
     done = command(
@@ -196,21 +204,21 @@ def begin(url: str, directory: Path, script: str) -> None:
     wait_until((directory / "began").exists, "the task runs")
 
 
-def ended(main: Replicas) -> dict[str, object]:
+def wait_for_task(main: Replicas) -> dict[str, object]:
     assert main("task", "watch", "t").exit_code == 0
-    return objects(main("task", "show", "t", "--json"))[0]
+    return json_lines(main("task", "show", "t", "--json"))[0]
 
 
 @pytest.mark.slow
 @pytest.mark.processes
-def test_task_that_ends_without_a_link_is_reported_once_when_it_is_back(tmp_path: Path) -> None:
+def test_task_finished_offline_is_reported_once_after_reconnect(tmp_path: Path) -> None:
     outbox = ["--outbox", str(tmp_path / "outbox"), "--lease", "60s", "--exec", "sh"]
     with replicas(tmp_path / "cluster", count=1) as main:
         main.start(1)
         with edge_process(main, tmp_path / "edge") as (url, _):
             options = ["--endpoints", url, *outbox]
             with worker(main, tmp_path, "e1", *options) as first:
-                begin(url, tmp_path, "echo ran >> ran; echo kept")
+                start_blocked_task(url, tmp_path, "echo ran >> ran; echo kept")
                 main.kill(1)
                 (tmp_path / "go").touch()
                 file = tmp_path / "outbox" / "outbox"
@@ -219,7 +227,7 @@ def test_task_that_ends_without_a_link_is_reported_once_when_it_is_back(tmp_path
             second = Worker(main, tmp_path / "second", "e1", *options)
             try:
                 main.start(1)
-                task = ended(main)
+                task = wait_for_task(main)
                 assert (task["result"], task["attempt"]) == ("kept\n", 1)
                 second.wait_event("done")
                 second.wait_event("registered")
@@ -231,13 +239,13 @@ def test_task_that_ends_without_a_link_is_reported_once_when_it_is_back(tmp_path
 
 @pytest.mark.slow
 @pytest.mark.processes
-def test_worker_is_told_of_a_task_that_it_lost_while_cut_off(tmp_path: Path) -> None:
+def test_worker_is_notified_of_a_task_lost_while_disconnected(tmp_path: Path) -> None:
     with replicas(tmp_path / "cluster", count=1) as main:
         main.start(1)
         with edge_process(main, tmp_path / "edge") as (url, edge):
             options = ["--endpoints", url, "--lease", "1s", "--exec", "sh"]
             with worker(main, tmp_path, "e1", *options) as running:
-                begin(url, tmp_path, "echo ran >> ran")
+                start_blocked_task(url, tmp_path, "echo ran >> ran")
                 main.kill(1)
                 running.wait_event("cut off")
                 (tmp_path / "go").touch()
@@ -252,4 +260,4 @@ def test_worker_is_told_of_a_task_that_it_lost_while_cut_off(tmp_path: Path) -> 
                 edge.send_signal(signal.SIGCONT)
                 lost = running.wait_event("lost")
                 assert lost["task"] == "t"
-                assert ended(main)["attempt"] == 2
+                assert wait_for_task(main)["attempt"] == 2

@@ -11,10 +11,10 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from trio.testing import trio_test
 
-from paxos.client.sync.wrappers import finished
+from paxos.client.sync.wrappers import run_sync
 from paxos.core.client import ClientOptions
 from paxos.core.state_machine import CommandFailed, Stamp
-from paxos.edge.saved_conflicts import read_saved
+from paxos.edge.saved_conflicts import read_conflict
 from paxos.errors import OutcomeUnknown, RequestForbidden, RequestRefused
 from statemachines.common.quota import QUOTA_EXCEEDED
 from statemachines.config_copy.machine import FEATURE_UPLOAD_LIMIT, UPLOAD_BYTES_MAX
@@ -27,7 +27,7 @@ from tests.edge.test_sender import Cluster, Edge
 MIB = 1024 * 1024
 
 
-class Limited(Cluster):
+class LimitedCluster(Cluster):
     """A cluster whose client refuses long commands, as the real client does."""
 
     def __init__(self, command_bytes_max=2 * MIB, value_bytes_max=MIB, seed=0):
@@ -60,7 +60,7 @@ def stored(cluster, key):
 
 def saved(cluster, result):
     cluster.trouble = 0.0
-    return finished(read_saved(client.EdgeConfigClient(cluster), result.kept_as))
+    return run_sync(read_conflict(client.EdgeConfigClient(cluster), result.kept_as))
 
 
 def transaction(values):
@@ -79,7 +79,7 @@ def test_upload_limit_is_the_default_command_limit():
 @pytest.mark.parametrize(("count", "key_bytes"), [(2, 5), (3, 1024), (126, 8), (126, 1024)])
 def test_largest_write_that_an_edge_accepts_is_applied_as_written(count, key_bytes):
     def attempt(size):
-        edge = Edge(Limited())
+        edge = Edge(LimitedCluster())
         at = Stamp(1, 0, 0)
         at.feature = FEATURE_UPLOAD_LIMIT
         edge.machine.apply(transaction(spread(size, count, key_bytes)), at)
@@ -115,7 +115,7 @@ def test_largest_write_that_an_edge_accepts_is_applied_as_written(count, key_byt
 )
 @example(limits=(2 * MIB, MIB), writes=[(1.0, 2)], is_conflict=False, seed=0)
 def test_every_accepted_write_is_applied_or_saved_whole(limits, writes, is_conflict, seed):
-    cluster = Limited(*limits, seed)
+    cluster = LimitedCluster(*limits, seed)
     edge = Edge(cluster)  # below the feature level that limits the size, like an older directory
     made = []
     for share, count in writes:
@@ -138,7 +138,7 @@ def test_every_accepted_write_is_applied_or_saved_whole(limits, writes, is_confl
 
 
 def test_write_whose_key_names_alone_exceed_the_limit_of_the_cluster_is_saved():
-    cluster = Limited(command_bytes_max=16 * 1024)
+    cluster = LimitedCluster(command_bytes_max=16 * 1024)
     edge = Edge(cluster)
     values = spread(126, 126, 1024)
     edge.apply(transaction(values))
@@ -153,16 +153,16 @@ async def test_edge_follows_the_largest_transaction_that_the_cluster_accepts(tmp
     values = spread(size, 128, 8)
     async with (
         sites.Cluster(tmp_path / "cluster").up() as cluster,
-        sites.edge_of(cluster.urls[0], tmp_path / "edge", ["a/"], rate=10**9) as edge,
+        sites.edge_client(cluster.urls[0], tmp_path / "edge", ["a/"], rate=10**9) as edge,
     ):
         await cluster.execute("config", transaction(values))
         await cluster.config.put("a/after", 1)
-        await sites.settled(edge, "a/after", 1, "a/")
+        await sites.wait_for_value(edge, "a/after", 1, "a/")
         assert len(await edge.config.list("a/")) == 129
 
 
-def test_value_that_is_not_the_json_that_it_claims_to_be_is_saved():
-    cluster = Limited()
+def test_write_with_invalid_json_is_saved_as_a_conflict():
+    cluster = LimitedCluster()
     edge = Edge(cluster)
     edge.apply(msgpack.packb((form.FORMAT, form.PUT, "a/1", b"{", form.JSON)))
     edge.apply(client.put_command("a/2", b"next"))
@@ -173,7 +173,7 @@ def test_value_that_is_not_the_json_that_it_claims_to_be_is_saved():
 
 @pytest.mark.parametrize("merged", [b"x" * (MIB + 1), float("nan")], ids=["long", "not JSON"])
 def test_write_whose_rule_returns_an_invalid_value_is_saved(merged):
-    cluster = Limited()
+    cluster = LimitedCluster()
     edge = Edge(cluster)
     edge.rules = type(edge.rules)({"": lambda conflict: conflict.put(merged)})
     edge.apply(client.put_command("a/1", b"site"))
@@ -193,8 +193,8 @@ def test_write_whose_rule_returns_an_invalid_value_is_saved(merged):
     ],
     ids=lambda error: type(error).__name__,
 )
-def test_write_stays_pending_while_the_cause_can_pass(error):
-    cluster = Limited()
+def test_write_stays_pending_on_a_transient_error(error):
+    cluster = LimitedCluster()
     edge = Edge(cluster)
     edge.apply(client.put_command("a/1", b"site"))
     cluster.error = error

@@ -15,22 +15,22 @@ from paxos.core.errors import ConfigurationInvalid
 from paxos.edge import data_directory, digest_check, follower
 from paxos.edge.site import open_edge
 from paxos.testing.processes import free_base_port
-from tests.edge.sites import ANY_PORT, SCOPE, Cluster, edge_of, holds, settled
+from tests.edge.sites import ANY_PORT, SCOPE, Cluster, edge_client, has_value, wait_for_value
 
 
 @pytest.fixture
 def passage(monkeypatch: pytest.MonkeyPatch) -> str:
     """Shorten the digest check interval, and return a URL for the relay proxy."""
     monkeypatch.setattr(follower, "REFRESH_S", 0.2)
-    monkeypatch.setattr(follower, "CHECK_S", 0.2)
-    monkeypatch.setattr(digest_check, "REACH_S", 2.0)
+    monkeypatch.setattr(follower, "VERIFY_INTERVAL_S", 0.2)
+    monkeypatch.setattr(digest_check, "CATCH_UP_TIMEOUT_S", 2.0)
     return f"tcp://127.0.0.1:{free_base_port(1)}"
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("liar", ["Honest", "Alters", "LeavesOut", "HoldsBack", "Invents"])
 @trio_test
-async def test_relay_that_lies_is_found_out_and_the_cluster_followed(
+async def test_faulty_relay_is_detected_and_bypassed(
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
     caplog: pytest.LogCaptureFixture,
@@ -40,56 +40,60 @@ async def test_relay_that_lies_is_found_out_and_the_cluster_followed(
     main = Cluster(tmp_path / "cluster")
     async with main.up() as client:
         await client.config.put("site-7/fps", 25)
-        monkeypatch.setattr(data_directory, "COPY", f"tests.edge.liars:{liar}")
+        monkeypatch.setattr(data_directory, "COPY_MACHINE", f"tests.edge.liars:{liar}")
         opening = open_edge(
             [main.url], tmp_path / "relay", scope=SCOPE, listen=ANY_PORT, pass_on=passage
         )
         async with opening:
-            monkeypatch.setattr(data_directory, "COPY", "statemachines.config_copy:ConfigCopy")
-            async with edge_of(main.url, tmp_path / "edge", via=passage) as edge:
-                assert await holds(edge, "site-7/fps", 25)
+            monkeypatch.setattr(
+                data_directory, "COPY_MACHINE", "statemachines.config_copy:ConfigCopy"
+            )
+            async with edge_client(main.url, tmp_path / "edge", via=passage) as edge:
+                assert await has_value(edge, "site-7/fps", 25)
                 for value in (30, 35):
                     await client.config.put("site-7/fps", value)
                     with trio.fail_after(20):
-                        while not await holds(edge, "site-7/fps", value):
+                        while not await has_value(edge, "site-7/fps", value):
                             pass
     assert ("the relay was wrong" in caplog.text) == (liar != "Honest")
 
 
 @pytest.mark.slow
 @trio_test
-async def test_restarted_edge_that_has_what_never_was_is_put_right_once(
+async def test_restarted_edge_with_a_fabricated_revision_resynchronizes_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, passage: str
 ) -> None:
-    monkeypatch.setattr(follower, "CHECK_S", 3600.0)  # the faulty relay stays undetected
+    monkeypatch.setattr(follower, "VERIFY_INTERVAL_S", 3600.0)  # the faulty relay stays undetected
     main = Cluster(tmp_path / "cluster")
     async with main.up() as client:
         await client.config.put("site-7/fps", 25)
-        monkeypatch.setattr(data_directory, "COPY", "tests.edge.liars:InventsWithNews")
+        monkeypatch.setattr(data_directory, "COPY_MACHINE", "tests.edge.liars:InventsWithNews")
         opening = open_edge(
             [main.url], tmp_path / "relay", scope=SCOPE, listen=ANY_PORT, pass_on=passage
         )
         async with opening:
-            monkeypatch.setattr(data_directory, "COPY", "statemachines.config_copy:ConfigCopy")
-            async with edge_of(main.url, tmp_path / "edge", via=passage) as edge:
-                assert await holds(edge, "site-7/fps", 25)
+            monkeypatch.setattr(
+                data_directory, "COPY_MACHINE", "statemachines.config_copy:ConfigCopy"
+            )
+            async with edge_client(main.url, tmp_path / "edge", via=passage) as edge:
+                assert await has_value(edge, "site-7/fps", 25)
                 await client.config.put("site-7/fps", 30)
-                await settled(edge, "site-7/fps", "99")
+                await wait_for_value(edge, "site-7/fps", "99")
         caplog.clear()
         caplog.set_level("INFO", "paxos")
-        async with edge_of(main.url, tmp_path / "edge") as edge:
-            await settled(edge, "site-7/fps", 30)
+        async with edge_client(main.url, tmp_path / "edge") as edge:
+            await wait_for_value(edge, "site-7/fps", 30)
             await client.config.put("site-7/fps", 35)
-            await settled(edge, "site-7/fps", 35)
+            await wait_for_value(edge, "site-7/fps", 35)
     assert caplog.text.count("copy brought up to date") == 1
 
 
 @pytest.mark.slow
 @trio_test
-async def test_edge_behind_a_relay_proves_itself_to_an_encrypted_cluster(
+async def test_edge_behind_a_relay_authenticates_to_a_tls_cluster(
     tmp_path: Path, passage: str
 ) -> None:
-    file = cluster.found(
+    file = cluster.bootstrap_cluster(
         tmp_path / "cluster",
         replicas=1,
         machines={"config": "statemachines.edge_config:EdgeConfig"},
@@ -124,7 +128,7 @@ async def test_edge_behind_a_relay_proves_itself_to_an_encrypted_cluster(
         ):
             await local.config.put("site-7/fps", 30)
             with trio.fail_after(20):
-                while not await holds(client, "site-7/fps", 30):
+                while not await has_value(client, "site-7/fps", 30):
                     pass
 
 
@@ -141,7 +145,7 @@ async def test_edge_behind_a_relay_proves_itself_to_an_encrypted_cluster(
     ],
 )
 @trio_test
-async def test_passage_leads_to_the_cluster_and_nowhere_else(
+async def test_relay_proxy_rejects_requests_that_do_not_target_a_replica(
     tmp_path: Path, passage: str, request_: bytes, answer: bytes
 ) -> None:
     main = Cluster(tmp_path / "cluster")
@@ -157,7 +161,7 @@ async def test_passage_leads_to_the_cluster_and_nowhere_else(
 
 
 @trio_test
-async def test_edge_is_no_replica_and_says_how_it_is_followed(
+async def test_edge_as_upstream_and_relay_without_tcp_listener_are_rejected(
     tmp_path: Path, passage: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     main = Cluster(tmp_path / "cluster")

@@ -17,12 +17,12 @@ from paxos.fleet.reports import EdgeReport
 from paxos.fleet.sync_status import SyncStatus, sync_status_of
 from statemachines.edge_config import client
 from statemachines.edge_config.mvcc import VALUE
-from tests.edge.world import SCOPE, Cluster, Edge, Link, Wire, state_of
+from tests.edge.world import SCOPE, Cluster, Edge, FakeClient, Route, state_of
 
 KEY = "a/.edge/reports/edges/x"
 
 
-class Watched(Cluster):
+class ReportRecordingCluster(Cluster):
     """A cluster that records each report and its arrival time."""
 
     def __init__(self) -> None:
@@ -34,7 +34,7 @@ class Watched(Cluster):
         answer = super().apply(command)
         now = self.machine._store.live(KEY)
         if now is not None and now != before:
-            report = EdgeReport.unpacked(now[VALUE] or b"")
+            report = EdgeReport.decode(now[VALUE] or b"")
             assert report is not None
             self.reports.append((trio.current_time(), report))
         return answer
@@ -47,17 +47,17 @@ class Watched(Cluster):
         return sync_status_of((key, revision) for key, (_, revision) in there.items())
 
 
-async def arrive(_link: Link, _seconds: float) -> bool:
+async def deliver_without_loss(_link: Route, _seconds: float) -> bool:
     """Deliver every message after a fixed delay."""
     await trio.sleep(0.05)
     return True
 
 
-def follow(scenario: Callable[[Watched, Edge], Awaitable[object]]) -> None:
+def run_with_edge(scenario: Callable[[ReportRecordingCluster, Edge], Awaitable[object]]) -> None:
     """Run a scenario with a running edge, on virtual time."""
 
     async def main() -> None:
-        cluster = Watched()
+        cluster = ReportRecordingCluster()
         cluster.put("a/1")
         edge = Edge(cluster, random.Random(1))
         async with trio.open_nursery() as nursery:
@@ -65,16 +65,19 @@ def follow(scenario: Callable[[Watched, Edge], Awaitable[object]]) -> None:
             await scenario(cluster, edge)
             nursery.cancel_scope.cancel()
 
-    with mock.patch.object(follower, "REFRESH_S", 30.0), mock.patch.object(Link, "cross", arrive):
+    with (
+        mock.patch.object(follower, "REFRESH_S", 30.0),
+        mock.patch.object(Route, "cross", deliver_without_loss),
+    ):
         trio.run(main, clock=MockClock(autojump_threshold=0))
 
 
-def test_edge_reports_what_it_holds_soon_after_its_start_and_then_as_a_heartbeat() -> None:
-    async def scenario(cluster: Watched, edge: Edge) -> None:
+def test_edge_reports_sync_status_at_startup_and_then_as_a_heartbeat() -> None:
+    async def scenario(cluster: ReportRecordingCluster, edge: Edge) -> None:
         await trio.sleep(20)
         ((at, report),) = cluster.reports
         assert 2 <= at <= 15
-        assert report.holding == cluster.holding()
+        assert report.sync_status == cluster.holding()
         assert report.scope == SCOPE
         await trio.sleep(HEARTBEAT_S - 30)
         assert len(cluster.reports) == 1
@@ -88,12 +91,12 @@ def test_edge_reports_what_it_holds_soon_after_its_start_and_then_as_a_heartbeat
         for later, again in cluster.reports:  # neither a heartbeat nor a restart changes the time
             assert abs(again.received_at(later) - report.received_at(at)) < 1
 
-    follow(scenario)
+    run_with_edge(scenario)
 
 
 @pytest.mark.slow
-def test_edge_reports_once_a_minute_at_most_and_what_was_last() -> None:
-    async def scenario(cluster: Watched, edge: Edge) -> None:
+def test_edge_reports_at_most_once_a_minute_and_ends_with_the_latest_status() -> None:
+    async def scenario(cluster: ReportRecordingCluster, edge: Edge) -> None:
         for number in range(3000):
             cluster.put("a/2", b"%d" % number)
             await trio.sleep(0.1)
@@ -101,29 +104,29 @@ def test_edge_reports_once_a_minute_at_most_and_what_was_last() -> None:
         times = [at for at, _ in cluster.reports]
         assert 4 <= len(times) <= 7
         assert all(later - sooner > 59.9 for sooner, later in pairwise(times))
-        assert cluster.reports[-1][1].holding == cluster.holding()
+        assert cluster.reports[-1][1].sync_status == cluster.holding()
 
-    follow(scenario)
+    run_with_edge(scenario)
 
 
-def test_edge_reports_a_deletion_too_and_since_when_it_has_it() -> None:
-    async def scenario(cluster: Watched, edge: Edge) -> None:
+def test_edge_reports_a_deletion_and_when_it_arrived() -> None:
+    async def scenario(cluster: ReportRecordingCluster, edge: Edge) -> None:
         cluster.put("a/2")
         await trio.sleep(100)
         cluster.apply(client.delete_command("a/2"))
         deleted_at = trio.current_time()
         await trio.sleep(100)
         at, report = cluster.reports[-1]
-        assert report.holding == cluster.holding()
-        assert report.holding.keys == 1
-        assert abs(at - report.held - deleted_at) < 2
+        assert report.sync_status == cluster.holding()
+        assert report.sync_status.keys == 1
+        assert abs(at - report.received_ago_s - deleted_at) < 2
 
-    follow(scenario)
+    run_with_edge(scenario)
 
 
-def test_edge_that_may_not_report_follows_all_the_same() -> None:
-    async def scenario(cluster: Watched, edge: Edge) -> None:
-        with mock.patch.object(Wire, "forbids", True):
+def test_edge_without_permission_to_report_keeps_replicating() -> None:
+    async def scenario(cluster: ReportRecordingCluster, edge: Edge) -> None:
+        with mock.patch.object(FakeClient, "forbids", True):
             await trio.sleep(100)
             cluster.put("a/3")
             await trio.sleep(100)
@@ -131,4 +134,4 @@ def test_edge_that_may_not_report_follows_all_the_same() -> None:
             assert edge.machine._store.live("a/3") is not None
             assert edge.errors == []
 
-    follow(scenario)
+    run_with_edge(scenario)

@@ -19,15 +19,22 @@ from paxos.edge.follower import elapsed
 from statemachines.config_copy.machine import ConfigCopy
 from statemachines.edge_config import client
 from tests.edge import liars
-from tests.edge.world import KEYS, OTHERS, SCAN, Cluster, Edge, Wire, state_of
+from tests.edge.world import KEYS, OTHERS, SCAN, Cluster, Edge, FakeClient, state_of
 
-LIE_S = 60.0
+FALSE_DATA_MAX_S = 60.0
 """How long an edge may serve data that a relay falsified."""
 
-MAKES = [ConfigCopy, ConfigCopy, liars.Alters, liars.LeavesOut, liars.HoldsBack, liars.Invents]
+RELAY_CLASSES = [
+    ConfigCopy,
+    ConfigCopy,
+    liars.Alters,
+    liars.LeavesOut,
+    liars.HoldsBack,
+    liars.Invents,
+]
 
 
-class Day:
+class FaultSchedule:
     """One random schedule and its invariants.
 
     Args:
@@ -37,7 +44,7 @@ class Day:
     def __init__(self, seed: int) -> None:
         rng = self.rng = random.Random(seed)
         self.cluster = Cluster(keep=rng.choice([6, 60, 10_000]))
-        make = rng.choice(MAKES)
+        make = rng.choice(RELAY_CLASSES)
         self.edges: list[Edge] = []
         for depth in range(rng.choice([2, 2, 3])):
             rule = rng.choice(["refuse", "last-writer", "site-wins"])
@@ -91,7 +98,7 @@ class Day:
         while trio.current_time() < end:
             await trio.sleep(min(end - trio.current_time(), max(5, seconds / 20)))
             for edge in self.edges:
-                if edge.machine._life:
+                if edge.machine._cluster_id:
                     self.look(edge)
 
     def look(self, edge: Edge) -> None:
@@ -113,7 +120,7 @@ class Day:
         else:
             now = trio.current_time()
             since = max(self.wrong_since.setdefault(edge, now), edge.link.since, edge.process.since)
-            assert now - since < LIE_S, f"shows {shown} for {now - since:.0f} s"
+            assert now - since < FALSE_DATA_MAX_S, f"shows {shown} for {now - since:.0f} s"
 
     def judge(self) -> None:
         """Check the final state, after all connections have been up for a while."""
@@ -133,12 +140,12 @@ class Day:
             assert written[value] or value in kept, f"{value!r}: lost"
 
 
-def play(seed: int) -> None:
+def run_seed(seed: int) -> None:
     """Run one schedule."""
     runner = trio._core._run
     runner._ALLOW_DETERMINISTIC_SCHEDULING = True
     runner._r.seed(seed)
-    day = Day(seed)
+    day = FaultSchedule(seed)
     # Most of the time nothing happens.
     with mock.patch.multiple(follower, REFRESH_S=30.0, SCAN=SCAN):
         trio.run(day.play, clock=MockClock(autojump_threshold=0))
@@ -146,16 +153,16 @@ def play(seed: int) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("first", range(0, 40, 10))
-def test_sites_show_what_was_and_lose_no_write(first: int) -> None:
+def test_edges_under_random_faults_serve_real_states_and_lose_no_write(first: int) -> None:
     for seed in range(first, first + 10):
         try:
-            play(seed)
+            run_seed(seed)
         except BaseException as error:
             error.add_note(f"seed {seed}")
             raise
 
 
-def test_site_that_may_not_write_follows_all_the_same() -> None:
+def test_edge_without_write_permission_keeps_replicating() -> None:
     async def follow() -> None:
         rng = random.Random(1)
         cluster = Cluster(keep=60)
@@ -171,11 +178,11 @@ def test_site_that_may_not_write_follows_all_the_same() -> None:
                 assert state_of(edge.machine) == cluster.states[-1]
             nursery.cancel_scope.cancel()
 
-    with mock.patch.object(Wire, "forbids", True):
+    with mock.patch.object(FakeClient, "forbids", True):
         trio.run(follow, clock=MockClock(autojump_threshold=0))
 
 
-def test_site_whose_scope_never_rests_knows_its_age_all_the_same() -> None:
+def test_staleness_stays_bounded_and_correct_under_continuous_writes() -> None:
     async def follow() -> None:
         cluster = Cluster(keep=10_000)
         edge = Edge(cluster, random.Random(1))
@@ -203,7 +210,7 @@ def test_site_whose_scope_never_rests_knows_its_age_all_the_same() -> None:
 if __name__ == "__main__":
     for number in range(*map(int, sys.argv[1:])):
         try:
-            play(number)
+            run_seed(number)
         except BaseException as failure:  # noqa: BLE001 - all seeds are played
             while isinstance(failure, BaseExceptionGroup):
                 failure = failure.exceptions[0]

@@ -9,11 +9,11 @@ from typing import Any
 
 import pytest
 
-from paxos.client.sync.wrappers import finished
+from paxos.client.sync.wrappers import run_sync
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.state_machine import CommandFailed, Stamp
 from paxos.edge.conflicts import Conflict, Rule, Rules, UploadResult
-from paxos.edge.uploader import Head, Uploader
+from paxos.edge.uploader import PendingWrite, Uploader
 from paxos.errors import OutcomeUnknown
 from paxos.logging.setup import logger
 from statemachines.config_copy.machine import ConfigCopy
@@ -24,7 +24,7 @@ from statemachines.edge_config.mvcc import KEY, VALUE
 from tests.statemachines.test_config_copy import follow
 
 KEYS = ("a/1", "a/2", "g/1")
-AREA = "a/.edge/x/"
+INTERNAL_PREFIX = "a/.edge/x/"
 
 
 class Cluster:
@@ -82,19 +82,25 @@ class Edge:
         twin.machine.restore(list(self.machine.snapshot()))
         return twin
 
-    def head(self) -> Head | None:
+    def head(self) -> PendingWrite | None:
         answer = self.machine.watch(head_query())
-        return None if answer is None else Head(*decode_head(answer))
+        return None if answer is None else PendingWrite(*decode_head(answer))
 
     def send(self) -> None:
         """Try once to upload the oldest pending write."""
         head = self.head()
         if head is not None:
             sender = Uploader(
-                self.cluster, self, "config", AREA, logger(), self.rules, self.judged.append
+                self.cluster,
+                self,
+                "config",
+                INTERNAL_PREFIX,
+                logger(),
+                self.rules,
+                self.judged.append,
             )
             try:
-                finished(sender.send(head))
+                run_sync(sender.send(head))
             except OutcomeUnknown:
                 pass  # it is tried again
 
@@ -113,18 +119,20 @@ def written(cluster: Cluster) -> list[tuple[str, bytes]]:
 
 
 def conflicts(cluster: Cluster) -> set[bytes]:
-    page = client.decode_page(cluster.machine.query(client.range_query(f"{AREA}conflicts/")))
+    page = client.decode_page(
+        cluster.machine.query(client.range_query(f"{INTERNAL_PREFIX}conflicts/"))
+    )
     return {item.value for item in page.items if item.content_type != client.JSON}
 
 
-def pair() -> tuple[Cluster, Edge]:
+def cluster_and_edge() -> tuple[Cluster, Edge]:
     cluster = Cluster(random.Random(1))
     cluster.apply(client.put_command("a/1", b"first"))
     return cluster, Edge(cluster)
 
 
 def test_write_at_an_edge_is_seen_there_at_once_and_in_the_cluster_later() -> None:
-    cluster, edge = pair()
+    cluster, edge = cluster_and_edge()
     revision = client.decode_put(edge.apply(client.put_command("a/1", b"new"))).revision
     assert revision > 2**62  # no revision of the cluster's yet
     assert edge.value("a/1") == b"new"
@@ -138,8 +146,8 @@ def test_write_at_an_edge_is_seen_there_at_once_and_in_the_cluster_later() -> No
     assert (item.value, item.mod_revision) == (b"new", 2)
 
 
-def test_list_at_an_edge_shows_what_waits_over_what_is_agreed() -> None:
-    cluster, edge = pair()
+def test_listing_at_an_edge_overlays_pending_writes_on_replicated_keys() -> None:
+    cluster, edge = cluster_and_edge()
     cluster.apply(client.put_command("a/2", b"agreed"))
     edge.follow()
     edge.apply(client.delete_command("a/1"))
@@ -152,8 +160,8 @@ def test_list_at_an_edge_shows_what_waits_over_what_is_agreed() -> None:
     assert [(item.key, item.size) for item in summary.items] == [("a/2", 6), ("a/3", 3)]
 
 
-def test_conditions_at_an_edge_hold_for_what_is_shown_there() -> None:
-    _, edge = pair()
+def test_compare_and_set_at_an_edge_sees_pending_writes() -> None:
+    _, edge = cluster_and_edge()
     first = client.decode_put(edge.apply(client.put_command("a/1", b"1"))).revision
     command = client.compare_and_set_command("a/1", first, b"2")
     assert client.decode_compare_and_set(edge.apply(command)).succeeded
@@ -163,12 +171,12 @@ def test_conditions_at_an_edge_hold_for_what_is_shown_there() -> None:
     assert again.current.value == b"2"
 
 
-def test_write_whose_key_was_changed_meanwhile_is_filed_with_what_stands_on_it() -> None:
-    cluster, edge = pair()
+def test_conflicting_write_and_its_dependents_are_saved_as_conflicts() -> None:
+    cluster, edge = cluster_and_edge()
     edge.apply(client.put_command("a/1", b"site"))
     head = edge.head()
     assert head is not None
-    file = f"{AREA}conflicts/1-{head.mark.hex()[:8]}"
+    file = f"{INTERNAL_PREFIX}conflicts/1-{head.digest.hex()[:8]}"
     edge.apply(client.put_command("a/1", b"site again"))
     edge.apply(client.put_command("a/2", b"apart"))
     cluster.apply(client.put_command("a/1", b"cluster"))
@@ -183,8 +191,8 @@ def test_write_whose_key_was_changed_meanwhile_is_filed_with_what_stands_on_it()
     assert edge.judged[2] == UploadResult({"a/2": b"apart"}, 5, {})
 
 
-def test_transaction_at_an_edge_goes_up_whole_or_not_at_all() -> None:
-    cluster, edge = pair()
+def test_edge_transaction_is_uploaded_atomically() -> None:
+    cluster, edge = cluster_and_edge()
     then = [client.Put("a/1", b"x"), client.Put("a/2", b"y"), client.Get("a/1")]
     result = client.decode_transaction(edge.apply(client.transaction_command((), then)))
     assert isinstance(result.results[2], client.KeyValue)
@@ -196,16 +204,16 @@ def test_transaction_at_an_edge_goes_up_whole_or_not_at_all() -> None:
     assert conflicts(cluster) == {b"x", b"y"}
 
 
-def test_outbox_that_is_full_refuses_and_says_why(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_full_outbox_rejects_writes_with_a_reason(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("statemachines.config_copy.outbox.WRITES_MAX", 1)
-    _, edge = pair()
+    _, edge = cluster_and_edge()
     edge.apply(client.put_command("a/1", b""))
     with pytest.raises(CommandFailed, match="1 writes wait for the cluster already"):
         edge.apply(client.put_command("a/1", b""))
 
 
-def test_write_with_more_keys_than_can_go_up_at_once_is_refused() -> None:
-    _, edge = pair()
+def test_write_with_too_many_keys_for_one_upload_is_rejected() -> None:
+    _, edge = cluster_and_edge()
     puts = [client.Put(f"a/{number}", b"") for number in range(127)]
     with pytest.raises(
         CommandFailed, match="too many keys for a write at an edge: the limit is 126"
@@ -213,9 +221,9 @@ def test_write_with_more_keys_than_can_go_up_at_once_is_refused() -> None:
         edge.apply(client.transaction_command((), puts))
 
 
-def settled_by(rule: str | Rule, *, later: bool) -> tuple[Cluster, Edge]:
+def resolve_conflict_with(rule: str | Rule, *, later: bool) -> tuple[Cluster, Edge]:
     """Write one key at both the site and the cluster, in the given order, and upload it."""
-    cluster, edge = pair()
+    cluster, edge = cluster_and_edge()
     edge.rules = Rules({"": "refuse", "a/": rule})
     cluster.time = 1000
     edge.apply(client.put_command("a/1", b"site"), time=2000 if later else 500)
@@ -237,10 +245,8 @@ def settled_by(rule: str | Rule, *, later: bool) -> tuple[Cluster, Edge]:
         (lambda conflict: None, True, b"cluster"),
     ],
 )
-def test_rule_for_a_prefix_settles_a_write_that_comes_too_late(
-    rule: str | Rule, later: bool, value: bytes
-) -> None:
-    cluster, edge = settled_by(rule, later=later)
+def test_prefix_rule_resolves_a_write_conflict(rule: str | Rule, later: bool, value: bytes) -> None:
+    cluster, edge = resolve_conflict_with(rule, later=later)
     assert edge.value("a/1") == value
     assert conflicts(cluster) == ({b"site"} if value == b"cluster" else set())
     (judged,) = edge.judged
@@ -248,9 +254,9 @@ def test_rule_for_a_prefix_settles_a_write_that_comes_too_late(
     assert judged.found == ({} if judged.applied else {"a/1": value})
 
 
-def test_last_writer_is_found_for_a_key_that_the_cluster_deleted() -> None:
+def test_last_writer_rule_compares_with_the_time_of_a_deletion() -> None:
     for time, there in ((5, None), (50, b"site")):
-        cluster, edge = pair()
+        cluster, edge = cluster_and_edge()
         edge.rules = Rules({"a/": "last-writer"})
         edge.apply(client.put_command("a/1", b"site"), time=time)
         cluster.time = 9
@@ -260,8 +266,8 @@ def test_last_writer_is_found_for_a_key_that_the_cluster_deleted() -> None:
         assert edge.value("a/1") == there
 
 
-def test_write_that_stands_on_a_merged_value_is_merged_too() -> None:
-    cluster, edge = pair()
+def test_write_that_depends_on_a_merged_write_is_merged_too() -> None:
+    cluster, edge = cluster_and_edge()
     edge.rules = Rules({"": lambda conflict: conflict.put(conflict.found + conflict.wanted)})
     edge.apply(client.put_command("a/1", b"1"))
     edge.apply(client.put_command("a/1", b"2"))
@@ -271,8 +277,8 @@ def test_write_that_stands_on_a_merged_value_is_merged_too() -> None:
     assert [value for _, value in written(cluster)][-2:] == [b"01", b"012"]
 
 
-def test_write_with_a_condition_is_never_forced() -> None:
-    cluster, edge = pair()
+def test_site_wins_rule_does_not_force_a_conditional_write() -> None:
+    cluster, edge = cluster_and_edge()
     edge.rules = Rules({"": "site-wins"})
     edge.apply(client.compare_and_set_command("a/1", b"first", b"site"))
     cluster.apply(client.put_command("a/1", b"cluster"))
@@ -280,7 +286,7 @@ def test_write_with_a_condition_is_never_forced() -> None:
     assert conflicts(cluster) == {b"site"}
 
 
-def test_rule_that_nobody_knows_or_that_changes_another_key_is_refused() -> None:
+def test_unknown_rule_or_rule_that_changes_another_key_is_rejected() -> None:
     with pytest.raises(
         ConfigurationInvalid, match="unknown conflict rule 'last': use refuse, last-writer"
     ):
@@ -293,7 +299,9 @@ def test_rule_that_nobody_knows_or_that_changes_another_key_is_refused() -> None
 @pytest.mark.slow
 @pytest.mark.parametrize("rule", ["refuse", "last-writer", "site-wins", "merge"])
 @pytest.mark.parametrize("fault", ["none", "clone", "old copy", "restore"])
-def test_writes_over_a_bad_link_are_applied_once_in_order_or_filed(fault: str, rule: str) -> None:
+def test_lossy_uploads_are_applied_once_in_order_or_saved_as_conflicts(
+    fault: str, rule: str
+) -> None:
     for seed in range(50):
         run(seed, fault, rule)
 

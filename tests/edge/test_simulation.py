@@ -12,7 +12,7 @@ from jepsen_like.cli.simulate import simulate_command
 from jepsen_like.edge_sim import program
 from jepsen_like.edge_sim.simulation import simulate
 from paxos.edge import failures, follower, resync, uploader
-from statemachines.config_copy.views import Views
+from statemachines.config_copy.views import OverlayCache
 from statemachines.edge_config import machine
 
 
@@ -45,7 +45,7 @@ async def never_watch(_):
 
 
 async def ignore_changes(self):
-    self.through = self.seen
+    self.through = self.max_revision
 
 
 async def paths_only(*_):
@@ -59,10 +59,10 @@ BUGS = {
     ),
     "equal writes share an idempotency key": (
         "exactly-once upload",
-        [(uploader.Head, "idempotency_key", property(lambda head: head.mark))],
+        [(uploader.PendingWrite, "idempotency_key", property(lambda head: head.digest))],
     ),
     "an oversized upload is retried": ("progress", [(failures, "_TOO_LONG", lambda _: None)]),
-    "later pages lack pending writes": ("read-your-writes", [(Views, "at", lambda *_: {})]),
+    "later pages lack pending writes": ("read-your-writes", [(OverlayCache, "at", lambda *_: {})]),
     "a download relies on the history": (
         "progress",
         [

@@ -11,13 +11,13 @@ from trio.testing import trio_test
 from paxos.core.errors import ConfigurationInvalid
 from paxos.edge.scope import choose_site
 from paxos.edge.site import open_edge
-from tests.edge.sites import ANY_PORT, Cluster, edge_of, settled
+from tests.edge.sites import ANY_PORT, Cluster, edge_client, wait_for_value
 
 SHARED = ("defaults/", "eu/defaults/", ".schemas")
 
 
 @pytest.mark.parametrize("own", ["eu/site-7/", "eu/site-7"])
-def test_only_prefix_that_is_not_shared_names_the_site_in_any_order(own):
+def test_site_name_is_the_only_unshared_prefix_regardless_of_order(own):
     for scope in permutations((*SHARED, own)):
         assert choose_site(scope, None, None) == ("eu/site-7", "")
 
@@ -65,10 +65,10 @@ async def test_edge_of_an_earlier_release_keeps_its_name_until_it_is_given_anoth
     async with Cluster(tmp_path / "cluster").up() as client:
 
         async def write(value, **options):
-            async with edge_of(client.urls[0], data, scope, **options) as edge:
+            async with edge_client(client.urls[0], data, scope, **options) as edge:
                 await edge.config.put("site-7/cam/fps", value)
-                await settled(client, "site-7/cam/fps", value)
-                await settled(edge, "site-7/cam/fps", value)
+                await wait_for_value(client, "site-7/cam/fps", value)
+                await wait_for_value(edge, "site-7/cam/fps", value)
             marks = [each for each in await client.config.list() if each.key.endswith("/mark")]
             return max(marks, key=lambda each: each.mod_revision).key.partition("/")[0]
 

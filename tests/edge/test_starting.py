@@ -20,7 +20,7 @@ from paxos.security.settings import CredentialsInvalid
 from paxos.storage import segment_file
 from paxos.storage.base import StorageError
 from paxos.testing.processes import free_base_port
-from tests.edge.sites import ANY_PORT, SCOPE, Cluster, edge_of, settled
+from tests.edge.sites import ANY_PORT, SCOPE, Cluster, edge_client, wait_for_value
 
 
 @pytest.fixture(autouse=True)
@@ -50,7 +50,7 @@ async def test_edge_starts_after_its_first_start_was_killed(left, tmp_path):
             (data / name).write_bytes(b"torn")
     async with Cluster(tmp_path / "cluster").up() as client:
         await client.config.put("site-7/fps", 25)
-        async with edge_of(client.urls[0], data) as edge:
+        async with edge_client(client.urls[0], data) as edge:
             assert (await edge.config.get("site-7/fps")).value == 25
 
 
@@ -58,7 +58,7 @@ async def test_edge_starts_after_its_first_start_was_killed(left, tmp_path):
 @trio_test
 async def test_log_that_was_used_is_never_mistaken_for_an_interrupted_start(lost, tmp_path):
     data = tmp_path / "edge"
-    async with Cluster(tmp_path / "cluster").up() as client, edge_of(client.urls[0], data):
+    async with Cluster(tmp_path / "cluster").up() as client, edge_client(client.urls[0], data):
         pass
     for name in lost:
         (data / name).unlink()
@@ -83,11 +83,11 @@ async def test_offline_edge_serves_its_copy_for_the_same_scopes_in_any_order(tmp
     main, scope = Cluster(tmp_path / "cluster"), ["site-7/", "global/", ".schemas"]
     async with main.up() as client:
         await client.config.put("site-7/fps", 25)
-        async with edge_of(main.url, tmp_path / "edge", scope):
+        async with edge_client(main.url, tmp_path / "edge", scope):
             pass
     for other in [*list(permutations(scope))[1::2], [*scope, "global/"]]:
         with trio.fail_after(30):
-            async with edge_of(main.url, tmp_path / "edge", list(other)) as edge:
+            async with edge_client(main.url, tmp_path / "edge", list(other)) as edge:
                 assert (await edge.config.get("site-7/fps")).value == 25
 
 
@@ -95,7 +95,7 @@ async def test_offline_edge_serves_its_copy_for_the_same_scopes_in_any_order(tmp
 @trio_test
 async def test_edge_without_a_usable_certificate_serves_and_uploads_once_it_has_one(tmp_path):
     machines = {"config": "statemachines.edge_config:EdgeConfig"}
-    secure = cluster.found(
+    secure = cluster.bootstrap_cluster(
         tmp_path / "c", replicas=1, machines=machines, secure=True, base_port=free_base_port(1)
     )
     certificate = secure.tls.files(secure.path, secure.cluster, None).certificate
@@ -118,7 +118,7 @@ async def test_edge_without_a_usable_certificate_serves_and_uploads_once_it_has_
                 await edge.client.submit("tasks", b"forwarded", timeout=0.3)
             assert edge.status()["edge"]["trouble"]["cause"] == "certificate"
             shutil.move(tmp_path / "kept", certificate)
-            await settled(client, "site-7/door", "open")
+            await wait_for_value(client, "site-7/door", "open")
 
 
 @pytest.mark.slow
@@ -132,9 +132,9 @@ async def test_edge_on_a_full_disk_serves_every_acknowledged_write_and_resumes(
     main, data = Cluster(tmp_path / "cluster"), tmp_path / "edge"
     async with main.up() as client:
         await client.config.put("site-7/fps", 25)
-        async with edge_of(main.url, data):
+        async with edge_client(main.url, data):
             pass
-    async with edge_of(main.url, data) as edge:
+    async with edge_client(main.url, data) as edge:
         await edge.config.put("site-7/door", "open")  # the log does not mark this slot as decided
     for has_space_later in (False, True):
         with monkeypatch.context() as full:
@@ -147,7 +147,7 @@ async def test_edge_on_a_full_disk_serves_every_acknowledged_write_and_resumes(
                 if has_space_later:
                     full.undo()
                     await edge.client.config.put("site-7/light", "on")
-    async with main.up() as client, edge_of(main.url, data):
-        found = await settled(client, "site-7/light", "on")
+    async with main.up() as client, edge_client(main.url, data):
+        found = await wait_for_value(client, "site-7/light", "on")
     values = {each.key: each.value for each in found if ".edge" not in each.key}
     assert values == {"site-7/fps": 25, "site-7/door": "open", "site-7/light": "on"}

@@ -40,7 +40,7 @@ State = dict[str, tuple[bytes, int]]
 """Maps each key to its value and the revision of its last change."""
 
 
-class Place:
+class MachineHost:
     """A running state machine, with an event that signals its changes."""
 
     def __init__(self, machine: EdgeConfig) -> None:
@@ -58,7 +58,7 @@ class Place:
             self.changed = trio.Event()
 
 
-class Cluster(Place):
+class Cluster(MachineHost):
     """The configuration store and its complete history."""
 
     def __init__(self, keep: int) -> None:
@@ -95,7 +95,7 @@ def state_of(machine: EdgeConfig) -> State:
     }
 
 
-class Stretch:
+class Hop:
     """One cable or process on a network route."""
 
     def __init__(self) -> None:
@@ -106,10 +106,10 @@ class Stretch:
         self.is_up, self.since = is_up, trio.current_time()
 
 
-class Link:
+class Route:
     """A lossy network route of one or more hops, each of which can go down."""
 
-    def __init__(self, rng: random.Random, *stretches: Stretch) -> None:
+    def __init__(self, rng: random.Random, *stretches: Hop) -> None:
         self._rng = rng
         self._stretches = stretches
 
@@ -132,14 +132,14 @@ class Link:
         return False
 
 
-class Wire:
+class FakeClient:
     """A fake client with exactly the guarantees of ``paxos.Client``."""
 
     urls = ("tcp://somewhere:1",)
     forbids = False
     """Whether the cluster denies all writes from edges."""
 
-    def __init__(self, place: Place, link: Link | None, rng: random.Random) -> None:
+    def __init__(self, place: MachineHost, link: Route | None, rng: random.Random) -> None:
         self._place = place
         self._link = link
         self._rng = rng
@@ -198,7 +198,7 @@ class Wire:
             await trio.sleep(0.01 if self._link is None or self._link.is_up else 2)
 
 
-class Edge(Place):
+class Edge(MachineHost):
     """An edge whose copy survives crashes of its process."""
 
     def __init__(
@@ -210,15 +210,15 @@ class Edge(Place):
         rule: str = "refuse",
     ) -> None:
         super().__init__(make(EdgeConfigLimits(keep_revisions=50)))
-        self.cable = Stretch()
-        self.process = Stretch()
+        self.cable = Hop()
+        self.process = Hop()
         self.relay = relay
         way = [self.cable] if relay is None else [self.cable, relay.process, *relay.way]
         self.way = way
         """The hops between this edge and the cluster."""
-        self.link = Link(rng, *way)
+        self.link = Route(rng, *way)
         """To the cluster."""
-        self.near = Link(rng, *way[:2])
+        self.near = Route(rng, *way[:2])
         """To the relay."""
         self.judged: list[UploadResult] = []
         self.errors: list[str] = []
@@ -233,7 +233,7 @@ class Edge(Place):
 
     def apply(self, command: bytes) -> bytes:
         answer = super().apply(command)
-        if self.machine._life:
+        if self.machine._cluster_id:
             self.look(self)
         return answer
 
@@ -256,8 +256,8 @@ class Edge(Place):
 
     def _follower(self) -> Follower:
         @asynccontextmanager
-        async def opening(place: Place, link: Link) -> AsyncIterator[Any]:
-            yield Wire(place, link, self._rng)
+        async def opening(place: MachineHost, link: Route) -> AsyncIterator[Any]:
+            yield FakeClient(place, link, self._rng)
 
         log = SimpleNamespace(
             info=lambda *_, **__: None,
@@ -265,7 +265,7 @@ class Edge(Place):
             error=lambda text, why: self.errors.append(why),
         )
         relay = self.relay
-        local: Any = Wire(self, None, self._rng)
+        local: Any = FakeClient(self, None, self._rng)
         return Follower(
             lambda: opening(self._cluster, self.link),
             None if relay is None else lambda: opening(relay, self.near),
@@ -274,12 +274,12 @@ class Edge(Place):
             name="xyz"[len(self.way) // 2],
             local=local,
             rate=100_000,
-            ages=self.ages,
+            staleness=self.ages,
             uplink=Uplink(log),
             log=log,
             rng=self._rng,
             rules=self._rules,
-            tell=self.judged.append,
+            on_result=self.judged.append,
         )
 
     def put(self, key: str, value: bytes) -> bool:

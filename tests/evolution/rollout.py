@@ -89,14 +89,14 @@ class Rollout:
             await self.more_writes()
             if await self._catches_up(node):
                 return ""
-            await self.processes.wait_end(node)
+            await self.processes.wait_exit(node)
         output = " ".join(log.read_text(encoding="utf-8").split())
         assert output, f"node {node} exited without a message"
         return output
 
     async def _catches_up(self, node: int) -> bool:
         slot, _ = await self.client.query("shop", typed.request_bytes(shop.Stock()))
-        while self.processes.ended(node) is None:
+        while self.processes.exit_status(node) is None:
             with suppress(paxos.PaxosError):  # the node is exiting
                 if (await self.status(node))["applied_through"] >= slot:
                     return True
@@ -152,7 +152,9 @@ def install(file: cluster.ClusterFile, node: int, source: str) -> None:
 async def under_load(directory: Path) -> AsyncIterator[Rollout]:
     """Run the original code, with every command in the log. At the end, check the data."""
     machines = {"shop": "shop:machine"}
-    file = cluster.found(directory, replicas=3, machines=machines, base_port=free_base_port(3))
+    file = cluster.bootstrap_cluster(
+        directory, replicas=3, machines=machines, base_port=free_base_port(3)
+    )
     for node in NODES:
         install(file, node, ORIGINAL)
 

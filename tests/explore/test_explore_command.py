@@ -76,7 +76,7 @@ def test_disjoint_quorums_are_a_violation_if_the_core_accepts_them(explore, monk
 
 
 @pytest.mark.parametrize(("options", "limit"), [("--time 0", "time"), ("--memory 1", "memory")])
-def test_exceeded_limit_is_unknown(explore, options, limit):
+def test_verdict_is_unknown_when_a_limit_is_exceeded(explore, options, limit):
     status, output = explore(options)
     assert status == 2
     assert f"unknown: no violation so far, but the {limit} limit ended the search" in output

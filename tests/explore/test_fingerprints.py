@@ -20,7 +20,7 @@ def test_fingerprint_of_similar_values_differs():
         *({1: 0, 2: 0}, {2: 0, 1: 0}, [shared, shared], [[], []]),
     ]
     table = Fingerprints()
-    fingerprints = [table.of(value) for value in values]
+    fingerprints = [table.fingerprint(value) for value in values]
     assert len(set(fingerprints)) == len(values)
     assert [repr(table.rebuild(each)) for each in fingerprints] == list(map(repr, values))
 
@@ -28,25 +28,25 @@ def test_fingerprint_of_similar_values_differs():
 def test_fingerprint_of_a_set_ignores_order_and_duplicates():
     table = Fingerprints()
     one, two = Prepare(Ballot(1, 1), 0), Prepare(Ballot(2, 1), 0)
-    assert table.of({0, 8}) == table.of({8, 0})
-    assert table.of(Unordered([one, two, one])) == table.of(Unordered([two, one]))
+    assert table.fingerprint({0, 8}) == table.fingerprint({8, 0})
+    assert table.fingerprint(Unordered([one, two, one])) == table.fingerprint(Unordered([two, one]))
 
 
 def test_rebuilt_node_keeps_its_aliases_and_shares_nothing_mutable():
     table = Fingerprints()
-    fingerprint = table.of(Node(voter(1), 0, Bounds()))
+    fingerprint = table.fingerprint(Node(voter(1), 0, Bounds()))
     first, second = table.rebuild(fingerprint), table.rebuild(fingerprint)
     assert first.agreement.learner._configurations is first.agreement.configurations
     first.step(Action.CAMPAIGN, Bounds())
-    assert table.of(first) != table.of(second) == fingerprint
+    assert table.fingerprint(first) != table.fingerprint(second) == fingerprint
 
 
 def test_fingerprint_covers_a_field_that_is_added_to_the_core():
     table, node = Fingerprints(), Node(voter(1), 0, Bounds())
-    before = table.of(node)
+    before = table.fingerprint(node)
     node.agreement.proposer._clock.added = [7]
-    assert table.of(node) != before
-    assert table.rebuild(table.of(node)).agreement.proposer._clock.added == [7]
+    assert table.fingerprint(node) != before
+    assert table.rebuild(table.fingerprint(node)).agreement.proposer._clock.added == [7]
 
 
 @pytest.mark.parametrize(
@@ -56,12 +56,12 @@ def test_fingerprint_of_an_unknown_type_is_an_error(value):
     node = Node(voter(1), 0, Bounds())
     node.agreement.acceptor.added = value
     with pytest.raises(TypeError, match=f"cannot fingerprint .*{type(value).__name__}"):
-        Fingerprints().of(node)
+        Fingerprints().fingerprint(node)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
-def test_node_that_is_rebuilt_before_each_step_behaves_like_one_that_is_not(seed):
+def test_node_rebuilt_from_its_fingerprint_behaves_like_the_original(seed):
     rng, table = Random(seed), Fingerprints()
     bounds = Bounds(slots=3, change_to=(2, 3))
     nodes = [Node(me, 1, bounds) for me in bounds.nodes]
@@ -73,9 +73,11 @@ def test_node_that_is_rebuilt_before_each_step_behaves_like_one_that_is_not(seed
         if rng.random() < 0.9:
             actions = [each for each in actions if each not in (Action.CAMPAIGN, Action.CRASH)]
         if events := inbox + actions:
-            event, copy = rng.choice(events), table.rebuild(table.of(node))
+            event, copy = rng.choice(events), table.rebuild(table.fingerprint(node))
             facts = node.step(event, bounds)
-            assert table.of(Unordered(copy.step(event, bounds))) == table.of(Unordered(facts))
-            assert table.of(copy) == table.of(node)
+            assert table.fingerprint(Unordered(copy.step(event, bounds))) == table.fingerprint(
+                Unordered(facts)
+            )
+            assert table.fingerprint(copy) == table.fingerprint(node)
             sent += [fact for fact in facts if fact not in sent]
     assert len(sent) > 10

@@ -7,7 +7,7 @@ import pytest
 from jepsen_like.explore.bounds import Bounds
 from jepsen_like.explore.node import Action, Node
 from jepsen_like.explore.search import search, visit
-from jepsen_like.explore.space import Space, members
+from jepsen_like.explore.space import StateSpace, iter_bits
 from paxos.core.messages import Promise
 
 
@@ -22,7 +22,7 @@ def reachable(space, successors):
 
 
 def moves_in(space):
-    return lambda state: [space.saturated(each) for _, _, each in space.successors(state)]
+    return lambda state: [space.saturate(each) for _, _, each in space.successors(state)]
 
 
 def single_steps_in(space):
@@ -31,7 +31,7 @@ def single_steps_in(space):
         campaigns = sum(space._summary(node)[1] for node in nodes)
         for place, node in enumerate(nodes):
             for event in space.events(node, space.inbox(state, place)):
-                if space.meaning[event] is not Action.CAMPAIGN or campaigns < space.bounds.ballots:
+                if space.by_bit[event] is not Action.CAMPAIGN or campaigns < space.bounds.ballots:
                     step = space.step(node, event)
                     assert step.violation is None
                     yield (*nodes[:place], step.node, *nodes[place + 1 :], facts | step.facts)
@@ -42,12 +42,12 @@ def single_steps_in(space):
 @pytest.mark.parametrize("voters", [3, pytest.param(4, marks=pytest.mark.slow)])
 def test_symmetry_leaves_one_state_of_each_orbit(voters):
     bounds = Bounds(voters=voters, proposers=1, ballots=1)
-    space = Space(bounds)
+    space = StateSpace(bounds)
     states = reachable(space, moves_in(space))
     orbits = {space.canonical(state) for state in states}
     assert orbits <= states
     assert len(states) / math.factorial(voters - 1) <= len(orbits) < len(states)
-    assert visit(Space(bounds), lambda: None).states == len(orbits)
+    assert visit(StateSpace(bounds), lambda: None).states == len(orbits)
 
 
 def test_symmetries_fix_proposers_and_preserve_both_configurations():
@@ -67,22 +67,27 @@ def test_symmetries_fix_proposers_and_preserve_both_configurations():
     ids=str,
 )
 def test_reduced_search_reaches_every_node_state_and_ledger_of_the_full_search(bounds):
-    reduced, full = Space(bounds), Space(bounds, discards=False)
+    reduced, full = StateSpace(bounds), StateSpace(bounds, discard_stale=False)
     few, many = reachable(reduced, moves_in(reduced)), reachable(full, single_steps_in(full))
 
     def ledgers(space, states):
         sets = {state[-1] & space.ledger for state in states}
-        return {frozenset(reduced.table.of(space.meaning[b]) for b in members(s)) for s in sets}
+        return {
+            frozenset(reduced.table.fingerprint(space.by_bit[b]) for b in iter_bits(s))
+            for s in sets
+        }
 
     assert len(few) < len(many)
     nodes = {node for state in many for node in state[:-1]}
-    assert set(reduced._next) == {reduced.table.of(full.table.rebuild(node)) for node in nodes}
+    assert set(reduced._successors) == {
+        reduced.table.fingerprint(full.table.rebuild(node)) for node in nodes
+    }
     assert ledgers(reduced, few) == ledgers(full, many)
 
 
 def test_search_keeps_all_promises_if_a_discarded_one_would_have_had_an_effect(monkeypatch):
     bounds = Bounds(voters=2, proposers=1, ballots=1)
-    expected = visit(Space(bounds, discards=False), lambda: None)
-    monkeypatch.setattr(Node, "awaits", lambda _, fact: not isinstance(fact.content, Promise))
-    assert visit(Space(bounds), lambda: None).states < expected.states
+    expected = visit(StateSpace(bounds, discard_stale=False), lambda: None)
+    monkeypatch.setattr(Node, "is_awaiting", lambda _, fact: not isinstance(fact.content, Promise))
+    assert visit(StateSpace(bounds), lambda: None).states < expected.states
     assert search(bounds, math.inf, math.inf) == expected

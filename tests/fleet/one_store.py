@@ -22,7 +22,7 @@ EPOCH = 1_700_000_000_000_000
 """Replicated time when trio's clock is at 0, in microseconds."""
 
 
-class OneStore:
+class FakeStore:
     """The state machine; every command is a slot."""
 
     def __init__(self) -> None:
@@ -46,7 +46,7 @@ class Clock:
     now: Callable[[], float] = trio.current_time
 
 
-class Link:
+class FakeConnection:
     """A connection to the store, with the client methods that recipes and the fleet use.
 
     Attributes:
@@ -55,7 +55,7 @@ class Link:
         after: Called after the command is applied. If it raises, the response is lost.
     """
 
-    def __init__(self, store: OneStore) -> None:
+    def __init__(self, store: FakeStore) -> None:
         self.store = store
         self.commands = 0
         self.before: Callable[[int], None] = lambda _: None
@@ -110,6 +110,6 @@ class Link:
         raise RequestRefused("no answer in time")
 
 
-def lost(_: int) -> None:
+def lose_connection(_: int) -> None:
     """A ``before`` or ``after`` hook that leaves the command's outcome unknown."""
     raise OutcomeUnknown("the connection was lost")

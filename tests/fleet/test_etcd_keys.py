@@ -18,12 +18,15 @@ from statemachines.edge_config.kv.types import Put, Range
 from tests.client.test_config_any_key import KEYS, LARGE, run
 
 
-def test_schema_judges_values_of_etcd_clients_and_names_their_keys_printably() -> None:
+def test_schema_validates_etcd_values_and_escapes_binary_keys() -> None:
     async def scenario(client: Any, kv: KvClient) -> None:
         for key, value in {b"/app/ok": b"25", b"/app/\x00": b"x", b"/app/raw": b"\xff"}.items():
             await kv.put(Put(key, value))
         done = await client.schemas.set("/app", {"type": "integer"})
-        assert [str(each).split()[0] for each in done.misfits] == ["bytes:///app/%00", "/app/raw"]
+        assert [str(each).split()[0] for each in done.violations] == [
+            "bytes:///app/%00",
+            "/app/raw",
+        ]
         with pytest.raises(ValueRefused):
             await client.checked_config.put("/app/new", "x")
         await client.checked_config.put("app/new", "x")
@@ -32,7 +35,7 @@ def test_schema_judges_values_of_etcd_clients_and_names_their_keys_printably() -
     run(scenario)
 
 
-def test_site_status_expects_of_a_released_edge_only_the_keys_that_it_can_name() -> None:
+def test_site_status_expects_only_path_keys_from_an_older_edge() -> None:
     async def scenario(client: Any, kv: KvClient) -> None:
         path = (await kv.put(Put(b"a/fps", b"\xff"))).revision
         other = (await kv.put(Put(b"a//fps", b"25"))).revision
@@ -40,9 +43,9 @@ def test_site_status_expects_of_a_released_edge_only_the_keys_that_it_can_name()
             await kv.put(Put(b"z" + key[:100] + b"//.edge/reports/edges/e", b"\xff"))
         await client.fleet.report("a", runs={"fps": 25})
         partial = EdgeReport(SyncStatus(path, 1), other, ("a/",), 0, 0)
-        released = {k: v for k, v in json.loads(partial.packed()).items() if k != "any_key"}
-        complete = replace(partial, holding=SyncStatus(other, 2))
-        for report, wanted in [(released, path), (json.loads(complete.packed()), other)]:
+        released = {k: v for k, v in json.loads(partial.encode()).items() if k != "any_key"}
+        complete = replace(partial, sync_status=SyncStatus(other, 2))
+        for report, wanted in [(released, path), (json.loads(complete.encode()), other)]:
             await client.config.put(report_key("a", "e", is_edge=True), report)
             (site,) = await client.fleet.sites()
             assert (site.revision, site.wanted) == (wanted, wanted)

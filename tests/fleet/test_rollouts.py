@@ -19,7 +19,7 @@ from paxos.errors import OutcomeUnknown
 from paxos.fleet.fleet import Fleet
 from paxos.fleet.key_layout import report_key
 from paxos.fleet.reports import EdgeReport, ProgramReport
-from paxos.fleet.rollout_plan import SITES_MAX, Stage, ordered, staged
+from paxos.fleet.rollout_plan import SITES_MAX, Stage, build_stages, order_sites
 from paxos.fleet.rollouts import Rollout, Rollouts
 from paxos.fleet.schemas import Schemas
 from paxos.fleet.sync_status import SyncStatus
@@ -31,8 +31,8 @@ from statemachines.edge_config.client import (
     put_command,
 )
 from statemachines.edge_config.format import JSON, TEXT
-from tests.client.ways import WAYS
-from tests.fleet.one_store import Link, OneStore, lost
+from tests.client.ways import FLAVORS
+from tests.fleet.one_store import FakeConnection, FakeStore, lose_connection
 
 SITES = [f"site-{number:03}" for number in range(100)]
 CANARY = ["site-042", "site-007"]
@@ -40,36 +40,38 @@ CANARY = ["site-042", "site-007"]
 Settings = dict[str, tuple[bytes, str]]
 
 
-async def settings(store: OneStore) -> Settings:
+async def settings(store: FakeStore) -> Settings:
     """Return all user keys with their values and content types."""
-    items = [item async for item in EdgeConfigClient(Link(store)).items()]
+    items = [item async for item in EdgeConfigClient(FakeConnection(store)).items()]
     return {item.key: (item.value, item.content_type) for item in items if item.key[0] != "."}
 
 
-async def with_sites(store: OneStore, sites: list[str] = SITES) -> Settings:
+async def populate_sites(store: FakeStore, sites: list[str] = SITES) -> Settings:
     """Give every second site the setting ``fps``, and return all settings."""
-    config = EdgeConfigClient(Link(store))
+    config = EdgeConfigClient(FakeConnection(store))
     for site in sites[::2]:
         await config.put(f"{site}/fps", site.encode(), "text/x-any")
     return await settings(store)
 
 
-async def report(store: OneStore, site: str, health: Any, detail: str = "") -> None:
-    value = ProgramReport(health, detail).packed()
-    await EdgeConfigClient(Link(store)).put(report_key(site, "main", is_edge=False), value, JSON)
+async def report(store: FakeStore, site: str, health: Any, detail: str = "") -> None:
+    value = ProgramReport(health, detail).encode()
+    await EdgeConfigClient(FakeConnection(store)).put(
+        report_key(site, "main", is_edge=False), value, JSON
+    )
 
 
-def of_users(there: Settings) -> Settings:
+def user_settings(there: Settings) -> Settings:
     return {key: value for key, value in there.items() if "/.edge/" not in key}
 
 
 @trio_test
-async def test_rollout_stopped_at_a_tenth_by_bad_health_is_rolled_back_exactly(
+async def test_rollout_stopped_by_bad_health_at_10_percent_is_rolled_back_exactly(
     autojump_clock: MockClock,
 ) -> None:
-    store = OneStore()
-    before = await with_sites(store)
-    rollouts = Rollouts(Link(store))
+    store = FakeStore()
+    before = await populate_sites(store)
+    rollouts = Rollouts(FakeConnection(store))
     await rollouts.start("faster", {"fps": 30}, sites=SITES, canary=CANARY, soak=600)
     stages: list[tuple[str, int]] = []
     is_written = trio.Event()
@@ -91,24 +93,24 @@ async def test_rollout_stopped_at_a_tenth_by_bad_health_is_rolled_back_exactly(
     assert stopped.why == f"bad health at {rollout_sites[8]} (too hot)"
     assert stages[0] == ("canary", 0)
     assert 600 <= trio.current_time() < 700  # the soak time of the canary sites
-    now = of_users(await settings(store))
+    now = user_settings(await settings(store))
     changed = {key for key in now if now[key] != before.get(key)}
     assert changed == {f"{site}/fps" for site in rollout_sites[:10]}
     assert all(now[key] == (b"30", JSON) for key in changed)
 
     await rollouts.rollback("faster")
     assert (await rollouts.drive("faster")).phase == "rolled back"
-    assert of_users(await settings(store)) == before
+    assert user_settings(await settings(store)) == before
     assert await rollouts.kept("faster") == ()
     await rollouts.forget("faster")
     assert await rollouts.list() == ()
 
 
 @trio_test
-async def test_rollout_that_goes_well_reaches_all_sites(autojump_clock: MockClock) -> None:
-    store = OneStore()
-    await with_sites(store)
-    rollouts = Rollouts(Link(store))
+async def test_healthy_rollout_reaches_all_sites(autojump_clock: MockClock) -> None:
+    store = FakeStore()
+    await populate_sites(store)
+    rollouts = Rollouts(FakeConnection(store))
     await rollouts.start(
         "faster", {"fps": 30, "codec": "av1"}, sites=SITES, delete=["old"], soak=60
     )
@@ -123,7 +125,7 @@ async def test_rollout_that_goes_well_reaches_all_sites(autojump_clock: MockCloc
     assert trio.current_time() >= 180
 
 
-def dies(at: int) -> Callable[[int], None]:
+def crash_at(at: int) -> Callable[[int], None]:
     """Return a ``before`` or ``after`` hook that kills the driver at command number ``at``."""
 
     def die(number: int) -> None:
@@ -135,19 +137,21 @@ def dies(at: int) -> Callable[[int], None]:
 
 @pytest.mark.parametrize(("when", "at"), [("after", 1), ("before", 2)])
 @trio_test
-async def test_drivers_that_die_at_every_step_leave_it_to_the_next(
+async def test_rollout_and_rollback_finish_when_the_driver_crashes_after_every_step(
     when: str, at: int, autojump_clock: MockClock
 ) -> None:
-    store = OneStore()
-    before = await with_sites(store)
-    await Rollouts(Link(store)).start("x", {"a": 1, "b": 2, "fps": 3}, sites=SITES, soak=1)
+    store = FakeStore()
+    before = await populate_sites(store)
+    await Rollouts(FakeConnection(store)).start(
+        "x", {"a": 1, "b": 2, "fps": 3}, sites=SITES, soak=1
+    )
 
     async def relay() -> tuple[str, int]:
         """Crash each driver after one step. Return the final phase and the number of crashes."""
         deaths = 0
         while True:
-            link = Link(store)
-            setattr(link, when, dies(at))
+            link = FakeConnection(store)
+            setattr(link, when, crash_at(at))
             try:
                 return (await Rollouts(link).drive("x")).phase, deaths
             except KeyboardInterrupt:
@@ -159,7 +163,7 @@ async def test_drivers_that_die_at_every_step_leave_it_to_the_next(
     now = await settings(store)
     assert len(now) == 300
     assert {now[f"{site}/fps"] for site in SITES} == {(b"3", JSON)}
-    await Rollouts(Link(store)).rollback("x")
+    await Rollouts(FakeConnection(store)).rollback("x")
     phase, deaths = await relay()
     assert phase == "rolled back"
     assert deaths > 3
@@ -167,13 +171,15 @@ async def test_drivers_that_die_at_every_step_leave_it_to_the_next(
 
 
 @trio_test
-async def test_answers_that_are_lost_do_no_harm(autojump_clock: MockClock) -> None:
-    store = OneStore()
-    before = await with_sites(store)
-    await Rollouts(Link(store)).start("x", {"fps": 3}, sites=SITES, soak=1)
-    link = Link(store)
-    link.after = lambda number: lost(number) if number % 2 else None
-    link.before = lambda number: lost(number) if number % 3 == 0 else None
+async def test_rollout_and_rollback_tolerate_lost_requests_and_responses(
+    autojump_clock: MockClock,
+) -> None:
+    store = FakeStore()
+    before = await populate_sites(store)
+    await Rollouts(FakeConnection(store)).start("x", {"fps": 3}, sites=SITES, soak=1)
+    link = FakeConnection(store)
+    link.after = lambda number: lose_connection(number) if number % 2 else None
+    link.before = lambda number: lose_connection(number) if number % 3 == 0 else None
     assert (await Rollouts(link).drive("x")).phase == "done"
     assert len(await settings(store)) == 100
     with pytest.raises(OutcomeUnknown):
@@ -184,29 +190,29 @@ async def test_answers_that_are_lost_do_no_harm(autojump_clock: MockClock) -> No
 
 
 @trio_test
-async def test_two_drivers_at_once_do_what_one_does(autojump_clock: MockClock) -> None:
-    store = OneStore()
-    before = await with_sites(store)
-    await Rollouts(Link(store)).start("x", {"fps": 3}, sites=SITES, soak=1)
+async def test_concurrent_drivers_give_the_same_result_as_one(autojump_clock: MockClock) -> None:
+    store = FakeStore()
+    before = await populate_sites(store)
+    await Rollouts(FakeConnection(store)).start("x", {"fps": 3}, sites=SITES, soak=1)
     for phase in ("done", "rolled back"):
         ends = []
 
         async def drive(ends: list[str] = ends) -> None:
-            ends.append((await Rollouts(Link(store)).drive("x")).phase)
+            ends.append((await Rollouts(FakeConnection(store)).drive("x")).phase)
 
         async with trio.open_nursery() as nursery:
             for _ in range(3):
                 nursery.start_soon(drive)
         assert ends == [phase] * 3
         if phase == "done":
-            await Rollouts(Link(store)).rollback("x")
+            await Rollouts(FakeConnection(store)).rollback("x")
     assert await settings(store) == before
 
 
-class Sleepy(Link):
+class SuspendedConnection(FakeConnection):
     """The connection of a driver whose machine sleeps before its first command arrives."""
 
-    def __init__(self, store: OneStore) -> None:
+    def __init__(self, store: FakeStore) -> None:
         super().__init__(store)
         self.woken = trio.Event()
 
@@ -216,14 +222,14 @@ class Sleepy(Link):
 
 
 @trio_test
-async def test_driver_that_slept_through_a_rollback_changes_nothing(
+async def test_driver_suspended_during_a_rollback_changes_nothing(
     autojump_clock: MockClock,
 ) -> None:
-    store = OneStore()
-    before = await with_sites(store)
-    clean = Rollouts(Link(store))
+    store = FakeStore()
+    before = await populate_sites(store)
+    clean = Rollouts(FakeConnection(store))
     await clean.start("x", {"fps": 3}, sites=SITES, soak=0)
-    link = Sleepy(store)
+    link = SuspendedConnection(store)
     ends = []
 
     async def drive() -> None:
@@ -240,13 +246,13 @@ async def test_driver_that_slept_through_a_rollback_changes_nothing(
 
 
 @trio_test
-async def test_rollback_leaves_what_somebody_else_changed_since_and_says_so(
+async def test_rollback_preserves_and_reports_keys_changed_by_other_writers(
     autojump_clock: MockClock,
 ) -> None:
-    store = OneStore()
-    await with_sites(store)
-    config = EdgeConfigClient(Link(store))
-    rollouts = Rollouts(Link(store))
+    store = FakeStore()
+    await populate_sites(store)
+    config = EdgeConfigClient(FakeConnection(store))
+    rollouts = Rollouts(FakeConnection(store))
     await config.put("site-001/old", b"1", TEXT)
     await config.put("site-002/old", b"2", TEXT)
     await rollouts.start("x", {"fps": 3}, delete=["old"], sites=SITES[:4], stages=[100], soak=0)
@@ -273,11 +279,11 @@ async def test_rollback_leaves_what_somebody_else_changed_since_and_says_so(
 
 
 @trio_test
-async def test_rollout_by_hand_waits_for_a_person_after_each_stage(
+async def test_manual_rollout_pauses_after_each_stage(
     autojump_clock: MockClock,
 ) -> None:
-    store = OneStore()
-    rollouts = Rollouts(Link(store))
+    store = FakeStore()
+    rollouts = Rollouts(FakeConnection(store))
     await rollouts.start("x", {"fps": 3}, sites=SITES, canary=CANARY, by_hand=True)
     reached = []
     while (rollout := await rollouts.drive("x")).phase == "paused":
@@ -290,19 +296,19 @@ async def test_rollout_by_hand_waits_for_a_person_after_each_stage(
 
 @pytest.mark.slow
 @trio_test
-async def test_rollout_waits_for_edges_that_lack_the_change_unless_told_otherwise(
+async def test_rollout_waits_for_lagging_edges_unless_skipped_or_tolerated(
     autojump_clock: MockClock,
 ) -> None:
-    store = OneStore()
-    config = EdgeConfigClient(Link(store))
+    store = FakeStore()
+    config = EdgeConfigClient(FakeConnection(store))
 
     async def edge(site: str) -> None:
         through = (await config.stats()).revision
-        value = EdgeReport(SyncStatus(1, 1), through, (f"{site}/",), 0, 0).packed()
+        value = EdgeReport(SyncStatus(1, 1), through, (f"{site}/",), 0, 0).encode()
         await config.put(report_key(site, "e", is_edge=True), value, JSON)
 
     await edge(CANARY[0])
-    rollouts = Rollouts(Link(store))
+    rollouts = Rollouts(FakeConnection(store))
     await rollouts.start("x", {"fps": 3}, sites=SITES, canary=CANARY, stages=[100], soak=0)
     with trio.move_on_after(1000):
         await rollouts.drive("x")
@@ -320,12 +326,12 @@ async def test_rollout_waits_for_edges_that_lack_the_change_unless_told_otherwis
 
 
 @trio_test
-async def test_bad_health_from_before_the_change_does_not_stop_it_and_a_person_can_go_on(
+async def test_only_new_bad_health_stops_a_rollout_and_resume_overrides_it(
     autojump_clock: MockClock,
 ) -> None:
-    store = OneStore()
+    store = FakeStore()
     await report(store, CANARY[0], "bad", "always")
-    rollouts = Rollouts(Link(store))
+    rollouts = Rollouts(FakeConnection(store))
     await rollouts.start("x", {"fps": 3}, sites=SITES, canary=CANARY, stages=[100], soak=10)
     with trio.move_on_after(5):
         await rollouts.drive("x")
@@ -337,14 +343,16 @@ async def test_bad_health_from_before_the_change_does_not_stop_it_and_a_person_c
 
 
 @trio_test
-async def test_pause_holds_at_once_and_what_is_over_is_refused(autojump_clock: MockClock) -> None:
-    store = OneStore()
-    rollouts = Rollouts(Link(store))
+async def test_pause_is_immediate_and_invalid_phase_transitions_are_rejected(
+    autojump_clock: MockClock,
+) -> None:
+    store = FakeStore()
+    rollouts = Rollouts(FakeConnection(store))
     await rollouts.start("x", {"fps": 3}, sites=SITES, canary=CANARY, soak=1000)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(rollouts.drive, "x")
         await trio.sleep(50)
-        await Rollouts(Link(store)).pause("x")
+        await Rollouts(FakeConnection(store)).pause("x")
         await trio.sleep(0.1)
         assert not nursery.child_tasks
     with pytest.raises(CommandFailed, match="x is paused: only a running rollout can be paused"):
@@ -364,32 +372,32 @@ async def test_pause_holds_at_once_and_what_is_over_is_refused(autojump_clock: M
 
 
 @trio_test
-async def test_rollout_that_is_half_forgotten_is_not_rolled_back_by_the_other_half(
+async def test_partially_deleted_rollout_cannot_be_rolled_back(
     autojump_clock: MockClock,
 ) -> None:
-    store = OneStore()
-    await with_sites(store)
-    rollouts = Rollouts(Link(store))
+    store = FakeStore()
+    await populate_sites(store)
+    rollouts = Rollouts(FakeConnection(store))
     await rollouts.start("x", {"fps": 3}, sites=SITES, soak=0)
     await rollouts.drive("x")
-    link = Link(store)
-    link.before = dies(3)
+    link = FakeConnection(store)
+    link.before = crash_at(3)
     with pytest.raises(KeyboardInterrupt):
         await Rollouts(link).forget("x")
     with pytest.raises(CommandFailed, match="x is forgotten already"):
         await rollouts.rollback("x")
     await rollouts.forget("x")
-    there = [item.key async for item in EdgeConfigClient(Link(store)).items(".rollouts")]
+    there = [item.key async for item in EdgeConfigClient(FakeConnection(store)).items(".rollouts")]
     assert there == []
 
 
 @trio_test
-async def test_rollout_keeps_to_schemas_at_its_start_and_on_its_way(
+async def test_rollout_validates_schemas_at_start_and_at_each_stage(
     autojump_clock: MockClock,
 ) -> None:
-    store = OneStore()
-    schemas = Schemas(Link(store))
-    rollouts = Rollouts(Link(store))
+    store = FakeStore()
+    schemas = Schemas(FakeConnection(store))
+    rollouts = Rollouts(FakeConnection(store))
     await schemas.set("*/fps", {"type": "integer"})
     with pytest.raises(RequestInvalid, match="site-042/fps does not fit the schema"):
         await rollouts.start("x", {"fps": "fast"}, sites=SITES, canary=CANARY)
@@ -425,8 +433,10 @@ async def test_rollout_keeps_to_schemas_at_its_start_and_on_its_way(
     ],
 )
 @trio_test
-async def test_rollout_that_cannot_be_is_refused(options: dict[str, Any], told: str) -> None:
-    link = Link(OneStore())
+async def test_invalid_rollout_is_rejected_before_any_write(
+    options: dict[str, Any], told: str
+) -> None:
+    link = FakeConnection(FakeStore())
     asked: dict[str, Any] = {"name": "x", "put": {"fps": 1}, "sites": ["a"]}
     with pytest.raises(RequestInvalid) as refused:
         await Rollouts(link).start(**(asked | options))
@@ -434,11 +444,11 @@ async def test_rollout_that_cannot_be_is_refused(options: dict[str, Any], told: 
     assert link.commands == 0
 
 
-def test_order_of_sites_is_the_same_for_ever_and_another_for_each_rollout() -> None:
-    first = ordered("faster", SITES, CANARY)
+def test_site_order_is_deterministic_and_differs_per_rollout() -> None:
+    first = order_sites("faster", SITES, CANARY)
     assert first[:5] == ("site-042", "site-007", "site-069", "site-027", "site-081")
-    assert ordered("faster", [*reversed(SITES)], CANARY) == first
-    assert ordered("slower", SITES, CANARY)[2:] != first[2:]
+    assert order_sites("faster", [*reversed(SITES)], CANARY) == first
+    assert order_sites("slower", SITES, CANARY)[2:] != first[2:]
     assert sorted(first) == SITES
 
 
@@ -449,13 +459,13 @@ def test_order_of_sites_is_the_same_for_ever_and_another_for_each_rollout() -> N
 def test_stages_that_would_add_no_site_are_left_out(
     sites: int, canaries: int, counts: list[int]
 ) -> None:
-    assert [stage.sites for stage in staged([1, 10, 100], canaries, sites)] == counts
-    assert staged([50], 0, 3) == (Stage("50%", 2),)
+    assert [stage.sites for stage in build_stages([1, 10, 100], canaries, sites)] == counts
+    assert build_stages([50], 0, 3) == (Stage("50%", 2),)
 
 
 @trio_test
-async def test_rollouts_are_listed_whatever_their_names_and_go_to_sites_that_reported() -> None:
-    link = Link(OneStore())
+async def test_rollouts_are_listed_by_name_and_default_to_all_reporting_sites() -> None:
+    link = FakeConnection(FakeStore())
     for site in ("b", "a"):
         await Fleet(link).report(site)
     rollouts = Rollouts(link)
@@ -466,14 +476,14 @@ async def test_rollouts_are_listed_whatever_their_names_and_go_to_sites_that_rep
 
 
 @trio_test
-async def test_values_too_long_for_one_step_go_in_several(autojump_clock: MockClock) -> None:
-    store = OneStore()
-    config = EdgeConfigClient(Link(store))
+async def test_large_values_are_split_across_several_steps(autojump_clock: MockClock) -> None:
+    store = FakeStore()
+    config = EdgeConfigClient(FakeConnection(store))
     for site in SITES[:3]:
         for setting in ("a", "b"):
             await config.put(f"{site}/{setting}", site.encode() * 100_000)
     before = await settings(store)
-    rollouts = Rollouts(Link(store))
+    rollouts = Rollouts(FakeConnection(store))
     await rollouts.start("x", {"a": "1", "b": "2"}, sites=SITES[:3], soak=0)
     assert (await rollouts.drive("x")).phase == "done"
     assert {value for value, _ in (await settings(store)).values()} == {b"1", b"2"}
@@ -482,8 +492,8 @@ async def test_values_too_long_for_one_step_go_in_several(autojump_clock: MockCl
     assert await settings(store) == before
 
 
-@pytest.mark.parametrize("run", WAYS.values(), ids=WAYS)
-def test_rollouts_work_in_each_way_of_calling(run: Any) -> None:
+@pytest.mark.parametrize("run", FLAVORS.values(), ids=FLAVORS)
+def test_rollouts_work_with_every_client_api(run: Any) -> None:
     async def scenario(client: Any) -> None:
         await client.config.put("a/fps", 25)
         await client.rollouts.start("x", {"fps": 30}, sites=["a", "b"], soak=0.2)
@@ -502,10 +512,10 @@ KEYS = ["a/x", "a/y", "b/x", "b/y", "c/x", "c/y"]
 EDITS = st.tuples(st.sampled_from(KEYS), st.sampled_from([None, b"1", b"2", b"7"]))
 
 
-class People:
+class ConcurrentEditors:
     """Other writers, which edit keys at any time and track the expected result."""
 
-    def __init__(self, store: OneStore) -> None:
+    def __init__(self, store: FakeStore) -> None:
         self.store = store
         self.there: Settings = {}
 
@@ -523,7 +533,7 @@ class People:
     st.lists(st.none() | EDITS | st.sampled_from(["dies", "is cut off", "hears nothing"])),
     st.integers(0, 8),
 )
-def test_whatever_happens_a_rollback_undoes_its_own_and_nothing_else(
+def test_rollback_under_random_faults_undoes_only_its_own_changes(
     first: list[tuple[str, bytes | None]],
     happens: list[tuple[str, bytes | None] | str | None],
     turns: int,
@@ -532,16 +542,16 @@ def test_whatever_happens_a_rollback_undoes_its_own_and_nothing_else(
     coming = iter(happens)
 
     async def scenario() -> None:
-        store = OneStore()
-        people = People(store)
+        store = FakeStore()
+        people = ConcurrentEditors(store)
         for edit in first:
             people.edit(*edit)
-        clean = Rollouts(Link(store))
+        clean = Rollouts(FakeConnection(store))
         await clean.start("r", {"x": "7"}, delete=["y"], sites=["a", "b", "c"], soak=0)
         for turn in count():
             if turn == turns:
                 await clean.rollback("r")
-            link = Link(store)
+            link = FakeConnection(store)
             link.before, link.after = partial(before, people), after
             try:
                 rollout = await Rollouts(link).drive("r")
@@ -553,12 +563,12 @@ def test_whatever_happens_a_rollback_undoes_its_own_and_nothing_else(
 
     unheard: list[int] = []
 
-    def before(people: People, number: int) -> None:
+    def before(people: ConcurrentEditors, number: int) -> None:
         match next(coming, None):
             case "dies":
                 raise KeyboardInterrupt
             case "is cut off":
-                lost(number)
+                lose_connection(number)
             case "hears nothing":
                 unheard.append(number)
             case (str() as key, value):
@@ -566,15 +576,15 @@ def test_whatever_happens_a_rollback_undoes_its_own_and_nothing_else(
 
     def after(number: int) -> None:
         if unheard:
-            lost(unheard.pop())
+            lose_connection(unheard.pop())
 
     trio.run(scenario, clock=MockClock(autojump_threshold=0))
 
 
-class Slow(Link):
+class SlowConnection(FakeConnection):
     """A connection that delays requests and responses randomly."""
 
-    def __init__(self, store: OneStore, rng: Random) -> None:
+    def __init__(self, store: FakeStore, rng: Random) -> None:
         super().__init__(store)
         self._rng = rng
 
@@ -591,16 +601,16 @@ class Slow(Link):
         return await super().query(machine, query, *more, **named)
 
 
-def play(seed: int) -> None:
+def run_seed(seed: int) -> None:
     """Run drivers, other writers and a rollback concurrently."""
     rng = Random(seed)
 
     async def scenario() -> None:
-        store = OneStore()
-        people = People(store)
+        store = FakeStore()
+        people = ConcurrentEditors(store)
         for _ in range(rng.randrange(8)):
             people.edit(rng.choice(KEYS), rng.choice([None, b"1", b"7"]))
-        clean = Rollouts(Link(store))
+        clean = Rollouts(FakeConnection(store))
         await clean.start(
             "r", {"x": "7"}, delete=["y"], sites=["a", "b", "c"], soak=rng.choice([0, 2])
         )
@@ -608,7 +618,9 @@ def play(seed: int) -> None:
         async def drive() -> None:
             while True:
                 with trio.move_on_after(rng.random() * 60):
-                    if (await Rollouts(Slow(store, rng)).drive("r")).phase == "rolled back":
+                    if (
+                        await Rollouts(SlowConnection(store, rng)).drive("r")
+                    ).phase == "rolled back":
                         return
                 await trio.sleep(rng.random())
 
@@ -622,24 +634,24 @@ def play(seed: int) -> None:
                 nursery.start_soon(drive)
             nursery.start_soon(edit)
             await trio.sleep(rng.random() * 40)
-            await Rollouts(Slow(store, rng)).rollback("r")
+            await Rollouts(SlowConnection(store, rng)).rollback("r")
         assert await settings(store) == people.there, f"seed {seed}"
 
     trio.run(scenario, clock=MockClock(autojump_threshold=0))
 
 
 @pytest.mark.slow
-def test_drivers_beside_each_other_and_people_who_edit_never_lose_a_value() -> None:
+def test_concurrent_drivers_and_editors_never_lose_a_value() -> None:
     for seed in range(60):
-        play(seed)
+        run_seed(seed)
 
 
 @trio_test
-async def test_one_name_in_place_of_a_list_is_one_site_or_setting() -> None:
-    store = OneStore()
-    await with_sites(store, ["site-7"])
-    rollouts = Rollouts(Link(store))
+async def test_single_string_is_accepted_for_a_list_of_sites_or_settings() -> None:
+    store = FakeStore()
+    await populate_sites(store, ["site-7"])
+    rollouts = Rollouts(FakeConnection(store))
     begun = await rollouts.start("one", {}, delete="fps", sites="site-7", canary="site-7", soak=0)
     assert begun.sites == ("site-7",)
     await rollouts.drive("one")
-    assert of_users(await settings(store)) == {}
+    assert user_settings(await settings(store)) == {}

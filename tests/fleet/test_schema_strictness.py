@@ -11,14 +11,14 @@ from trio.testing import trio_test
 from paxos.fleet.json_schema import SchemaInvalid, Validator
 from paxos.fleet.schemas import Schemas
 from statemachines.edge_config.format import JSON, TEXT
-from tests.fleet.one_store import Link, OneStore
+from tests.fleet.one_store import FakeConnection, FakeStore
 
 DRAFT_4, DRAFT_7 = (f"http://json-schema.org/draft-0{n}/schema#" for n in (4, 7))
 SLOW, TYPO = "^(a|aa|a)+$", "a" * 60 + "_"
 
 
-def faults(schema, text, content_type=JSON):
-    return [str(each) for each in Validator(schema).faults(text.encode(), content_type)]
+def violations_of(schema, text, content_type=JSON):
+    return [str(each) for each in Validator(schema).validate(text.encode(), content_type)]
 
 
 @pytest.mark.parametrize("content_type", [JSON, TEXT])
@@ -26,7 +26,7 @@ def faults(schema, text, content_type=JSON):
     "text", ["NaN", "-Infinity", "1e999999999", "\ufeff5", '{"a": "x", "a": 1}', "[NaN]"]
 )
 def test_text_that_is_not_strict_json_is_refused(text, content_type):
-    assert faults({"type": ["number", "object", "array"]}, text, content_type)
+    assert violations_of({"type": ["number", "object", "array"]}, text, content_type)
 
 
 @pytest.mark.parametrize(
@@ -49,12 +49,12 @@ def test_text_that_is_not_strict_json_is_refused(text, content_type):
     ],
 )
 def test_schema_separates_valid_from_invalid(schema, valid, invalid):
-    assert not faults(schema, valid)
-    assert faults(schema, invalid)
+    assert not violations_of(schema, valid)
+    assert violations_of(schema, invalid)
 
 
-def test_fault_shows_numbers_as_they_were_written():
-    assert faults({"multipleOf": 0.25}, "1.10") == ["1.10 is not a multiple of 0.25"]
+def test_violation_shows_numbers_as_they_were_written():
+    assert violations_of({"multipleOf": 0.25}, "1.10") == ["1.10 is not a multiple of 0.25"]
 
 
 @pytest.mark.parametrize(
@@ -67,25 +67,29 @@ def test_fault_shows_numbers_as_they_were_written():
         ({"patternProperties": {SLOW: True}, "additionalProperties": False}, {TYPO: 1}),
     ],
 )
-def test_pattern_that_backtracks_without_end_refuses_the_value(schema, value, monkeypatch):
+def test_catastrophic_backtracking_times_out_and_rejects_the_value(schema, value, monkeypatch):
     pytest.importorskip("regex", reason="regex is in `schemas`, not installed")
     monkeypatch.setattr("paxos.fleet.schema_patterns.MATCH_TIMEOUT_S", 0.02)
-    (fault,) = faults(schema, json.dumps(value))
+    (fault,) = violations_of(schema, json.dumps(value))
     assert "simplify the pattern" in fault
 
 
 def test_patterns_work_without_the_regex_package(monkeypatch):
     monkeypatch.setitem(sys.modules, "regex", None)
-    assert not faults({"pattern": "^a"}, '"a"')
-    assert faults({"pattern": "^a"}, '"b"')
+    assert not violations_of({"pattern": "^a"}, '"a"')
+    assert violations_of({"pattern": "^a"}, '"b"')
 
 
 @pytest.mark.parametrize("depth", range(490, 498))
-def test_deep_value_under_a_recursive_schema_gives_a_fault(depth):
+def test_deep_value_under_a_recursive_schema_gives_a_violation(depth):
     schema = {"items": {"$ref": "#"}, "type": "array"}
 
     def called_from(frames):  # the stack overflows in another place each time
-        return called_from(frames - 1) if frames else faults(schema, "[" * 490 + "1" + "]" * 490)
+        return (
+            called_from(frames - 1)
+            if frames
+            else violations_of(schema, "[" * 490 + "1" + "]" * 490)
+        )
 
     assert called_from(depth - 490)
 
@@ -114,8 +118,8 @@ def nested(depth):
 )
 @trio_test
 async def test_unusable_schema_is_refused_when_it_is_set(schema, said):
-    schemas = Schemas(Link(OneStore()))
-    for attempt in (schemas.try_out, schemas.set):
+    schemas = Schemas(FakeConnection(FakeStore()))
+    for attempt in (schemas.dry_run, schemas.set):
         with pytest.raises(SchemaInvalid) as caught:
             await attempt("a", schema)
         assert said in str(caught.value)
@@ -136,12 +140,12 @@ async def test_unusable_schema_is_refused_when_it_is_set(schema, said):
 )
 @trio_test
 async def test_usable_schema_is_set(schema):
-    schemas = Schemas(Link(OneStore()))
+    schemas = Schemas(FakeConnection(FakeStore()))
     await schemas.set("a", schema)
     assert await schemas.get("a") == schema
 
 
 def test_schema_stored_by_an_earlier_release_still_validates():
     schema = {"$schema": "urn:mine", "type": "integer", "$defs": {"a": {"$ref": "gone"}}}
-    assert not faults(schema, "1")
-    assert faults(schema, "1.5")
+    assert not violations_of(schema, "1")
+    assert violations_of(schema, "1.5")

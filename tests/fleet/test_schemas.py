@@ -26,8 +26,8 @@ from statemachines.edge_config.client import (
     RequestInvalid,
 )
 from statemachines.edge_config.format import BYTES, JSON, TEXT
-from tests.client.ways import WAYS
-from tests.fleet.one_store import Link, OneStore
+from tests.client.ways import FLAVORS
+from tests.fleet.one_store import FakeConnection, FakeStore
 
 FPS = {"type": "integer", "minimum": 1, "maximum": 60}
 
@@ -45,40 +45,42 @@ FPS = {"type": "integer", "minimum": 1, "maximum": 60}
         (b"25", BYTES, [f"it is {BYTES}: only text and JSON can fit a schema"]),
     ],
 )
-def test_value_is_judged_by_what_it_says(value: bytes, content_type: str, told: list[str]) -> None:
-    assert [str(fault) for fault in Validator(FPS).faults(value, content_type)] == told
+def test_value_is_parsed_by_content_type_and_validated(
+    value: bytes, content_type: str, told: list[str]
+) -> None:
+    assert [str(fault) for fault in Validator(FPS).validate(value, content_type)] == told
 
 
-def test_fault_names_the_place_in_the_value() -> None:
+def test_violation_names_the_path_within_the_value() -> None:
     schema = {"properties": {"area": {"items": {"minimum": 0}}}, "required": ["area", "name"]}
-    told = [str(fault) for fault in Validator(schema).faults(b'{"area": [4, -1]}', JSON)]
+    told = [str(fault) for fault in Validator(schema).validate(b'{"area": [4, -1]}', JSON)]
     assert told == ["at area/1: -1 is less than the minimum of 0", "'name' is a required property"]
 
 
-def test_fault_of_a_long_value_does_not_repeat_it() -> None:
-    (fault,) = Validator({"type": "integer"}).faults(b"x" * 1_000_000, TEXT)
+def test_violation_message_omits_a_long_value() -> None:
+    (fault,) = Validator({"type": "integer"}).validate(b"x" * 1_000_000, TEXT)
     assert fault.text == "this does not fit 'type': \"integer\""
 
 
-def test_value_that_is_nested_too_deeply_is_refused_and_no_crash() -> None:
+def test_too_deeply_nested_value_is_rejected_without_a_crash() -> None:
     depth = 2 * sys.getrecursionlimit()
     schema = {"$defs": {"list": {"items": {"$ref": "#/$defs/list"}}}, "$ref": "#/$defs/list"}
-    assert Validator(schema).faults(b"[" * depth + b"]" * depth, JSON)
+    assert Validator(schema).validate(b"[" * depth + b"]" * depth, JSON)
 
 
 @pytest.mark.parametrize("schema", [25, "integer", {"type": "whole"}, {"minimum": "1"}])
-def test_what_is_no_schema_is_refused(schema: Any) -> None:
+def test_invalid_schema_is_rejected(schema: Any) -> None:
     with pytest.raises(SchemaInvalid):
         Validator(schema)
 
 
-def test_schema_that_refers_elsewhere_is_refused_and_fetches_nothing() -> None:
+def test_schema_with_a_remote_ref_is_rejected_without_fetching_it() -> None:
     judge = Validator({"$ref": "http://127.0.0.1:9/schema.json"})
     with pytest.raises(SchemaInvalid, match=r"refers to 'http://127.0.0.1:9/schema.json'"):
-        judge.faults(b"25", JSON)
+        judge.validate(b"25", JSON)
 
 
-def test_schemas_without_their_library_say_how_to_install_it(
+def test_missing_jsonschema_package_gives_an_install_hint(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setitem(sys.modules, "jsonschema", None)
@@ -99,13 +101,13 @@ def test_schemas_without_their_library_say_how_to_install_it(
         ("*", ".well-known/name", True),
     ],
 )
-def test_schema_counts_for_whole_segments(prefix: str, key: str, counts: bool) -> None:
+def test_schema_prefix_matches_whole_key_segments(prefix: str, key: str, counts: bool) -> None:
     assert covers(prefix, key) is counts
 
 
 @trio_test
-async def test_change_that_does_not_fit_is_refused_before_it_is_sent() -> None:
-    link = Link(OneStore())
+async def test_write_that_violates_a_schema_is_rejected_before_it_is_sent() -> None:
+    link = FakeConnection(FakeStore())
     await Schemas(link).set("*/*/fps", FPS)
     sent = link.commands
     config = ValidatingConfig(link)
@@ -125,8 +127,10 @@ async def test_change_that_does_not_fit_is_refused_before_it_is_sent() -> None:
 
 
 @trio_test
-async def test_change_that_fits_is_done_as_without_schemas(autojump_clock: MockClock) -> None:
-    link, plain = Link(OneStore()), Link(OneStore())
+async def test_valid_write_gives_the_same_result_as_without_schemas(
+    autojump_clock: MockClock,
+) -> None:
+    link, plain = FakeConnection(FakeStore()), FakeConnection(FakeStore())
     await Schemas(link).set("*/*/fps", FPS)
     await Schemas(plain).set("other", FPS)
     key = "site-7/cam-3/fps"
@@ -148,25 +152,25 @@ async def test_change_that_fits_is_done_as_without_schemas(autojump_clock: MockC
 
 @trio_test
 async def test_change_is_checked_again_when_a_schema_changed_in_between() -> None:
-    store = OneStore()
-    link = Link(store)
+    store = FakeStore()
+    link = FakeConnection(store)
     config = ValidatingConfig(link)
     await config.put("site-7/fps", 100)  # caches that there are no schemas
-    await Schemas(Link(store)).set("site-7/fps", FPS)
+    await Schemas(FakeConnection(store)).set("site-7/fps", FPS)
     with pytest.raises(ValueRefused, match="100 is greater than the maximum of 60"):
         await config.put("site-7/fps", 100)
-    await Schemas(Link(store)).set("site-7/fps", {"maximum": 120})
+    await Schemas(FakeConnection(store)).set("site-7/fps", {"maximum": 120})
     await config.put("site-7/fps", 60)  # validated by the old schema, then by the new one
     await config.put("site-7/fps", 100)
-    await Schemas(Link(store)).remove("site-7/fps")
+    await Schemas(FakeConnection(store)).remove("site-7/fps")
     await config.put("site-7/fps", 10)
     await config.put("site-7/fps", "any")
     assert (await config.get("site-7/fps")).value == "any"
 
 
 @trio_test
-async def test_else_branch_that_writes_what_has_a_schema_is_refused() -> None:
-    link = Link(OneStore())
+async def test_transaction_with_a_validated_key_cannot_write_in_its_else_branch() -> None:
+    link = FakeConnection(FakeStore())
     await Schemas(link).set("fps", FPS)
     config = ValidatingStore(link)
     with pytest.raises(RequestInvalid, match=r"^fps has a schema, and a transaction whose else"):
@@ -178,8 +182,8 @@ async def test_else_branch_that_writes_what_has_a_schema_is_refused() -> None:
 
 
 @trio_test
-async def test_schema_that_is_set_says_which_values_do_not_fit() -> None:
-    link = Link(OneStore())
+async def test_setting_a_schema_reports_existing_violations() -> None:
+    link = FakeConnection(FakeStore())
     store = EdgeConfigClient(link)
     for key, value in {
         "a/1/fps": b"25",
@@ -190,11 +194,11 @@ async def test_schema_that_is_set_says_which_values_do_not_fit() -> None:
         await store.put(key, value, TEXT)
     schemas = Schemas(link)
     expected = ["a/2/fps", "b/1/fps"]
-    assert [each.key for each in await schemas.try_out("*/*/fps/", FPS)] == expected
+    assert [each.key for each in await schemas.dry_run("*/*/fps/", FPS)] == expected
     assert await schemas.list() == ()
     done = await schemas.set("*/*/fps", FPS)
-    assert [each.key for each in done.misfits] == expected
-    assert [each.key for each in await schemas.misfits("*/*/fps")] == expected
+    assert [each.key for each in done.violations] == expected
+    assert [each.key for each in await schemas.violations("*/*/fps")] == expected
     assert await schemas.list() == ("*/*/fps",)
     assert await schemas.get("*/*/fps") == FPS
     assert json.loads((await store.get(".schemas/*/*/fps")).item.value) == FPS  # type: ignore[union-attr]
@@ -204,9 +208,9 @@ async def test_schema_that_is_set_says_which_values_do_not_fit() -> None:
 
 
 @trio_test
-async def test_schemas_of_two_who_set_them_at_once_are_both_kept() -> None:
-    store = OneStore()
-    first, second = Link(store), Link(store)
+async def test_concurrently_set_schemas_are_both_kept() -> None:
+    store = FakeStore()
+    first, second = FakeConnection(store), FakeConnection(store)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(Schemas(first).set, "a", FPS)
         nursery.start_soon(Schemas(second).set, "b", FPS)
@@ -215,8 +219,8 @@ async def test_schemas_of_two_who_set_them_at_once_are_both_kept() -> None:
 
 
 @trio_test
-async def test_values_that_somebody_wrote_where_schemas_are_kept_are_told() -> None:
-    link = Link(OneStore())
+async def test_invalid_data_in_schema_keys_raises_schema_invalid() -> None:
+    link = FakeConnection(FakeStore())
     await EdgeConfigClient(link).put(".schemas", b"mine", TEXT)
     with pytest.raises(
         SchemaInvalid, match=r"the key \.schemas is not a list of prefixes: delete it"
@@ -230,24 +234,24 @@ async def test_values_that_somebody_wrote_where_schemas_are_kept_are_told() -> N
 
 
 @given(st.recursive(st.none() | st.booleans() | st.integers() | st.text(), st.lists, max_leaves=5))
-def test_any_document_fits_the_schema_that_asks_for_it(document: Any) -> None:
+def test_any_document_matches_its_own_const_schema(document: Any) -> None:
     value = json.dumps(document).encode()
-    assert Validator({"const": document}).faults(value, JSON) == []
-    assert Validator({"not": {"const": document}}).faults(value, JSON) != []
+    assert Validator({"const": document}).validate(value, JSON) == []
+    assert Validator({"not": {"const": document}}).validate(value, JSON) != []
 
 
-@pytest.mark.parametrize("run", WAYS.values(), ids=WAYS)
-def test_schemas_work_in_each_way_of_calling(run: Any) -> None:
+@pytest.mark.parametrize("run", FLAVORS.values(), ids=FLAVORS)
+def test_schemas_work_with_every_client_api(run: Any) -> None:
     async def scenario(client: Any) -> None:
         await client.config.put("site-7/fps", "fast")
         done = await client.schemas.set("*/fps", FPS)
-        assert [each.key for each in done.misfits] == ["site-7/fps"]
+        assert [each.key for each in done.violations] == ["site-7/fps"]
         config = client.checked_config
         with pytest.raises(ValueRefused):
             await config.put("site-7/fps", 0)
         await config.put("site-7/fps", 25)
         assert (await config.get("site-7/fps")).value == 25
-        assert await client.schemas.misfits("*/fps") == ()
+        assert await client.schemas.violations("*/fps") == ()
         assert await client.schemas.remove("*/fps")
 
     run(scenario)

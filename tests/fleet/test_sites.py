@@ -16,27 +16,27 @@ from trio.testing import MockClock, trio_test
 from paxos.fleet import fleet, sites
 from paxos.fleet.fleet import Fleet
 from paxos.fleet.key_layout import is_setting, parse_report_key, report_key
-from paxos.fleet.reports import EdgeReport, ProgramReport, is_same
+from paxos.fleet.reports import EdgeReport, ProgramReport, values_match
 from paxos.fleet.sync_status import SyncStatus, SyncStatuses, sync_status_of
 from statemachines.edge_config.client import EdgeConfigClient, Put, RequestInvalid
 from statemachines.edge_config.format import JSON, TEXT
-from tests.client.ways import WAYS
-from tests.fleet.one_store import EPOCH, Link, OneStore
+from tests.client.ways import FLAVORS
+from tests.fleet.one_store import EPOCH, FakeConnection, FakeStore
 
 
 @pytest.fixture(autouse=True)
 def replicated_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let this machine's clock agree with that of ``OneStore``."""
+    """Let this machine's clock agree with that of ``FakeStore``."""
     clock = SimpleNamespace(time=lambda: EPOCH / 1e6 + trio.current_time())
     monkeypatch.setattr(fleet, "time", clock)
     monkeypatch.setattr(sites, "time", clock)
 
 
-class Fleeting:
+class FakeFleet:
     """A store with sites whose edges report on demand."""
 
     def __init__(self) -> None:
-        self.link = Link(OneStore())
+        self.link = FakeConnection(FakeStore())
         self.store = EdgeConfigClient(self.link)
         self.fleet = Fleet(self.link)
 
@@ -48,20 +48,20 @@ class Fleeting:
         """Report as an edge that is up to date."""
         scope = (f"{site}/", *more)
         items = [item async for item in self.store.items()]
-        holding = SyncStatuses((item.key, item.mod_revision) for item in items).of(scope)
+        holding = SyncStatuses((item.key, item.mod_revision) for item in items).for_scope(scope)
         through = (await self.store.stats()).revision
         report = EdgeReport(holding, through, scope, 0.0, 0.5)
-        await self.store.put(report_key(site, name, is_edge=True), report.packed(), JSON)
+        await self.store.put(report_key(site, name, is_edge=True), report.encode(), JSON)
 
     async def states(self) -> dict[str, str]:
         return {site.name: site.state for site in await self.fleet.sites()}
 
 
 @trio_test
-async def test_site_that_lacks_a_change_lags_once_that_is_not_new(
+async def test_site_missing_a_change_is_lagging_after_a_grace_period(
     autojump_clock: MockClock,
 ) -> None:
-    world = Fleeting()
+    world = FakeFleet()
     await world.put(a__fps="25", b__fps="25", defaults__codec="h264")
     await world.edge("a", "defaults/")
     await world.edge("b")
@@ -79,10 +79,10 @@ async def test_site_that_lacks_a_change_lags_once_that_is_not_new(
 
 
 @trio_test
-async def test_trouble_comes_first_and_drift_is_told_beside_what_is_wanted(
+async def test_unhealthy_sites_sort_first_and_drift_shows_the_desired_value(
     autojump_clock: MockClock,
 ) -> None:
-    world = Fleeting()
+    world = FakeFleet()
     await world.put(a__cam__fps="25", defaults__codec="h264", b__defaults__codec="av1")
     report = world.fleet.report
     assert await report("a", runs={"cam/fps": 25, "cam/codec": "h264", "version": "2.1"})
@@ -100,10 +100,10 @@ async def test_trouble_comes_first_and_drift_is_told_beside_what_is_wanted(
 
 
 @trio_test
-async def test_program_reports_only_changes_and_an_illness_at_once(
+async def test_program_reports_are_deduplicated_and_throttled_except_new_bad_health(
     autojump_clock: MockClock,
 ) -> None:
-    world = Fleeting()
+    world = FakeFleet()
     report = world.fleet.report
     assert await report("a")
     assert await report("a")
@@ -122,8 +122,8 @@ async def test_program_reports_only_changes_and_an_illness_at_once(
 
 
 @trio_test
-async def test_program_whose_clock_is_wrong_reports_all_the_same() -> None:
-    world = Fleeting()
+async def test_program_with_a_wrong_clock_can_still_report() -> None:
+    world = FakeFleet()
     assert await world.fleet.report("a")
     with mock.patch.object(fleet, "time", SimpleNamespace(time=lambda: 0.0)):
         assert await world.fleet.report("a", detail="the battery is new")
@@ -143,8 +143,10 @@ async def test_program_whose_clock_is_wrong_reports_all_the_same() -> None:
     ],
 )
 @trio_test
-async def test_report_that_cannot_be_one_is_refused(options: dict[str, Any], told: str) -> None:
-    world = Fleeting()
+async def test_invalid_report_is_rejected_before_any_write(
+    options: dict[str, Any], told: str
+) -> None:
+    world = FakeFleet()
     with pytest.raises(RequestInvalid) as refused:
         await world.fleet.report("a", **options)
     assert told in str(refused.value)
@@ -152,8 +154,8 @@ async def test_report_that_cannot_be_one_is_refused(options: dict[str, Any], tol
 
 
 @trio_test
-async def test_what_others_wrote_where_reports_are_is_left_out() -> None:
-    world = Fleeting()
+async def test_malformed_reports_are_ignored() -> None:
+    world = FakeFleet()
     for number, value in enumerate(
         [b"", b"[]", b"{}", b'{"scope": []}', b'{"health": 1}', b"\xff"]
     ):
@@ -163,8 +165,8 @@ async def test_what_others_wrote_where_reports_are_is_left_out() -> None:
 
 
 @trio_test
-async def test_second_look_asks_only_for_values_that_have_changed() -> None:
-    world = Fleeting()
+async def test_second_site_listing_fetches_only_changed_values() -> None:
+    world = FakeFleet()
     for number in range(30):
         await world.fleet.report(f"site-{number:02}")
     asked = []
@@ -182,8 +184,8 @@ async def test_second_look_asks_only_for_values_that_have_changed() -> None:
     assert asked == [30, 1]
 
 
-@pytest.mark.parametrize("run", WAYS.values(), ids=WAYS)
-def test_fleet_works_in_each_way_of_calling(run: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("run", FLAVORS.values(), ids=FLAVORS)
+def test_fleet_works_with_every_client_api(run: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario(client: Any) -> None:
         assert await client.fleet.report("site-7", health="bad", runs={"fps": 25})
         (site,) = await client.fleet.sites()
@@ -206,26 +208,26 @@ def test_fleet_works_in_each_way_of_calling(run: Any, monkeypatch: pytest.Monkey
     ],
 )
 def test_setting_is_the_same_as_text_and_as_json(wanted: Any, runs: Any, same: bool) -> None:
-    assert is_same(wanted, runs) is same
+    assert values_match(wanted, runs) is same
 
 
 @pytest.mark.parametrize("site", ["", "site-7", "eu/site-7"])
 @pytest.mark.parametrize("is_edge", [True, False])
-def test_key_of_a_report_says_whose_it_is(site: str, is_edge: bool) -> None:
+def test_report_key_encodes_the_site_and_the_reporter(site: str, is_edge: bool) -> None:
     key = report_key(site, "x", is_edge=is_edge)
     assert parse_report_key(key) == (site, is_edge, "x")
     assert not is_setting(key)
 
 
-def test_reports_are_read_as_they_were_written() -> None:
+def test_reports_round_trip() -> None:
     edge = EdgeReport(SyncStatus(3, 2), 9, ("a/", "b/"), 1.5, None)
-    assert EdgeReport.unpacked(edge.packed()) == edge
+    assert EdgeReport.decode(edge.encode()) == edge
     program = ProgramReport("bad", "lens", {"fps": 25})
-    assert ProgramReport.unpacked(program.packed()) == program
+    assert ProgramReport.decode(program.encode()) == program
 
 
 @given(st.lists(st.tuples(st.sampled_from("abcd"), st.booleans()), max_size=12), st.data())
-def test_two_states_of_one_history_are_the_same_if_their_holdings_are(
+def test_sync_statuses_are_equal_exactly_when_the_states_are(
     changes: list[tuple[str, bool]], data: st.DataObject
 ) -> None:
     states: list[dict[str, int]] = [{}]
@@ -241,16 +243,16 @@ def test_two_states_of_one_history_are_the_same_if_their_holdings_are(
 
 
 @given(st.sets(st.text("ab/.\U0010ffff", min_size=1, max_size=4)), st.text("ab/", max_size=3))
-def test_holding_of_a_prefix_counts_what_begins_so(keys: set[str], prefix: str) -> None:
+def test_sync_status_of_a_prefix_covers_only_matching_keys(keys: set[str], prefix: str) -> None:
     names = [(key, number) for number, key in enumerate(sorted(keys), 1)]
     expected = sync_status_of(name for name in names if name[0].startswith(prefix))
-    assert SyncStatuses(names).of([prefix]) == expected
+    assert SyncStatuses(names).for_scope([prefix]) == expected
 
 
 @pytest.mark.slow
 @trio_test
 async def test_thousand_sites_with_hundred_keys_each_are_read_in_seconds() -> None:
-    world = Fleeting()
+    world = FakeFleet()
     rng = random.Random(1)
     for site in range(1000):
         entries = [Put(f"site-{site}/{each}/fps", b"%d" % rng.randrange(60)) for each in range(100)]

@@ -26,7 +26,7 @@ from tests.formation.forks import fork
 
 T = TypeVar("T")
 
-PATIENCE_S = 90.0
+TIMEOUT_S = 90.0
 POLL_S = 0.1
 NAMES = "abcdef"
 
@@ -64,7 +64,7 @@ class Deployment:
         self.processes[name] = fork(words, environment, self.root / f"{name}.log", crash_after)
 
     def exit_status(self, name: str) -> int | None:
-        self.processes[name].join(PATIENCE_S)
+        self.processes[name].join(TIMEOUT_S)
         return self.processes[name].exitcode
 
     def kill(self, names: Sequence[str]) -> None:
@@ -99,7 +99,7 @@ class Deployment:
         return (self.root / f"{name}.log").read_text()
 
     def until(self, condition: Callable[[], T | None]) -> T:
-        deadline = time.monotonic() + PATIENCE_S
+        deadline = time.monotonic() + TIMEOUT_S
         while not (found := condition()):
             logs = (
                 f"--- {path.name}\n{path.read_text()[-3000:]}" for path in self.root.glob("*.log")

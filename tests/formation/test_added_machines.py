@@ -32,7 +32,7 @@ def deploy(hosts, names, *options):
 
 
 @pytest.mark.slow
-def test_machine_is_added_under_load_despite_a_rollback_and_lost_disks(hosts):
+def test_state_machine_is_added_under_load_despite_a_rollback_and_lost_disks(hosts):
     hosts.start("abc")
     hosts.healthy("abc")
     with hosts.writing() as writer:
@@ -60,7 +60,7 @@ def test_machine_is_added_under_load_despite_a_rollback_and_lost_disks(hosts):
 
 
 @pytest.mark.slow
-def test_machine_is_added_to_a_cluster_of_release_0_6_after_the_upgrade(hosts, tmp_path):
+def test_state_machine_is_added_to_a_0_6_cluster_after_the_upgrade(hosts, tmp_path):
     old, shared = release.V0_6.unpack(tmp_path), tmp_path / "shared"
     options = ["--replicas", "3", "--base-port", str(hosts.port)]
     assert release.run(old, ["init", str(shared), *options]).returncode == 0
@@ -81,7 +81,7 @@ def test_machine_is_added_to_a_cluster_of_release_0_6_after_the_upgrade(hosts, t
 
 
 @pytest.mark.costly
-def test_single_node_can_use_a_new_machine_at_once_and_cannot_drop_it(hosts):
+def test_single_node_can_add_a_state_machine_immediately_but_not_remove_it(hosts):
     def open_node(**more):
         machines = {"config": EdgeConfig(), **more}
         return paxos.blocking.open_node(data=hosts.root, url=hosts.urls["a"], machines=machines)

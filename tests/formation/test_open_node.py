@@ -26,7 +26,7 @@ from paxos.storage.base import DataDamaged, DirectoryInUse
 from paxos.testing.processes import free_base_port
 from statemachines.edge_config import EdgeConfig
 
-PATIENCE_S = 60
+TIMEOUT_S = 60
 
 
 @pytest.fixture
@@ -81,7 +81,7 @@ class Nodes:
 async def test_wiped_node_with_a_seeded_generator_gets_a_new_identity(
     tmp_path: Path, urls: list[str]
 ) -> None:
-    with trio.fail_after(PATIENCE_S):
+    with trio.fail_after(TIMEOUT_S):
         async with trio.open_nursery() as nursery:
             nodes = Nodes(tmp_path, urls, nursery)
             await nodes.start(0, 1, 2)
@@ -95,10 +95,10 @@ async def test_wiped_node_with_a_seeded_generator_gets_a_new_identity(
 
 
 @pytest.mark.slow
-async def test_embedded_old_self_fails_once_and_then_rejoins(
+async def test_replaced_node_on_its_old_directory_fails_once_and_then_rejoins(
     tmp_path: Path, urls: list[str]
 ) -> None:
-    with trio.fail_after(PATIENCE_S):
+    with trio.fail_after(TIMEOUT_S):
         async with trio.open_nursery() as nursery:
             nodes = Nodes(tmp_path, urls, nursery)
             await nodes.start(0, 1, 2)
@@ -131,7 +131,7 @@ def test_asyncio_nodes_form_a_cluster_over_websocket(tmp_path: Path, urls: list[
 
     async def main() -> list[int]:
         barrier = asyncio.Barrier(3)
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(TIMEOUT_S):
             return await asyncio.gather(*(run(number, barrier) for number in range(3)))
 
     assert asyncio.run(main()) == [1, 2, 3]
@@ -141,7 +141,7 @@ def test_asyncio_wait_for_peers_can_be_cancelled(tmp_path: Path, urls: list[str]
     async def main() -> None:
         opening = paxos.open_node(data=tmp_path, url=urls[0], peers=urls)
         task = asyncio.ensure_future(AsyncExitStack().enter_async_context(opening))
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(TIMEOUT_S):
             while not (tmp_path / "candidate").exists():  # noqa: ASYNC110
                 await asyncio.sleep(0.01)
             task.cancel()
@@ -151,7 +151,7 @@ def test_asyncio_wait_for_peers_can_be_cancelled(tmp_path: Path, urls: list[str]
     asyncio.run(main())
 
 
-def test_single_node_reopens_from_the_variables(
+def test_single_node_reopens_from_environment_variables(
     alone: dict[str, Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("PAXOS_DATA", str(alone["data"]))
@@ -162,7 +162,7 @@ def test_single_node_reopens_from_the_variables(
             paxos.blocking.open_node()
 
 
-def test_instances_are_recorded_by_name_and_never_replaced_by_defaults(
+def test_custom_state_machine_names_are_recorded_and_required_on_reopen(
     tmp_path: Path, urls: list[str]
 ) -> None:
     paxos.blocking.open_node(data=tmp_path, url=urls[0], machines={"shop": EdgeConfig()}).close()
@@ -209,7 +209,7 @@ def _contents(directory: Path) -> dict[Path, int]:
         (lambda data: (data / "candidate").write_text("x"), "delete it"),
     ],
 )
-def test_damaged_single_node_is_refused_and_left_alone(
+def test_corrupt_single_node_directory_is_rejected_and_unmodified(
     alone: dict[str, Any], damage: Callable[[Path], object], fact: str
 ) -> None:
     damage(alone["data"])
@@ -219,7 +219,7 @@ def test_damaged_single_node_is_refused_and_left_alone(
     assert _contents(alone["data"]) == before
 
 
-def test_directory_of_another_cluster_or_a_log_is_refused(alone: dict[str, Any]) -> None:
+def test_other_clusters_directory_or_a_log_subdirectory_is_rejected(alone: dict[str, Any]) -> None:
     with pytest.raises(paxos.ConfigurationInvalid, match=f"not to {'a' * 32}"):
         paxos.blocking.open_node(cluster="a" * 32, **alone)
     with pytest.raises(paxos.ConfigurationInvalid, match="parent directory"):
@@ -227,7 +227,7 @@ def test_directory_of_another_cluster_or_a_log_is_refused(alone: dict[str, Any])
 
 
 def test_directory_with_several_logs_is_refused(tmp_path: Path, urls: list[str]) -> None:
-    cluster_file.found(tmp_path, replicas=3, machines=DEFAULT_MACHINES)
+    cluster_file.bootstrap_cluster(tmp_path, replicas=3, machines=DEFAULT_MACHINES)
     with pytest.raises(paxos.ConfigurationInvalid, match="node-1, node-2, node-3"):
         paxos.blocking.open_node(data=tmp_path, url=urls[0], peers=urls)
 
@@ -236,7 +236,7 @@ async def _start_waiting(data: Path, urls: list[str]) -> None:
     async with trio.open_nursery() as nursery:
         opening = paxos.open_node(data=data, url=urls[0], peers=urls)
         nursery.start_soon(AsyncExitStack().enter_async_context, opening)
-        with trio.fail_after(PATIENCE_S):
+        with trio.fail_after(TIMEOUT_S):
             while not (data / "candidate").exists():  # noqa: ASYNC110
                 await trio.sleep(0.01)
         nursery.cancel_scope.cancel()
@@ -254,7 +254,9 @@ def test_restore_copied_over_a_waiting_node_is_not_overwritten(
         assert (node.client.config.get("key")).value == "kept"
 
 
-def test_third_corrupt_log_stops_the_node(alone: dict[str, Any], urls: list[str]) -> None:
+def test_third_log_corruption_stops_the_node_instead_of_replacing_it(
+    alone: dict[str, Any], urls: list[str]
+) -> None:
     for name in ("node-7.old", "node-8.old"):
         (alone["data"] / name).mkdir()
     (alone["data"] / "node-1" / "identity").write_text("x")
@@ -262,7 +264,7 @@ def test_third_corrupt_log_stops_the_node(alone: dict[str, Any], urls: list[str]
         paxos.blocking.open_node(**alone, peers=urls)
 
 
-def test_unreadable_log_is_no_reason_to_replace_the_node(
+def test_unreadable_log_does_not_trigger_node_replacement(
     alone: dict[str, Any], urls: list[str]
 ) -> None:
     identity = alone["data"] / "node-1" / "identity"
@@ -275,7 +277,7 @@ def test_unreadable_log_is_no_reason_to_replace_the_node(
 
 async def test_probe_over_tls_is_answered_only_to_a_node_certificate(tmp_path: Path) -> None:
     pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
-    file = cluster_file.found(
+    file = cluster_file.bootstrap_cluster(
         tmp_path, replicas=2, machines=DEFAULT_MACHINES, base_port=free_base_port(2), secure=True
     )
     async with service.open_node(file, 1) as node:
@@ -286,7 +288,7 @@ async def test_probe_over_tls_is_answered_only_to_a_node_certificate(tmp_path: P
 
 
 @pytest.mark.parametrize("role", [role for role in Role if role is not Role.NODE])
-def test_answer_of_any_size_needs_a_node_certificate(role: Role) -> None:
+def test_oversized_probe_response_still_requires_a_node_certificate(role: Role) -> None:
     frame = handshake.encode_probe_answer(bytes(2 * handshake.HANDSHAKE_BYTES_MAX))
-    assert "is not a node" in handshake.impostor(frame, Identity(role, "x", 0))
-    assert not handshake.impostor(frame, Identity(Role.NODE, "1", 0))
+    assert "is not a node" in handshake.identity_mismatch(frame, Identity(role, "x", 0))
+    assert not handshake.identity_mismatch(frame, Identity(Role.NODE, "1", 0))

@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.processes]
 MACHINE = "config=statemachines.edge_config:EdgeConfig"
 
 
-def test_commands_find_the_cluster_from_the_variables_of_a_node(hosts: Deployment) -> None:
+def test_commands_find_the_cluster_from_a_nodes_environment_variables(hosts: Deployment) -> None:
     hosts.start("abc")
     hosts.healthy("abc")
     hosts.wipe("a")
@@ -42,7 +42,7 @@ def test_commands_find_the_cluster_from_the_variables_of_a_node(hosts: Deploymen
     hosts.healthy("abcd")
 
 
-def test_backup_of_an_application_is_restored_with_its_classes(hosts: Deployment) -> None:
+def test_restoring_an_embedded_nodes_backup_requires_the_machine_option(hosts: Deployment) -> None:
     def open_node(name: str) -> paxos.blocking.BlockingNode:  # type: ignore[name-defined]
         machines = {"config": EdgeConfig()}
         return paxos.blocking.open_node(

@@ -8,12 +8,12 @@ import urllib.request
 
 import pytest
 
-from tests.formation.deployment import PATIENCE_S, Deployment
+from tests.formation.deployment import TIMEOUT_S, Deployment
 from tests.formation.forks import CRASHED
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
-FOUNDERS = {"a": 1, "b": 2, "c": 3}
+INITIAL_IDS = {"a": 1, "b": 2, "c": 3}
 
 
 def crash_after(hosts: Deployment, name: str, writes: int) -> None:
@@ -38,7 +38,7 @@ def crash_after_every_write(hosts: Deployment, name: str) -> int:
 def http_get(port: int, path: str) -> tuple[int, str]:
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
     try:
-        with opener.open(f"http://127.0.0.1:{port}{path}", timeout=PATIENCE_S) as response:
+        with opener.open(f"http://127.0.0.1:{port}{path}", timeout=TIMEOUT_S) as response:
             return response.status, response.read().decode()
     except urllib.error.HTTPError as error:
         with error:
@@ -51,7 +51,7 @@ def test_crash_loop_at_every_durable_write_uses_one_id_per_lost_disk(hosts: Depl
         for node in (1, 4):  # as the node that forms the cluster, and then as its own successor
             incarnation = crash_after_every_write(hosts, "a")
             hosts.start("a")
-            assert hosts.healthy("abc")[1] == FOUNDERS | {"a": node}
+            assert hosts.healthy("abc")[1] == INITIAL_IDS | {"a": node}
             status = hosts.status("a")
             assert isinstance(status, dict)
             assert status["incarnation"] == incarnation
@@ -60,7 +60,7 @@ def test_crash_loop_at_every_durable_write_uses_one_id_per_lost_disk(hosts: Depl
             hosts.wipe("a")
 
 
-def test_peer_down_at_first_start_is_named_until_it_comes(hosts: Deployment) -> None:
+def test_first_start_waits_for_a_missing_peer_and_reports_it(hosts: Deployment) -> None:
     port = hosts.port + 6
     with hosts.writing() as writer:
         hosts.start("a", "--http", f"127.0.0.1:{port}")
@@ -73,7 +73,7 @@ def test_peer_down_at_first_start_is_named_until_it_comes(hosts: Deployment) -> 
         hosts.until(lambda: "every peer is running" in hosts.log("a"))
         assert not writer.acknowledged
         hosts.start("c")
-        assert hosts.healthy("abc")[1] == FOUNDERS
+        assert hosts.healthy("abc")[1] == INITIAL_IDS
         hosts.until(lambda: http_get(port, "/readyz")[0] == 200)
         writer.progresses()
 
@@ -85,7 +85,7 @@ def test_one_disk_wiped_during_formation_gives_one_cluster(hosts: Deployment, wi
         crash_after(hosts, wiped, 2)  # it has stored the record
         hosts.wipe(wiped)
         hosts.start(wiped)
-        assert hosts.healthy("abc")[1][wiped] in (FOUNDERS[wiped], 4)
+        assert hosts.healthy("abc")[1][wiped] in (INITIAL_IDS[wiped], 4)
         writer.progresses()
 
 
@@ -132,7 +132,7 @@ def test_each_disk_lost_in_turn_rejoins_with_a_new_id(hosts: Deployment) -> None
         writer.progresses()
 
 
-def test_two_of_three_wiped_wait_for_the_survivor_and_then_for_recovery(hosts: Deployment) -> None:
+def test_two_of_three_wiped_nodes_wait_for_disaster_recovery(hosts: Deployment) -> None:
     with hosts.writing() as writer:
         hosts.start("abc")
         old, _ = hosts.healthy("abc")
@@ -159,7 +159,7 @@ def test_two_of_three_wiped_wait_for_the_survivor_and_then_for_recovery(hosts: D
         writer.progresses()
 
 
-def test_all_wiped_wait_with_a_cluster_id_and_start_empty_without(hosts: Deployment) -> None:
+def test_fully_wiped_cluster_starts_empty_unless_its_id_is_pinned(hosts: Deployment) -> None:
     with hosts.writing() as writer:
         hosts.start("abc")
         old, _ = hosts.healthy("abc")
@@ -174,18 +174,18 @@ def test_all_wiped_wait_with_a_cluster_id_and_start_empty_without(hosts: Deploym
         writer.progresses()
 
 
-def test_differing_lists_form_only_among_equals_and_the_others_join(hosts: Deployment) -> None:
+def test_nodes_with_matching_peer_lists_bootstrap_and_the_others_join(hosts: Deployment) -> None:
     with hosts.writing() as writer:
         hosts.start("ab")
         hosts.start("cd", peers="abcd")
         hosts.waits("ab", f"{hosts.urls['c']}: has another peer list")
         hosts.kill("c")
         hosts.start("c")
-        assert hosts.healthy("abcd")[1] == FOUNDERS | {"d": 4}
+        assert hosts.healthy("abcd")[1] == INITIAL_IDS | {"d": 4}
         writer.progresses()
 
 
-def test_three_grow_to_five_and_shrink_again(hosts: Deployment) -> None:
+def test_cluster_grows_from_three_nodes_to_five_and_shrinks_again(hosts: Deployment) -> None:
     with hosts.writing() as writer:
         hosts.start("abc")
         hosts.healthy("abc")
@@ -203,7 +203,7 @@ def test_three_grow_to_five_and_shrink_again(hosts: Deployment) -> None:
         assert "voter 4 is unreachable" in warnings
         assert "paxos member remove 4" in warnings
         hosts.run("a", "member", "remove", "4", "5")
-        assert hosts.healthy("abc")[1] == FOUNDERS
+        assert hosts.healthy("abc")[1] == INITIAL_IDS
         writer.progresses()
 
 
@@ -226,7 +226,7 @@ def test_list_of_new_hosts_is_a_new_cluster_unless_old_hosts_are_listed(hosts: D
     assert hosts.healthy("abc")[0] != old
 
 
-def test_address_reused_by_a_stranger_draws_nobody_in(hosts: Deployment) -> None:
+def test_nodes_do_not_join_a_foreign_cluster_at_a_reused_address(hosts: Deployment) -> None:
     with hosts.writing("cde") as writer:
         hosts.start("cde", peers="cde")
         stranger = hosts.healthy("cde")
@@ -237,7 +237,7 @@ def test_address_reused_by_a_stranger_draws_nobody_in(hosts: Deployment) -> None
         assert hosts.healthy("cde") == stranger
 
 
-def test_second_process_with_one_url_waits(hosts: Deployment) -> None:
+def test_second_process_with_the_same_url_waits_without_joining(hosts: Deployment) -> None:
     with hosts.writing() as writer:
         hosts.start("abc")
         before = hosts.healthy("abc")
@@ -247,7 +247,7 @@ def test_second_process_with_one_url_waits(hosts: Deployment) -> None:
         assert hosts.healthy("abc") == before
 
 
-def test_old_self_returns_and_rejoins_with_a_new_id(hosts: Deployment) -> None:
+def test_replaced_node_on_its_old_directory_rejoins_with_a_new_id(hosts: Deployment) -> None:
     with hosts.writing() as writer:
         hosts.start("abc")
         hosts.healthy("abc")
@@ -259,11 +259,11 @@ def test_old_self_returns_and_rejoins_with_a_new_id(hosts: Deployment) -> None:
         hosts.wipe("b")
         away.rename(hosts.root / "b")
         hosts.start("b")
-        assert hosts.healthy("abc")[1] == FOUNDERS | {"b": 5}
+        assert hosts.healthy("abc")[1] == INITIAL_IDS | {"b": 5}
         writer.progresses()
 
 
-def test_older_copy_of_a_directory_is_detected_and_replaced(hosts: Deployment) -> None:
+def test_rolled_back_directory_is_detected_and_the_node_replaced(hosts: Deployment) -> None:
     with hosts.writing() as writer:
         hosts.start("abc")
         hosts.healthy("abc")
@@ -279,7 +279,7 @@ def test_older_copy_of_a_directory_is_detected_and_replaced(hosts: Deployment) -
         copy.rename(hosts.root / "b")
         hosts.start("b")
         hosts.until(lambda: "replaces itself" in hosts.log("b"))
-        assert hosts.healthy("abc")[1] == FOUNDERS | {"b": 4}
+        assert hosts.healthy("abc")[1] == INITIAL_IDS | {"b": 4}
         writer.progresses()
 
 
@@ -295,7 +295,7 @@ def test_removed_node_exits_at_each_start_until_its_disk_is_emptied(hosts: Deplo
         hosts.healthy("ab")
         hosts.wipe("c")
         hosts.start("c")
-        assert hosts.healthy("abc")[1] == FOUNDERS | {"c": 4}
+        assert hosts.healthy("abc")[1] == INITIAL_IDS | {"c": 4}
         writer.progresses()
 
 

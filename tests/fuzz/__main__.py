@@ -27,7 +27,7 @@ INPUT_BYTES_MAX = 4096
 
 def main() -> None:
     """Fuzz the targets named on the command line."""
-    asked = _asked()
+    asked = _parse_arguments()
     import atheris
 
     with atheris.instrument_imports(
@@ -65,7 +65,7 @@ def main() -> None:
     atheris.Fuzz()
 
 
-def _asked() -> argparse.Namespace:
+def _parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m tests.fuzz", description=__doc__)
     parser.add_argument("names", nargs="*", metavar="NAME")
     parser.add_argument("--seconds", type=int, default=0)

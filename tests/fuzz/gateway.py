@@ -10,7 +10,7 @@ from structlog.testing import capture_logs
 from trio.testing import MockClock
 
 from paxos.gateway.wire import dispatch, grpc_format, json_format, messages
-from paxos.gateway.wire.exchange import Link, Pacer
+from paxos.gateway.wire.exchange import ConnectionContext, Pacer
 from paxos.gateway.wire.http1 import Http1Connection
 from paxos.gateway.wire.http2 import Http2Connection
 from paxos.gateway.wire.http2_session import PREFACE
@@ -59,7 +59,7 @@ class _Replay(trio.abc.Stream):
         await trio.lowlevel.checkpoint()
 
 
-class _Toys(peers.Toys):
+class _Toys(peers.FakeHandlers):
     async def act(self, key):
         if key != b"bug":
             await super().act(key)
@@ -71,8 +71,8 @@ def connection(data: bytes) -> None:
 
     async def serve() -> None:
         toys, stream = _Toys(), _Replay(data)
-        answer = partial(dispatch.answer, toys.handlers, toys.pages)
-        link = Link(
+        answer = partial(dispatch.handle_request, toys.handlers, toys.pages)
+        link = ConnectionContext(
             stream,
             Connection(),
             Account(budget, list),

@@ -43,7 +43,7 @@ from paxos.storage import segment_format as layout
 from paxos.storage import segments
 from paxos.storage.base import Identity, StorageError
 from paxos.storage.batch_body import frame_record, read_records
-from paxos.storage.recovery import Segment, judge
+from paxos.storage.recovery import Segment, scan_log
 from paxos.tasks.schedule import Schedule, recurrence_of
 from paxos.testing.disk import ModelDisk
 from statemachines.edge_config.client import RequestInvalid, put_command
@@ -59,14 +59,14 @@ from tests.codec.examples import (
     MESSAGES_2,
     MESSAGES_3,
     MESSAGES_4,
-    MESSAGES_AGES,
+    MESSAGES_FOLLOWER_READS,
     RECORDS,
     RECORDS_2,
 )
 from tests.fuzz import gateway
 from tests.statemachines import typed_stock
 from transports.forwarded_for import Forwarders
-from transports.framing import FrameCutter, wrap
+from transports.framing import FrameDecoder, encode_frames
 from transports.http_proxy import parse_proxy
 
 ME = Identity("ab" * 16, 1, 101)
@@ -88,7 +88,7 @@ class Target(NamedTuple):
     seeds: Sequence[bytes]
 
 
-def _either(*parsers: Callable[[bytes], object]) -> Callable[[bytes], None]:
+def _all_parsers(*parsers: Callable[[bytes], object]) -> Callable[[bytes], None]:
     """Pass the same bytes to several parsers, even if one rejects them."""
 
     def parse(data: bytes) -> None:
@@ -102,9 +102,9 @@ def _either(*parsers: Callable[[bytes], object]) -> Callable[[bytes], None]:
 
 
 def _frames(data: bytes) -> None:
-    cutter = FrameCutter(frame_bytes_max=4096, piece_bytes_max=256)
+    cutter = FrameDecoder(frame_bytes_max=4096, chunk_bytes_max=256)
     for start in range(0, len(data), 256):
-        cutter.cut(data[start : start + 256])
+        cutter.feed(data[start : start + 256])
 
 
 def _header(data: bytes) -> None:
@@ -144,7 +144,7 @@ def _log(data: bytes) -> None:
                 fields = bytes(segment[start + layout.PREFIX : start + layout.SECTOR])
                 sealed = layout.seal(bytes(segment[start : start + 4]), fields)
                 segment[start : start + layout.SECTOR] = sealed[: layout.SECTOR]
-    judge(
+    scan_log(
         [
             Segment(f"{number}.log", number, len(each), bytes(each[: layout.BLOCK]), each.copy)
             for number, each in enumerate(changed, 1)
@@ -278,7 +278,7 @@ def _scheduler_commands() -> list[bytes]:
 _LOG = _real_log()
 _messages = [
     codec.encode(each)
-    for each in (*MESSAGES, *MESSAGES_2, *MESSAGES_3, *MESSAGES_AGES, *MESSAGES_4)
+    for each in (*MESSAGES, *MESSAGES_2, *MESSAGES_3, *MESSAGES_FOLLOWER_READS, *MESSAGES_4)
 ]
 _records = [frame_record(each) for each in (*RECORDS, *RECORDS_2)]
 _hello = handshake.Hello("ab" * 16, handshake.Kind.CLIENT, 0, 0, 1, 2, 2, "config")
@@ -315,9 +315,9 @@ def _probe_answer(frame: bytes) -> None:
 
 
 TARGETS: dict[str, Target] = {
-    "frames": Target(_frames, (), [wrap(_messages[:9])]),
+    "frames": Target(_frames, (), [encode_frames(_messages[:9])]),
     "messages": Target(
-        _either(codec.decode_peer, codec.decode_client, codec.decode_answer), (), _messages
+        _all_parsers(codec.decode_peer, codec.decode_client, codec.decode_answer), (), _messages
     ),
     "batches": Target(codec.unpack_batch, (), [codec.wrap_submission(each) for each in _messages]),
     "handshakes": Target(
@@ -343,11 +343,11 @@ TARGETS: dict[str, Target] = {
     "backups": Target(_in_a_file(verify_backup, "backup"), (BackupInvalid,), [_one_backup()]),
     "outboxes": Target(
         _outbox,
-        (task_outbox._Unreadable,),
+        (task_outbox._ParseError,),
         [task_outbox._frame(0, packb([(task_outbox.FORMAT, "o")]))],
     ),
     "outbox records": Target(
-        _outbox_records, (task_outbox._Unreadable,), [packb([(1, "t", 5, b"done"), (3, 5)])]
+        _outbox_records, (task_outbox._ParseError,), [packb([(1, "t", 5, b"done"), (3, 5)])]
     ),
     "results records": Target(
         _results_record,

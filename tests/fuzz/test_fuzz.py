@@ -14,7 +14,7 @@ RUNS = 30_000
 
 
 @pytest.mark.parametrize("name", TARGETS)
-def test_parser_takes_what_it_should_and_refuses_the_rest_in_its_own_words(name) -> None:
+def test_parser_accepts_a_seed_and_raises_only_declared_errors_on_truncation(name) -> None:
     target = TARGETS[name]
     assert any(run(name, seed) for seed in target.seeds)
     for seed in target.seeds:
@@ -26,7 +26,7 @@ def test_parser_takes_what_it_should_and_refuses_the_rest_in_its_own_words(name)
 @pytest.mark.skipif(
     find_spec("atheris") is None, reason="needs atheris: the extra dev has it, on Linux on x86-64"
 )
-def test_search_for_bytes_that_a_parser_cannot_bear_finds_none(tmp_path) -> None:
+def test_coverage_guided_fuzzing_finds_no_crash(tmp_path) -> None:
     command = [sys.executable, "-m", "tests.fuzz", "--runs", str(RUNS), "--seed", "1"]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr[-5000:]

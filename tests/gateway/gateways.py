@@ -18,7 +18,7 @@ import h2.events
 import trio
 
 from paxos import service
-from paxos.exception_groups import plain_errors
+from paxos.exception_groups import unwrap_groups
 from paxos.gateway.server import open_gateway
 from paxos.gateway.wire import messages
 from paxos.gateway.wire.rpc import Code, RpcError
@@ -159,7 +159,7 @@ class Cluster:
 @asynccontextmanager
 async def gateway_of(target, **options):
     """Run a gateway in front of a cluster file or URLs. ``options`` go to ``open_gateway``."""
-    with plain_errors(), trio.fail_after(HANG_S):
+    with unwrap_groups(), trio.fail_after(HANG_S):
         async with open_gateway(target, **options) as url, service.open_client(target) as client:
             yield Gateway(url, client)
 

@@ -11,7 +11,7 @@ from paxos.gateway.wire.rpc import Code
 from statemachines.edge_config.client import EdgeConfigClient
 from statemachines.edge_config.kv.client import KvClient
 from statemachines.edge_config.kv.types import Put, Range
-from tests.edge.sites import ANY_PORT, Cluster, settled
+from tests.edge.sites import ANY_PORT, Cluster, wait_for_value
 from tests.gateway.gateways import gateway_of
 from tests.runtime.test_secure_programs import Access, Grant, found, node_of
 
@@ -63,8 +63,8 @@ async def test_edge_serves_reads_and_watches_after_a_restart_without_its_cluster
 
 
 async def test_edge_with_grants_on_a_leading_slash_uploads_and_reports(tmp_path, monkeypatch):
-    monkeypatch.setattr(reporting, "SETTLE_S", 0)
-    monkeypatch.setattr(reporting, "SPREAD_S", 0)
+    monkeypatch.setattr(reporting, "DEBOUNCE_S", 0)
+    monkeypatch.setattr(reporting, "JITTER_S", 0)
     secure = found(tmp_path / "cluster")
     async with node_of(secure) as node:
         grants = [Grant("admin", right, "config", "/service") for right in ("read", "write")]
@@ -76,9 +76,9 @@ async def test_edge_with_grants_on_a_leading_slash_uploads_and_reports(tmp_path,
         ):
             assert (await gateway.call("Range", key=b"/service//odd")).count == 1
             await edge.client.config.put("/service/fps", 25)
-            await settled(node.client, "/service/fps", 25, "/service/")
+            await wait_for_value(node.client, "/service/fps", 25, "/service/")
             reports = EdgeConfigClient(node.client).watch("/service/.edge/reports/", after=0)
-            report = EdgeReport.unpacked((await anext(reports)).value)
+            report = EdgeReport.decode((await anext(reports)).value)
         assert report.any_key
-        assert report.holding.revision >= 2
+        assert report.sync_status.revision >= 2
         assert (await KvClient(node.client).range(Range(b"/service/fps"))).count == 1

@@ -9,7 +9,7 @@ from contextlib import AbstractContextManager
 
 import pytest
 
-from tests.cli.replicas import objects, replicas
+from tests.cli.replicas import json_lines, replicas
 from tests.gateway.programs import TIMEOUT_S, environment, gateway, read_line, require, running
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
@@ -182,10 +182,10 @@ def test_elect_observer_sees_the_successor_after_the_leader_resigns(etcdctl):
 @pytest.mark.parametrize("key", ["shared/key", "/shared/key"])
 def test_etcdctl_and_paxos_config_see_the_same_key_at_the_same_revision(etcdctl, cluster, key):
     created = etcdctl.put(key, "from etcdctl")
-    (item,) = objects(cluster("config", "get", key, "--json"))
+    (item,) = json_lines(cluster("config", "get", key, "--json"))
     assert (item["value"], item["revision"]) == ("from etcdctl", created)
 
-    (written,) = objects(cluster("config", "put", key, "from paxos", "--json"))
+    (written,) = json_lines(cluster("config", "put", key, "from paxos", "--json"))
     (kv,) = etcdctl.json("get", key)["kvs"]
     assert (kv["create_revision"], kv["mod_revision"]) == (created, written["revision"])
     assert etcdctl("get", key) == [key, "from paxos"]

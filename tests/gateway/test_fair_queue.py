@@ -12,12 +12,12 @@ from paxos.core.client import WINDOW_BYTES
 from paxos.gateway.fair_queue import FairQueue
 from paxos.gateway.wire import messages
 from paxos.gateway.wire.rpc import Call, Connection, RpcError
-from tests.gateway.test_watch import virtual
+from tests.gateway.test_watch import with_virtual_time
 
 LARGE, SMALL = messages.PutRequest(value=bytes(WINDOW_BYTES)), messages.PutRequest()
 
 
-@virtual
+@with_virtual_time
 async def test_backlog_of_one_connection_delays_neither_small_writes_nor_other_connections():
     queue, order = FairQueue(timeout_s=2), []
     busy, other = Call(Connection()), Call(Connection())
@@ -37,7 +37,7 @@ async def test_backlog_of_one_connection_delays_neither_small_writes_nor_other_c
     assert "".join(order) in ("bsbobbbb", "bbsobbbb")  # the small write shares its turn
 
 
-@virtual
+@with_virtual_time
 async def test_stalled_queue_refuses_writes_and_recovers():
     queue, call = FairQueue(timeout_s=2), Call(Connection())
     async with trio.open_nursery() as nursery:

@@ -73,7 +73,7 @@ async def test_lock_skips_waiters_that_were_cancelled_or_lost_their_lease():
             assert (acquired.key, acquired.header.revision) == (b"l/4", unlocked.header.revision)
 
 
-async def test_waiter_whose_key_is_deleted_together_with_the_holders_does_not_get_the_lock():
+async def test_waiter_deleted_together_with_the_holder_does_not_get_the_lock():
     async with running() as gateway:
         await grant(gateway, 2)
         await gateway.call("Lock", name=b"l", lease=1)

@@ -15,7 +15,7 @@ from paxos import cluster as cluster_file
 from paxos.client.access import Access
 from paxos.core.acl import Grant
 from paxos.core.errors import ConfigurationInvalid
-from paxos.exception_groups import plain_errors
+from paxos.exception_groups import unwrap_groups
 from paxos.gateway import callers
 from paxos.gateway.server import open_gateway
 from paxos.gateway.wire.rpc import Call, Code, Connection, RpcError
@@ -51,8 +51,8 @@ GRANTS = [
 
 @pytest.fixture(autouse=True)
 def without_delays(monkeypatch):
-    monkeypatch.setattr(credentials, "LOOK_INTERVAL_S", 0)
-    monkeypatch.setattr(tls_stream, "LOOK_INTERVAL_S", 0.02)
+    monkeypatch.setattr(credentials, "RELOAD_INTERVAL_S", 0)
+    monkeypatch.setattr(tls_stream, "CHECK_INTERVAL_S", 0.02)
     monkeypatch.setattr(callers, "FAILED_LOGIN_S", 0)
 
 
@@ -61,7 +61,7 @@ class Secure:
 
     def __init__(self, directory):
         machines = {"config": "statemachines.edge_config:EdgeConfig"}
-        self.file = cluster_file.found(
+        self.file = cluster_file.bootstrap_cluster(
             directory, replicas=1, machines=machines, base_port=free_base_port(1), secure=True
         )
         self.authority = Authority(directory, self.file.cluster)
@@ -78,7 +78,7 @@ class Secure:
 
     @asynccontextmanager
     async def running(self, grants=GRANTS):
-        with plain_errors(), trio.fail_after(HANG_S):
+        with unwrap_groups(), trio.fail_after(HANG_S):
             async with paxos.open_node(self.file, 1), paxos.open_client(self.file) as admin:
                 self.access = Access(admin)
                 if grants:
@@ -102,7 +102,7 @@ async def watching(gateway, key, metadata=None):
         yield stream
 
 
-async def ending(stream):
+async def cancel_reason_of(stream):
     """Return why a watch ends. It must not deliver an event first."""
     try:
         response = await stream.receive()
@@ -130,7 +130,7 @@ async def test_each_caller_has_exactly_its_own_grants(secure):
         assert await alice.error("Range", BOB, key=b"/alice/a") == DENIED
         async with alice.stream("Watch") as stream:
             await stream.send(create_request={"key": b"/bob/a"})
-            assert "permission denied" in await ending(stream)
+            assert "permission denied" in await cancel_reason_of(stream)
 
 
 @pytest.mark.slow
@@ -184,7 +184,7 @@ async def test_login_works_on_another_gateway_and_no_token_is_logged(secure):
 
 
 @pytest.mark.slow
-async def test_gateway_acts_for_no_node_and_for_no_unnamed_administrator(secure):
+async def test_gateway_refuses_to_impersonate_a_node_or_an_ungranted_administrator(secure):
     async with secure.running():
         code, text = await secure.caller("1", Role.NODE).error("Range", key=b"a")
         assert code == Code.PERMISSION_DENIED
@@ -202,7 +202,7 @@ async def test_revoked_token_ends_watches_and_asks_for_a_new_login(secure):
         bob = secure.caller()
         async with watching(bob, b"/bob/a", BOB) as stream:
             await secure.access.revoke(BOBS_TOKEN)
-            assert await ending(stream) in (DENIED[1], INVALID_TOKEN[1])
+            assert await cancel_reason_of(stream) in (DENIED[1], INVALID_TOKEN[1])
         assert await bob.error("Range", BOB, key=b"/bob/a") == INVALID_TOKEN
         assert await bob.error("Authenticate", name="bob", password=TOKEN) == LOGIN_FAILED
 
@@ -217,7 +217,7 @@ async def test_revoked_token_ends_an_idle_stream(secure, monkeypatch):
             await stream.send(ID=(await bob.call("LeaseGrant", BOB, TTL=600)).ID)
             assert (await stream.receive()).TTL
             await secure.access.revoke(BOBS_TOKEN)
-            assert await ending(stream) == INVALID_TOKEN[1]
+            assert await cancel_reason_of(stream) == INVALID_TOKEN[1]
 
 
 @pytest.mark.parametrize("grant", [Grant("alice", "read", "", "/alice"), TRUST], ids=str)
@@ -227,7 +227,7 @@ async def test_revoked_grant_ends_watches(secure, grant):
         alice = secure.caller("alice")
         async with watching(alice, b"/alice/a") as stream:
             await secure.access.revoke(grant)
-            reason = await ending(stream)
+            reason = await cancel_reason_of(stream)
             assert "permission denied" in reason or "may not impersonate alice" in reason
         assert (await alice.error("Range", key=b"/alice/a"))[0] == Code.PERMISSION_DENIED
 
@@ -284,12 +284,12 @@ async def test_at_the_limit_an_idle_identity_is_evicted_and_a_busy_one_is_not(se
     files = settings_for(Role.CLIENT, "alice").files(secure.file.path, "", None)
     alice = Call(Connection(tls=True, peer=credentials.Credentials(files).own))
     async with secure.running(), callers.open_callers(secure.gateway_file, timeout_s=10) as table:
-        async with table.of(bob) as first, table.of(bob) as second:
+        async with table.authenticate(bob) as first, table.authenticate(bob) as second:
             assert first is second
             with pytest.raises(RpcError, match="its limit"):
-                async with table.of(alice):
+                async with table.authenticate(alice):
                     pass
-        async with table.of(alice) as caller:
+        async with table.authenticate(alice) as caller:
             assert caller.name == "alice"
         with pytest.raises(paxos.RequestRefused, match="closed"):
             while True:

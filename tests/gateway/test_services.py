@@ -32,7 +32,7 @@ async def page(gateway, path):
     return int(head.split()[1]), json.loads(body) if b"/json" in head else body.decode()
 
 
-async def test_key_written_through_either_api_is_read_by_the_other_at_the_same_revision():
+async def test_etcd_and_native_apis_see_the_same_keys_and_revisions():
     async with running() as gateway:
         put = await gateway.call("Put", key=b"a/b", value=b"1")
         native = await gateway.client.config.get("a/b")
@@ -102,7 +102,7 @@ async def test_rejected_requests_get_etcds_code_and_text():
             assert (await gateway.error(method, **fields))[0] == Code.INVALID_ARGUMENT
 
 
-async def test_health_key_outside_an_edges_scope_gets_the_error_that_etcdctl_accepts(monkeypatch):
+async def test_health_key_outside_edge_scope_returns_permission_denied_for_etcdctl(monkeypatch):
     async def out_of_scope(*_, **__):
         raise types.OutOfScope("not in scope")
 

@@ -16,7 +16,7 @@ from trio.testing import MockClock, trio_test, wait_all_tasks_blocked
 from paxos.core.config import FEATURE_KV
 from paxos.core.state_machine import Stamp
 from paxos.errors import ConnectionDenied, RequestForbidden, RequestRefused
-from paxos.exception_groups import plain_errors
+from paxos.exception_groups import unwrap_groups
 from paxos.gateway import watch, watch_backlog, watch_feeds
 from paxos.gateway.watch_ranges import KeyRange, RangeIndex
 from paxos.gateway.wire import messages
@@ -127,7 +127,7 @@ async def service_of(store):
     def header(revision):
         return messages.ResponseHeader(revision=revision)
 
-    with plain_errors(), trio.fail_after(3600):
+    with unwrap_groups(), trio.fail_after(3600):
         async with trio.open_nursery() as nursery:
             (handler,) = watch.handlers(
                 SimpleNamespace(of=caller_of, lacks_credentials=lambda _: False), header, nursery
@@ -136,7 +136,7 @@ async def service_of(store):
             nursery.cancel_scope.cancel()
 
 
-def virtual(test):
+def with_virtual_time(test):
     @wraps(test)
     def run(**arguments):
         trio.run(partial(test, **arguments), clock=MockClock(autojump_threshold=0))
@@ -150,7 +150,7 @@ def events_of(responses, watch_id=0):
 
 
 @trio_test
-async def test_watch_through_the_gateway_outlives_the_end_of_its_requests():
+async def test_watch_keeps_delivering_after_the_client_half_closes():
     async with running() as gateway, gateway.stream("Watch") as stream:
         await stream.send(create_request={"key": b"/a", "range_end": b"/b", "prev_kv": True})
         await stream.finish()
@@ -162,7 +162,7 @@ async def test_watch_through_the_gateway_outlives_the_end_of_its_requests():
     assert (deletion.type, deletion.kv.mod_revision, deletion.prev_kv) == (1, 3, put.kv)
 
 
-@virtual
+@with_virtual_time
 async def test_watches_are_confirmed_or_refused_in_the_order_of_their_requests(monkeypatch):
     monkeypatch.setattr(watch, "WATCHES_MAX", 3)
     async with service_of(Store(random.Random(1))) as open_stream:
@@ -183,7 +183,7 @@ async def test_watches_are_confirmed_or_refused_in_the_order_of_their_requests(m
     ]
 
 
-@virtual
+@with_virtual_time
 async def test_start_revisions_filters_and_cancellation_select_the_events():
     store = Store()
     async with service_of(store) as open_stream:
@@ -202,7 +202,7 @@ async def test_start_revisions_filters_and_cancellation_select_the_events():
     assert seen == [[2, 3, 4], [4], [3], [4], []]
 
 
-@virtual
+@with_virtual_time
 async def test_compaction_cancels_only_the_watch_that_needs_the_lost_events():
     store = Store()
     async with service_of(store) as open_stream:
@@ -221,7 +221,7 @@ async def test_compaction_cancels_only_the_watch_that_needs_the_lost_events():
     assert events_of(responses, 0) == [(b"idle", 7)]
 
 
-@virtual
+@with_virtual_time
 async def test_large_revision_is_one_response_unless_fragments_were_requested():
     store = Store()
     for key in (b"a1", b"a2", b"a3"):
@@ -237,7 +237,7 @@ async def test_large_revision_is_one_response_unless_fragments_were_requested():
     assert shapes in (whole + fragments, fragments + whole)
 
 
-@virtual
+@with_virtual_time
 async def test_progress_is_reported_to_idle_watches_but_never_before_their_start():
     store = Store()
     async with service_of(store) as open_stream:
@@ -259,7 +259,7 @@ async def test_progress_is_reported_to_idle_watches_but_never_before_their_start
     assert (progress.watch_id, progress.header.revision) == (-1, 3)
 
 
-@virtual
+@with_virtual_time
 async def test_slow_reader_has_a_bounded_backlog_and_does_not_delay_others(monkeypatch):
     monkeypatch.setattr(watch_backlog, "BACKLOG_BYTES_MAX", 10_000)
     store = Store()
@@ -279,7 +279,7 @@ async def test_slow_reader_has_a_bounded_backlog_and_does_not_delay_others(monke
 
 
 @pytest.mark.parametrize("readable", [None, ("a/",)], ids=["all keys", "one path"])
-@virtual
+@with_virtual_time
 async def test_many_watches_share_few_polls(readable):
     store, count = Store(), 300
     store.readable = readable
@@ -300,7 +300,7 @@ async def test_many_watches_share_few_polls(readable):
         assert store.pending == 0
 
 
-@virtual
+@with_virtual_time
 async def test_watches_beyond_the_limit_of_the_connection_fall_back_to_queries():
     store = Store()
     store.pending_max = 0
@@ -311,7 +311,7 @@ async def test_watches_beyond_the_limit_of_the_connection_fall_back_to_queries()
         assert events_of(await stream.drain()) == [(b"a", 2)]
 
 
-@virtual
+@with_virtual_time
 async def test_revoked_grant_ends_only_the_watches_that_depended_on_it(monkeypatch):
     monkeypatch.setattr(watch_feeds, "NARROW_FEEDS_MAX", 0)
     store = Store()
@@ -329,8 +329,8 @@ async def test_revoked_grant_ends_only_the_watches_that_depended_on_it(monkeypat
     assert [(r.watch_id, r.cancel_reason) for r in responses if r.canceled] == [(1, DENIED)]
 
 
-@virtual
-async def test_creation_waits_out_an_outage_but_not_rejected_credentials():
+@with_virtual_time
+async def test_watch_creation_retries_during_an_outage_but_fails_on_bad_credentials():
     store = Store()
     with pytest.raises(ConnectionDenied):
         async with service_of(store) as open_stream:
@@ -350,8 +350,8 @@ RANGES += [KeyRange(key, b"") for key in KEYS]
 
 
 @pytest.mark.parametrize("seed", range(8))
-@virtual
-async def test_every_event_arrives_once_in_order_and_progress_keeps_its_promise(seed, monkeypatch):
+@with_virtual_time
+async def test_events_arrive_once_in_order_and_progress_reports_skip_none(seed, monkeypatch):
     rng = random.Random(seed)
     monkeypatch.setattr(watch_backlog, "BACKLOG_BYTES_MAX", rng.choice([600, 5000, 10**6]))
     monkeypatch.setattr(watch_feeds, "NARROW_FEEDS_MAX", rng.choice([0, 2, 32]))
@@ -397,7 +397,9 @@ async def test_every_event_arrives_once_in_order_and_progress_keeps_its_promise(
             continue
         for watch_id in positions if response.watch_id == -1 else [response.watch_id]:
             after, keys = positions[watch_id], asked[watch_id][0]
-            due = [(key, at) for key, at in history if after < at <= revision and keys.has(key)]
+            due = [
+                (key, at) for key, at in history if after < at <= revision and keys.contains(key)
+            ]
             assert revision >= after
             assert events_of([response], watch_id) == due
             positions[watch_id] = revision
@@ -405,23 +407,25 @@ async def test_every_event_arrives_once_in_order_and_progress_keeps_its_promise(
 
 
 _BYTES = st.lists(st.sampled_from(b"\0/0a\xff"), min_size=1, max_size=4).map(bytes)
-_RANGE = st.builds(KeyRange, _BYTES, st.just(b"") | _BYTES) | st.builds(KeyRange.of_prefix, _BYTES)
+_RANGE = st.builds(KeyRange, _BYTES, st.just(b"") | _BYTES) | st.builds(
+    KeyRange.from_prefix, _BYTES
+)
 
 
 @given(st.lists(_RANGE, unique=True, max_size=8), _BYTES)
-def test_index_and_parents_agree_with_the_definition_of_a_range(ranges, key):
+def test_range_index_and_parent_ranges_match_a_linear_scan(ranges, key):
     index = RangeIndex()
     for keys in ranges:
         index.add(keys, "watch")
     for keys in ranges[::3]:
         index.remove(keys, "watch")
-    matching = [keys for keys in ranges if keys.has(key)]
-    assert sorted(index.ranges_with(key)) == sorted(set(matching) - set(ranges[::3]))
+    matching = [keys for keys in ranges if keys.contains(key)]
+    assert sorted(index.ranges_containing(key)) == sorted(set(matching) - set(ranges[::3]))
     assert all(parent.has(key) for keys in matching for parent in keys.parents())
 
 
-@virtual
-async def test_watch_on_a_wide_feed_fetches_its_large_values(monkeypatch):
+@with_virtual_time
+async def test_watch_on_a_shared_feed_receives_large_values(monkeypatch):
     monkeypatch.setattr(watch_feeds, "NARROW_FEEDS_MAX", 0)
     store, values = Store(), [b"small", bytes(20_000), b"again", b"last"]
     async with service_of(store) as open_stream:

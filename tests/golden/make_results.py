@@ -27,7 +27,11 @@ from tests.golden.replay import REQUESTS_MAX, Divide, Replica
 SECOND = 10**6
 HOUR = 3600 * SECOND
 TEXT = "text/plain"
-UPDATE, REPLACE = 0, 1  # the modes of SWITCH, whose names differ between releases
+# The names of these differ between releases.
+UPDATE, REPLACE = 0, 1  # the modes of SWITCH
+RELEASE = 16  # a command of the task log
+APPLY_CHANGES, STAGE_PART = 40, 41  # commands of an edge's copy
+encode_sender = getattr(codec, "encode_sender", None) or codec.name_mark
 INVALID = (None, -1, 0, 99, 2**63, "", "a//b", "\n", "é" * 30, "x" * 130, b"x" * 41, (), (0,) * 6)
 
 
@@ -58,7 +62,7 @@ class Recorder:
         """Record one submission; return its result."""
         is_raw = isinstance(submission, bytes)
         payload = submission if is_raw else codec.encode_submission(submission)
-        batch = (codec.name_mark(name) if name else b"") + codec.wrap_submission(payload)
+        batch = (encode_sender(name) if name else b"") + codec.wrap_submission(payload)
         calendar = self.time if self.has_calendar else None
         inputs = {"stamp": self.time, "calendar": calendar, "feature": self.feature}
         outcome = self.replica.apply(batch, self.time, calendar, self.feature)
@@ -109,7 +113,7 @@ def node(name: str, **fields: Any) -> tuple[Any, ...]:
 def before_calendar(log: Recorder) -> None:
     log.run("config", config.GRANT, SECOND)
     log.run("config", config.TRANSACTION, (), ((config.PUT, "a/1", b"", TEXT, 1),), ())
-    log.run("tasks", tasks.GIVE_BACK, "t", 1, "")
+    log.run("tasks", RELEASE, "t", 1, "")
     log.run("tasks", tasks.SUBMIT, (task("t", deadline=-SECOND),))
 
 
@@ -149,8 +153,8 @@ def config_errors(log: Recorder) -> None:
     log.run("config", config.TRANSACTION, (), ((*put, 1), (config.PUT, "a/2", b"", TEXT, 1)), ())
     log.run("edge", config.PUT, "b/1", b"", TEXT)
     item = ("a/1", b"1", TEXT, 6, 6, 1, 0)
-    log.search("edge", copy.TAKE, "id", ("a/",), 5, 6, (item,))
-    log.search("edge", copy.PART, 0, (item,))
+    log.search("edge", APPLY_CHANGES, "id", ("a/",), 5, 6, (item,))
+    log.search("edge", STAGE_PART, 0, (item,))
     log.search("edge", copy.SWITCH, "id", ("a/",), 5, 0, UPDATE)
     log.run("edge", config.TRANSACTION, (), (put, get, get, get), ())
 

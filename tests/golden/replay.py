@@ -80,7 +80,9 @@ class Replica:
         """Apply the next slot; return its results, and the digest of the state after it."""
         slot = self._executor.applied_through + 1
         applied = self._executor.apply(slot, Value(stamp, batch, calendar=calendar), feature)
-        sessions = [*applied.results.values(), *(applied.of_names or {}).values()]
+        is_old_release = hasattr(applied, "of_names")
+        by_sender = applied.of_names if is_old_release else applied.results_by_sender
+        sessions = [*applied.results.values(), *(by_sender or {}).values()]
         return {
             "results": [
                 [int(result.status), result.data.decode("latin-1")]

@@ -23,12 +23,12 @@ NODES = (1, 2, 3)
 WAIT_S = 60.0
 
 
-BOTH = pytest.mark.parametrize("feature", release.V0_2.features)
+EACH_FEATURE_LEVEL = pytest.mark.parametrize("feature", release.V0_2.features)
 
 
-@BOTH
+@EACH_FEATURE_LEVEL
 @pytest.mark.parametrize("storage", release.STORAGES)
-def test_log_of_the_release_before_is_read_record_by_record(
+def test_every_record_type_in_a_0_2_log_is_readable(
     storage: str, tmp_path: Path, feature: int
 ) -> None:
     path = release.unpack_cluster(storage, tmp_path, feature)
@@ -55,9 +55,9 @@ def test_log_of_the_release_before_is_read_record_by_record(
 
 @pytest.mark.slow
 @pytest.mark.processes
-@BOTH
+@EACH_FEATURE_LEVEL
 @pytest.mark.parametrize("storage", release.STORAGES)
-def test_cluster_of_the_release_before_has_all_that_was_acknowledged(
+def test_cluster_written_by_0_2_retains_all_acknowledged_writes(
     storage: str, tmp_path: Path, feature: int
 ) -> None:
     made = release.move_to_free_ports(release.unpack_cluster(storage, tmp_path, feature))
@@ -73,6 +73,6 @@ def test_cluster_of_the_release_before_has_all_that_was_acknowledged(
             found = {item.key: item.value.decode() async for item in store.items("golden/")}
             assert found == release.contents(storage, feature)
             await store.put("golden/later", b"value")
-            assert (await client.governing()).configuration.feature == feature
+            assert (await client.latest_configuration()).configuration.feature == feature
 
     trio.run(read_and_write)

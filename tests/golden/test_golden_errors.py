@@ -14,7 +14,7 @@ import pytest
 
 from paxos.core.acl import NOT_ALLOWED
 from paxos.core.state_machine import CommandFailed
-from paxos.net.handshake import MUST_BE_THE_SAME, WENT_BACK
+from paxos.net.handshake import MISMATCH_SUFFIX, ROLLBACK_PREFIX
 from statemachines.edge_config import client as edge_config_client
 from statemachines.task_log import responses as task_log_answers
 from tests.golden import error_texts, release
@@ -67,7 +67,7 @@ def test_texts_listed_as_recorded_occur_in_the_log_of_0_3_0() -> None:
     assert [text for text, pattern in patterns.items() if not re.search(pattern, errors)] == []
 
 
-def test_search_follows_helpers_constants_and_subclasses_and_ignores_other_texts() -> None:
+def test_error_text_scan_follows_helpers_constants_and_subclasses() -> None:
     source = """
 PREFIX = "denied: "
 class Denied(CommandFailed):
@@ -86,8 +86,8 @@ def apply():
 
 
 def test_texts_that_peers_and_clients_match_on_are_unchanged() -> None:
-    assert WENT_BACK == "this data directory went back"
-    assert MUST_BE_THE_SAME == "it must be the same on every node"
+    assert ROLLBACK_PREFIX == "this data directory went back"
+    assert MISMATCH_SUFFIX == "it must be the same on every node"
     assert NOT_ALLOWED == "not allowed: "
 
 

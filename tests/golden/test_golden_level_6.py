@@ -10,7 +10,7 @@ import pytest
 
 from jepsen_like.checkers.kv_commands import encode
 from jepsen_like.checkers.kv_model import KvModel
-from jepsen_like.sim.kv_requests import Requests
+from jepsen_like.sim.kv_requests import RequestGenerator
 from statemachines.edge_config.kv import types as kv
 from tests.golden import release
 
@@ -30,8 +30,8 @@ for line in sys.stdin:
 
 @pytest.mark.slow
 @pytest.mark.processes
-def test_commands_of_level_7_have_the_results_of_0_5_0_at_level_6(tmp_path):
-    requests = Requests(Random(0), KvModel())
+def test_etcd_commands_at_feature_level_6_behave_as_in_0_5(tmp_path):
+    requests = RequestGenerator(Random(0), KvModel())
     commands = [encode(requests.command()) for _ in range(200)]
     commands += [encode(kv.Put(b"k" * 5000, b"v" * 1_200_000)), commands[0][:-1], b"\x91\x02"]
     root = release.GOLDEN.parents[1]

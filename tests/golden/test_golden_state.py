@@ -76,7 +76,7 @@ def test_cluster_has_its_keys_leases_tasks_acl_and_typed_state(
     async def read_and_write() -> None:
         async with running(made), paxos.open_client(made, timeout=WAIT_S) as client:
             assert await inventory.take(client) == release.contents(storage, feature)["state"]
-            assert (await client.governing()).configuration.feature == feature
+            assert (await client.latest_configuration()).configuration.feature == feature
 
             assert await typed.Client(client, "stock").submit(inventory.Deliver("bolt", 1)) == 101
             assert await client.counter("visits").add() == 7
@@ -96,7 +96,7 @@ def test_cluster_has_its_keys_leases_tasks_acl_and_typed_state(
 def test_certificate_authority_still_issues_and_keeps_its_revocations(tmp_path: Path) -> None:
     made = release.move_to_free_ports(release.unpack_cluster("sqlite", tmp_path, 4))
     authority = Authority(made.path.parent, made.cluster)
-    assert [each.name for each in authority.issued() if each.revoked] == ["revoked"]
+    assert [each.name for each in authority.list_issued() if each.revoked] == ["revoked"]
     authority.issue(Role.CLIENT, "alice")
 
     async def connect() -> None:

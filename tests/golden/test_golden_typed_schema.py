@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Literal, NamedTuple, NewType
 from uuid import UUID
 
-from paxos import Need, typed
+from paxos import RequiredPermission, typed
 
 STORED = Path(__file__).with_name("typed-schema-6.json")
 
@@ -80,7 +80,7 @@ class Put(typed.Command[State, dict[str, list[int]]], name="Store"):
     also: set[int] = field(default_factory=set)
 
     def needs(self, state):
-        return [Need("write", self.values.sku)]
+        return [RequiredPermission("write", self.values.sku)]
 
     def apply(self, state, at):
         return {}

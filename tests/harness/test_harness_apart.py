@@ -10,7 +10,7 @@ from collections.abc import Iterable
 import pytest
 from hypothesis import strategies as st
 
-from jepsen_like.harness import ClusterTest, PromiseBroken, properties
+from jepsen_like.harness import ClusterTest, PropertyViolated, properties
 from jepsen_like.harness.determinism import DeterminismCheck
 from jepsen_like.harness.options import Budget, Options
 from jepsen_like.harness.scenario import Ask, Read, Scenario
@@ -70,7 +70,7 @@ class OfTheStoreItUses(planted.Counter):
         return b"%d" % len(self.store.taken)
 
 
-class SharesATableThatNobodyWrites(planted.Counter):
+class SharesReadOnlyTable(planted.Counter):
     table = {b"add": 1, b"fail": 0}  # noqa: RUF012
 
     def apply(self, command: bytes, at: Stamp) -> bytes:
@@ -78,7 +78,7 @@ class SharesATableThatNobodyWrites(planted.Counter):
         return b"ok"
 
 
-class NowAndThenDrawsLots(planted.Counter):
+class SometimesRandom(planted.Counter):
     def apply(self, command: bytes, at: Stamp) -> bytes:
         self.total += 2 if random.random() < 0.1 else 1
         return b"ok"
@@ -106,14 +106,16 @@ class SaltsItsSnapshot(planted.Counter):
         (planted.SharesItsState, "the attribute 'totals' of the class SharesItsState"),
     ],
 )
-def test_what_machines_share_is_named(machine: type[planted.Counter], named: str) -> None:
+def test_state_shared_between_instances_is_named_in_the_failure(
+    machine: type[planted.Counter], named: str
+) -> None:
     run = DeterminismCheck(machine).run(THREE)
-    assert run.promise == properties.STATE_OF_ITS_OWN
+    assert run.promise == properties.NO_SHARED_STATE
     assert named in run.text
     assert run.scenario.steps == (Ask(1, b"add"),)
 
 
-def test_list_that_a_factory_gives_to_all_machines_is_named() -> None:
+def test_list_shared_through_a_factory_is_named_in_the_failure() -> None:
     notes: list[bytes] = []
     run = DeterminismCheck(lambda: OfTheDefault(notes)).run(THREE)
     assert "b'add' changed a machine that did not run it" in run.text
@@ -127,12 +129,12 @@ def test_list_that_a_factory_gives_to_all_machines_is_named() -> None:
             planted.DrawsLots,
             r"apply is not deterministic: .*b'add' returned b'1 \d+' and then b'1 \d+'",
         ),
-        (NowAndThenDrawsLots, "apply is not deterministic: .* led to different snapshots, b'"),
+        (SometimesRandom, "apply is not deterministic: .* led to different snapshots, b'"),
         (KeepsTheTime, "apply is not deterministic: .*b'add' led to different snapshots, b'"),
         (SaltsItsSnapshot, "snapshot is not deterministic: for the same state it returned b'"),
     ],
 )
-def test_what_differs_on_the_same_state_is_told_with_both_outcomes(
+def test_nondeterminism_is_reported_with_both_outcomes(
     machine: type[planted.Counter], said: str
 ) -> None:
     run = DeterminismCheck(machine).run(THREE)
@@ -141,24 +143,24 @@ def test_what_differs_on_the_same_state_is_told_with_both_outcomes(
     assert run.lines[-1].wrong
 
 
-@pytest.mark.parametrize("machine", [planted.DrawsLots, NowAndThenDrawsLots])
-def test_replay_of_random_numbers_has_the_same_outcome_every_time(
+@pytest.mark.parametrize("machine", [planted.DrawsLots, SometimesRandom])
+def test_failure_caused_by_randomness_replays_identically(
     machine: type[planted.Counter],
 ) -> None:
     test = ClusterTest(machine, st.just(b"add"), st.just(b"total"), elsewhere=False)
     test.options = Options(seed=5, budget=Budget(examples=20))
-    with pytest.raises(PromiseBroken) as found:
+    with pytest.raises(PropertyViolated) as found:
         test.run()
     test.options = Options(replay=found.value.run.scenario.token())
     for _ in range(3):
         random.seed()
-        with pytest.raises(PromiseBroken) as replayed:
+        with pytest.raises(PropertyViolated) as replayed:
             test.run()
         assert replayed.value.run.text == found.value.run.text
 
 
-@pytest.mark.parametrize("machine", [planted.Counter, SharesATableThatNobodyWrites])
-def test_sound_machine_passes_and_leaves_random_numbers_as_they_were(
+@pytest.mark.parametrize("machine", [planted.Counter, SharesReadOnlyTable])
+def test_correct_machine_passes_and_the_global_random_state_is_preserved(
     machine: type[planted.Counter],
 ) -> None:
     random.seed(3)

@@ -8,21 +8,21 @@ import pytest
 
 from jepsen_like.harness import properties
 from jepsen_like.harness.cross_process import (
-    Address,
-    CannotLoadElsewhere,
-    address_of,
-    blame,
-    check_everywhere,
+    FactoryLocation,
+    SubprocessLoadError,
+    check_across_processes,
+    find_cause,
+    locate_factory,
 )
-from jepsen_like.harness.properties import Broken
+from jepsen_like.harness.properties import PropertyViolation
 from paxos.testing.state_machine_suite import Factory
 from tests.harness import planted
 
 NAMES = [b"ada", b"bob", b"cy", b"dan", b"eve", b"fay"]
 
 
-def test_sound_machine_is_the_same_in_every_process() -> None:
-    check_everywhere(address_of(planted.Counter), [b"add", b"fail", b"add"], [b"total"])
+def test_correct_machine_behaves_the_same_in_every_process() -> None:
+    check_across_processes(locate_factory(planted.Counter), [b"add", b"fail", b"add"], [b"total"])
 
 
 @pytest.mark.parametrize(
@@ -34,34 +34,34 @@ def test_sound_machine_is_the_same_in_every_process() -> None:
         (planted.AsksTheTimeZone, [], "the time zone"),
     ],
 )
-def test_machine_that_differs_elsewhere_is_found_and_the_cause_is_named(
+def test_environment_dependence_is_detected_with_its_cause(
     machine: Factory, commands: list[bytes], differs: str
 ) -> None:
-    address = address_of(machine)
-    with pytest.raises(Broken) as broken:
-        check_everywhere(address, commands, [b"total"])
-    assert broken.value.promise == properties.SAME_EVERYWHERE
-    assert blame(address, commands, [b"total"]).startswith(differs)
+    address = locate_factory(machine)
+    with pytest.raises(PropertyViolation) as broken:
+        check_across_processes(address, commands, [b"total"])
+    assert broken.value.property_name == properties.SAME_ACROSS_PROCESSES
+    assert find_cause(address, commands, [b"total"]).startswith(differs)
 
 
-def test_address_of_a_local_class_says_where_to_define_it() -> None:
+def test_local_class_is_rejected_with_a_hint_to_define_it_at_module_level() -> None:
     class Local(planted.Counter):
         pass
 
-    with pytest.raises(CannotLoadElsewhere, match="define it at module level"):
-        address_of(Local)
+    with pytest.raises(SubprocessLoadError, match="define it at module level"):
+        locate_factory(Local)
 
 
-def test_address_of_a_file_that_is_gone_says_that_it_cannot_run() -> None:
-    address = Address("nowhere", "/nowhere/at/all.py", "Counter")
-    with pytest.raises(CannotLoadElsewhere, match="another process cannot run the state machine"):
-        check_everywhere(address, [b"add"])
+def test_missing_source_file_is_reported() -> None:
+    address = FactoryLocation("nowhere", "/nowhere/at/all.py", "Counter")
+    with pytest.raises(SubprocessLoadError, match="another process cannot run the state machine"):
+        check_across_processes(address, [b"add"])
 
 
-def test_machine_that_ends_its_process_is_told_and_the_next_one_runs_all_the_same() -> None:
-    with pytest.raises(CannotLoadElsewhere, match="exited with status 7"):
-        check_everywhere(address_of(planted.Exits), [b"add"])
-    check_everywhere(address_of(planted.Counter), [b"add"])
+def test_process_exit_is_reported_and_the_next_check_still_runs() -> None:
+    with pytest.raises(SubprocessLoadError, match="exited with status 7"):
+        check_across_processes(locate_factory(planted.Exits), [b"add"])
+    check_across_processes(locate_factory(planted.Counter), [b"add"])
 
 
 class TalksOnStandardOutput(planted.Counter):
@@ -70,8 +70,8 @@ class TalksOnStandardOutput(planted.Counter):
         return super().query(query)
 
 
-def test_machine_that_prints_does_not_disturb_the_answers() -> None:
-    check_everywhere(address_of(TalksOnStandardOutput), [b"add"], [b"total"])
+def test_printing_to_stdout_does_not_affect_the_check() -> None:
+    check_across_processes(locate_factory(TalksOnStandardOutput), [b"add"], [b"total"])
 
 
 class AsksEveryClock(planted.Counter):
@@ -98,6 +98,6 @@ class AsksEveryClock(planted.Counter):
         *("localtime", "gmtime", "ctime", "strftime", "asctime"),
     ],
 )
-def test_clock_of_every_kind_is_moved_elsewhere(clock: str) -> None:
-    with pytest.raises(Broken, match="in one process and"):
-        check_everywhere(address_of(AsksEveryClock), [], [clock.encode()])
+def test_dependence_on_each_clock_function_is_detected(clock: str) -> None:
+    with pytest.raises(PropertyViolation, match="in one process and"):
+        check_across_processes(locate_factory(AsksEveryClock), [], [clock.encode()])

@@ -8,12 +8,12 @@ from collections.abc import Callable, Iterable
 import pytest
 from hypothesis import strategies as st
 
-from jepsen_like.harness import PromiseBroken, cluster_test, failure_text, properties
+from jepsen_like.harness import PropertyViolated, cluster_test, failure_text, properties
 from jepsen_like.harness.clustertest import ClusterTest
 from jepsen_like.harness.options import Budget, Options
-from jepsen_like.harness.properties import Asked, beside, described_by
+from jepsen_like.harness.properties import RequestText, side_by_side, use_formatters
 from paxos.core.state_machine import Stamp
-from paxos.testing.display import shown
+from paxos.testing.display import format_bytes
 from tests.harness import planted
 
 
@@ -53,10 +53,10 @@ TRANSFERS = st.builds(transfer, NAMES, NAMES)
 QUERIES = st.just(b"ann")
 
 
-def failure_of(**arguments: object) -> PromiseBroken:
+def failure_of(**arguments: object) -> PropertyViolated:
     test = ClusterTest(Bank, TRANSFERS, QUERIES, elsewhere=False, **arguments)
     test.options = Options(seed=1, budget=Budget(examples=60))
-    with pytest.raises(PromiseBroken) as found:
+    with pytest.raises(PropertyViolated) as found:
         test.run()
     return found.value
 
@@ -70,23 +70,23 @@ def failure_of(**arguments: object) -> PromiseBroken:
         (lambda bank: bank.balances["cy"], "the invariant", "raises KeyError: 'cy'"),
     ],
 )
-def test_invariant_that_does_not_hold_is_found_and_told_in_one_step(
+def test_invariant_violation_is_found_and_shrunk_to_one_step(
     invariant: Callable[[Bank], object], name: str, said: str
 ) -> None:
     found = failure_of(invariant=invariant)
     assert found.run.promise == f"{name} holds after every command"
     assert f"{name} {said}" in found.run.text
-    assert len(failure_text.steps(found.run).splitlines()) == 1
+    assert len(failure_text.format_steps(found.run).splitlines()) == 1
 
 
 @pytest.mark.slow
-def test_invariant_that_changes_the_state_is_told() -> None:
+def test_invariant_that_mutates_the_state_is_reported() -> None:
     found = failure_of(invariant=lambda bank: bank.balances.setdefault("cy", 1))
     assert found.run.promise == properties.INVARIANT_CHANGES_NOTHING
 
 
 @pytest.mark.slow
-def test_commands_are_told_whole_or_in_the_words_of_the_machine() -> None:
+def test_report_shows_commands_in_full_or_through_describe() -> None:
     plain = failure_of(invariant=no_money_is_made)
     assert str(transfer("ann", "ann")) in " ".join(str(plain).split())
     words = failure_of(
@@ -96,7 +96,7 @@ def test_commands_are_told_whole_or_in_the_words_of_the_machine() -> None:
     assert 'c1 submits "ann pays ann"' in str(words)
 
 
-test_counter_whose_invariant_holds_keeps_every_promise = pytest.mark.slow(
+test_counter_with_a_valid_invariant_passes = pytest.mark.slow(
     cluster_test(
         planted.Counter,
         commands=st.sampled_from([b"add", b"fail"]),
@@ -107,21 +107,21 @@ test_counter_whose_invariant_holds_keeps_every_promise = pytest.mark.slow(
 )
 
 
-def test_command_that_cannot_be_described_is_told_as_bytes() -> None:
-    with described_by(json.loads):
-        assert str(Asked(b"\xff")) == r"b'\xff' (not described: UnicodeDecodeError)"
-        assert str(Asked(b'"a\\nb"')) == r"'a\nb'"  # control characters are escaped
-    assert str(Asked(b"1")) == "b'1'"
+def test_command_is_shown_as_bytes_if_describe_fails() -> None:
+    with use_formatters(json.loads):
+        assert str(RequestText(b"\xff")) == r"b'\xff' (not described: UnicodeDecodeError)"
+        assert str(RequestText(b'"a\\nb"')) == r"'a\nb'"  # control characters are escaped
+    assert str(RequestText(b"1")) == "b'1'"
 
 
-def test_long_bytes_in_a_story_are_cut_only_where_they_would_hide_it() -> None:
-    assert shown(b"x" * 4000) == repr(b"x" * 4000)
-    assert shown(b"x" * 5000) == f"b'{'x' * 4096}'... (5000 bytes)"
+def test_only_very_long_bytes_are_truncated_in_a_report() -> None:
+    assert format_bytes(b"x" * 4000) == repr(b"x" * 4000)
+    assert format_bytes(b"x" * 5000) == f"b'{'x' * 4096}'... (5000 bytes)"
 
 
-def test_long_states_that_differ_are_shown_where_they_do() -> None:
+def test_long_states_are_shown_around_their_first_difference() -> None:
     one, other = (b"x" * 1000 + end + b"y" * 1000 for end in (b"one", b"other"))
-    first, second = map(str, beside(one, other))
+    first, second = map(str, side_by_side(one, other))
     assert "xone" in first
     assert "xother" in second
     assert first.endswith("(from byte 981 of 2003)")

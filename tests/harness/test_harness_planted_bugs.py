@@ -7,7 +7,13 @@ import re
 import pytest
 from hypothesis import strategies as st
 
-from jepsen_like.harness import ClusterTest, PromiseBroken, cluster_test, failure_text, properties
+from jepsen_like.harness import (
+    ClusterTest,
+    PropertyViolated,
+    cluster_test,
+    failure_text,
+    properties,
+)
 from jepsen_like.harness.machine_calls import Factory
 from jepsen_like.harness.options import Budget, Options
 from jepsen_like.workload.registers import Registers, operation
@@ -15,30 +21,30 @@ from statemachines.edge_config import client
 from statemachines.edge_config.machine import EdgeConfig
 from tests.harness import planted
 
-STORY_STEPS_MAX = 11
-FOUND = (
-    (planted.LosesAnUpdateOnSnapshot, properties.SNAPSHOT_IS_ALL),
+REPORT_STEPS_MAX = 11
+PLANTED_BUGS = (
+    (planted.LosesAnUpdateOnSnapshot, properties.SNAPSHOT_COMPLETE),
     (planted.RestoresOnTop, properties.RESTORE_REPLACES),
-    (planted.CountsItsCalls, properties.SNAPSHOT_IS_ALL),
+    (planted.CountsItsCalls, properties.SNAPSHOT_COMPLETE),
     (planted.CannotRestore, properties.SNAPSHOT_WORKS),
     (planted.HalfApplies, properties.FAILURE_CHANGES_NOTHING),
     (planted.QueryCounts, properties.QUERY_CHANGES_NOTHING),
     (planted.WatchCounts, properties.WATCH_CHANGES_NOTHING),
     (planted.AnswersText, properties.RESULTS_ARE_BYTES),
     (planted.DrawsLots, properties.DETERMINISTIC),
-    (planted.SharesItsState, properties.STATE_OF_ITS_OWN),
-    (planted.SnapshotsLate, properties.SNAPSHOT_STANDS_STILL),
-    (planted.CopiesReferencesToWhatChanges, properties.SNAPSHOT_STANDS_STILL),
-    (planted.EncodesTheLiveState, properties.SNAPSHOT_STANDS_STILL),
+    (planted.SharesItsState, properties.NO_SHARED_STATE),
+    (planted.SnapshotsLate, properties.SNAPSHOT_ISOLATED),
+    (planted.CopiesReferencesToWhatChanges, properties.SNAPSHOT_ISOLATED),
+    (planted.EncodesTheLiveState, properties.SNAPSHOT_ISOLATED),
     (planted.EmptiesItsChunks, properties.ARGUMENTS_UNTOUCHED),
-    (planted.Names, properties.SAME_EVERYWHERE),
-    (planted.AsksTheClock, properties.SAME_EVERYWHERE),
-    (planted.AsksTheDate, properties.SAME_EVERYWHERE),
-    (planted.AsksTheTimeZone, properties.SAME_EVERYWHERE),
+    (planted.Names, properties.SAME_ACROSS_PROCESSES),
+    (planted.AsksTheClock, properties.SAME_ACROSS_PROCESSES),
+    (planted.AsksTheDate, properties.SAME_ACROSS_PROCESSES),
+    (planted.AsksTheTimeZone, properties.SAME_ACROSS_PROCESSES),
 )
 
 
-def drawn_test(machine: Factory) -> ClusterTest:
+def make_cluster_test(machine: Factory) -> ClusterTest:
     watched = isinstance(machine(), planted.Watched)
     names = [b"ada", b"bob", b"cy", b"dan", b"eve", b"fay"]
     commands = names if machine is planted.Names else [b"add", b"fail"]
@@ -52,26 +58,26 @@ def drawn_test(machine: Factory) -> ClusterTest:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("machine", "promise"), FOUND, ids=lambda each: getattr(each, "__name__", "")
+    ("machine", "promise"), PLANTED_BUGS, ids=lambda each: getattr(each, "__name__", "")
 )
-def test_planted_bug_is_found_and_told_in_a_short_story_that_replays(
+def test_planted_bug_is_found_with_a_short_replayable_report(
     machine: Factory, promise: str
 ) -> None:
-    test = drawn_test(machine)
+    test = make_cluster_test(machine)
     test.options = Options(seed=1, budget=Budget(examples=60))
-    with pytest.raises(PromiseBroken) as found:
+    with pytest.raises(PropertyViolated) as found:
         test.run()
 
     assert found.value.run.promise == promise
-    assert len(failure_text.steps(found.value.run).splitlines()) <= STORY_STEPS_MAX
+    assert len(failure_text.format_steps(found.value.run).splitlines()) <= REPORT_STEPS_MAX
     text = str(found.value)
     assert text.splitlines()[0] == f"{machine.__name__} violates a property: {promise}"
     token = re.search(r"--paxos-replay (\S+)", text)
     assert token is not None
 
-    again = drawn_test(machine)
+    again = make_cluster_test(machine)
     again.options = Options(replay=token[1])
-    with pytest.raises(PromiseBroken) as replayed:
+    with pytest.raises(PropertyViolated) as replayed:
         again.run()
     assert replayed.value.run.promise == promise
     told = [line for line in text.splitlines() if not line.startswith("(found in")]
@@ -80,25 +86,25 @@ def test_planted_bug_is_found_and_told_in_a_short_story_that_replays(
 
 
 @pytest.mark.slow
-def test_lost_update_on_snapshot_is_told_in_three_steps() -> None:
-    test = drawn_test(planted.LosesAnUpdateOnSnapshot)
+def test_update_lost_by_a_snapshot_is_reported_in_three_steps() -> None:
+    test = make_cluster_test(planted.LosesAnUpdateOnSnapshot)
     test.options = Options(seed=1)
-    with pytest.raises(PromiseBroken) as found:
+    with pytest.raises(PropertyViolated) as found:
         test.run()
-    assert failure_text.steps(found.value.run).splitlines() == [
+    assert failure_text.format_steps(found.value.run).splitlines() == [
         "   1. c1 submits b'add': b'1', in slot 2",
         "   2. n1's state machine is replaced by a fresh one, restored from its snapshot: b'0'",
         "   3. c1 queries b'total'   <-- violated here",
     ]
 
 
-test_counter_under_drawn_faults_keeps_every_promise = pytest.mark.slow(
+test_counter_passes_under_random_faults = pytest.mark.slow(
     cluster_test(
         planted.Counter, commands=st.sampled_from([b"add", b"fail"]), queries=st.just(b"total")
     )
 )
 
-test_turns_under_drawn_faults_keep_every_promise = pytest.mark.slow(
+test_multi_chunk_counter_passes_under_random_faults = pytest.mark.slow(
     cluster_test(
         planted.Turns, commands=st.sampled_from([b"add", b"fail"]), queries=st.just(b"total")
     )
@@ -110,7 +116,7 @@ def slow_and_crashes_on_purpose(test):
     return pytest.mark.slow(ignore(test))
 
 
-test_watched_counter_under_drawn_faults_keeps_every_promise = slow_and_crashes_on_purpose(
+test_watched_counter_passes_under_random_faults = slow_and_crashes_on_purpose(
     cluster_test(
         planted.Watched,
         commands=st.just(b"add"),
@@ -123,7 +129,7 @@ test_watched_counter_under_drawn_faults_keeps_every_promise = slow_and_crashes_o
 KEYS = st.sampled_from([b"a", b"b"])
 WORDS = st.sampled_from([b"x", b"y"])
 
-test_registers_under_drawn_faults_keep_every_promise = slow_and_crashes_on_purpose(
+test_registers_pass_under_random_faults = slow_and_crashes_on_purpose(
     cluster_test(
         Registers,
         commands=st.builds(operation, st.sampled_from([b"p", b"a", b"i", b"x"]), KEYS, WORDS)
@@ -136,7 +142,7 @@ test_registers_under_drawn_faults_keep_every_promise = slow_and_crashes_on_purpo
 
 NAMES = st.sampled_from(["site/a", "site/b"])
 
-test_edge_config_under_drawn_faults_keeps_every_promise = pytest.mark.slow(
+test_edge_config_passes_under_random_faults = pytest.mark.slow(
     cluster_test(
         EdgeConfig,
         commands=st.one_of(

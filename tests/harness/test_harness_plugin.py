@@ -41,7 +41,7 @@ class Counter:
         self.total = int(b"".join(chunks))
 """
 TEST = "test_counter = cluster_test(Counter, st.just(b'add'), st.just(b''), elsewhere=False)\n"
-SOUND = LOSSY.replace("max(0, self.total - 1)", "self.total")
+CORRECT = LOSSY.replace("max(0, self.total - 1)", "self.total")
 
 Run = Callable[..., subprocess.CompletedProcess[str]]
 
@@ -76,7 +76,7 @@ def test_lossy_counter_with_its_test_has_fewer_than_20_lines_of_code() -> None:
 
 
 @pytest.mark.slow
-def test_failure_shows_the_story_and_how_to_replay_it_and_nothing_else(run_pytest: Run) -> None:
+def test_failure_output_has_only_the_steps_and_the_replay_command(run_pytest: Run) -> None:
     failed = run_pytest(LOSSY + TEST, "--paxos-seed", "7")
     assert failed.returncode == pytest.ExitCode.TESTS_FAILED, failed.stdout + failed.stderr
     assert "cluster tests: seed 7\n" in failed.stdout
@@ -99,7 +99,7 @@ def test_failure_shows_the_story_and_how_to_replay_it_and_nothing_else(run_pytes
 
 
 @pytest.mark.slow
-def test_report_option_writes_a_page_and_the_scenario_which_replays(
+def test_report_option_writes_html_and_a_replayable_scenario(
     run_pytest: Run, tmp_path: Path
 ) -> None:
     failed = run_pytest(LOSSY + TEST, "--paxos-seed", "7", "--paxos-report", "out/reports")
@@ -115,14 +115,14 @@ def test_report_option_writes_a_page_and_the_scenario_which_replays(
 
     again = run_pytest(LOSSY + TEST, "--paxos-replay", str(saved))
     assert "Counter violates a property: a snapshot is the whole state" in again.stdout
-    repaired = run_pytest(SOUND + TEST, "--paxos-replay", str(saved), "-rP")
+    repaired = run_pytest(CORRECT + TEST, "--paxos-replay", str(saved), "-rP")
     assert repaired.returncode == pytest.ExitCode.OK, repaired.stdout + repaired.stderr
     assert "Counter satisfies all properties in this scenario" in repaired.stdout
 
 
 @pytest.mark.slow
-def test_budget_option_bounds_what_is_tried_and_a_pass_says_what_was_done(run_pytest: Run) -> None:
-    passed = run_pytest(SOUND + TEST, "--paxos-budget", "12", "--paxos-seed", "3", "-rP")
+def test_budget_option_limits_the_runs_and_a_summary_is_printed(run_pytest: Run) -> None:
+    passed = run_pytest(CORRECT + TEST, "--paxos-budget", "12", "--paxos-seed", "3", "-rP")
     assert passed.returncode == pytest.ExitCode.OK, passed.stdout + passed.stderr
     assert "cluster tests: seed 3, budget 12 examples\n" in passed.stdout
     runs = re.search(r"^(\d+) runs, \d+ commands", passed.stdout, re.MULTILINE)
@@ -131,8 +131,8 @@ def test_budget_option_bounds_what_is_tried_and_a_pass_says_what_was_done(run_py
 
 
 @pytest.mark.slow
-def test_run_that_proves_nothing_is_shown_as_unknown(run_pytest: Run) -> None:
-    text = SOUND.replace("self.total += 1", "raise ValueError") + TEST
+def test_run_with_insufficient_coverage_is_reported_as_unknown(run_pytest: Run) -> None:
+    text = CORRECT.replace("self.total += 1", "raise ValueError") + TEST
     failed = run_pytest(text, "--paxos-budget", "5", "--paxos-seed", "3")
     assert failed.returncode == pytest.ExitCode.TESTS_FAILED, failed.stdout + failed.stderr
     assert "unknown: the test of Counter has insufficient coverage\n" in failed.stdout
@@ -148,7 +148,7 @@ def test_run_that_proves_nothing_is_shown_as_unknown(run_pytest: Run) -> None:
         (("--paxos-replay", "no-such-file"), "--paxos-replay: neither a token"),
     ],
 )
-def test_option_that_makes_no_sense_is_refused_before_any_test(
+def test_invalid_option_is_rejected_before_any_test_runs(
     run_pytest: Run, options: tuple[str, str], why: str
 ) -> None:
     refused = run_pytest("def test_other(): pass\n", *options)
@@ -156,7 +156,7 @@ def test_option_that_makes_no_sense_is_refused_before_any_test(
     assert why in refused.stderr
 
 
-def test_plugin_in_a_project_without_cluster_tests_loads_nothing_of_ours(run_pytest: Run) -> None:
+def test_plugin_imports_no_heavy_modules_without_cluster_tests(run_pytest: Run) -> None:
     text = """
 import sys
 
@@ -171,7 +171,7 @@ def test_nothing_is_loaded():
     assert "cluster" not in passed.stdout
 
 
-def test_plugin_asks_nothing_of_pytest_that_older_releases_lack() -> None:
+def test_plugin_loads_with_the_hook_api_of_pytest_7() -> None:
     """An error here would end every test run of all projects of an environment."""
 
     def hookimpl(
@@ -188,7 +188,7 @@ def test_plugin_asks_nothing_of_pytest_that_older_releases_lack() -> None:
         runpy.run_path(plugin.__file__)
 
 
-def test_options_of_the_plugin_begin_with_our_name_so_that_no_other_has_them() -> None:
+def test_all_plugin_options_have_the_paxos_prefix() -> None:
     added: list[str] = []
     group = SimpleNamespace(addoption=lambda name, **_: added.append(name))
     plugin.pytest_addoption(SimpleNamespace(getgroup=lambda *_: group))
@@ -197,12 +197,12 @@ def test_options_of_the_plugin_begin_with_our_name_so_that_no_other_has_them() -
 
 
 @pytest.mark.slow
-def test_example_is_a_test_that_passes(tmp_path: Path, run_pytest: Run) -> None:
+def test_shipped_example_passes(tmp_path: Path, run_pytest: Run) -> None:
     example = (ROOT / "examples" / "test_counter.py").read_text(encoding="utf-8")
     passed = run_pytest(example, "--paxos-seed", "1", "--paxos-budget", "20")
     assert passed.returncode == pytest.ExitCode.OK, passed.stdout + passed.stderr
 
 
-def test_plugin_is_declared_where_pytest_looks_for_it() -> None:
+def test_plugin_is_registered_as_a_pytest_entry_point() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
     assert project["entry-points"]["pytest11"] == {"paxos": "jepsen_like.harness.plugin"}

@@ -7,8 +7,8 @@ import time
 from hypothesis import strategies as st
 
 from jepsen_like.harness import properties
-from jepsen_like.harness.machine_calls import restored
-from jepsen_like.harness.properties import Broken
+from jepsen_like.harness.machine_calls import restore_machine
+from jepsen_like.harness.properties import PropertyViolation
 from jepsen_like.harness.run import Run
 from jepsen_like.harness.scenario import Ask, Scenario
 from jepsen_like.harness.search import Stage, _Search
@@ -32,18 +32,18 @@ def restored_after(scenario: Scenario) -> Run:
     """Run a scenario's commands on a machine, and restore another from its snapshot."""
     run = Run(scenario)
     try:
-        restored(ForgetsTwoThings, [b"%d" % len(scenario.steps)])
-    except Broken as broken:
-        run.promise, run.text, run.way = broken.promise, broken.text, broken.way
+        restore_machine(ForgetsTwoThings, [b"%d" % len(scenario.steps)])
+    except PropertyViolation as broken:
+        run.promise, run.text, run.way = broken.property_name, broken.text, broken.failure_mode
     return run
 
 
-def test_smaller_scenario_that_breaks_the_same_promise_in_another_way_does_not_count() -> None:
+def test_shrinking_ignores_a_different_bug_that_violates_the_same_property() -> None:
     stage = Stage(lambda scenario: scenario, restored_after)
     first = restored_after(Scenario(1, 1, (Ask(1, b"add"),) * 8))
     assert first.promise == properties.SNAPSHOT_WORKS
     search = _Search([stage, stage], lambda _: (), None)
-    search.best, search.stage, search.found = first, stage, time.monotonic()
+    search.best, search.stage, search.found_at = first, stage, time.monotonic()
     search.shrink({Ask: st.just(b"add")})
     assert search.best is not None
     assert len(search.best.scenario.steps) == 3

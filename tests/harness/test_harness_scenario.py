@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from jepsen_like.harness import Scenario, scenarios
 from jepsen_like.harness.scenario import (
     LEADER,
-    WORDS,
+    STEP_TYPES,
     Ask,
     BadScenario,
     Cut,
@@ -20,10 +20,10 @@ from jepsen_like.harness.scenario import (
     Read,
     Wait,
     read_scenario,
-    word_of,
+    step_name,
 )
 
-DRAWN = scenarios(st.binary(), st.binary(), st.binary(), nodes_max=7, clients_max=9)
+SCENARIOS = scenarios(st.binary(), st.binary(), st.binary(), nodes_max=7, clients_max=9)
 SMALL = Scenario(
     3,
     2,
@@ -33,38 +33,38 @@ SMALL = Scenario(
 )
 
 
-@given(DRAWN)
-def test_scenario_as_a_token_reads_back_equal(scenario: Scenario) -> None:
+@given(SCENARIOS)
+def test_scenario_round_trips_through_a_token(scenario: Scenario) -> None:
     assert read_scenario(scenario.token()) == scenario
 
 
 @pytest.mark.slow
-@given(DRAWN)
-def test_scenario_as_a_document_reads_back_equal(scenario: Scenario) -> None:
+@given(SCENARIOS)
+def test_scenario_round_trips_through_json(scenario: Scenario) -> None:
     assert read_scenario(json.dumps(scenario.document())) == scenario
 
 
-def test_scenario_as_a_token_is_one_short_word() -> None:
+def test_token_is_short_and_shell_safe() -> None:
     token = Scenario(1, 1, (Ask(1, b"add"), Ask(1, b"add"))).token()
     assert len(token) < 70
     assert token.replace("-", "").replace("_", "").isalnum()
 
 
 @pytest.mark.parametrize("text", [SMALL.token(), json.dumps(SMALL.document())])
-def test_scenario_in_a_file_is_read_from_there(tmp_path: Path, text: str) -> None:
+def test_scenario_can_be_read_from_a_file(tmp_path: Path, text: str) -> None:
     path = tmp_path / "saved"
     path.write_text(text + "\n", encoding="utf-8")
     assert read_scenario(str(path)) == SMALL
 
 
-def test_token_of_this_format_stays_readable() -> None:
+def test_format_1_token_stays_readable() -> None:
     assert read_scenario("p1-izbUMdSJjtUx0IlWSizOVgLylBJTUpR0lMoTM0uKlWLxiBfkl6cWKSSXlijFxgIA") == (
         Scenario(1, 1, (Ask(1, b"add"), Ask(1, b"add"), PowerCut()))
     )
 
 
-def test_words_for_steps_name_every_kind_once() -> None:
-    assert [word_of(kind.__new__(kind)) for kind in WORDS.values()] == list(WORDS)
+def test_each_step_type_has_a_unique_keyword() -> None:
+    assert [step_name(kind.__new__(kind)) for kind in STEP_TYPES.values()] == list(STEP_TYPES)
 
 
 def changed(**fields: object) -> str:
@@ -98,7 +98,7 @@ def changed(**fields: object) -> str:
         (changed(steps=[["ask", 1, 5, "waits"]]), "must be a Latin-1 string"),
     ],
 )
-def test_scenario_that_makes_no_sense_is_refused_with_the_reason(text: str, why: str) -> None:
+def test_invalid_scenario_is_rejected_with_the_reason(text: str, why: str) -> None:
     with pytest.raises(BadScenario, match=why):
         read_scenario(text)
 
@@ -112,14 +112,14 @@ def test_file_that_holds_no_scenario_is_refused(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @given(scenarios(st.just(b"add"), nodes_max=2, clients_max=1, faults=()))
-def test_drawn_scenario_keeps_within_what_was_asked_for(scenario: Scenario) -> None:
+def test_generated_scenario_respects_its_limits(scenario: Scenario) -> None:
     assert scenario.nodes <= 2
     assert scenario.clients == 1
     assert scenario.weather == ()
     assert all(isinstance(step, Ask | Wait) for step in scenario.steps)
 
 
-def test_strategy_that_draws_no_bytes_is_a_type_error() -> None:
+def test_strategy_that_does_not_generate_bytes_raises_type_error() -> None:
     @given(scenarios(st.just("text")))  # type: ignore[arg-type]
     def draw(scenario: Scenario) -> None:
         pass

@@ -8,7 +8,13 @@ from typing import Any
 import pytest
 from hypothesis import strategies as st
 
-from jepsen_like.harness import FAULTS, ClusterTest, PromiseBroken, ProvedNothing, Scenario
+from jepsen_like.harness import (
+    FAULTS,
+    ClusterTest,
+    InsufficientCoverage,
+    PropertyViolated,
+    Scenario,
+)
 from jepsen_like.harness.options import Budget, Options, read_budget
 from jepsen_like.harness.scenario import Ask, Cut, Kill, Pause, Read, Snapshot, Wait
 from jepsen_like.harness.shrinking import shrink
@@ -23,7 +29,7 @@ def counter_test(commands: st.SearchStrategy[bytes] = ADD, **changes: Any) -> Cl
 
 
 @pytest.mark.slow
-def test_search_with_one_seed_twice_does_the_same_and_with_another_something_else() -> None:
+def test_search_is_determined_by_its_seed() -> None:
     tallies = []
     for seed in (1, 1, 2):
         test = counter_test()
@@ -34,19 +40,19 @@ def test_search_with_one_seed_twice_does_the_same_and_with_another_something_els
 
 
 @pytest.mark.slow
-def test_search_with_a_budget_of_examples_tries_no_more() -> None:
+def test_search_respects_the_example_budget() -> None:
     test = counter_test(examples=500)
     test.options = Options(seed=1, budget=Budget(examples=5))
     test.run()
     assert test.tally.runs <= 5
 
 
-def test_search_with_a_budget_of_time_ends_in_time() -> None:
+def test_search_respects_the_time_budget() -> None:
     test = counter_test()
     test.options = Options(seed=1, budget=read_budget("0.4s"))
     try:
         test.run()
-    except ProvedNothing:
+    except InsufficientCoverage:
         pass  # expected on a slow machine; only termination is tested
     assert test.tally.runs < 400
 
@@ -60,12 +66,12 @@ def test_search_with_a_budget_of_time_ends_in_time() -> None:
         ("30 s", Budget(examples=1_000_000, seconds=30.0)),
     ],
 )
-def test_budget_in_examples_or_seconds_is_read(text: str, budget: Budget) -> None:
+def test_budget_is_parsed_as_examples_or_seconds(text: str, budget: Budget) -> None:
     assert read_budget(text) == budget
 
 
 @pytest.mark.parametrize("text", ["", "0", "0s", "1.5", "-3", "many", "3 minutes"])
-def test_budget_that_makes_no_sense_is_refused(text: str) -> None:
+def test_invalid_budget_is_rejected(text: str) -> None:
     with pytest.raises(ValueError, match=r"budget|number of examples"):
         read_budget(text)
 
@@ -80,16 +86,16 @@ def test_budget_that_makes_no_sense_is_refused(text: str) -> None:
     ],
     ids=["only refusals", "no load", "no effect"],
 )
-def test_run_that_proves_nothing_fails_as_unknown(test: ClusterTest, why: str) -> None:
+def test_run_with_insufficient_coverage_fails_as_unknown(test: ClusterTest, why: str) -> None:
     test.options = Options(seed=3, budget=Budget(examples=6))
-    with pytest.raises(ProvedNothing) as failed:
+    with pytest.raises(InsufficientCoverage) as failed:
         test.run()
     assert str(failed.value).startswith("unknown: the test of Counter has insufficient coverage")
     assert why in str(failed.value)
 
 
 @pytest.mark.slow
-def test_run_without_faults_asks_for_none() -> None:
+def test_run_with_faults_disabled_needs_no_fault_coverage() -> None:
     test = counter_test(faults=())
     test.options = Options(seed=3, budget=Budget(examples=6))
     test.run()
@@ -97,7 +103,7 @@ def test_run_without_faults_asks_for_none() -> None:
 
 
 @pytest.mark.slow
-def test_faults_that_are_known_can_each_strike() -> None:
+def test_every_fault_type_takes_effect() -> None:
     test = counter_test(nodes_max=3)
     test.options = Options(seed=5, budget=Budget(examples=40))
     test.run()
@@ -113,17 +119,17 @@ def test_faults_that_are_known_can_each_strike() -> None:
         ({"clients_max": 0}, "clients_max must be from 1 to 9"),
     ],
 )
-def test_bound_that_makes_no_sense_is_refused_at_once(changes: dict[str, Any], why: str) -> None:
+def test_invalid_option_is_rejected_at_construction(changes: dict[str, Any], why: str) -> None:
     with pytest.raises(ValueError, match=why):
         counter_test(**changes)
 
 
-def test_watches_for_a_machine_that_has_none_are_a_type_error() -> None:
+def test_watch_strategy_for_a_machine_without_watches_raises_type_error() -> None:
     with pytest.raises(TypeError, match="Counter has no watch"):
         counter_test(watches=st.just(b"1")).run()
 
 
-def test_replay_of_a_scenario_that_breaks_nothing_tells_its_story(
+def test_replay_of_a_passing_scenario_prints_its_steps(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     test = counter_test()
@@ -137,12 +143,12 @@ def test_replay_of_a_scenario_that_breaks_nothing_tells_its_story(
 
 
 @pytest.mark.slow
-def test_failure_outside_pytest_is_an_assertion_error_with_the_story() -> None:
+def test_failure_outside_pytest_is_an_assertion_error_with_the_report() -> None:
     test = ClusterTest(planted.QueryCounts, ADD, st.just(b"total"), elsewhere=False)
     test.options = Options(seed=1)
     with pytest.raises(AssertionError, match="a query leaves the state as it was") as failed:
         test.run()
-    assert isinstance(failed.value, PromiseBroken)
+    assert isinstance(failed.value, PropertyViolated)
     assert [line.wrong for line in failed.value.run.lines] == [False, True]
 
 
@@ -169,25 +175,25 @@ def kinds(scenario: Scenario) -> list[type]:
     return [type(step) for step in scenario.steps]
 
 
-def test_shrinking_what_any_scenario_breaks_leaves_nothing() -> None:
+def test_unconditional_failure_shrinks_to_the_empty_scenario() -> None:
     assert shrunk(lambda _: True) == Scenario(1, 1, ())
 
 
-def test_shrinking_what_needs_two_steps_leaves_them_at_their_simplest() -> None:
+def test_shrinking_keeps_and_simplifies_the_required_steps() -> None:
     smallest = shrunk(lambda scenario: {Ask, Cut} <= set(kinds(scenario)))
     assert smallest == Scenario(1, 1, (Ask(1, b"aaa"), Cut(1)))
 
 
-def test_shrinking_what_needs_a_certain_text_keeps_it() -> None:
+def test_shrinking_keeps_a_required_command() -> None:
     smallest = shrunk(lambda scenario: any(Ask(1, b"bbb") == step for step in scenario.steps))
     assert smallest == Scenario(1, 1, (Ask(1, b"bbb"),))
 
 
-def test_shrinking_what_needs_several_nodes_leaves_as_many() -> None:
+def test_shrinking_keeps_the_required_node_count() -> None:
     smallest = shrunk(lambda scenario: scenario.nodes >= 3 and Kill in kinds(scenario))
     assert smallest == Scenario(3, 1, (Kill(1),))
 
 
-def test_shrinking_what_needs_an_even_number_of_steps_takes_two_at_a_time() -> None:
+def test_shrinking_can_remove_steps_in_pairs() -> None:
     smallest = shrunk(lambda scenario: len(scenario.steps) % 2 == 0 and Ask in kinds(scenario))
     assert len(smallest.steps) == 2

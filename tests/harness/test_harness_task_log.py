@@ -29,7 +29,7 @@ def register(node: str, lease: int) -> bytes:
     return requests.register_command(requests.node_spec(node, "edge", lease=lease))
 
 
-test_task_log_under_drawn_faults_keeps_every_promise = cluster_test(
+test_task_log_passes_under_random_faults = cluster_test(
     TaskLog,
     commands=st.one_of(
         st.builds(submit, IDS, st.lists(IDS, max_size=1), st.integers(0, 1)),

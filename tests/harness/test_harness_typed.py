@@ -15,22 +15,22 @@ from hypothesis import find, given, settings
 from hypothesis import strategies as st
 
 import paxos
-from jepsen_like.harness import ClusterTest, PromiseBroken, StateMachineCrashWarning, properties
+from jepsen_like.harness import ClusterTest, PropertyViolated, StateMachineCrashWarning, properties
 from jepsen_like.harness.options import Budget, Options
-from jepsen_like.harness.reporting import facts_of
+from jepsen_like.harness.reporting import build_report_data
 from jepsen_like.harness.runner import run_scenario
 from jepsen_like.harness.scenario import Ask, NextTimer, PowerCut, Read, Scenario, read_scenario
 from jepsen_like.harness.subject import Subject
 from jepsen_like.harness.typed_strategies import values_of
 from paxos import typed
-from paxos.testing.display import display_of
+from paxos.testing.display import make_display
 from paxos.testing.state_machine_suite import (
     Exercise,
     StateMachineBroken,
     check_state_machine,
     state_of,
 )
-from paxos.testing.typed_requests import decoded, encoded
+from paxos.testing.typed_requests import decode_request, encode_request
 from tests.harness import planted, typed_shop
 from tests.harness.typed_shop import Add, Drop, Find, Hold, Item, Shop, Take
 
@@ -42,8 +42,8 @@ def run(machine, *strategies, examples=60, elsewhere=False, **options) -> Cluste
     return test
 
 
-def failure_of(machine, *strategies, **options) -> PromiseBroken:
-    with pytest.raises(PromiseBroken) as found:
+def failure_of(machine, *strategies, **options) -> PropertyViolated:
+    with pytest.raises(PropertyViolated) as found:
         run(machine, *strategies, **options)
     assert "\\x" not in str(found.value)
     return found.value
@@ -92,7 +92,7 @@ class Everything(typed.Command[Shop, None], name="All"):
 @settings(max_examples=40)
 @given(values_of(Everything))
 def test_derived_request_of_every_supported_type_can_be_sent(request_: Everything) -> None:
-    assert decoded(typed.Machine(Shop, Everything), encoded(request_)) == request_
+    assert decode_request(typed.Machine(Shop, Everything), encode_request(request_)) == request_
 
 
 @pytest.mark.parametrize(
@@ -113,7 +113,7 @@ def test_derived_strategy_reaches_edge_values(annotation: object, edges: list[ob
 
 
 @pytest.mark.slow
-def test_sound_machine_passes_in_one_statement_with_reads_watches_and_timers() -> None:
+def test_correct_machine_passes_with_derived_reads_watches_and_timers() -> None:
     tally = run(typed_shop.machine, examples=12, elsewhere=True).tally
     assert 0 < tally.refusals < tally.commands
     assert tally.reads_of_writes
@@ -129,7 +129,7 @@ def test_given_strategies_may_mix_typed_requests_and_bytes() -> None:
     assert tally.reads_of_writes
 
 
-def test_hand_written_machine_without_commands_says_what_to_pass() -> None:
+def test_untyped_machine_requires_a_commands_strategy() -> None:
     with pytest.raises(TypeError, match="pass commands="):
         run(planted.Counter)
 
@@ -155,9 +155,9 @@ def test_report_shows_the_request_and_the_field_that_changed() -> None:
 
 def test_html_report_has_decoded_requests_and_results() -> None:
     subject = Subject(typed_shop.machine)
-    with properties.described_by(None, display_of(typed_shop.machine)):
-        done = run_scenario(Scenario(1, 1, (Ask(1, encoded(Add("a", 2))),)), subject)
-        facts = facts_of("shop", done, "", subject)
+    with properties.use_formatters(None, make_display(typed_shop.machine)):
+        done = run_scenario(Scenario(1, 1, (Ask(1, encode_request(Add("a", 2))),)), subject)
+        facts = build_report_data("shop", done, "", subject)
     assert [entry.value for entry in facts.history] == ["Add(name='a', count=2)", "2"]
 
 
@@ -179,14 +179,14 @@ MANY = {f"item {number}": Item(number) for number in range(3000)}  # several chu
     ],
 )
 def test_states_are_shown_where_they_first_differ(one: dict, other: dict, shown: str) -> None:
-    display = display_of(typed_shop.machine)
+    display = make_display(typed_shop.machine)
     assert display.difference(snapshot_of(items=one), snapshot_of(items=other)) == shown
 
 
 def test_result_is_decoded_and_malformed_data_stays_bytes() -> None:
-    machine, display = typed_shop.machine(), display_of(typed_shop.machine)
+    machine, display = typed_shop.machine(), make_display(typed_shop.machine)
     machine.state.change("a", 2)
-    query = encoded(Find("a"))
+    query = encode_request(Find("a"))
     assert display.result(query, machine.query(query)) == "Item(count=2, price=Decimal('0'))"
     assert display.request(b"\xc1") == display.result(query, b"\xc1") == r"b'\xc1'"
     assert display.state(b"\xc1") == r"b'\xc1'"
@@ -203,10 +203,10 @@ def test_command_that_reads_the_date_is_found_in_another_process() -> None:
 
 
 def test_distant_timer_fires_without_a_command_and_again_in_a_replay() -> None:
-    add, hold, query = (encoded(each) for each in (Add("a"), Hold("a"), Find("a")))
+    add, hold, query = (encode_request(each) for each in (Add("a"), Hold("a"), Find("a")))
     steps = (Ask(1, add), Ask(1, hold), NextTimer(), PowerCut(), Read(1, query), NextTimer())
     scenario = read_scenario(Scenario(3, 1, steps).token())
-    with properties.described_by(None, display_of(typed_shop.machine)):
+    with properties.use_formatters(None, make_display(typed_shop.machine)):
         done = run_scenario(scenario, Subject(typed_shop.machine))
     assert (done.promise, done.tally.timers) == ("", 1)
     assert done.lines[3].results[0].startswith("timers fire in slot")
@@ -236,7 +236,7 @@ def test_invariant_that_a_timer_violates_is_found(invariant) -> None:
 
 
 @pytest.mark.slow
-def test_invariant_that_expects_the_state_is_told_how_to_get_it() -> None:
+def test_invariant_without_a_state_annotation_fails_with_a_hint() -> None:
     found = failure_of(typed_shop.machine, invariant=lambda shop: shop.items, faults=())
     assert "annotate the parameter as Shop" in found.run.text
 
@@ -288,7 +288,7 @@ def test_crash_of_a_hand_written_machine_warns_once_even_if_warnings_are_errors(
 
 
 @pytest.mark.slow
-def test_option_overrides_the_default_for_either_kind_of_machine() -> None:
+def test_fail_on_exception_overrides_the_default_for_typed_and_untyped_machines() -> None:
     found = failure_of(Crashes, ADD_OR_CRASH, fail_on_exception=True, faults=())
     assert found.run.scenario.steps == (Ask(1, b"crash"),)
     with pytest.warns(StateMachineCrashWarning, match="raised KeyError"):

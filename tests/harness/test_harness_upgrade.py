@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from hypothesis import strategies as st
 
-from jepsen_like.harness import ClusterTest, PromiseBroken, ProvedNothing, properties
-from jepsen_like.harness.failure_text import steps
+from jepsen_like.harness import ClusterTest, InsufficientCoverage, PropertyViolated, properties
+from jepsen_like.harness.failure_text import format_steps
 from jepsen_like.harness.invariant import Invariant
 from jepsen_like.harness.options import Budget, Options
 from jepsen_like.harness.run import Run
@@ -14,9 +14,9 @@ from jepsen_like.harness.runner import run_scenario
 from jepsen_like.harness.scenario import Ask, Kill, PowerCut, Read, Scenario, Snapshot, Upgrade
 from jepsen_like.harness.subject import Subject
 from paxos.core.activation import Activation
-from paxos.testing.display import display_of
+from paxos.testing.display import make_display
 from paxos.testing.state_machine_suite import Exercise, check_state_machine
-from paxos.testing.typed_requests import encoded
+from paxos.testing.typed_requests import encode_request
 from tests.harness import releases
 from tests.harness.releases import Clear, Count, Items, Meter, Restock, first
 
@@ -24,8 +24,8 @@ from tests.harness.releases import Clear, Count, Items, Meter, Restock, first
 def rollout(commands: list[object], queries: list[object]) -> Scenario:
     """Send all requests before, during and after an upgrade of three nodes."""
     load = [
-        *(Ask(1, encoded(command)) for command in commands),
-        *(Read(2, encoded(query), "local") for query in queries),
+        *(Ask(1, encode_request(command)) for command in commands),
+        *(Read(2, encode_request(query), "local") for query in queries),
     ]
     during = [Upgrade(2), *load, Snapshot(2), Upgrade(1), Kill(3), *load, Upgrade(3)]
     return Scenario(3, 2, (*load, *during, *load, Snapshot(1), PowerCut(), *load))
@@ -39,7 +39,7 @@ PLAIN = rollout([b"add", b"reset", b"add"], [b""])
 
 def upgrade(old, new, scenario: Scenario, invariant=None) -> Run:
     subject = Subject(new, invariant and Invariant(invariant), True, old)
-    with properties.described_by(None, display_of(new, old)):
+    with properties.use_formatters(None, make_display(new, old)):
         return run_scenario(scenario, subject)
 
 
@@ -54,7 +54,7 @@ def upgrade(old, new, scenario: Scenario, invariant=None) -> Run:
         (releases.Tenths, releases.Hundredths, PLAIN, lambda meter: meter.total % 100 == 0, 3),
     ],
 )
-def test_sound_upgrade_passes_and_ends_at_the_new_version(old, new, scenario, invariant, version):
+def test_safe_upgrade_passes_and_ends_at_the_new_version(old, new, scenario, invariant, version):
     run = upgrade(old, new, scenario, invariant)
     assert (run.promise, run.text) == ("", "")
     assert run.log[-1].entry.at.version == version
@@ -76,7 +76,7 @@ def test_added_command_is_refused_until_every_node_knows_it() -> None:
 
 
 AGREE, COMPATIBLE = properties.RELEASES_AGREE, properties.CODE_IS_COMPATIBLE
-SAME_STATE = properties.SAME_RUN_SAME_STATE
+SAME_STATE = properties.SAME_STATE
 
 
 @pytest.mark.parametrize(
@@ -94,19 +94,19 @@ SAME_STATE = properties.SAME_RUN_SAME_STATE
         (releases.Tenths, Meter, PLAIN, COMPATIBLE, "cannot be rolled back"),
     ],
 )
-def test_careless_upgrade_is_reported(old, new, scenario, promise, text) -> None:
+def test_unsafe_upgrade_is_reported(old, new, scenario, promise, text) -> None:
     run = upgrade(old, new, scenario)
-    assert properties.alike(run.promise, promise)
+    assert properties.are_related(run.promise, promise)
     assert text in run.text
     assert bool(run.traceback) == (promise == properties.MIGRATION_WORKS)
 
 
 def test_invariant_is_checked_right_after_the_migration_that_ends_a_run() -> None:
-    scenario = Scenario(2, 1, (Ask(1, encoded(Restock("a"))), Upgrade(2)))
+    scenario = Scenario(2, 1, (Ask(1, encode_request(Restock("a"))), Upgrade(2)))
     run = upgrade(first, releases.migration_forgets, scenario, releases.total_is_the_sum)
     assert run.text.startswith("after the migration to version 2")
     assert "Totals(counts={'a': 1}, total=0)" in run.text
-    assert "n1 restarts with the new code" in steps(run)
+    assert "n1 restarts with the new code" in format_steps(run)
 
 
 def test_version_that_never_takes_effect_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -134,7 +134,7 @@ def search(machine, *strategies, examples=10, elsewhere=False, **options) -> Clu
 
 
 @pytest.mark.slow
-def test_sound_upgrades_pass_under_generated_faults() -> None:
+def test_safe_upgrades_pass_under_random_faults() -> None:
     invariant = releases.total_is_the_sum
     search(releases.migrated, upgrade_from=first, invariant=invariant, elsewhere=True)
     search(releases.reworded_and_extended, upgrade_from=first)
@@ -143,7 +143,7 @@ def test_sound_upgrades_pass_under_generated_faults() -> None:
 
 @pytest.mark.slow
 def test_rename_is_found_although_the_given_strategy_has_only_the_new_name() -> None:
-    with pytest.raises(PromiseBroken) as found:
+    with pytest.raises(PropertyViolated) as found:
         search(releases.renamed, st.just(releases.AddStock("a")), upgrade_from=first, faults=())
     assert found.value.run.promise == COMPATIBLE
     assert [type(step) for step in found.value.run.scenario.steps] == [Ask, Upgrade]
@@ -152,13 +152,13 @@ def test_rename_is_found_although_the_given_strategy_has_only_the_new_name() -> 
 @pytest.mark.slow
 def test_migration_that_depends_on_the_hash_seed_is_found_in_another_process() -> None:
     commands = st.sampled_from([Restock(name) for name in ("ann", "bob", "cy", "dan")])
-    with pytest.raises(PromiseBroken, match="PYTHONHASHSEED") as found:
+    with pytest.raises(PropertyViolated, match="PYTHONHASHSEED") as found:
         search(releases.migration_iterates_a_set, commands, upgrade_from=first, elsewhere=True)
     assert found.value.run.text.startswith("the snapshot after the migration is list(counts)=")
 
 
-def test_upgrade_with_no_load_on_the_old_code_proves_nothing() -> None:
-    with pytest.raises(ProvedNothing, match="no command succeeded on the old code"):
+def test_upgrade_without_load_on_the_old_code_has_insufficient_coverage() -> None:
+    with pytest.raises(InsufficientCoverage, match="no command succeeded on the old code"):
         search(releases.Tenths, st.just(b"reset"), upgrade_from=Meter, examples=4, faults=())
 
 

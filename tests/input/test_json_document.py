@@ -20,7 +20,7 @@ VALUES = st.recursive(
 
 @pytest.mark.slow
 @given(VALUES)
-def test_document_of_any_shape_is_read_and_written_as_json_does(document: Any) -> None:
+def test_parsing_and_formatting_match_the_standard_json_module(document: Any) -> None:
     text = json.dumps(document, ensure_ascii=False, sort_keys=True, separators=(",", ":"))
     assert parse_json(text) == document
     assert json_text(parse_json(text)) == text
@@ -30,7 +30,7 @@ def test_document_of_any_shape_is_read_and_written_as_json_does(document: Any) -
     "number",
     ["13.4049539999999999999", "12345678901234567890.123456789", "1.50", "1E5", "1e400", "-0.0"],
 )
-def test_number_with_more_digits_than_a_float_is_written_as_typed(number: str) -> None:
+def test_number_round_trips_with_its_original_digits(number: str) -> None:
     assert json_text(parse_json(number)) == number
     nested = f'{{"a":[{number},"x",{{}}],"ü":{number}}}'
     assert json_text(parse_json(nested)) == nested
@@ -66,13 +66,13 @@ def test_number_with_more_digits_than_a_float_is_written_as_typed(number: str) -
         ("[" * 100_000, "deeper than 500"),
     ],
 )
-def test_document_with_a_mistake_is_refused_with_place_and_way_out(text: str, reason: str) -> None:
+def test_invalid_json_is_rejected_with_a_position_and_a_hint(text: str, reason: str) -> None:
     with pytest.raises(InputInvalid) as refused:
         parse_json(text)
     assert reason in str(refused.value)
 
 
-def test_document_as_deep_as_allowed_is_read_and_written() -> None:
+def test_document_at_the_depth_limit_round_trips() -> None:
     text = "[" * DEPTH_MAX + "1.50" + "]" * DEPTH_MAX
     assert json_text(parse_json(text)) == text
 
@@ -86,7 +86,7 @@ def test_document_as_deep_as_allowed_is_read_and_written() -> None:
         '{"a":1} {"a":2}',
     ],
 )
-def test_documents_on_lines_or_over_several_are_all_read(text: str) -> None:
+def test_json_lines_accepts_single_line_and_multi_line_documents(text: str) -> None:
     assert [document for _, document in parse_json_lines(text)] == [{"a": 1}, {"a": 2}]
 
 
@@ -99,7 +99,7 @@ def test_documents_on_lines_or_over_several_are_all_read(text: str) -> None:
         ('{\n "a": 1\n}\n{\n "a": k\n}', "line 5, column 7"),
     ],
 )
-def test_mistake_in_one_of_several_documents_is_told_with_its_line(text: str, place: str) -> None:
+def test_json_lines_error_reports_its_line_and_column(text: str, place: str) -> None:
     with pytest.raises(InputInvalid) as refused:
         list(parse_json_lines(text))
     assert place in str(refused.value)
@@ -112,7 +112,7 @@ def test_line_of_a_value_is_found_by_its_path() -> None:
     assert [line_of(text, path) for path in paths] == [1, 1, 2, 3, 5]
 
 
-def test_value_that_holds_itself_is_refused_and_not_followed() -> None:
+def test_formatting_a_circular_value_raises_value_error() -> None:
     endless: list[Any] = []
     endless += [endless, endless]
     with pytest.raises(ValueError, match="Circular"):

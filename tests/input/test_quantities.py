@@ -10,17 +10,17 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from paxos.input.quantities import (
-    MOMENT_TOLD_MAX,
     QUANTITY_MAX,
+    TIMESTAMP_MAX,
     QuantityInvalid,
     amount_text,
     duration_text,
-    moment_text,
     parse_amount,
     parse_duration,
-    parse_moment,
     parse_seconds,
     parse_size,
+    parse_timestamp,
+    timestamp_text,
 )
 
 NOON = 1_795_262_400_000_000
@@ -39,7 +39,7 @@ NOON = 1_795_262_400_000_000
         ("9223372036854.775807", QUANTITY_MAX),
     ],
 )
-def test_amount_in_decimals_is_exact_micro_units(text: str, micro: int) -> None:
+def test_decimal_amount_parses_to_exact_micro_units(text: str, micro: int) -> None:
     assert parse_amount(text) == micro
 
 
@@ -50,14 +50,14 @@ def test_amount_in_decimals_is_exact_micro_units(text: str, micro: int) -> None:
         *("9223372036854.775808", "\u0663", "1" * 41),
     ],
 )
-def test_amount_that_is_none_is_refused_and_named(text: str) -> None:
+def test_invalid_amount_is_rejected_and_quoted_in_the_error(text: str) -> None:
     with pytest.raises(QuantityInvalid) as refusal:
         parse_amount(text)
     assert repr(text) in str(refusal.value)
 
 
 @given(st.integers(0, QUANTITY_MAX))
-def test_amount_that_is_told_is_read_back_the_same(micro: int) -> None:
+def test_formatted_amount_round_trips(micro: int) -> None:
     assert parse_amount(amount_text(micro)) == micro
     assert Decimal(amount_text(micro)) * 1_000_000 == micro
 
@@ -93,7 +93,7 @@ def test_duration_with_or_without_units_is_exact_microseconds(text: str, micros:
         *("nan", "inf", "1:30", "5 mins ago", "5mm", "\u0665"),
     ],
 )
-def test_duration_that_is_none_is_refused(text: str) -> None:
+def test_invalid_duration_is_rejected(text: str) -> None:
     with pytest.raises(QuantityInvalid):
         parse_duration(text)
 
@@ -102,12 +102,12 @@ def test_duration_that_is_none_is_refused(text: str) -> None:
     ("text", "seconds"),
     [("10", 10.0), ("10s", 10.0), (" 1m30s", 90.0), (".5", 0.5), ("1e-9", 1e-9), ("inf", math.inf)],
 )
-def test_seconds_in_each_spelling_are_that_many(text: str, seconds: float) -> None:
+def test_parse_seconds_accepts_every_notation(text: str, seconds: float) -> None:
     assert parse_seconds(text) == seconds
 
 
 @pytest.mark.parametrize("text", ["nan", "-nan", "", "soon", "10 parsecs"])
-def test_seconds_that_are_none_are_refused_with_how_to_write_them(text: str) -> None:
+def test_invalid_seconds_are_rejected_with_an_example(text: str) -> None:
     with pytest.raises(QuantityInvalid, match="write it like 90, 90s or 1h30m"):
         parse_seconds(text)
 
@@ -130,7 +130,7 @@ def test_seconds_that_are_none_are_refused_with_how_to_write_them(text: str) -> 
         (-90_000_000, "-1m30s"),
     ],
 )
-def test_duration_for_people_is_short_and_rounded_down(micros: int, text: str) -> None:
+def test_formatted_duration_is_short_and_rounded_down(micros: int, text: str) -> None:
     assert duration_text(micros) == text
 
 
@@ -145,8 +145,10 @@ def test_duration_for_people_is_short_and_rounded_down(micros: int, text: str) -
         ("1970-01-01T00:00:00Z", 0),
     ],
 )
-def test_moment_is_exact_and_a_duration_from_now_is_told_as_one(text: str, micros: int) -> None:
-    assert parse_moment(text) == micros
+def test_absolute_time_parses_exactly_and_relative_time_parses_as_negative(
+    text: str, micros: int
+) -> None:
+    assert parse_timestamp(text) == micros
 
 
 @pytest.mark.parametrize(
@@ -160,20 +162,20 @@ def test_moment_is_exact_and_a_duration_from_now_is_told_as_one(text: str, micro
         ("+106751992d", "too large"),
     ],
 )
-def test_moment_that_is_none_is_refused_with_the_reason(text: str, why: str) -> None:
+def test_invalid_timestamp_is_rejected_with_the_reason(text: str, why: str) -> None:
     with pytest.raises(QuantityInvalid, match=why):
-        parse_moment(text)
+        parse_timestamp(text)
 
 
-@given(st.integers(0, MOMENT_TOLD_MAX))
-def test_moment_that_is_told_is_read_back_the_same(micros: int) -> None:
-    assert parse_moment(moment_text(micros)) == micros
+@given(st.integers(0, TIMESTAMP_MAX))
+def test_formatted_timestamp_round_trips(micros: int) -> None:
+    assert parse_timestamp(timestamp_text(micros)) == micros
 
 
-def test_moment_too_late_for_a_calendar_is_told_all_the_same() -> None:
-    assert moment_text(MOMENT_TOLD_MAX) == "9999-12-31T23:59:59.999999Z"
-    assert moment_text(MOMENT_TOLD_MAX + 1) == "after the year 9999"
-    assert moment_text(QUANTITY_MAX) == "after the year 9999"
+def test_timestamp_after_year_9999_is_formatted_without_an_error() -> None:
+    assert timestamp_text(TIMESTAMP_MAX) == "9999-12-31T23:59:59.999999Z"
+    assert timestamp_text(TIMESTAMP_MAX + 1) == "after the year 9999"
+    assert timestamp_text(QUANTITY_MAX) == "after the year 9999"
 
 
 @pytest.mark.parametrize(
@@ -190,7 +192,7 @@ def test_size_with_a_unit_is_exact_bytes(text: str, count: int) -> None:
 @pytest.mark.parametrize(
     "text", ["", "KiB", "-1", "64kib", "0.3B", "1.0001KB", "1 2", "9e9", "9" * 20]
 )
-def test_size_that_is_none_is_refused(text: str) -> None:
+def test_invalid_size_is_rejected(text: str) -> None:
     with pytest.raises(QuantityInvalid):
         parse_size(text)
 

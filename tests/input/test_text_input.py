@@ -28,7 +28,7 @@ def test_text_in_each_encoding_and_line_end_reads_the_same(
         assert list(read_lines(source)) == list(enumerate(TEXT.splitlines(), 1))
 
 
-def test_text_joined_of_marked_files_has_a_mark_only_where_it_was_joined() -> None:
+def test_byte_order_marks_of_concatenated_files_are_stripped() -> None:
     joined = b"\xef\xbb\xbfa\n\xef\xbb\xbfb\n"
     assert [line for _, line in read_lines(io.BytesIO(joined))] == ["a", "b"]
 
@@ -39,12 +39,12 @@ def test_open_file_is_left_open_for_its_owner() -> None:
 
 
 @pytest.mark.parametrize("end", ["", "\n", "\n\n"])
-def test_lines_of_a_text_keep_empty_ones_and_their_numbers(end: str) -> None:
+def test_read_lines_keeps_empty_lines_and_line_numbers(end: str) -> None:
     found = list(read_lines(io.BytesIO(f"a\n\nb{end}".encode())))
     assert found == [(1, "a"), (2, ""), (3, "b"), (4, "")][: 4 if end == "\n\n" else 3]
 
 
-def test_text_in_a_code_page_is_refused_with_line_and_way_out() -> None:
+def test_legacy_encoding_is_rejected_with_the_line_and_an_iconv_hint() -> None:
     data = "a = 1\nowner = Müller\n".encode("cp1252")
     for read in (decode_text, lambda data: list(read_lines(io.BytesIO(data)))):
         with pytest.raises(InputInvalid, match=r"line 2: the byte 0xfc .* 'Müller' .* iconv -f"):
@@ -61,7 +61,7 @@ def test_text_in_a_code_page_is_refused_with_line_and_way_out() -> None:
         (b"\xff\xfea", "UTF-16"),
     ],
 )
-def test_bytes_that_are_no_text_are_refused_with_what_they_are(data: bytes, why: str) -> None:
+def test_binary_input_is_rejected_with_its_detected_type(data: bytes, why: str) -> None:
     with pytest.raises(InputInvalid, match=why):
         read_text(io.BytesIO(data))
 

@@ -8,7 +8,7 @@ from paxos.input.text import InputInvalid
 from paxos.input.toml_document import parse_toml
 
 
-def test_toml_without_a_mistake_is_read_as_it_stands() -> None:
+def test_valid_toml_is_parsed() -> None:
     assert parse_toml('a = 1\n[b]\nc = "x"\n') == {"a": 1, "b": {"c": "x"}}
 
 
@@ -23,7 +23,7 @@ def test_toml_without_a_mistake_is_read_as_it_stands() -> None:
         ("a = " + "[" * 100_000, "too deep"),
     ],
 )
-def test_toml_with_a_mistake_is_refused_with_line_and_text(text: str, reason: str) -> None:
+def test_invalid_toml_is_rejected_with_the_line_number_and_text(text: str, reason: str) -> None:
     with pytest.raises(InputInvalid) as refused:
         parse_toml(text)
     assert reason in str(refused.value)

@@ -9,12 +9,12 @@ from jepsen_like.workload.keyed import DataType
 from paxos.core.state_machine import Stamp
 from statemachines.edge_config.machine import EdgeConfig
 
-FORGOTTEN = 7
+LOSS_INTERVAL = 7
 """About one in this many updates is lost."""
 
 
 def _forget_addition(held: Any, value: Any) -> tuple[Any, Any]:
-    return (held if held % FORGOTTEN == 1 else held + value), None
+    return (held if held % LOSS_INTERVAL == 1 else held + value), None
 
 
 class ForgetfulCounter(machines.Counter):
@@ -24,7 +24,7 @@ class ForgetfulCounter(machines.Counter):
 
 
 def _forget_write(held: Any, value: Any) -> tuple[Any, Any]:
-    return (held if value % FORGOTTEN == 1 else value), None
+    return (held if value % LOSS_INTERVAL == 1 else value), None
 
 
 class ForgetfulRegister(machines.Register):
@@ -38,7 +38,7 @@ class ForgetfulRegister(machines.Register):
 
 
 def _forget_append(held: Any, value: Any) -> tuple[Any, Any]:
-    return (held if value % FORGOTTEN == 1 else [*held, value]), None
+    return (held if value % LOSS_INTERVAL == 1 else [*held, value]), None
 
 
 class ForgetfulList(machines.AppendList):

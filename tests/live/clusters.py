@@ -12,10 +12,10 @@ import trio
 
 from jepsen_like.live.cluster import LiveCluster, open_cluster
 from paxos.core.errors import PaxosError
-from paxos.exception_groups import plain_errors
+from paxos.exception_groups import unwrap_groups
 from statemachines.edge_config.client import EdgeConfigClient
 
-GUARD_S = 120.0
+HANG_TIMEOUT_S = 120.0
 """Fails a test that hangs."""
 
 LEADER_TIMEOUT_S = 20.0
@@ -27,16 +27,16 @@ def run(directory: Path, act: Callable[[LiveCluster], Awaitable[None]], **option
     """Run ``act`` on a cluster that has a leader."""
 
     async def guarded() -> None:
-        with trio.fail_after(GUARD_S):
+        with trio.fail_after(HANG_TIMEOUT_S):
             async with open_cluster(directory, machines=MACHINES, **options) as cluster:
                 await cluster.wait_leader(LEADER_TIMEOUT_S)
                 await act(cluster)
 
-    with plain_errors():
+    with unwrap_groups():
         trio.run(guarded)
 
 
-async def wait_whole(cluster: LiveCluster) -> None:
+async def wait_fully_connected(cluster: LiveCluster) -> None:
     """Wait until every node is connected to all others and receives new writes.
 
     A connection that was just cut may only appear to be up: until TCP retransmits, it carries
@@ -98,7 +98,7 @@ async def under_load(cluster: LiveCluster, *, clients: int = 4) -> AsyncIterator
         nursery.cancel_scope.cancel()
 
 
-def lives(pid: int) -> bool:
+def process_exists(pid: int) -> bool:
     """Return whether a process exists, even as a zombie."""
     try:
         os.kill(pid, 0)

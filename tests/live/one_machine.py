@@ -15,7 +15,7 @@ import trio
 from trio.testing import MockClock
 
 from jepsen_like.history import Entry
-from jepsen_like.live.client import Asker, ClientAsker
+from jepsen_like.live.client import ClientExecutor, Executor
 from jepsen_like.live.driver import Driver
 from jepsen_like.live.generator import TimeLimit
 from jepsen_like.live.plan import Plan
@@ -27,7 +27,7 @@ from paxos.core.state_machine import CommandFailed, Stamp, StateMachine, pass_ti
 from paxos.errors import OutcomeUnknown, RequestFailed, RequestRefused
 
 
-class OneMachine:
+class FakeClusterClient:
     """A fake client that responds as a cluster would.
 
     Args:
@@ -51,7 +51,7 @@ class OneMachine:
         if fate == "refused":
             raise RequestRefused("not leader")
         if fate == "applied late":
-            await let_pass(self._rng.uniform(0, 1))
+            await advance_time(self._rng.uniform(0, 1))
         if fate == "lost":
             raise OutcomeUnknown("no answer came in time")
         self._slot += 1
@@ -83,15 +83,15 @@ class OneMachine:
         await self._travel()
         answer = watch(query)
         if answer is None:
-            await let_pass(timeout)
+            await advance_time(timeout)
             raise RequestRefused("nothing to tell")
         return Answer(self._slot, answer)
 
     async def _travel(self) -> None:
-        await let_pass(self._rng.uniform(0.001, 0.02))
+        await advance_time(self._rng.uniform(0.001, 0.02))
 
 
-async def let_pass(seconds: float) -> None:
+async def advance_time(seconds: float) -> None:
     """Let virtual time pass."""
     with trio.move_on_after(seconds):
         await trio.sleep_forever()
@@ -102,17 +102,17 @@ def record(
     path: Path,
     *,
     trouble: float = 0.0,
-    ask: Callable[[Client], Asker] | None = None,
+    ask: Callable[[Client], Executor] | None = None,
 ) -> tuple[list[Entry], Driver]:
     """Run a plan's load and final operations on one machine; return the history and the driver."""
 
     async def main() -> tuple[list[Entry], Driver]:
         (machine,) = load_machines({"tested": plan.machine}).values()
-        cluster: Client = OneMachine(machine, plan.rng("cluster"), trouble)  # type: ignore[assignment]
+        cluster: Client = FakeClusterClient(machine, plan.rng("cluster"), trouble)  # type: ignore[assignment]
 
         @asynccontextmanager
-        async def connect(_thread: int) -> AsyncIterator[Asker]:
-            yield ClientAsker(cluster, plan.workload) if ask is None else ask(cluster)
+        async def connect(_thread: int) -> AsyncIterator[Executor]:
+            yield ClientExecutor(cluster, plan.workload) if ask is None else ask(cluster)
 
         clock = Clock(lambda: int(trio.current_time() * 1e9))
         recorder = Recorder(path, clock)
@@ -120,7 +120,7 @@ def record(
         async with trio.open_nursery() as nursery:
             await driver.run(nursery)
             await driver.drive(TimeLimit(plan.seconds, plan.load()))
-            await driver.drive(plan.finals(tuple(driver.keys)))
+            await driver.drive(plan.final_operations(tuple(driver.keys)))
             nursery.cancel_scope.cancel()
         recorder.close()
         return recorder.entries, driver

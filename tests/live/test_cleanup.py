@@ -16,8 +16,8 @@ import pytest
 
 from jepsen_like.live import namespaces
 from jepsen_like.live.cluster import LiveCluster
-from jepsen_like.live.reaper import birth
-from tests.live.clusters import lives, run
+from jepsen_like.live.reaper import start_time
+from tests.live.clusters import process_exists, run
 
 pytestmark = pytest.mark.processes
 
@@ -82,51 +82,55 @@ def test_run_that_fails_in_the_middle_leaves_no_process_and_no_listener(tmp_path
     with pytest.raises(KeyError):
         run(tmp_path, act, replicas=2)
     assert len(pids) == 2
-    assert not any(map(lives, pids))
+    assert not any(map(process_exists, pids))
     assert not any(map(_listens, addresses))
 
 
 @pytest.mark.slow
 def test_run_that_is_killed_leaves_no_process(tmp_path: Path) -> None:
     _, pids = _killed_run(tmp_path, "proxy")
-    _wait_until(lambda: not any(map(lives, pids)), "the nodes are gone")
+    _wait_until(lambda: not any(map(process_exists, pids)), "the nodes are gone")
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(bool(namespaces.missing()), reason=f"{namespaces.missing()}")
-def test_run_in_namespaces_that_is_killed_leaves_none_of_them(tmp_path: Path) -> None:
+@pytest.mark.skipif(
+    bool(namespaces.unsupported_reason()), reason=f"{namespaces.unsupported_reason()}"
+)
+def test_killed_run_leaves_no_network_namespace(tmp_path: Path) -> None:
     pid, pids = _killed_run(tmp_path, "namespaces")
-    _wait_until(lambda: not any(map(lives, pids)), "the nodes are gone")
-    _wait_until(lambda: f"jl{pid}" not in _made(), "the namespaces are gone")
+    _wait_until(lambda: not any(map(process_exists, pids)), "the nodes are gone")
+    _wait_until(lambda: f"jl{pid}" not in _namespaces_and_links(), "the namespaces are gone")
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(bool(namespaces.missing()), reason=f"{namespaces.missing()}")
-def test_namespaces_of_a_dead_run_are_swept_and_those_of_a_living_one_are_kept() -> None:
+@pytest.mark.skipif(
+    bool(namespaces.unsupported_reason()), reason=f"{namespaces.unsupported_reason()}"
+)
+def test_sweep_removes_only_the_namespaces_of_dead_runs() -> None:
     with subprocess.Popen(["true"]) as ended:
         ended.wait()
     dead = namespaces.Namespaces([1, 2], ended.pid)
     mine = namespaces.Namespaces([1], os.getpid())
     try:
-        dead.make()
-        mine.make()
-        assert set(namespaces.sweep()) == set(dead.names)
-        assert f"jl{ended.pid}" not in _made()
-        assert f"jl{os.getpid()}" in _made()
+        dead.create()
+        mine.create()
+        assert set(namespaces.remove_stale()) == set(dead.names)
+        assert f"jl{ended.pid}" not in _namespaces_and_links()
+        assert f"jl{os.getpid()}" in _namespaces_and_links()
     finally:
         dead.remove()
         mine.remove()
-    assert f"jl{os.getpid()}" not in _made()
+    assert f"jl{os.getpid()}" not in _namespaces_and_links()
 
 
-def test_birth_of_a_process_tells_it_from_none() -> None:
-    assert birth(os.getpid()) == birth(os.getpid()) != ""
+def test_process_start_time_is_stable_and_empty_after_exit() -> None:
+    assert start_time(os.getpid()) == start_time(os.getpid()) != ""
     with subprocess.Popen(["true"]) as ended:
         ended.wait()
-    assert birth(ended.pid) == ""
+    assert start_time(ended.pid) == ""
 
 
-def _made() -> str:
+def _namespaces_and_links() -> str:
     """Return the names of all namespaces and links of this machine."""
     commands = (["ip", "netns", "list"], ["ip", "-brief", "link", "show"])
     return "".join(

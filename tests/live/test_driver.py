@@ -16,8 +16,8 @@ from jepsen_like.checkers.linearizability import check
 from jepsen_like.checkers.tasks import check_tasks
 from jepsen_like.checkers.transactions import check_transactions
 from jepsen_like.history import Entry, read_history
-from jepsen_like.live.client import ClientAsker, Ending
-from jepsen_like.live.coverage import count, pairs, settled_keys
+from jepsen_like.live.client import ClientExecutor, OperationOutcome
+from jepsen_like.live.coverage import count, keys_with_final_read, pairs
 from jepsen_like.live.generator import Op
 from jepsen_like.live.plan import Plan
 from jepsen_like.workload.base import Reply, Workload
@@ -36,28 +36,28 @@ def plan_of(workload: Workload, machine: str = "", seconds: float = 2.5, seed: i
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", KEYED)
-def test_history_of_a_sound_machine_and_failing_clients_is_linearizable(
+def test_correct_machine_with_failing_requests_gives_a_linearizable_history(
     name: str, tmp_path: Path
 ) -> None:
     plan = plan_of(WORKLOADS[name])
     entries, driver = record(plan, tmp_path / "h.jsonl", trouble=0.05)
     found = check(entries, plan.workload.model)
-    assert (found.verdict, driver.senseless) == ("yes", []), found.reason
+    assert (found.verdict, driver.invalid_responses) == ("yes", []), found.reason
     counts = count(entries, plan.workload)
-    assert counts.answered > 500
+    assert counts.completed > 500
     assert counts.info > 5
     assert counts.observed > 80
-    assert settled_keys(entries, plan.workload, plan.seconds) == {e.key for e in entries}
+    assert keys_with_final_read(entries, plan.workload, plan.seconds) == {e.key for e in entries}
 
 
-def test_history_of_transactions_and_watches_on_a_sound_machine_is_explained(
+def test_correct_machine_passes_the_transaction_and_watch_check(
     tmp_path: Path,
 ) -> None:
-    beside = plan_of(WORKLOADS["config"]).beside
+    beside = plan_of(WORKLOADS["config"]).secondary_load
     assert beside is not None
     entries, driver = record(beside, tmp_path / "h.jsonl", trouble=0.05)
     told = check_transactions(entries)
-    assert (told.verdict, driver.senseless) == ("yes", []), told.reason
+    assert (told.verdict, driver.invalid_responses) == ("yes", []), told.reason
     done = Counter(entry.f for entry in entries if entry.type == "ok")
     assert min(done["transact"], done["read"], done["watch"]) > 10
     refused = [e for e in entries if e.type == "ok" and e.f == "transact" and "done" in e.value]
@@ -65,25 +65,25 @@ def test_history_of_transactions_and_watches_on_a_sound_machine_is_explained(
 
 
 @pytest.mark.slow
-def test_history_of_a_sound_task_log_and_failing_clients_is_explained(tmp_path: Path) -> None:
+def test_correct_task_log_with_failing_requests_passes_the_task_check(tmp_path: Path) -> None:
     plan = plan_of(WORKLOADS["tasks"])
     entries, driver = record(plan, tmp_path / "h.jsonl", trouble=0.05)
     told = check_tasks(entries)
-    assert (told.verdict, driver.senseless) == ("yes", []), told.reason
+    assert (told.verdict, driver.invalid_responses) == ("yes", []), told.reason
     counts = count(entries, plan.workload)
-    assert counts.answered > 500
+    assert counts.completed > 500
     assert counts.info > 5
     assert counts.observed > 80
-    assert settled_keys(entries, plan.workload, plan.seconds) == {None}
+    assert keys_with_final_read(entries, plan.workload, plan.seconds) == {None}
     assert unfinished(entries) == []
 
 
 @pytest.mark.slow
-def test_history_of_a_lock_on_a_sound_machine_is_fenced(tmp_path: Path) -> None:
+def test_correct_machine_passes_the_fencing_check(tmp_path: Path) -> None:
     plan = plan_of(WORKLOADS["locks"])
     entries, driver = record(plan, tmp_path / "h.jsonl", trouble=0.05)
     told = check_fencing(entries)
-    assert (told.verdict, driver.senseless) == ("yes", []), told.reason
+    assert (told.verdict, driver.invalid_responses) == ("yes", []), told.reason
     assert plan.workload.lacking(entries) == []
     assert count(entries, plan.workload).observed > 80
 
@@ -92,14 +92,14 @@ def test_history_of_a_lock_on_a_sound_machine_is_fenced(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("name", "judge"), [("leases", check_leases), ("elections", check_elections)]
 )
-def test_history_of_holders_on_a_sound_machine_is_explained(name, judge, tmp_path):
+def test_correct_machine_passes_the_lease_and_election_checks(name, judge, tmp_path):
     entries, driver = record(plan_of(WORKLOADS[name]), tmp_path / "h.jsonl", trouble=0.05)
     told = judge(entries)
-    assert (told.verdict, driver.senseless) == ("yes", []), told.reason
+    assert (told.verdict, driver.invalid_responses) == ("yes", []), told.reason
 
 
 @pytest.mark.slow
-def test_history_of_a_lock_that_looks_at_no_token_is_refuted(tmp_path: Path) -> None:
+def test_machine_with_a_broken_lock_guard_fails_the_fencing_check(tmp_path: Path) -> None:
     plan = plan_of(WORKLOADS["locks"], "tests.live.broken_machines:Unfenced")
     entries, _ = record(plan, tmp_path / "h.jsonl")
     told = check_fencing(entries)
@@ -107,7 +107,7 @@ def test_history_of_a_lock_that_looks_at_no_token_is_refuted(tmp_path: Path) -> 
     assert "although the lock was acquired again at revision" in told.reason
 
 
-def test_history_of_a_lock_that_nobody_wrote_under_shows_nothing(tmp_path: Path) -> None:
+def test_fencing_check_of_an_empty_history_is_inconclusive(tmp_path: Path) -> None:
     told = check_fencing([])
     assert (told.verdict, told.reason) == ("unknown", "no lock holder made a successful write")
     assert WORKLOADS["locks"].lacking([]) == [
@@ -117,14 +117,14 @@ def test_history_of_a_lock_that_nobody_wrote_under_shows_nothing(tmp_path: Path)
 
 
 @pytest.mark.slow
-def test_history_in_its_file_is_the_one_in_memory(tmp_path: Path) -> None:
+def test_history_file_matches_the_in_memory_history(tmp_path: Path) -> None:
     path = tmp_path / "h.jsonl"
     entries, _ = record(plan_of(WORKLOADS["register"]), path, trouble=0.05)
     assert read_history(path) == entries
 
 
 @pytest.mark.slow
-def test_process_after_an_unknown_outcome_is_not_used_again(tmp_path: Path) -> None:
+def test_process_id_is_not_reused_after_an_unknown_outcome(tmp_path: Path) -> None:
     plan = plan_of(WORKLOADS["register"])
     entries, _ = record(plan, tmp_path / "h.jsonl", trouble=0.1)
     gone: set[int | str] = set()
@@ -143,7 +143,7 @@ def test_process_after_an_unknown_outcome_is_not_used_again(tmp_path: Path) -> N
 
 
 @pytest.mark.slow
-def test_load_that_is_over_leaves_nothing_under_way_for_what_follows(tmp_path: Path) -> None:
+def test_no_operation_is_in_flight_when_the_final_reads_start(tmp_path: Path) -> None:
     plan = plan_of(WORKLOADS["register"])
     entries, _ = record(plan, tmp_path / "h.jsonl", trouble=0.2)
     begins = [at for at, e in enumerate(entries) if e.type == "invoke"]
@@ -154,7 +154,7 @@ def test_load_that_is_over_leaves_nothing_under_way_for_what_follows(tmp_path: P
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["register", "kv", "config"])
-def test_compare_and_set_answered_no_fails_without_error_and_others_with(
+def test_only_a_compare_and_set_mismatch_fails_without_an_error_text(
     name: str, tmp_path: Path
 ) -> None:
     entries, _ = record(plan_of(WORKLOADS[name]), tmp_path / "h.jsonl", trouble=0.05)
@@ -165,14 +165,14 @@ def test_compare_and_set_answered_no_fails_without_error_and_others_with(
 
 
 @pytest.mark.slow
-def test_entries_in_the_order_of_the_file_never_go_back_in_time(tmp_path: Path) -> None:
+def test_history_timestamps_are_monotonic(tmp_path: Path) -> None:
     entries, _ = record(plan_of(WORKLOADS["counter"]), tmp_path / "h.jsonl", trouble=0.1)
     times = [entry.time for entry in entries]
     assert times == sorted(times)
 
 
 @pytest.mark.slow
-def test_operations_of_one_key_stay_below_their_bound(tmp_path: Path) -> None:
+def test_operations_per_key_stay_within_the_limit(tmp_path: Path) -> None:
     plan = replace(plan_of(WORKLOADS["register"]), key_operations=50)
     entries, _ = record(plan, tmp_path / "h.jsonl", trouble=0.1)
     by_key = Counter(entry.key for entry in entries if entry.type == "invoke")
@@ -195,29 +195,31 @@ def test_operations_of_one_key_stay_below_their_bound(tmp_path: Path) -> None:
         ("mutex", "GenerousMutex"),
     ],
 )
-def test_history_of_a_broken_machine_is_refuted(name: str, machine: str, tmp_path: Path) -> None:
+def test_broken_machine_fails_the_linearizability_check(
+    name: str, machine: str, tmp_path: Path
+) -> None:
     plan = plan_of(WORKLOADS[name], f"tests.live.broken_machines:{machine}")
     entries, _ = record(plan, tmp_path / "h.jsonl")
     assert check(entries, plan.workload.model).verdict == "no"
 
 
-class CallsUnknownFailed(ClientAsker):
+class ReportsUnknownAsFailed(ClientExecutor):
     """A client with the worst possible bug: it reports an unknown outcome as a failure."""
 
-    async def ask(self, op: Op) -> Ending:
-        ending = await super().ask(op)
+    async def enqueue(self, op: Op) -> OperationOutcome:
+        ending = await super().enqueue(op)
         return ending._replace(type="fail") if ending.type == "info" else ending
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["register", "counter", "append", "set", "queue"])
-def test_history_of_a_client_that_calls_unknown_failed_is_refuted(
+def test_client_that_reports_unknown_as_failed_fails_the_linearizability_check(
     name: str, tmp_path: Path
 ) -> None:
     plan = plan_of(WORKLOADS[name])
 
-    def ask(client: Client) -> CallsUnknownFailed:
-        return CallsUnknownFailed(client, plan.workload)
+    def ask(client: Client) -> ReportsUnknownAsFailed:
+        return ReportsUnknownAsFailed(client, plan.workload)
 
     entries, _ = record(plan, tmp_path / "h.jsonl", trouble=0.1, ask=ask)
     assert check(entries, plan.workload.model).verdict == "no"
@@ -226,7 +228,9 @@ def test_history_of_a_client_that_calls_unknown_failed_is_refuted(
 # --- one operation --------------------------------------------------------------------------------
 
 
-def ending_of(workload: Workload, f: str, value: object, answer: bytes | Exception) -> Ending:
+def outcome_of(
+    workload: Workload, f: str, value: object, answer: bytes | Exception
+) -> OperationOutcome:
     """Return the outcome of an operation that gets the given response."""
 
     class Answering:
@@ -241,11 +245,11 @@ def ending_of(workload: Workload, f: str, value: object, answer: bytes | Excepti
                 raise answer
             return type("Answer", (), {"data": answer})
 
-    asker = ClientAsker(Answering(), workload)  # type: ignore[arg-type]
-    return trio.run(asker.ask, Op(1, 0, f, "k", value))
+    asker = ClientExecutor(Answering(), workload)  # type: ignore[arg-type]
+    return trio.run(asker.enqueue, Op(1, 0, f, "k", value))
 
 
-def test_answer_that_makes_no_sense_ends_as_info_and_is_told() -> None:
+def test_invalid_response_is_flagged_and_recorded_as_an_unknown_outcome() -> None:
     register, config = WORKLOADS["register"], WORKLOADS["config"]
     for workload, f, value, answer in (
         (register, "read", None, b'"a"'),
@@ -254,11 +258,11 @@ def test_answer_that_makes_no_sense_ends_as_info_and_is_told() -> None:
         (config, "read", None, b"\x93\x01\x05\xc0\xc0"),
         (config, "write", 3, b"no"),
     ):
-        ending = ending_of(workload, f, value, answer)
-        assert (ending.type, ending.senseless) == ("info", True), answer
+        ending = outcome_of(workload, f, value, answer)
+        assert (ending.type, ending.is_invalid) == ("info", True), answer
 
 
-def test_reply_of_each_workload_to_its_own_final_read_is_what_the_model_begins_with() -> None:
+def test_final_read_of_an_empty_machine_observes_no_write() -> None:
     for workload in WORKLOADS.values():
         f, value = workload.final
         (reply,) = _replies(workload, f, value)
@@ -277,18 +281,18 @@ def _replies(workload: Workload, f: str, value: object) -> list[Reply]:
     return [workload.reply(f, value, machine.apply(request.data, Stamp(1, 0, 0)))]
 
 
-def test_write_with_unknown_outcome_keeps_its_value_and_says_why() -> None:
-    ending = ending_of(WORKLOADS["register"], "write", 3, OutcomeUnknown("connection lost"))
-    assert ending == Ending("info", 3, "connection lost")
+def test_write_with_unknown_outcome_is_recorded_with_its_value_and_error() -> None:
+    ending = outcome_of(WORKLOADS["register"], "write", 3, OutcomeUnknown("connection lost"))
+    assert ending == OperationOutcome("info", 3, "connection lost")
 
 
-def test_pairs_of_a_history_cut_short_leave_the_open_operation_without_an_end() -> None:
+def test_truncated_history_pairs_an_open_operation_with_none() -> None:
     begin = Entry(0, "invoke", "read", "k", None, 5)
     note = Entry("nemesis", "info", "kill", None, 1, 6)
     assert pairs([begin, note]) == [(begin, None)]
 
 
-def test_seeds_of_two_purposes_give_streams_of_their_own() -> None:
+def test_plan_derives_an_independent_random_stream_per_purpose() -> None:
     plan = plan_of(WORKLOADS["register"])
     assert plan.rng("a").random() == plan.rng("a").random() != plan.rng("b").random()
     assert plan.rng("a").random() != Random(plan.seed).random()

@@ -15,13 +15,15 @@ from paxos.storage.base import Identity, StorageFailed, StorageFull
 from paxos.storage.segments import SegmentStorage, create, open_segments
 from paxos.testing.disk import ModelDisk
 
-HERE = Path("/data")
-WHO = Identity("ab" * 16, 1, 7)
+DATA_DIRECTORY = Path("/data")
+IDENTITY = Identity("ab" * 16, 1, 7)
 SEGMENT_BYTES = 64 * 1024
 
 
 def _log(disk: ModelDisk, faults: DiskFaults) -> SegmentStorage:
-    log = open_segments(HERE, WHO, segment_bytes=SEGMENT_BYTES, disk=FaultyDisk(disk, faults))
+    log = open_segments(
+        DATA_DIRECTORY, IDENTITY, segment_bytes=SEGMENT_BYTES, disk=FaultyDisk(disk, faults)
+    )
     log.load()
     return log
 
@@ -29,7 +31,7 @@ def _log(disk: ModelDisk, faults: DiskFaults) -> SegmentStorage:
 @pytest.fixture
 def disk() -> ModelDisk:
     disk = ModelDisk()
-    create(HERE, WHO, disk=disk)
+    create(DATA_DIRECTORY, IDENTITY, disk=disk)
     return disk
 
 
@@ -38,18 +40,20 @@ def _write(log: SegmentStorage, round_: int) -> None:
     log.sync()
 
 
-def test_faulty_disk_without_a_fault_is_the_disk_below_it(disk: ModelDisk) -> None:
+def test_faulty_disk_passes_through_when_no_fault_is_set(disk: ModelDisk) -> None:
     faults = DiskFaults()
     log = _log(disk, faults)
     _write(log, 1)
     log.reserve()
     log.close()
-    again = open_segments(HERE, WHO, disk=disk)
+    again = open_segments(DATA_DIRECTORY, IDENTITY, disk=disk)
     assert list(again.load().records) == [PromisedRecord(Ballot(1, 1))]
     assert not faults.counts
 
 
-def test_full_disk_refuses_to_reserve_and_takes_what_was_reserved(disk: ModelDisk) -> None:
+def test_full_disk_rejects_reservations_but_accepts_writes_to_reserved_space(
+    disk: ModelDisk,
+) -> None:
     faults = DiskFaults()
     log = _log(disk, faults)
     faults.full = True
@@ -62,7 +66,7 @@ def test_full_disk_refuses_to_reserve_and_takes_what_was_reserved(disk: ModelDis
     assert faults.counts == {"full": 1}
 
 
-def test_failed_sync_is_fatal_to_the_log_and_counted(disk: ModelDisk) -> None:
+def test_failed_fsync_is_fatal_to_the_log_and_counted(disk: ModelDisk) -> None:
     faults = DiskFaults()
     log = _log(disk, faults)
     faults.sync_fails = True
@@ -74,7 +78,7 @@ def test_failed_sync_is_fatal_to_the_log_and_counted(disk: ModelDisk) -> None:
         _write(log, 2)
 
 
-def test_slow_sync_takes_longer_and_is_counted(disk: ModelDisk) -> None:
+def test_slow_fsync_takes_longer_and_is_counted(disk: ModelDisk) -> None:
     faults = DiskFaults()
     log = _log(disk, faults)
     faults.sync_delay_s = 0.02
@@ -84,7 +88,7 @@ def test_slow_sync_takes_longer_and_is_counted(disk: ModelDisk) -> None:
     assert faults.counts == {"slowed": 1}
 
 
-def test_clock_at_another_rate_goes_on_from_where_it_was_and_trio_follows() -> None:
+def test_clock_rate_change_is_continuous_and_affects_trio_timers() -> None:
     clock = FaultyClock()
 
     async def act() -> float:
@@ -102,7 +106,7 @@ def test_clock_at_another_rate_goes_on_from_where_it_was_and_trio_follows() -> N
     assert 0.02 <= took_s < 1.0
 
 
-def test_clock_that_jumps_changes_the_time_of_day_alone() -> None:
+def test_clock_jump_changes_only_the_wall_clock() -> None:
     clock = FaultyClock()
     before, wall = clock.current_time(), clock.wall_us()
     clock.jump(-3600)
@@ -110,13 +114,13 @@ def test_clock_that_jumps_changes_the_time_of_day_alone() -> None:
     assert 0 <= clock.current_time() - before < 100
 
 
-def test_fault_points_asked_for_a_change_answer_with_how_things_stand() -> None:
+def test_fault_points_apply_a_change_and_return_their_state() -> None:
     points = FaultPoints()
-    answer = points.change({"number": 7, "wall_jump_s": 60, "disk_full": True})
+    answer = points.apply({"number": 7, "wall_jump_s": 60, "disk_full": True})
     assert points.disk.full
     assert 60e6 <= answer["wall_us"] - answer["wall_before_us"] < 70e6
     assert answer["counts"] == {}
-    points.change({"disk_full": False, "sync_delay_s": 0.5, "sync_fails": True, "clock_rate": 2})
+    points.apply({"disk_full": False, "sync_delay_s": 0.5, "sync_fails": True, "clock_rate": 2})
     assert (points.disk.full, points.disk.sync_delay_s, points.disk.sync_fails) == (
         False,
         0.5,

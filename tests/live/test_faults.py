@@ -10,12 +10,12 @@ import trio
 
 from jepsen_like.live import namespaces
 from jepsen_like.live.cluster import LiveCluster
-from jepsen_like.live.fault import Fault, Spell, Stage
+from jepsen_like.live.fault import ActiveFault, Fault, FaultContext
 from jepsen_like.live.injected_faults import ClockJump, ClockRate, DiskFull, FailedSync, SlowSync
-from jepsen_like.live.link_faults import BadWeather, ClientCut, Partition
-from jepsen_like.live.network import Weather
+from jepsen_like.live.link_faults import ClientCut, DegradeLinks, Partition
+from jepsen_like.live.network import LinkConditions
 from jepsen_like.live.process_faults import Kill, KillAll, Pause, RestartStorm
-from tests.live.clusters import LEADER_TIMEOUT_S, Load, run, under_load, wait_whole
+from tests.live.clusters import LEADER_TIMEOUT_S, Load, run, under_load, wait_fully_connected
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow]
 
@@ -23,42 +23,44 @@ WRITES_TIMEOUT_S = 3.0
 """The duration of a fault that blocks all writes."""
 
 
-async def _struck(fault: Fault, cluster: LiveCluster, load: Load, writes: int = 20) -> Spell:
+async def _inject_and_heal(
+    fault: Fault, cluster: LiveCluster, load: Load, writes: int = 20
+) -> ActiveFault:
     """Inject a fault for some writes, and heal it. The cluster must work afterward."""
-    await wait_whole(cluster)
-    stage = Stage(cluster, random.Random(1), lambda: load.in_flight)
+    await wait_fully_connected(cluster)
+    stage = FaultContext(cluster, random.Random(1), lambda: load.in_flight)
     spell = await fault.begin(stage)
     assert spell is not None, fault
-    assert spell.struck
+    assert spell.is_injected
     assert spell.in_flight, f"{fault} came while nothing was in flight"
     with trio.move_on_after(WRITES_TIMEOUT_S):
         await load.wait_progress(writes)
     await stage.end(spell)
-    assert stage.held.total() == 0
+    assert stage.reserved.total() == 0
     await cluster.wait_leader(LEADER_TIMEOUT_S)
     await load.wait_progress(1)
-    assert cluster.ended_alone == {}
+    assert cluster.unexpected_exits == {}
     return spell
 
 
-def test_faults_of_processes_on_plain_replicas_have_their_effects_and_heal(tmp_path: Path) -> None:
+def test_process_faults_take_effect_and_heal(tmp_path: Path) -> None:
     async def act(cluster: LiveCluster) -> None:
         async with under_load(cluster) as load:
             leader = await cluster.leader()
             pid = cluster.processes.pid(leader or 0)
-            spell = await _struck(Kill("leader"), cluster, load)
-            assert (spell.effects, spell.on_leader, spell.parties) == (1, True, (leader,))
+            spell = await _inject_and_heal(Kill("leader"), cluster, load)
+            assert (spell.effects, spell.on_leader, spell.nodes) == (1, True, (leader,))
             assert cluster.processes.pid(leader or 0) != pid
-            assert (await _struck(KillAll(), cluster, load, 0)).effects == 3
-            assert (await _struck(RestartStorm(times=2), cluster, load, 0)).effects == 2
-            spell = await _struck(Pause("leader"), cluster, load)
+            assert (await _inject_and_heal(KillAll(), cluster, load, 0)).effects == 3
+            assert (await _inject_and_heal(RestartStorm(times=2), cluster, load, 0)).effects == 2
+            spell = await _inject_and_heal(Pause("leader"), cluster, load)
             assert (spell.effects, spell.on_leader) == (1, True)
-        await cluster.wait_equal(LEADER_TIMEOUT_S)
+        await cluster.wait_converged(LEADER_TIMEOUT_S)
 
     run(tmp_path, act)
 
 
-def test_faults_of_links_on_plain_replicas_have_their_effects_and_heal(tmp_path: Path) -> None:
+def test_network_faults_take_effect_and_heal(tmp_path: Path) -> None:
     async def act(cluster: LiveCluster) -> None:
         async with under_load(cluster) as load:
             faults: list[Fault] = [
@@ -66,16 +68,16 @@ def test_faults_of_links_on_plain_replicas_have_their_effects_and_heal(tmp_path:
                 Partition("leader", "reset", clients=True),
                 Partition("mute"),
                 ClientCut("reset"),
-                BadWeather("delay", Weather(delay_s=0.02), "leader"),
+                DegradeLinks("delay", LinkConditions(delay_s=0.02), "leader"),
             ]
             for fault in faults:
-                assert (await _struck(fault, cluster, load)).effects == 1, fault
-        await cluster.wait_equal(LEADER_TIMEOUT_S)
+                assert (await _inject_and_heal(fault, cluster, load)).effects == 1, fault
+        await cluster.wait_converged(LEADER_TIMEOUT_S)
 
     run(tmp_path, act)
 
 
-def test_faults_inside_nodes_with_fault_points_have_their_effects_and_heal(tmp_path: Path) -> None:
+def test_disk_and_clock_faults_take_effect_and_heal(tmp_path: Path) -> None:
     async def act(cluster: LiveCluster) -> None:
         # Small values: all stay in the history, and a node reports no digest above 4 MiB.
         async with under_load(cluster) as load:
@@ -87,8 +89,8 @@ def test_faults_inside_nodes_with_fault_points_have_their_effects_and_heal(tmp_p
                 FailedSync("leader"),
             ]
             for fault in faults:
-                assert (await _struck(fault, cluster, load, 100)).effects == 1, fault
-        await cluster.wait_equal(LEADER_TIMEOUT_S)
+                assert (await _inject_and_heal(fault, cluster, load, 100)).effects == 1, fault
+        await cluster.wait_converged(LEADER_TIMEOUT_S)
 
     run(tmp_path, act, program="node")
 
@@ -97,14 +99,14 @@ def test_faults_that_change_nothing_count_no_effect(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def act(cluster: LiveCluster) -> None:
-        stage = Stage(cluster, random.Random(1), lambda: 1)
+        stage = FaultContext(cluster, random.Random(1), lambda: 1)
         monkeypatch.setattr(cluster.network, "cut", lambda *_: None)
         monkeypatch.setattr(cluster.network, "repair", lambda *_: None)
-        monkeypatch.setattr(cluster.network, "set_weather", lambda *_: None)
+        monkeypatch.setattr(cluster.network, "set_conditions", lambda *_: None)
         idle: list[Fault] = [
             Partition("leader", "reset"),
             ClientCut(),
-            BadWeather("loss", Weather(loss=0.5)),
+            DegradeLinks("loss", LinkConditions(loss=0.5)),
             # Plain replicas have no fault points, and do not answer.
             DiskFull(),
             SlowSync(),
@@ -115,7 +117,7 @@ def test_faults_that_change_nothing_count_no_effect(
             spell = await fault.begin(stage)
             assert spell is not None
             await stage.end(spell)
-            assert (spell.struck, spell.effects) == (True, 0), fault
+            assert (spell.is_injected, spell.effects) == (True, 0), fault
         await cluster.processes.kill(*cluster.nodes)
         targetless: list[Fault] = [Kill(), KillAll(), RestartStorm(), Pause()]
         for fault in targetless:
@@ -125,17 +127,19 @@ def test_faults_that_change_nothing_count_no_effect(
     run(tmp_path, act, replicas=2)
 
 
-@pytest.mark.skipif(bool(namespaces.missing()), reason=f"{namespaces.missing()}")
-def test_faults_of_links_in_namespaces_drop_real_packets_and_heal(tmp_path: Path) -> None:
+@pytest.mark.skipif(
+    bool(namespaces.unsupported_reason()), reason=f"{namespaces.unsupported_reason()}"
+)
+def test_network_faults_in_namespaces_drop_real_packets_and_heal(tmp_path: Path) -> None:
     async def act(cluster: LiveCluster) -> None:
         async with under_load(cluster) as load:
             faults: list[Fault] = [
                 Partition("leader", "hold"),
                 Partition("halves", "reset"),
-                BadWeather("loss", Weather(loss=0.2)),
+                DegradeLinks("loss", LinkConditions(loss=0.2)),
             ]
             for fault in faults:
-                assert (await _struck(fault, cluster, load, 5)).effects == 1, fault
-        await cluster.wait_equal(LEADER_TIMEOUT_S)
+                assert (await _inject_and_heal(fault, cluster, load, 5)).effects == 1, fault
+        await cluster.wait_converged(LEADER_TIMEOUT_S)
 
     run(tmp_path, act, network="namespaces")

@@ -10,18 +10,18 @@ from typing import Any
 from jepsen_like.history import Entry, EntryType
 from jepsen_like.live.generator import (
     DONE,
+    Completion,
     Context,
     Done,
-    Draws,
-    Ended,
-    Finally,
+    FinalOp,
     Generator,
+    KeyRotation,
     Limit,
     Mix,
     Op,
     Pending,
     Phases,
-    Rotation,
+    RandomOps,
     Stagger,
     Step,
     TimeLimit,
@@ -37,13 +37,13 @@ def context(
     number: int = 1,
     free: tuple[int, ...] = FREE,
     busy: int = 0,
-    ended: dict[str | None, dict[int, Ended]] | None = None,
+    ended: dict[str | None, dict[int, Completion]] | None = None,
 ) -> Context:
     return Context(now_s, number, free, busy, {}, ended or {})
 
 
 @dataclass(frozen=True)
-class Named:
+class EndlessOperations:
     """An endless source of operations with one name, which it numbers."""
 
     f: str
@@ -53,11 +53,11 @@ class Named:
         if not context.free:
             return Pending(), self
         op = Op(context.number, context.free[0], self.f, None, self.asked)
-        return op, Named(self.f, self.asked + 1)
+        return op, EndlessOperations(self.f, self.asked + 1)
 
 
 @dataclass(frozen=True)
-class Until:
+class AlwaysPending:
     """Always reports that it is pending until a fixed time."""
 
     until_s: float
@@ -88,41 +88,41 @@ def entry(process: int, kind: EntryType, f: str, value: Any, error: str | None =
     return Entry(process, kind, f, "k", value, 0, error)
 
 
-def test_draws_of_the_same_seed_and_contexts_are_the_same() -> None:
-    first, _ = ops(Draws(REGISTER, "k"), 50, seed=7)
-    assert first == ops(Draws(REGISTER, "k"), 50, seed=7)[0]
-    assert first != ops(Draws(REGISTER, "k"), 50, seed=8)[0]
+def test_random_operations_are_deterministic_for_a_seed() -> None:
+    first, _ = ops(RandomOps(REGISTER, "k"), 50, seed=7)
+    assert first == ops(RandomOps(REGISTER, "k"), 50, seed=7)[0]
+    assert first != ops(RandomOps(REGISTER, "k"), 50, seed=8)[0]
 
 
-def test_draws_without_a_free_process_wait_for_one() -> None:
-    draws = Draws(REGISTER, "k")
+def test_random_operations_wait_for_a_free_process() -> None:
+    draws = RandomOps(REGISTER, "k")
     assert draws.next(Random(1), context(free=())) == (Pending(), draws)
 
 
-def test_limit_after_its_count_is_done_and_does_not_count_waiting() -> None:
-    limited: Generator = Limit(2, Named("a"))
+def test_limit_stops_after_its_count_and_ignores_pending_steps() -> None:
+    limited: Generator = Limit(2, EndlessOperations("a"))
     step, limited = limited.next(Random(1), context(free=()))
     assert step == Pending()
     assert [op.value for op in ops(limited, 5)[0]] == [0, 1]
 
 
-def test_time_limit_asked_first_late_counts_from_then() -> None:
-    limited: Generator = TimeLimit(2.0, Named("a"))
+def test_time_limit_starts_at_its_first_call() -> None:
+    limited: Generator = TimeLimit(2.0, EndlessOperations("a"))
     step, limited = limited.next(Random(1), context(now_s=10.0))
     assert isinstance(step, Op)
     assert isinstance(limited.next(Random(1), context(now_s=11.9))[0], Op)
     assert limited.next(Random(1), context(now_s=12.0))[0] == DONE
 
 
-def test_time_limit_over_something_that_waits_longer_wakes_at_its_end() -> None:
+def test_time_limit_caps_a_longer_wait_at_its_deadline() -> None:
     for until in (99.0, math.inf):
-        assert TimeLimit(2.0, Until(until)).next(Random(1), context())[0] == Pending(2.0)
-    assert TimeLimit(2.0, Until(1.5)).next(Random(1), context())[0] == Pending(1.5)
+        assert TimeLimit(2.0, AlwaysPending(until)).next(Random(1), context())[0] == Pending(2.0)
+    assert TimeLimit(2.0, AlwaysPending(1.5)).next(Random(1), context())[0] == Pending(1.5)
 
 
-def test_stagger_over_a_long_time_keeps_its_rate() -> None:
+def test_stagger_keeps_its_average_rate() -> None:
     rng, now, taken = Random(3), 0.0, 0
-    generator: Generator = Stagger(0.01, Named("a"))
+    generator: Generator = Stagger(0.01, EndlessOperations("a"))
     while now < 20.0:
         step, generator = generator.next(rng, context(now))
         if isinstance(step, Pending):
@@ -132,8 +132,8 @@ def test_stagger_over_a_long_time_keeps_its_rate() -> None:
     assert 1_800 < taken < 2_200
 
 
-def test_stagger_after_a_standstill_makes_up_for_nothing() -> None:
-    generator: Generator = Stagger(0.01, Named("a"))
+def test_stagger_does_not_burst_after_a_stall() -> None:
+    generator: Generator = Stagger(0.01, EndlessOperations("a"))
     rng, now, taken = Random(3), 100.0, 0
     while now < 100.1:
         step, generator = generator.next(rng, context(now))
@@ -144,27 +144,27 @@ def test_stagger_after_a_standstill_makes_up_for_nothing() -> None:
     assert taken < 30
 
 
-def test_mix_of_two_draws_both_and_goes_on_when_one_is_done() -> None:
-    mixed = Mix((Limit(10, Named("a")), Limit(200, Named("b"))))
+def test_mix_interleaves_generators_and_continues_after_one_ends() -> None:
+    mixed = Mix((Limit(10, EndlessOperations("a")), Limit(200, EndlessOperations("b"))))
     taken = "".join(op.f for op in ops(mixed, 1000)[0])
     assert (taken.count("a"), taken.count("b")) == (10, 200)
     assert "a" in taken[1:40]
     assert "b" in taken[:5]
 
 
-def test_mix_of_what_waits_waits_for_the_first() -> None:
-    mixed = Mix((Until(5.0), Until(3.0), Limit(0, Named("a"))))
+def test_mix_of_pending_generators_waits_for_the_earliest() -> None:
+    mixed = Mix((AlwaysPending(5.0), AlwaysPending(3.0), Limit(0, EndlessOperations("a"))))
     assert mixed.next(Random(1), context())[0] == Pending(3.0)
 
 
-def test_mix_with_one_that_waits_asks_the_other() -> None:
+def test_mix_skips_a_pending_generator() -> None:
     for seed in range(10):
-        step, _ = Mix((Until(5.0), Named("a"))).next(Random(seed), context())
+        step, _ = Mix((AlwaysPending(5.0), EndlessOperations("a"))).next(Random(seed), context())
         assert isinstance(step, Op)
 
 
-def test_phases_after_the_first_wait_until_nothing_is_under_way() -> None:
-    phases: Generator = Phases((Limit(1, Named("a")), Limit(1, Named("b"))))
+def test_next_phase_waits_until_no_operation_is_in_flight() -> None:
+    phases: Generator = Phases((Limit(1, EndlessOperations("a")), Limit(1, EndlessOperations("b"))))
     rng = Random(1)
     first, phases = phases.next(rng, context())
     waiting, phases = phases.next(rng, context(busy=1))
@@ -175,8 +175,8 @@ def test_phases_after_the_first_wait_until_nothing_is_under_way() -> None:
     assert (first.f, waiting, second.f, last) == ("a", Pending(), "b", DONE)
 
 
-def test_rotation_of_limited_keys_begins_a_new_one_for_each_that_is_done() -> None:
-    rotation = Rotation(3, lambda key: Limit(20, Draws(REGISTER, key)))
+def test_rotation_replaces_each_exhausted_key_with_a_new_one() -> None:
+    rotation = KeyRotation(3, lambda key: Limit(20, RandomOps(REGISTER, key)))
     taken, _ = ops(rotation, 600)
     by_key: dict[str, list[int]] = {}
     for position, op in enumerate(taken):
@@ -189,38 +189,38 @@ def test_rotation_of_limited_keys_begins_a_new_one_for_each_that_is_done() -> No
         assert sum(each[0] <= position <= each[-1] for each in by_key.values()) <= 3
 
 
-def final(endings: list[Entry], workload: str = "register") -> list[Step]:
+def final_steps(endings: list[Entry], workload: str = "register") -> list[Step]:
     """Generate a final operation for each given outcome, and return every step."""
-    generator: Generator = Finally(WORKLOADS[workload], "k")
+    generator: Generator = FinalOp(WORKLOADS[workload], "k")
     rng, steps = Random(1), []
-    ended: dict[str | None, dict[int, Ended]] = {}
+    ended: dict[str | None, dict[int, Completion]] = {}
     for number, ending in enumerate(endings, start=1):
         step, generator = generator.next(rng, context(number=number, ended=ended))
         steps.append((step, generator))
         assert isinstance(step, Op)
-        before = {step.process: Ended(number - 1, entry(step.process, "ok", "read", 9))}
+        before = {step.process: Completion(number - 1, entry(step.process, "ok", "read", 9))}
         assert generator.next(rng, context(ended={"k": before}))[0] == Pending()
-        ended = {"k": {step.process: Ended(step.number, ending)}}
+        ended = {"k": {step.process: Completion(step.number, ending)}}
     return [*steps, generator.next(rng, context(number=len(endings) + 1, ended=ended))]
 
 
-def test_final_read_that_is_not_done_is_asked_again_until_it_is() -> None:
+def test_final_read_is_retried_until_it_succeeds() -> None:
     refused = entry(0, "fail", "read", None, "no leader")
-    steps = final([refused, refused, entry(0, "ok", "read", 3)])
+    steps = final_steps([refused, refused, entry(0, "ok", "read", 3)])
     assert [type(step) for step, _ in steps] == [Op, Op, Op, Done]
 
 
-def test_final_dequeues_of_a_queue_go_on_until_it_is_empty() -> None:
+def test_final_dequeues_continue_until_the_queue_is_empty() -> None:
     taken = [entry(0, "ok", "dequeue", value) for value in (4, 5, None)]
-    assert [type(step) for step, _ in final(taken, "queue")] == [Op, Op, Op, Done]
+    assert [type(step) for step, _ in final_steps(taken, "queue")] == [Op, Op, Op, Done]
 
 
-def test_final_acquire_that_is_refused_by_the_mutex_settles_it() -> None:
+def test_final_acquire_is_not_retried_once_the_mutex_reports_it_is_held() -> None:
     lost = entry(0, "fail", "acquire", None, "no leader")
     held = entry(0, "fail", "acquire", None, "answered: the mutex is held")
-    assert [type(step) for step, _ in final([lost, held], "mutex")] == [Op, Op, Done]
+    assert [type(step) for step, _ in final_steps([lost, held], "mutex")] == [Op, Op, Done]
 
 
 def test_final_read_without_a_free_process_waits_for_one() -> None:
-    step, _ = Finally(REGISTER, "k").next(Random(1), context(free=()))
+    step, _ = FinalOp(REGISTER, "k").next(Random(1), context(free=()))
     assert step == Pending()

@@ -10,20 +10,20 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 
-from jepsen_like.live.network import FAIR, Link, Weather
+from jepsen_like.live.network import NORMAL_CONDITIONS, Link, LinkConditions
 from jepsen_like.live.proxy import RESEND_FIRST_S, FaultProxy, open_proxy
-from paxos.exception_groups import plain_errors
+from paxos.exception_groups import unwrap_groups
 
 THERE, BACK = Link("c0", "n1"), Link("n1", "c0")
 BOTH = [THERE, BACK]
-GUARD_S = 10.0
+HANG_TIMEOUT_S = 10.0
 """Fails a test that hangs."""
 
 QUIET_S = 0.05
 """How long to wait to confirm that nothing arrives. Loopback is a thousand times faster."""
 
 
-class Wire:
+class EchoClient:
     """A client of an echo server behind the proxy."""
 
     def __init__(self, proxy: FaultProxy) -> None:
@@ -38,7 +38,7 @@ class Wire:
 
 
 @asynccontextmanager
-async def _wire() -> AsyncIterator[Wire]:
+async def _echo_client() -> AsyncIterator[EchoClient]:
     async def echo(stream: trio.SocketStream) -> None:
         try:
             async for data in stream:
@@ -51,7 +51,7 @@ async def _wire() -> AsyncIterator[Wire]:
         nursery.start_soon(trio.serve_listeners, echo, listeners)
         node = listeners[0].socket.getsockname()
         async with open_proxy({1: node}, ["c0"], random.Random(1)) as proxy:
-            wire = Wire(proxy)
+            wire = EchoClient(proxy)
             try:
                 yield wire
             finally:
@@ -60,13 +60,13 @@ async def _wire() -> AsyncIterator[Wire]:
         nursery.cancel_scope.cancel()
 
 
-def _run(act: Callable[[Wire], Awaitable[None]]) -> None:
+def _run(act: Callable[[EchoClient], Awaitable[None]]) -> None:
     async def guarded() -> None:
-        with trio.fail_after(GUARD_S):
-            async with _wire() as wire:
+        with trio.fail_after(HANG_TIMEOUT_S):
+            async with _echo_client() as wire:
                 await act(wire)
 
-    with plain_errors():
+    with unwrap_groups():
         trio.run(guarded)
 
 
@@ -90,29 +90,29 @@ async def _is_silent(stream: trio.SocketStream) -> bool:
     return waiting.cancelled_caught
 
 
-def test_link_that_is_not_cut_carries_everything_and_counts_nothing() -> None:
-    async def act(wire: Wire) -> None:
+def test_healthy_link_forwards_all_data_and_counts_no_faults() -> None:
+    async def act(wire: EchoClient) -> None:
         stream = await wire.dial()
         data = random.Random(2).randbytes(3_000_000)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(stream.send_all, data)
             await _receive(stream, data)
-        assert wire.proxy.seen(BOTH) == (0, 0, 0)
+        assert wire.proxy.counters(BOTH) == (0, 0, 0)
 
     _run(act)
 
 
 @pytest.mark.parametrize("cut", [THERE, BACK], ids=str)
-def test_link_held_one_way_withholds_what_was_sent_until_it_is_mended(cut: Link) -> None:
-    async def act(wire: Wire) -> None:
+def test_link_blocked_one_way_buffers_data_until_repaired(cut: Link) -> None:
+    async def act(wire: EchoClient) -> None:
         stream = await wire.dial()
         await _echoed(stream, b"before")
         wire.proxy.cut([cut], "hold")
         await stream.send_all(b"during")
         assert await _is_silent(stream)
-        assert wire.proxy.seen([cut]) == (6, 0, 0)
+        assert wire.proxy.counters([cut]) == (6, 0, 0)
         other = BACK if cut == THERE else THERE
-        assert wire.proxy.seen([other]) == (0, 0, 0)
+        assert wire.proxy.counters([other]) == (0, 0, 0)
         wire.proxy.repair([cut], "hold")
         await _receive(stream, b"during")
         await _echoed(stream, b"after")
@@ -120,13 +120,13 @@ def test_link_held_one_way_withholds_what_was_sent_until_it_is_mended(cut: Link)
     _run(act)
 
 
-def test_connection_made_while_its_link_is_held_gets_through_when_it_is_mended() -> None:
-    async def act(wire: Wire) -> None:
+def test_connection_opened_on_a_blocked_link_works_after_repair() -> None:
+    async def act(wire: EchoClient) -> None:
         wire.proxy.cut([BACK], "hold")
         stream = await wire.dial()
         await stream.send_all(b"hello")
         assert await _is_silent(stream)
-        assert wire.proxy.seen([THERE]).withheld == 1
+        assert wire.proxy.counters([THERE]).blocked == 1
         wire.proxy.repair([BACK], "hold")
         await _receive(stream, b"hello")
 
@@ -134,25 +134,25 @@ def test_connection_made_while_its_link_is_held_gets_through_when_it_is_mended()
 
 
 def test_link_that_is_reset_breaks_its_connections_and_refuses_new_ones() -> None:
-    async def act(wire: Wire) -> None:
+    async def act(wire: EchoClient) -> None:
         stream = await wire.dial()
         await _echoed(stream, b"before")
         wire.proxy.cut(BOTH, "reset")
-        assert wire.proxy.seen(BOTH).broken == 1
+        assert wire.proxy.counters(BOTH).broken == 1
         with pytest.raises(trio.BrokenResourceError):
             await stream.receive_some()
         refused = await wire.dial()
         with pytest.raises(trio.BrokenResourceError):
             await refused.receive_some()
-        assert wire.proxy.seen(BOTH).withheld == 1
+        assert wire.proxy.counters(BOTH).blocked == 1
         wire.proxy.repair(BOTH, "reset")
         await _echoed(await wire.dial(), b"after")
 
     _run(act)
 
 
-def test_link_under_two_cuts_works_when_both_are_mended() -> None:
-    async def act(wire: Wire) -> None:
+def test_link_cut_twice_works_only_after_both_repairs() -> None:
+    async def act(wire: EchoClient) -> None:
         stream = await wire.dial()
         wire.proxy.cut(BOTH, "hold")
         wire.proxy.cut([THERE], "hold")
@@ -165,12 +165,12 @@ def test_link_under_two_cuts_works_when_both_are_mended() -> None:
     _run(act)
 
 
-def test_links_after_heal_carry_again_whatever_was_done_to_them() -> None:
-    async def act(wire: Wire) -> None:
+def test_heal_clears_all_link_faults() -> None:
+    async def act(wire: EchoClient) -> None:
         stream = await wire.dial()
         wire.proxy.cut(BOTH, "hold")
         wire.proxy.cut(BOTH, "hold")
-        wire.proxy.set_weather(BOTH, Weather(delay_s=3600))
+        wire.proxy.set_conditions(BOTH, LinkConditions(delay_s=3600))
         wire.proxy.heal()
         await _echoed(stream, b"after")
 
@@ -180,50 +180,50 @@ def test_links_after_heal_carry_again_whatever_was_done_to_them() -> None:
 @pytest.mark.parametrize(
     ("weather", "least_s"),
     [
-        (Weather(delay_s=0.05), 0.05),
-        (Weather(bytes_per_s=20_000), 0.05),
+        (LinkConditions(delay_s=0.05), 0.05),
+        (LinkConditions(bytes_per_s=20_000), 0.05),
     ],
     ids=["delay", "bandwidth"],
 )
-def test_link_in_bad_weather_is_late_keeps_the_order_and_counts(
-    weather: Weather, least_s: float
+def test_delay_and_bandwidth_limit_slow_the_data_and_are_counted(
+    weather: LinkConditions, least_s: float
 ) -> None:
-    async def act(wire: Wire) -> None:
+    async def act(wire: EchoClient) -> None:
         stream = await wire.dial()
         await _echoed(stream, b"before")
-        wire.proxy.set_weather([THERE], weather)
+        wire.proxy.set_conditions([THERE], weather)
         began = trio.current_time()
         await stream.send_all(b"x" * 1000)
         await _receive(stream, b"x" * 1000)
         assert trio.current_time() - began >= least_s
-        assert wire.proxy.seen([THERE]).disturbed == 1000
-        wire.proxy.set_weather([THERE], FAIR)
+        assert wire.proxy.counters([THERE]).degraded == 1000
+        wire.proxy.set_conditions([THERE], NORMAL_CONDITIONS)
         await _echoed(stream, b"after")
-        assert wire.proxy.seen([THERE]).disturbed == 1000
+        assert wire.proxy.counters([THERE]).degraded == 1000
 
     _run(act)
 
 
-def test_link_that_loses_packets_is_late_with_some_and_counts_those() -> None:
-    async def act(wire: Wire) -> None:
+def test_packet_loss_adds_a_retransmission_delay_and_is_counted() -> None:
+    async def act(wire: EchoClient) -> None:
         stream = await wire.dial()
-        wire.proxy.set_weather([THERE], Weather(loss=0.3))
+        wire.proxy.set_conditions([THERE], LinkConditions(loss=0.3))
         began = trio.current_time()
         echoes = 0
-        while not wire.proxy.seen([THERE]).disturbed:
+        while not wire.proxy.counters([THERE]).degraded:
             await _echoed(stream, b"x")
             echoes += 1
         assert trio.current_time() - began >= RESEND_FIRST_S
-        assert wire.proxy.seen([THERE]).disturbed == 1
+        assert wire.proxy.counters([THERE]).degraded == 1
         assert echoes < 100
 
     _run(act)
 
 
-def test_proxy_that_was_left_listens_no_more() -> None:
+def test_proxy_stops_listening_when_its_context_exits() -> None:
     address: list[tuple[str, int]] = []
 
-    async def act(wire: Wire) -> None:
+    async def act(wire: EchoClient) -> None:
         await wire.dial()
         address.append(wire.address)
         raise KeyError("in the middle")

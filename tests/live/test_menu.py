@@ -8,44 +8,44 @@ import pytest
 
 from jepsen_like.live.cluster import NetworkKind
 from jepsen_like.live.fault_catalog import (
-    DRAWS,
+    FACTORIES,
     KINDS,
     LANES,
     PERIODS_S,
     needs_node_program,
     network_for,
-    refusal,
+    validate_faults,
 )
 from jepsen_like.live.link_faults import Partition
-from jepsen_like.live.nemesis import deal
+from jepsen_like.live.nemesis import pick_next
 from jepsen_like.live.partitions import NODES_MIN, ONE_WAY
 from jepsen_like.live.process_faults import Kill
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_draws_of_a_kind_for_every_cluster_are_of_that_kind(kind: str) -> None:
+def test_generated_faults_match_their_kind_and_the_cluster_size(kind: str) -> None:
     for nodes in range(2, 8):
         for seed in range(30):
-            for draw in DRAWS[kind]:
+            for draw in FACTORIES[kind]:
                 fault = draw(random.Random(seed), nodes)
                 assert fault.kind == kind
                 if isinstance(fault, Partition):
                     assert nodes >= NODES_MIN.get(fault.shape, 2)
-                    assert fault.how == "hold" or fault.shape not in ONE_WAY
+                    assert fault.mode == "hold" or fault.shape not in ONE_WAY
 
 
-def test_draw_of_a_fault_with_the_same_chance_is_the_same() -> None:
-    for draws in DRAWS.values():
+def test_fault_generation_is_deterministic_for_a_seed() -> None:
+    for draws in FACTORIES.values():
         for draw in draws:
             assert draw(random.Random(5), 3) == draw(random.Random(5), 3)
 
 
-def test_every_second_kill_drawn_is_of_the_leader() -> None:
-    drawn = [draw(random.Random(1), 3) for draw in DRAWS["kill"]]
+def test_every_second_kill_targets_the_leader() -> None:
+    drawn = [draw(random.Random(1), 3) for draw in FACTORIES["kill"]]
     assert drawn == [Kill("leader"), Kill("any")]
 
 
-def test_lanes_together_hold_every_kind_once() -> None:
+def test_every_fault_kind_belongs_to_exactly_one_scheduling_lane() -> None:
     assert sorted(kind for kinds in LANES.values() for kind in kinds) == sorted(KINDS)
     assert set(PERIODS_S) == set(LANES)
 
@@ -67,28 +67,28 @@ def test_lanes_together_hold_every_kind_once() -> None:
         ),
     ],
 )
-def test_refusal_of_kinds_says_what_is_wrong(
+def test_unsupported_fault_combination_is_rejected_with_the_reason(
     kinds: list[str], network: NetworkKind, said: str
 ) -> None:
-    assert refusal(kinds, network).startswith(said)
-    assert bool(refusal(kinds, network)) == bool(said)
+    assert validate_faults(kinds, network).startswith(said)
+    assert bool(validate_faults(kinds, network)) == bool(said)
 
 
-def test_refusal_of_damage_to_so_few_nodes_that_one_is_no_minority_says_so() -> None:
-    assert refusal(["damage"], "direct", 2) == (
+def test_corruption_fault_requires_three_nodes() -> None:
+    assert validate_faults(["damage"], "direct", 2) == (
         "'damage' needs 3 nodes: it destroys one node's data"
     )
-    assert refusal(["kill"], "direct", 2) == ""
+    assert validate_faults(["kill"], "direct", 2) == ""
 
 
-def test_network_of_a_run_whose_nodes_come_and_go_is_direct_unless_one_was_asked_for() -> None:
+def test_membership_faults_default_to_the_direct_network() -> None:
     assert network_for(["kill", "churn"], "proxy") == "direct"
     assert network_for(["damage"], "proxy") == "direct"
     assert network_for(["kill", "partition"], "proxy") == "proxy"
     assert network_for(["churn"], "namespaces") == "namespaces"
 
 
-def test_faults_inside_nodes_alone_need_the_program_with_fault_points() -> None:
+def test_only_in_process_faults_need_the_node_program_with_fault_points() -> None:
     plain = ("kill", "kill-all", "restart-storm", "pause", *LANES["links"], *LANES["years"])
     plain += tuple(LANES["gateways"])
     assert not needs_node_program(plain)
@@ -96,9 +96,9 @@ def test_faults_inside_nodes_alone_need_the_program_with_fault_points() -> None:
         assert needs_node_program(["kill", kind])
 
 
-def test_card_of_a_kind_without_effect_is_dealt_before_the_others() -> None:
-    kill, pause = DRAWS["kill"][0], DRAWS["pause"][0]
+def test_fault_kind_that_has_had_no_effect_is_scheduled_first() -> None:
+    kill, pause = FACTORIES["kill"][0], FACTORIES["pause"][0]
     deck = [("kill", kill), ("kill", kill), ("pause", pause)]
-    assert deal(deck, {"kill": 2, "pause": 0}) == ("pause", pause)
-    assert deal(deck, {"kill": 2, "pause": 1}) == ("kill", kill)
+    assert pick_next(deck, {"kill": 2, "pause": 0}) == ("pause", pause)
+    assert pick_next(deck, {"kill": 2, "pause": 1}) == ("kill", kill)
     assert deck == [("kill", kill)]

@@ -17,7 +17,7 @@ from jepsen_like.checkers.linearizability import check
 from jepsen_like.checkers.tasks import check_tasks
 from jepsen_like.cli.run import run_command
 from jepsen_like.history import NEMESIS, read_history
-from jepsen_like.live.coverage import CHURN, DAMAGES
+from jepsen_like.live.coverage import CHURN, CORRUPTIONS_MIN
 from jepsen_like.workload.catalog import WORKLOADS
 from tests.architecture.sources import ROOT
 from tests.checkers.unfinished_tasks import unfinished
@@ -69,7 +69,7 @@ def result(directory: Path) -> dict[str, Any]:
         (("--workload", "os:path"), "is not a jepsen_like.workload.base.Workload"),
     ],
 )
-def test_run_asked_for_what_there_is_not_is_refused(
+def test_run_with_invalid_arguments_exits_with_3(
     arguments: tuple[str, ...], text: str, tmp_path: Path
 ) -> None:
     ended = run(*arguments, "--out", tmp_path / "out")
@@ -87,7 +87,7 @@ def test_run_into_a_directory_that_is_not_empty_is_refused(tmp_path: Path) -> No
     assert [path.name for path in tmp_path.iterdir()] == ["history.jsonl"]
 
 
-def test_run_without_the_report_extra_says_what_to_install(
+def test_run_without_the_report_extra_prints_an_install_hint(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     from click.testing import CliRunner
@@ -101,7 +101,7 @@ def test_run_without_the_report_extra_says_what_to_install(
     assert not (tmp_path / "out").exists()
 
 
-def test_help_of_run_teaches_every_workload_and_the_exit_statuses() -> None:
+def test_help_lists_every_workload_and_the_exit_statuses() -> None:
     text = " ".join(run("--help").stdout.split())
     for name in WORKLOADS:
         assert name in text
@@ -113,7 +113,9 @@ def test_help_of_run_teaches_every_workload_and_the_exit_statuses() -> None:
 
 @pytest.mark.slow
 @pytest.mark.processes
-def test_run_of_registers_under_kill_and_partition_is_proved_and_recorded(tmp_path: Path) -> None:
+def test_register_workload_under_kills_and_partitions_passes_and_is_recorded(
+    tmp_path: Path,
+) -> None:
     out = tmp_path / "out"
     ended = run("--workload", "register", "--nemesis", "kill,partition", "--time", "6",
                 "--out", out, "--seed", "3")  # fmt: skip
@@ -135,7 +137,7 @@ def test_run_of_registers_under_kill_and_partition_is_proved_and_recorded(tmp_pa
 
 @pytest.mark.slow
 @pytest.mark.processes
-def test_run_of_the_configuration_records_and_judges_its_transactions(tmp_path: Path) -> None:
+def test_config_workload_records_and_checks_transactions(tmp_path: Path) -> None:
     out = tmp_path / "out"
     ended = run("--workload", "config", "--nemesis", "kill", "--time", "6", "--json",
                 "--no-report", "--out", out, "--seed", "4")  # fmt: skip
@@ -152,7 +154,7 @@ def test_run_of_the_configuration_records_and_judges_its_transactions(tmp_path: 
 
 @pytest.mark.slow
 @pytest.mark.processes
-def test_run_of_the_task_log_is_judged_by_the_queue_and_each_task_alone(tmp_path: Path) -> None:
+def test_task_workload_passes_both_the_queue_and_the_per_task_check(tmp_path: Path) -> None:
     out = tmp_path / "out"
     ended = run("--workload", "tasks", "--nemesis", "kill,pause", "--time", "16", "--rate", "150",
                 "--no-report", "--out", out, "--seed", "5")  # fmt: skip
@@ -171,7 +173,7 @@ def test_run_of_the_task_log_is_judged_by_the_queue_and_each_task_alone(tmp_path
 
 @pytest.mark.slow
 @pytest.mark.processes
-def test_run_of_a_lock_under_kill_and_pause_lets_nobody_write_behind_the_holder(
+def test_lock_workload_under_kills_and_pauses_passes_the_fencing_check(
     tmp_path: Path,
 ) -> None:
     out = tmp_path / "out"
@@ -189,7 +191,7 @@ def test_run_of_a_lock_under_kill_and_pause_lets_nobody_write_behind_the_holder(
     ("workload", "faults", "models"),
     [("ages", "pause,partition", ["ages"]), ("edges", "kill,edge-reboot", ["ages", "outboxes"])],
 )
-def test_run_of_reads_with_an_age_finds_none_older_than_it_says(workload, faults, models, tmp_path):
+def test_staleness_workloads_find_no_read_staler_than_reported(workload, faults, models, tmp_path):
     out = tmp_path / "out"
     ended = run("--workload", workload, "--nemesis", faults, "--time", "12", "--rate", "100",
                 "--no-report", "--out", out, "--seed", "5")  # fmt: skip
@@ -199,7 +201,7 @@ def test_run_of_reads_with_an_age_finds_none_older_than_it_says(workload, faults
 
 @pytest.mark.slow
 @pytest.mark.processes
-def test_run_under_churn_and_kill_tells_what_changed_and_loses_nothing(tmp_path: Path) -> None:
+def test_run_under_churn_and_kills_passes_and_reports_membership_changes(tmp_path: Path) -> None:
     out = tmp_path / "out"
     ended = run("--workload", "register", "--nemesis", "churn,kill", "--time", "7",
                 "--no-report", "--out", out, "--seed", "1")  # fmt: skip
@@ -223,7 +225,7 @@ def test_run_under_wipes_and_kills_heals_and_loses_nothing(tmp_path: Path) -> No
 
 @pytest.mark.slow
 @pytest.mark.processes
-def test_run_under_damage_tells_what_was_hit_and_that_it_was_mended(tmp_path: Path) -> None:
+def test_run_under_corruption_reports_injections_and_repairs(tmp_path: Path) -> None:
     out = tmp_path / "out"
     ended = run("--workload", "append", "--nemesis", "damage", "--time", "9",
                 "--no-report", "--out", out, "--seed", "1")  # fmt: skip
@@ -235,7 +237,7 @@ def test_run_under_damage_tells_what_was_hit_and_that_it_was_mended(tmp_path: Pa
 
 @pytest.mark.slow
 @pytest.mark.processes
-def test_run_of_a_counter_that_forgets_is_refuted(tmp_path: Path) -> None:
+def test_run_of_a_counter_that_loses_updates_reports_a_violation(tmp_path: Path) -> None:
     out = tmp_path / "out"
     ended = run("--workload", "counter", "--machine", "tests.live.broken_machines:ForgetfulCounter",
                 "--nemesis", "none", "--time", "4", "--keys", "2", "--out", out)  # fmt: skip
@@ -262,13 +264,15 @@ def test_run_ended_by_a_signal_leaves_its_history_and_no_process(tmp_path: Path)
     assert "interrupted by SIGINT" in told
     assert result(out)["verdict"] == "unknown"
     assert len(read_history(history)) > 100
-    assert not _processes_that_name(str(out))
+    assert not _processes_matching(str(out))
 
 
 @pytest.mark.nightly
 @pytest.mark.processes
 @pytest.mark.parametrize("name", ["config", "register", "append"])
-def test_run_of_a_minute_under_the_usual_faults_proves_a_lot(name: str, tmp_path: Path) -> None:
+def test_one_minute_run_under_default_faults_meets_coverage_targets(
+    name: str, tmp_path: Path
+) -> None:
     out = tmp_path / "out"
     ended = run("--workload", name, "--out", out)
     assert ended.returncode == 0, ended.stdout + ended.stderr
@@ -284,7 +288,9 @@ def test_run_of_a_minute_under_the_usual_faults_proves_a_lot(name: str, tmp_path
 @pytest.mark.nightly
 @pytest.mark.processes
 @pytest.mark.parametrize("name", ["config", "register", "append"])
-def test_run_of_a_minute_under_churn_and_kill_proves_a_lot(name: str, tmp_path: Path) -> None:
+def test_one_minute_run_under_churn_and_kills_meets_coverage_targets(
+    name: str, tmp_path: Path
+) -> None:
     out = tmp_path / "out"
     ended = run("--workload", name, "--nemesis", "churn,kill", "--out", out)
     assert ended.returncode == 0, ended.stdout + ended.stderr
@@ -296,14 +302,14 @@ def test_run_of_a_minute_under_churn_and_kill_proves_a_lot(name: str, tmp_path: 
 @pytest.mark.nightly
 @pytest.mark.processes
 @pytest.mark.parametrize("name", ["config", "register", "append"])
-def test_run_of_a_minute_under_damage_loses_nothing(name: str, tmp_path: Path) -> None:
+def test_one_minute_run_under_corruption_loses_no_data(name: str, tmp_path: Path) -> None:
     out = tmp_path / "out"
     ended = run("--workload", name, "--nemesis", "damage", "--out", out)
     assert ended.returncode == 0, ended.stdout + ended.stderr
-    assert result(out)["fault_counts"]["damage"]["damages"] >= DAMAGES
+    assert result(out)["fault_counts"]["damage"]["damages"] >= CORRUPTIONS_MIN
 
 
-def _processes_that_name(text: str) -> list[str]:
+def _processes_matching(text: str) -> list[str]:
     found = []
     for place in Path("/proc").iterdir():
         if place.name.isdigit() and int(place.name) != os.getpid():

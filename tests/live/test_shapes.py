@@ -6,20 +6,20 @@ import random
 
 import pytest
 
-from jepsen_like.live.network import Link, Party
-from jepsen_like.live.partitions import ONE_WAY, between, draw, shapes_for
+from jepsen_like.live.network import Endpoint, Link
+from jepsen_like.live.partitions import ONE_WAY, links_between, random_partition, shapes_for
 
 NODES = ("n1", "n2", "n3", "n4", "n5")
 SIZES = (2, 3, 4, 5, 7)
 
 
-def _links(shape: str, nodes: tuple[Party, ...] = NODES, seed: int = 1) -> set[Link]:
-    links = draw(shape, nodes, "n2", random.Random(seed))
+def _links(shape: str, nodes: tuple[Endpoint, ...] = NODES, seed: int = 1) -> set[Link]:
+    links = random_partition(shape, nodes, "n2", random.Random(seed))
     assert len(links) == len(set(links))
     return set(links)
 
 
-def _reached(nodes: tuple[Party, ...], cut: set[Link], start: Party) -> set[Party]:
+def _reached(nodes: tuple[Endpoint, ...], cut: set[Link], start: Endpoint) -> set[Endpoint]:
     """Return the nodes reachable from ``start`` over links that work in both directions."""
     found, ahead = {start}, [start]
     while ahead:
@@ -32,7 +32,7 @@ def _reached(nodes: tuple[Party, ...], cut: set[Link], start: Party) -> set[Part
 
 
 @pytest.mark.parametrize("size", SIZES)
-def test_shape_that_fits_a_cluster_cuts_something_and_not_everything(size: int) -> None:
+def test_every_partition_shape_cuts_some_but_not_all_links(size: int) -> None:
     nodes = tuple(f"n{node}" for node in range(1, size + 1))
     for shape in shapes_for(size):
         for seed in range(20):
@@ -43,24 +43,24 @@ def test_shape_that_fits_a_cluster_cuts_something_and_not_everything(size: int) 
                 assert all(Link(link.to, link.sender) in links for link in links), shape
 
 
-def test_halves_of_five_nodes_are_groups_of_two_and_three() -> None:
+def test_halves_partition_splits_five_nodes_into_two_and_three() -> None:
     cut = _links("halves")
     assert sorted({len(_reached(NODES, cut, node)) for node in NODES}) == [2, 3]
 
 
-def test_minority_of_five_nodes_is_apart_from_a_majority() -> None:
+def test_minority_partition_separates_a_minority_from_the_majority() -> None:
     for seed in range(20):
         sizes = sorted({len(_reached(NODES, _links("minority", seed=seed), n)) for n in NODES})
         assert sizes in ([1, 4], [2, 3])
 
 
-def test_leader_shape_with_a_leader_leaves_it_alone() -> None:
+def test_leader_partition_isolates_the_leader() -> None:
     cut = _links("leader")
     assert _reached(NODES, cut, "n2") == {"n2"}
     assert len(_reached(NODES, cut, "n1")) == 4
 
 
-def test_bridge_of_five_nodes_joins_two_groups_by_one_node() -> None:
+def test_bridge_partition_joins_two_groups_through_one_node() -> None:
     cut = _links("bridge")
     assert cut
     assert len(_reached(NODES, cut, "n1")) == 5
@@ -68,13 +68,13 @@ def test_bridge_of_five_nodes_joins_two_groups_by_one_node() -> None:
     assert len(bridges) == 1
 
 
-def test_ring_of_five_nodes_leaves_each_two_neighbours() -> None:
+def test_circular_partition_leaves_each_node_two_neighbors() -> None:
     cut = _links("ring")
     for node in NODES:
         assert sum(Link(node, other) not in cut for other in NODES if other != node) == 2
 
 
-def test_star_of_five_nodes_leaves_all_links_of_one_that_does_not_lead() -> None:
+def test_star_partition_keeps_only_the_links_of_one_follower() -> None:
     cut = _links("star")
     centres = [n for n in NODES if not any(n in link for link in cut)]
     assert len(centres) == 1
@@ -83,15 +83,15 @@ def test_star_of_five_nodes_leaves_all_links_of_one_that_does_not_lead() -> None
 
 
 @pytest.mark.parametrize(("shape", "end"), [("deaf", "to"), ("mute", "sender")])
-def test_one_way_shape_cuts_one_direction_of_one_node(shape: str, end: str) -> None:
+def test_one_way_partition_cuts_one_direction_of_one_node(shape: str, end: str) -> None:
     cut = _links(shape)
     assert len({getattr(link, end) for link in cut}) == 1
     assert len(cut) == 4
     assert not any(Link(link.to, link.sender) in cut for link in cut)
 
 
-def test_between_two_groups_are_all_links_both_ways() -> None:
-    assert set(between(["a"], ["b", "c"])) == {
+def test_between_returns_all_links_of_two_groups_in_both_directions() -> None:
+    assert set(links_between(["a"], ["b", "c"])) == {
         Link("a", "b"),
         Link("b", "a"),
         Link("a", "c"),

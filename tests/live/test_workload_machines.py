@@ -29,7 +29,7 @@ ARGUMENTS: dict[str, dict[str, list[Any]]] = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ARGUMENTS)
-def test_workload_machine_under_the_shipped_suite_keeps_the_contract(name: str) -> None:
+def test_workload_machine_passes_the_conformance_suite(name: str) -> None:
     rng = Random(1)
     commands = []
     for _ in range(150):
@@ -41,7 +41,7 @@ def test_workload_machine_under_the_shipped_suite_keeps_the_contract(name: str) 
     check_state_machine(f"jepsen_like.workload.machines:{name}", Exercise(commands, queries))
 
 
-def test_table_of_arguments_beside_the_machines_names_every_command() -> None:
+def test_argument_table_covers_every_machine_command() -> None:
     named = {name: set(table) for name, table in ARGUMENTS.items()}
     defined = {
         name: set(each.data_type.commands)
@@ -51,7 +51,7 @@ def test_table_of_arguments_beside_the_machines_names_every_command() -> None:
     assert named == defined
 
 
-def told(machine: KeyedMachine, *steps: tuple[str, Any]) -> list[Any]:
+def run_operations(machine: KeyedMachine, *steps: tuple[str, Any]) -> list[Any]:
     """Run operations on one key, and return each result or rejection text."""
     answers: list[Any] = []
     for f, value in steps:
@@ -67,51 +67,74 @@ def told(machine: KeyedMachine, *steps: tuple[str, Any]) -> list[Any]:
 READ = ("read", None)
 
 
-def test_register_compared_with_another_value_is_left_as_it_was() -> None:
-    no = machines.ANOTHER_VALUE
+def test_failed_compare_and_set_leaves_the_register_unchanged() -> None:
+    no = machines.CAS_MISMATCH
     steps = (READ, ("cas", [1, 2]), ("cas", [None, 3]), READ, ("write", 4), ("cas", [3, 5]), READ)
-    assert told(machines.Register(), *steps) == [None, no, None, 3, None, no, 4]
+    assert run_operations(machines.Register(), *steps) == [None, no, None, 3, None, no, 4]
 
 
 def test_key_deleted_from_key_value_reads_as_absent() -> None:
     steps = (("write", 1), ("delete", None), READ, ("delete", None), ("cas", [None, 2]), READ)
-    assert told(machines.KeyValue(), *steps) == [None, None, None, None, None, 2]
+    assert run_operations(machines.KeyValue(), *steps) == [None, None, None, None, None, 2]
 
 
 def test_texts_put_and_appended_are_joined_in_order() -> None:
     get = ("get", None)
     steps = (get, ("append", "a"), ("append", "b"), get, ("put", "c"), ("append", "d"), get)
-    assert told(machines.KeyValueAppend(), *steps) == ["", None, None, "ab", None, None, "cd"]
+    assert run_operations(machines.KeyValueAppend(), *steps) == [
+        "",
+        None,
+        None,
+        "ab",
+        None,
+        None,
+        "cd",
+    ]
 
 
-def test_list_set_and_counter_written_twice_show_it_as_their_models_do() -> None:
+def test_duplicate_write_affects_a_list_and_a_counter_but_not_a_set() -> None:
     twice = (("append", 7), ("append", 7), READ)
-    assert told(machines.AppendList(), *twice)[-1] == [7, 7]
-    assert told(machines.GrowingSet(), ("add", 7), ("add", 7), ("add", 2), READ)[-1] == [2, 7]
-    assert told(machines.Counter(), READ, ("add", 7), ("add", 7), READ) == [0, None, None, 14]
+    assert run_operations(machines.AppendList(), *twice)[-1] == [7, 7]
+    assert run_operations(machines.GrowingSet(), ("add", 7), ("add", 7), ("add", 2), READ)[-1] == [
+        2,
+        7,
+    ]
+    assert run_operations(machines.Counter(), READ, ("add", 7), ("add", 7), READ) == [
+        0,
+        None,
+        None,
+        14,
+    ]
 
 
-def test_queue_dequeued_when_empty_answers_null_and_else_the_oldest() -> None:
+def test_dequeue_returns_the_oldest_item_or_null_when_empty() -> None:
     take = ("dequeue", None)
     steps = (take, ("enqueue", 1), ("enqueue", 2), take, take, take)
-    assert told(machines.Queue(), *steps) == [None, None, None, 1, 2, None]
+    assert run_operations(machines.Queue(), *steps) == [None, None, None, 1, 2, None]
 
 
 def test_mutex_acquired_again_gives_a_higher_token_and_refuses_the_old_one() -> None:
     acquire = ("acquire", None)
     held, not_the_holder = machines.HELD, machines.NOT_THE_HOLDER
     steps = (acquire, acquire, ("release", 2), ("release", 1), acquire, ("release", 1))
-    assert told(machines.Mutex(), *steps) == [1, held, not_the_holder, None, 2, not_the_holder]
+    assert run_operations(machines.Mutex(), *steps) == [
+        1,
+        held,
+        not_the_holder,
+        None,
+        2,
+        not_the_holder,
+    ]
 
 
-def test_objects_under_two_keys_do_not_see_each_other() -> None:
+def test_objects_under_different_keys_are_independent() -> None:
     machine = machines.Counter()
     machine.apply(pack(["add", "a", 3]), AT)
     assert json.loads(machine.query(pack(["read", "b", None]))) == 0
     assert list(machine.snapshot()) == [b'["a",3]']
 
 
-def test_object_that_is_as_at_first_is_not_kept() -> None:
+def test_object_in_its_initial_state_is_omitted_from_the_snapshot() -> None:
     written, never = machines.KeyValue(), machines.KeyValue()
     written.apply(pack(["write", "a", 3]), AT)
     written.apply(pack(["delete", "a", None]), AT)

@@ -9,36 +9,36 @@ import pytest
 import trio
 
 from jepsen_like.live.cluster import LiveCluster, open_cluster
-from paxos.exception_groups import plain_errors
+from paxos.exception_groups import unwrap_groups
 from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.format import MICRO, STATES
 from statemachines.task_log.requests import task_spec
-from tests.live.clusters import GUARD_S, LEADER_TIMEOUT_S
+from tests.live.clusters import HANG_TIMEOUT_S, LEADER_TIMEOUT_S
 
 YEAR_S = 365 * 24 * 3600
 HOUR = 3600 * MICRO
-NOTICED_S = 5.0
+CLOCK_UPDATE_TIMEOUT_S = 5.0
 """The replicated wall clock follows within a few heartbeats."""
 
 
 @pytest.mark.slow
 @pytest.mark.processes
-def test_clocks_a_year_ahead_that_are_put_right_leave_tasks_their_times(tmp_path: Path) -> None:
+def test_task_times_stay_valid_after_clocks_a_year_ahead_are_corrected(tmp_path: Path) -> None:
     async def act() -> None:
         machines = {"tasks": "statemachines.task_log:TaskLog"}
-        with trio.fail_after(GUARD_S):
+        with trio.fail_after(HANG_TIMEOUT_S):
             async with (
                 open_cluster(tmp_path, machines=machines, program="node") as cluster,
                 cluster.open_client(1, timeout=30.0) as client,
             ):
                 await cluster.wait_leader(LEADER_TIMEOUT_S)
-                await _judge(cluster, TaskLogClient(client))
+                await _check_task_times(cluster, TaskLogClient(client))
 
-    with plain_errors():
+    with unwrap_groups():
         trio.run(act)
 
 
-async def _judge(cluster: LiveCluster, log: TaskLogClient) -> None:
+async def _check_task_times(cluster: LiveCluster, log: TaskLogClient) -> None:
     right = task_spec("meanwhile", "k", not_before_in=HOUR, deadline_in=2 * HOUR)
     await _set_clocks(cluster, YEAR_S)
     await _wait_date(log, YEAR_S)
@@ -72,12 +72,12 @@ async def _judge(cluster: LiveCluster, log: TaskLogClient) -> None:
 
 async def _set_clocks(cluster: LiveCluster, seconds: float) -> None:
     for node in cluster.processes.running:
-        assert await cluster.processes.ask(node, {"wall_jump_s": seconds}) is not None
+        assert await cluster.processes.enqueue(node, {"wall_jump_s": seconds}) is not None
 
 
 async def _wait_date(log: TaskLogClient, ahead_s: float) -> None:
     """Wait until the log's wall clock is ``ahead_s`` ahead, within a minute."""
-    with trio.fail_after(NOTICED_S):
+    with trio.fail_after(CLOCK_UPDATE_TIMEOUT_S):
         while True:
             await log.tick()
             if abs((await log.stats()).time / MICRO - time.time() - ahead_s) < 60:

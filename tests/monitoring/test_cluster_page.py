@@ -32,7 +32,7 @@ def service_machines(_node: int) -> dict[str, Any]:
     return {"config": EdgeConfig(), "tasks": TaskLog()}
 
 
-class Unfaithful(Ledger):
+class DivergentLedger(Ledger):
     """Returns different results on each node."""
 
     def __init__(self, node: int) -> None:
@@ -71,7 +71,7 @@ async def document(port: int, when: Callable[[dict[str, Any]], bool]) -> dict[st
                     return told
 
 
-async def test_page_is_told_of_replicas_tasks_and_configurations(free_ports: list[int]) -> None:
+async def test_dashboard_lists_replicas_workers_and_config_stores(free_ports: list[int]) -> None:
     async with cluster(free_ports[0]) as nodes:
         await nodes[0].client.config.put("site-7/fps", 25)
         log = TaskLogClient(nodes[0].client)
@@ -88,7 +88,7 @@ async def test_page_is_told_of_replicas_tasks_and_configurations(free_ports: lis
     assert told["tasks"]["tasks"]["states"]["ready"] == 0
 
 
-async def test_backlog_is_on_the_page_and_in_the_metrics(free_ports: list[int]) -> None:
+async def test_task_backlog_appears_in_dashboard_and_metrics(free_ports: list[int]) -> None:
     async with cluster(free_ports[0]) as nodes, httpx.AsyncClient() as http:
         specs = [task_spec(name, "train", labels={"gpu": "yes"}) for name in "ab"]
         await TaskLogClient(nodes[0].client).submit(specs)
@@ -101,11 +101,11 @@ async def test_backlog_is_on_the_page_and_in_the_metrics(free_ports: list[int]) 
     assert f"paxos_tasks_oldest_ready_seconds{labels}" in metrics
 
 
-async def test_page_is_told_of_sites_and_of_which_have_trouble(
+async def test_dashboard_lists_sites_and_their_config_drift(
     free_ports: list[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(dashboard, "SITES_EVERY_S", 0.0)
-    monkeypatch.setattr(dashboard, "PAUSE", 0)
+    monkeypatch.setattr(dashboard, "SITES_TTL_S", 0.0)
+    monkeypatch.setattr(dashboard, "SCAN_TTL_FACTOR", 0)
     async with cluster(free_ports[0]) as nodes:
         client = nodes[0].client
         await client.config.put("site-7/fps", 25)
@@ -123,7 +123,7 @@ async def test_page_is_told_of_sites_and_of_which_have_trouble(
     assert revision == 3  # looking changed nothing
 
 
-async def test_page_is_told_of_a_lost_voter_and_of_what_to_do(free_ports: list[int]) -> None:
+async def test_dashboard_reports_an_unreachable_voter_with_a_fix(free_ports: list[int]) -> None:
     async with cluster(free_ports[0], running=2):
         told = await document(free_ports[0], lambda told: len(told["findings"]) == 1)
     (lost,) = told["findings"]
@@ -132,7 +132,7 @@ async def test_page_is_told_of_a_lost_voter_and_of_what_to_do(free_ports: list[i
     assert lost["is_urgent"]
 
 
-async def test_page_says_what_the_node_may_not_see(
+async def test_dashboard_reports_data_hidden_by_the_acl(
     free_ports: list[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def refused(*_: object) -> None:
@@ -147,8 +147,8 @@ async def test_page_says_what_the_node_may_not_see(
     assert told["configurations"] == {}
 
 
-async def test_page_is_told_first_that_states_differ(free_ports: list[int]) -> None:
-    machines = lambda node: {"ledger": Unfaithful(node)}  # noqa: E731
+async def test_dashboard_lists_divergence_first(free_ports: list[int]) -> None:
+    machines = lambda node: {"ledger": DivergentLedger(node)}  # noqa: E731
     async with cluster(free_ports[0], machines) as nodes:
         for _ in range(3):
             await nodes[0].client.submit("ledger", b"x")
@@ -159,7 +159,7 @@ async def test_page_is_told_first_that_states_differ(free_ports: list[int]) -> N
 
 @pytest.mark.slow
 @needs_browser
-async def test_browser_shows_the_page_and_texts_of_users_as_text(
+async def test_browser_renders_the_dashboard_and_escapes_user_text(
     free_ports: list[int], tmp_path: Path
 ) -> None:
     url = f"http://127.0.0.1:{free_ports[0]}/"

@@ -30,7 +30,7 @@ from statemachines.edge_config.kv.types import Put
 from statemachines.edge_config.machine import EdgeConfig
 from statemachines.task_log.machine import TaskLog
 from tests.browser import Browser, needs_browser
-from tests.monitoring.test_cluster_page import Unfaithful, document
+from tests.monitoring.test_cluster_page import DivergentLedger, document
 
 pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
 
@@ -39,14 +39,14 @@ SECRET = "hunter2"
 
 @pytest.fixture(autouse=True)
 def fresh_pages(monkeypatch: pytest.MonkeyPatch) -> None:
-    for name in ("EVERY_S", "SITES_EVERY_S", "PAUSE"):
+    for name in ("CACHE_TTL_S", "SITES_TTL_S", "PAUSE"):
         monkeypatch.setattr(dashboard, name, 0)
 
 
-def found(directory: Path, replicas: int = 1, setting: str = "") -> tuple[ClusterFile, int]:
+def bootstrap(directory: Path, replicas: int = 1, setting: str = "") -> tuple[ClusterFile, int]:
     """Return a secure cluster's file, and the monitoring port of node 1."""
     port = free_base_port(2 * replicas)
-    file = cluster_file.found(
+    file = cluster_file.bootstrap_cluster(
         directory / "c",
         replicas=replicas,
         machines={"config": "statemachines.edge_config:EdgeConfig"},
@@ -79,7 +79,7 @@ async def first_site(port: int) -> dict[str, Any]:
 
 
 async def test_secure_cluster_shows_that_a_site_drifts_but_no_values(tmp_path: Path) -> None:
-    file, port = found(tmp_path)
+    file, port = bootstrap(tmp_path)
     async with with_secrets(file):
         site = await first_site(port)
         assert SECRET not in await all_pages(port)
@@ -88,14 +88,14 @@ async def test_secure_cluster_shows_that_a_site_drifts_but_no_values(tmp_path: P
     assert site["runs"] == {"password": "(hidden)", "other": "(hidden)"}
 
 
-async def test_operator_can_opt_in(tmp_path: Path) -> None:
-    file, port = found(tmp_path, setting='http_values = "show"\n')
+async def test_http_values_setting_disables_redaction(tmp_path: Path) -> None:
+    file, port = bootstrap(tmp_path, setting='http_values = "show"\n')
     async with with_secrets(file):
         assert (await first_site(port))["drifts"][0]["wanted"] == f"new {SECRET}"
 
 
 async def test_page_copes_with_binary_keys_and_reports_that_are_not_unicode(tmp_path: Path) -> None:
-    file, port = found(tmp_path, setting='http_values = "show"\n')
+    file, port = bootstrap(tmp_path, setting='http_values = "show"\n')
     report = b'{"health": "bad", "detail": "\\ud800", "runs": {}}'
     async with with_secrets(file) as client:
         for site in (b"\xff", b"\x1b[2J", b"/site"):
@@ -107,7 +107,7 @@ async def test_page_copes_with_binary_keys_and_reports_that_are_not_unicode(tmp_
 
 @pytest.mark.parametrize("scope", ["", "site-1/"])
 async def test_edge_of_a_secure_cluster_shows_no_values(scope: str, tmp_path: Path) -> None:
-    file, _ = found(tmp_path)
+    file, _ = bootstrap(tmp_path)
     edge = partial(open_edge, file, tmp_path / "e", scope=[scope], listen="tcp://127.0.0.1:0")
     async with with_secrets(file):
         async with edge():
@@ -120,10 +120,10 @@ async def test_edge_of_a_secure_cluster_shows_no_values(scope: str, tmp_path: Pa
 
 
 async def test_diverged_commands_and_results_are_not_shown(tmp_path: Path) -> None:
-    file, port = found(tmp_path, replicas=2)
+    file, port = bootstrap(tmp_path, replicas=2)
     async with AsyncExitStack() as stack:
         for node in (1, 2):
-            opening = service.open_node(file, node, machines={"ledger": Unfaithful(node)})
+            opening = service.open_node(file, node, machines={"ledger": DivergentLedger(node)})
             await stack.enter_async_context(opening)
         async with paxos.open_client(file) as client:
             await client.submit("ledger", SECRET.encode())
@@ -139,7 +139,7 @@ async def test_exception_of_a_snapshot_is_shown_only_to_administrators(tmp_path:
         def snapshot(self) -> Iterable[bytes]:
             raise ValueError(f"cannot encode {SECRET}")
 
-    file, port = found(tmp_path)
+    file, port = bootstrap(tmp_path)
     Authority(file.path.parent, file.cluster).issue(Role.CLIENT, "eve")
     eves = replace(file, tls=replace(file.tls, certificate="tls/client-eve.pem"))
 
@@ -165,8 +165,8 @@ async def test_exception_of_a_snapshot_is_shown_only_to_administrators(tmp_path:
 
 @pytest.mark.slow
 @needs_browser
-async def test_browser_says_that_values_are_hidden(tmp_path: Path) -> None:
-    file, port = found(tmp_path)
+async def test_dashboard_notes_that_values_are_hidden(tmp_path: Path) -> None:
+    file, port = bootstrap(tmp_path)
     async with with_secrets(file):
         await first_site(port)
         url = f"http://127.0.0.1:{port}/"

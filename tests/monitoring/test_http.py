@@ -41,7 +41,7 @@ async def connect(url: str) -> trio.SocketStream:
     return await trio.open_tcp_stream(host, int(port))
 
 
-async def say(url: str, said: bytes) -> bytes:
+async def send_raw(url: str, said: bytes) -> bytes:
     """Send bytes, and return all that comes back; nothing if the connection is reset."""
     async with await connect(url) as stream:
         try:
@@ -93,12 +93,12 @@ async def test_page_that_fails_is_a_500_and_the_next_one_is_served() -> None:
         (b"GET /hello HTTP/1.0\r\n\r\n", b"200"),
     ],
 )
-async def test_request_is_answered_by_what_it_is(said: bytes, status: bytes) -> None:
+async def test_raw_requests_get_the_expected_status_code(said: bytes, status: bytes) -> None:
     async with server() as url:
-        assert (await say(url, said)).split()[1] == status
+        assert (await send_raw(url, said)).split()[1] == status
 
 
-async def test_client_that_leaves_or_says_nothing_holds_nobody_up(
+async def test_disconnected_or_idle_client_does_not_block_the_server(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(http, "TIMEOUT_S", 0.2)
@@ -106,14 +106,14 @@ async def test_client_that_leaves_or_says_nothing_holds_nobody_up(
         await (await connect(url)).aclose()
         async with await connect(url) as silent:
             assert await silent.receive_some() == b""  # after the timeout
-        assert b"hello" in await say(url, b"GET /hello HTTP/1.0\r\n\r\n")
+        assert b"hello" in await send_raw(url, b"GET /hello HTTP/1.0\r\n\r\n")
 
 
-async def test_connection_above_the_bound_is_closed_and_there_is_room_again_later(
+async def test_connections_over_the_limit_are_closed_until_others_disconnect(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(http, "CONNECTIONS_MAX", 2)
-    ask = partial(say, said=b"GET /hello HTTP/1.0\r\n\r\n")
+    ask = partial(send_raw, said=b"GET /hello HTTP/1.0\r\n\r\n")
     async with server() as url:
         async with await connect(url), await connect(url):
             assert await ask(url) == b""

@@ -18,7 +18,7 @@ import yaml
 from prometheus_client.parser import text_string_to_metric_families
 
 import paxos
-from paxos.monitoring.endpoints import why_not_ready
+from paxos.monitoring.endpoints import not_ready_reason
 from paxos.monitoring.metrics import StatusMetrics
 from paxos.net.peer_identity import Identity, Role
 from paxos.runtime.options import NodeOptions
@@ -54,7 +54,7 @@ def samples(text: str) -> dict[str, float]:
     }
 
 
-async def test_node_that_leads_is_ready_and_counts_what_it_does(free_ports: list[int]) -> None:
+async def test_leader_is_ready_and_exports_metrics(free_ports: list[int]) -> None:
     port = free_ports[0]
     async with node(f"127.0.0.1:{port}") as running:
         await running.client.submit("ledger", b"one")
@@ -70,7 +70,7 @@ async def test_node_that_leads_is_ready_and_counts_what_it_does(free_ports: list
     assert told["process_cpu_seconds_total"] > 0
 
 
-async def test_node_without_a_quorum_is_well_and_not_ready(free_ports: list[int]) -> None:
+async def test_node_without_a_quorum_is_healthy_but_not_ready(free_ports: list[int]) -> None:
     port = free_ports[0]
     async with node(f"127.0.0.1:{port}", nodes=3):
         assert (await get(port, "/healthz")).status_code == 200
@@ -80,7 +80,7 @@ async def test_node_without_a_quorum_is_well_and_not_ready(free_ports: list[int]
     assert (told["paxos_voters"], told["paxos_voters_connected"]) == (3, 1)
 
 
-async def test_node_whose_address_is_taken_says_so_and_is_closed(free_ports: list[int]) -> None:
+async def test_node_fails_to_open_if_its_http_port_is_in_use(free_ports: list[int]) -> None:
     where = f"127.0.0.1:{free_ports[0]}"
     async with node(where):
         with pytest.raises(TransportError, match=f"{free_ports[0]} is in use"):
@@ -88,7 +88,7 @@ async def test_node_whose_address_is_taken_says_so_and_is_closed(free_ports: lis
                 pass
 
 
-async def test_metrics_without_their_library_name_what_to_install(
+async def test_metrics_without_prometheus_client_return_501_with_an_install_hint(
     free_ports: list[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     load = builtins.__import__
@@ -111,11 +111,11 @@ async def test_node_that_fetches_a_snapshot_or_was_removed_is_not_ready(
     free_ports: list[int],
 ) -> None:
     async with node(f"127.0.0.1:{free_ports[0]}") as running:
-        told = running.figures()
+        told = running.metrics()
     well = told._replace(replica=replace(told.replica, leader=2))
-    fetching = well._replace(shell=replace(told.shell, fetching=Progress(9, 100, 50)))
+    fetching = well._replace(runtime=replace(told.runtime, fetching=Progress(9, 100, 50)))
     removed = well._replace(replica=replace(told.replica, removed=True))
-    said = [why_not_ready(each) for each in (well, fetching, removed)]
+    said = [not_ready_reason(each) for each in (well, fetching, removed)]
     assert said == ["", "fetching a snapshot", "removed from the cluster"]
 
 
@@ -127,13 +127,13 @@ async def names_of_metrics(directory: Path, monkeypatch: pytest.MonkeyPatch) -> 
         shown = SimpleNamespace(own=Identity(Role.NODE, "1", ends=2e9))
         monkeypatch.setitem(listening, running.url, shown)
         backlog = {"kind": "k", "node_kind": "any", "labels": "", "ready": 1, "since": 0}
-        text = StatusMetrics(directory).text(running.figures(), {"tasks": [backlog]})
+        text = StatusMetrics(directory).text(running.metrics(), {"tasks": [backlog]})
         told = samples(text.decode())
     assert told["paxos_certificate_end_timestamp_seconds"] == 2e9
     return set(told)
 
 
-async def test_metrics_are_named_as_prometheus_wants(
+async def test_metric_names_follow_prometheus_conventions(
     short_lived_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     names = await names_of_metrics(short_lived_path, monkeypatch)
@@ -144,7 +144,7 @@ async def test_metrics_are_named_as_prometheus_wants(
         assert not re.search(r"_(ms|s|kb|mb|size|count)$", name)
 
 
-async def test_alerts_dashboard_and_page_use_metrics_that_exist(
+async def test_alerts_grafana_dashboard_and_manual_use_only_existing_metrics(
     short_lived_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     known = await names_of_metrics(short_lived_path, monkeypatch)
@@ -159,7 +159,7 @@ async def test_alerts_dashboard_and_page_use_metrics_that_exist(
         assert used <= known, file.name
 
 
-def test_page_explains_every_alert() -> None:
+def test_manual_documents_every_alert() -> None:
     rules = yaml.safe_load((DEPLOY / "alerts.yaml").read_text())
     alerts = [rule["alert"] for rule in rules["groups"][0]["rules"]]
     page = (ROOT / "docs" / "monitoring.md").read_text()

@@ -13,23 +13,23 @@ import paxos
 from paxos import codec
 from paxos.core.messages import OpenSession, Overloaded, Redirect, Result, Results, Status, Submit
 from paxos.monitoring.dashboard import _writes
-from paxos.operations.status import NodeAnswer
+from paxos.operations.status import NodeResponse
 from paxos.runtime.request_stats import INTERVAL_S, INTERVALS_KEPT, RequestStats
 from tests.monitoring.test_cluster_page import cluster
 
 
 def submit(stats, request, now, client=7):
     frame = codec.encode(Submit(1, request, 0, "m", (b"",)))
-    stats.submitted(codec.read_submission(client, frame), now)
+    stats.on_submission(codec.read_submission(client, frame), now)
 
 
 def answer(stats, request, now, client=7, status=Status.DONE):
-    stats.answered(client, Results(1, (Result(request, status, 1, b""),)), now)
+    stats.on_response(client, Results(1, (Result(request, status, 1, b""),)), now)
 
 
 def test_latency_of_a_pipelined_command_ends_with_its_own_result():
     stats = RequestStats(0.0)
-    stats.submitted(codec.read_submission(7, codec.encode(OpenSession(1))), 0.0)
+    stats.on_submission(codec.read_submission(7, codec.encode(OpenSession(1))), 0.0)
     submit(stats, 1, 1.0)
     submit(stats, 2, 1.5)
     answer(stats, 1, 2.0)
@@ -44,31 +44,31 @@ def test_latency_of_a_pipelined_command_ends_with_its_own_result():
 
 
 @pytest.mark.parametrize("refusal", [Redirect(2), Overloaded(1, 1, 100, "full")], ids=str)
-def test_command_that_is_turned_away_is_timed_from_its_retry(refusal):
+def test_redirected_or_throttled_command_is_timed_from_its_retry(refusal):
     stats = RequestStats(0.0)
     submit(stats, 1, 0.0)
-    stats.answered(7, refusal, 0.1)
+    stats.on_response(7, refusal, 0.1)
     submit(stats, 1, 60.0)
     answer(stats, 1, 60.5)
     assert (stats.totals.latency_s, stats.totals.overloads + stats.totals.redirects) == (0.5, 1)
 
 
-def test_series_combine_successive_leaders_and_skip_older_releases():
+def test_write_series_merge_successive_leaders_and_skip_older_releases():
     documents = [
         {"writes": {"intervals": [[2, 10, 1, 0.5, 0.5], [1, 5, 1, 0.25, 0.25]]}},
         {"writes": {"intervals": [[1, 15, 3, 0.75, 0.5]]}},
         {},
         None,
     ]
-    series = _writes(NodeAnswer("", 1, each, "") for each in documents)
+    series = _writes(NodeResponse("", 1, each, "") for each in documents)
     assert series["per_s"][-3:] == [None, 2, 4]  # the missing node may have been the leader
     assert series["mean_s"][-3:] == [None, 0.5, 0.25]
     assert series["max_s"][-3:] == [None, 0.5, 0.5]
 
 
-def test_idle_interval_is_zero_only_since_every_node_has_been_running():
+def test_write_rate_is_unknown_for_intervals_before_a_node_started():
     documents = [{"writes": RequestStats(started).history(100.0)} for started in (0.0, 91.0)]
-    series = _writes(NodeAnswer("", 1, each, "") for each in documents)
+    series = _writes(NodeResponse("", 1, each, "") for each in documents)
     assert series["per_s"][-3:] == [None, 0, 0]
 
 

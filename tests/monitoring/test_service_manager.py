@@ -12,7 +12,7 @@ import pytest
 import trio
 
 import paxos
-from paxos.monitoring.systemd import VARIABLE, tell_service_manager
+from paxos.monitoring.systemd import SOCKET_ENV_VAR, sd_notify
 
 
 @pytest.fixture
@@ -21,11 +21,11 @@ def manager(short_lived_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sock:
         sock.bind(str(short_lived_path / "notify"))
         sock.settimeout(10)
-        monkeypatch.setenv(VARIABLE, str(short_lived_path / "notify"))
+        monkeypatch.setenv(SOCKET_ENV_VAR, str(short_lived_path / "notify"))
         yield sock
 
 
-async def test_serving_node_says_when_it_is_ready_and_when_it_stops(
+async def test_node_notifies_systemd_when_ready_and_when_stopping(
     manager: socket.socket,
 ) -> None:
     cluster = replace(
@@ -39,19 +39,19 @@ async def test_serving_node_says_when_it_is_ready_and_when_it_stops(
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux has such names")
-def test_name_in_no_file_system_is_reached(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_notification_reaches_an_abstract_socket(monkeypatch: pytest.MonkeyPatch) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sock:
         sock.bind("")  # Linux assigns an abstract name
         sock.settimeout(10)
-        monkeypatch.setenv(VARIABLE, "@" + sock.getsockname()[1:].decode())
-        tell_service_manager("READY=1")
+        monkeypatch.setenv(SOCKET_ENV_VAR, "@" + sock.getsockname()[1:].decode())
+        sd_notify("READY=1")
         assert sock.recv(4096) == b"READY=1"
 
 
-def test_manager_that_is_gone_ends_nothing(
+def test_missing_notify_socket_is_ignored(
     monkeypatch: pytest.MonkeyPatch, short_lived_path: Path
 ) -> None:
-    monkeypatch.setenv(VARIABLE, str(short_lived_path / "nobody"))
-    tell_service_manager("READY=1")
-    monkeypatch.delenv(VARIABLE)
-    tell_service_manager("READY=1")
+    monkeypatch.setenv(SOCKET_ENV_VAR, str(short_lived_path / "nobody"))
+    sd_notify("READY=1")
+    monkeypatch.delenv(SOCKET_ENV_VAR)
+    sd_notify("READY=1")

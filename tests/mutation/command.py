@@ -10,7 +10,7 @@ from typing import Any
 
 import click
 
-from tests.mutation.hunt import Order, Result, control, hunt_all
+from tests.mutation.hunt import Result, SearchOptions, control, run_mutants
 from tests.mutation.patches import ROOT, read_patches
 
 NOT_RUN = ("waits", "equivalent", "held")
@@ -78,11 +78,11 @@ def mutants_command(
       3  there are no mutants, a mutant does not apply, or the control failed
     """
     patches = read_patches(directory, [each.strip() for each in only.split(",") if each.strip()])
-    order = Order(bases, seeds, shrink, jobs or os.cpu_count() or 1)
+    order = SearchOptions(bases, seeds, shrink, jobs or os.cpu_count() or 1)
     if markdown:
         click.echo("| id | mutant | found by | seeds | steps |\n| --- | --- | --- | ---: | ---: |")
     results = []
-    for result in hunt_all(patches, order):
+    for result in run_mutants(patches, order):
         results.append(result)
         if as_json:
             click.echo(json.dumps(fields(result)))
@@ -93,7 +93,7 @@ def mutants_command(
                 "".join(f"      {step}\n" for step in result.shrunk.get("story", ())), nl=False
             )
     ran, findings = control(results)
-    status = judge([result.state for result in results], guilty=bool(findings))
+    status = exit_status([result.state for result in results], guilty=bool(findings))
     if as_json:
         click.echo(json.dumps(summary(results, status, ran, len(findings))))
     else:
@@ -106,7 +106,7 @@ def mutants_command(
     return status
 
 
-def judge(states: Sequence[str], *, guilty: bool) -> int:
+def exit_status(states: Sequence[str], *, guilty: bool) -> int:
     """Return the exit status."""
     if guilty or "invalid" in states:
         return 3

@@ -33,12 +33,12 @@ HANG_S = 600
 """A run that takes longer is in an infinite loop."""
 
 
-class Hangs(PatchInvalid):
+class RunTimedOut(PatchInvalid):
     """A run did not finish. This counts as a detection for a mutant, but not for the control."""
 
 
 @dataclass(frozen=True, slots=True)
-class Finding:
+class Detection:
     """What detected a mutant: an invariant at a seed, or a test."""
 
     seed: int
@@ -65,7 +65,7 @@ class Result:
     patch: Patch
     state: str
     ran: dict[int | str, int] = field(default_factory=dict)
-    findings: list[Finding] = field(default_factory=list)
+    findings: list[Detection] = field(default_factory=list)
     shrunk: dict[str, Any] = field(default_factory=dict)
     trouble: str = ""
     wall_s: float = 0.0
@@ -88,7 +88,7 @@ class Result:
 
 
 @dataclass(frozen=True, slots=True)
-class Order:
+class SearchOptions:
     """How to search for each mutant.
 
     Attributes:
@@ -104,13 +104,13 @@ class Order:
     jobs: int = 1
 
 
-def hunt_all(patches: Sequence[Patch], order: Order) -> Iterator[Result]:
+def run_mutants(patches: Sequence[Patch], order: SearchOptions) -> Iterator[Result]:
     """Run each mutant, and yield the results in order as they become available."""
     with ThreadPoolExecutor(order.jobs) as pool:
-        yield from pool.map(lambda patch: hunt(patch, order), patches)
+        yield from pool.map(lambda patch: run_mutant(patch, order), patches)
 
 
-def hunt(patch: Patch, order: Order) -> Result:
+def run_mutant(patch: Patch, order: SearchOptions) -> Result:
     """Run one mutant. If it cannot run, the result reports that and nothing is raised."""
     if patch.state:
         return Result(patch, patch.state)
@@ -120,21 +120,21 @@ def hunt(patch: Patch, order: Order) -> Result:
     result = Result(patch, "not found", trouble="no test and no seed shows it")
     try:
         with patched_copy(patch) as tree:
-            _look(tree, result, order)
+            _detect(tree, result, order)
     except PatchInvalid as error:
         result.state, result.trouble = "invalid", str(error)
     result.wall_s = time.perf_counter() - began
     return result
 
 
-def _look(tree: Path, result: Result, order: Order) -> None:
+def _detect(tree: Path, result: Result, order: SearchOptions) -> None:
     patch = result.patch
     if patch.tests:
         result.ran = dict.fromkeys(patch.tests, 1)
         try:
             result.findings = run_tests(tree, patch.tests)
-        except Hangs as hangs:
-            result.findings = [Finding(0, "hang", str(hangs))]
+        except RunTimedOut as hangs:
+            result.findings = [Detection(0, "hang", str(hangs))]
     if result.findings or not patch.seeds:
         searches = 1
     else:
@@ -162,7 +162,7 @@ def _look(tree: Path, result: Result, order: Order) -> None:
         result.shrunk = told[0]["shrunk"]
 
 
-def _search(tree: Path, base: int, patch: Patch) -> tuple[int, list[Finding]]:
+def _search(tree: Path, base: int, patch: Patch) -> tuple[int, list[Detection]]:
     """Simulate growing batches. Return the seed count and the first expected (or any) failure."""
     first, count, strange = base, FIRST_SEEDS, []
     while first < base + patch.seeds:
@@ -172,8 +172,8 @@ def _search(tree: Path, base: int, patch: Patch) -> tuple[int, list[Finding]]:
                 _finding(each)
                 for each in simulate(tree, seeds, "--profile", patch.simulation, "--no-shrink")
             ]
-        except Hangs as hangs:
-            found = [Finding(seeds.start, "hang", str(hangs))]
+        except RunTimedOut as hangs:
+            found = [Detection(seeds.start, "hang", str(hangs))]
         for finding in found:
             if not patch.expected or finding.check in patch.expected:
                 return seeds.stop - base, [finding]
@@ -182,10 +182,10 @@ def _search(tree: Path, base: int, patch: Patch) -> tuple[int, list[Finding]]:
     return patch.seeds, strange[:1]
 
 
-def _finding(violation: dict[str, Any]) -> Finding:
+def _finding(violation: dict[str, Any]) -> Detection:
     """Convert a violation. The ``edges`` profile names its properties instead of numbering them."""
     check = f"I{violation['invariant']}" if "invariant" in violation else violation["name"]
-    return Finding(violation["seed"], check, violation["text"], violation.get("seconds"))
+    return Detection(violation["seed"], check, violation["text"], violation.get("seconds"))
 
 
 # --- in the copy ---------------------------------------------------------------------------------
@@ -205,7 +205,7 @@ def simulate(tree: Path, seeds: range, *options: str) -> list[dict[str, Any]]:
     return [event for event in events if event["event"] == "violation"]
 
 
-def run_tests(tree: Path, tests: Sequence[str]) -> list[Finding]:
+def run_tests(tree: Path, tests: Sequence[str]) -> list[Detection]:
     """Run tests in a copy of the tree; return the first that fails, or nothing.
 
     Raises:
@@ -215,7 +215,7 @@ def run_tests(tree: Path, tests: Sequence[str]) -> list[Finding]:
     done = _run(tree, "pytest", *words)
     failed = re.search(r"^FAILED (\S+?)::(\w+)(?: - (.*))?", done.stdout, re.MULTILINE)
     if done.returncode == 1 and failed:
-        return [Finding(0, failed[2], f"{failed[1]}: {failed[3]}")]
+        return [Detection(0, failed[2], f"{failed[1]}: {failed[3]}")]
     if done.returncode:
         raise PatchInvalid(f"{' '.join(tests)} cannot be run: {done.stdout[-500:]}{done.stderr}")
     return []
@@ -237,7 +237,7 @@ def _run(tree: Path, module: str, *words: str) -> subprocess.CompletedProcess[st
         try:
             stdout, stderr = child.communicate(timeout=HANG_S)
         except subprocess.TimeoutExpired as error:
-            raise Hangs(f"did not end within {HANG_S} s: {' '.join(words)}") from error
+            raise RunTimedOut(f"did not end within {HANG_S} s: {' '.join(words)}") from error
         finally:
             with contextlib.suppress(ProcessLookupError):
                 os.killpg(child.pid, signal.SIGKILL)  # its children may outlive it
@@ -247,7 +247,7 @@ def _run(tree: Path, module: str, *words: str) -> subprocess.CompletedProcess[st
 # --- the control ---------------------------------------------------------------------------------
 
 
-def control(results: Sequence[Result]) -> tuple[dict[str, int], list[Finding]]:
+def control(results: Sequence[Result]) -> tuple[dict[str, int], list[Detection]]:
     """Run the unmodified code on all tests and seeds that the mutants used.
 
     Returns:

@@ -16,7 +16,7 @@ A directory may hold two formats. A ``*.toml`` file defines one mutant:
     new = "..."
 
 Instead of edits it may say ``waits_for`` (the feature it needs), ``equivalent`` (why it changes
-nothing) or ``held_by`` (what finds it elsewhere); ``profile`` may name an area instead of tests.
+nothing) or ``group_size`` (what finds it elsewhere); ``profile`` may name an area instead of tests.
 ``*.patch`` and ``*.diff``, unified diffs, are bugs named after their file.
 """
 

@@ -9,15 +9,15 @@ from pathlib import Path
 import pytest
 
 from jepsen_like.sim.invariants import NAMES
-from tests.mutation.hunt import Order, control, hunt
+from tests.mutation.hunt import SearchOptions, control, run_mutant
 from tests.mutation.patches import ROOT, Patch, PatchInvalid, apply, read_patches
 
-BUGS = read_patches(ROOT / "tests" / "mutants")
-EACH = pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.id)
+MUTANTS = read_patches(ROOT / "tests" / "mutants")
+EACH_MUTANT = pytest.mark.parametrize("bug", MUTANTS, ids=lambda bug: bug.id)
 
 
-@EACH
-def test_known_bug_applies_to_todays_source(bug: Patch, tmp_path: Path) -> None:
+@EACH_MUTANT
+def test_mutant_applies_to_the_current_source(bug: Patch, tmp_path: Path) -> None:
     for file, _, _ in bug.edits:
         (tmp_path / file).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(ROOT / file, tmp_path / file)
@@ -27,8 +27,8 @@ def test_known_bug_applies_to_todays_source(bug: Patch, tmp_path: Path) -> None:
         assert (tmp_path / file).read_text() != (ROOT / file).read_text()
 
 
-@EACH
-def test_known_bug_uses_no_attribute_that_is_gone(bug: Patch) -> None:
+@EACH_MUTANT
+def test_mutant_uses_no_removed_attribute(bug: Patch) -> None:
     """Otherwise an AttributeError would count as a detection, even if no check sees the bug."""
     added = "".join(new for _, _, new in bug.edits)
     made = set(re.findall(r"(?:def |self\.)(\w+)(?:\(self|(?:: [^=\n]+)? = )", added))
@@ -37,8 +37,8 @@ def test_known_bug_uses_no_attribute_that_is_gone(bug: Patch) -> None:
         assert set(re.findall(r"self\.(\w+)", new)) <= there | made
 
 
-@EACH
-def test_known_bug_says_what_it_breaks_and_names_what_finds_it(bug: Patch) -> None:
+@EACH_MUTANT
+def test_mutant_documents_its_effect_and_names_existing_checks(bug: Patch) -> None:
     assert bug.breaks.endswith(".")
     assert bug.expected or bug.tests
     for test in bug.tests:
@@ -46,8 +46,8 @@ def test_known_bug_says_what_it_breaks_and_names_what_finds_it(bug: Patch) -> No
         assert f"def {name}" in (ROOT / file).read_text(encoding="utf-8")
 
 
-def test_each_invariant_has_a_known_bug_that_it_finds() -> None:
-    found = {bug.expected[0] for bug in BUGS if len(bug.expected) == 1}  # by nothing else
+def test_every_invariant_has_a_mutant() -> None:
+    found = {bug.expected[0] for bug in MUTANTS if len(bug.expected) == 1}  # by nothing else
     edge_properties = {"exactly-once upload", "progress", "read-your-writes", "bounded staleness"}
     formation_properties = {
         *("one cluster", "no lost write", "one ID per lost disk", "a removal lasts", "healing")
@@ -56,17 +56,17 @@ def test_each_invariant_has_a_known_bug_that_it_finds() -> None:
 
 
 @pytest.mark.nightly
-@EACH
-def test_mutant_within_its_budget_is_found_by_a_check_it_names(bug: Patch) -> None:
-    result = hunt(bug, Order())
+@EACH_MUTANT
+def test_mutant_is_detected_by_its_expected_check_within_its_seed_budget(bug: Patch) -> None:
+    result = run_mutant(bug, SearchOptions())
     assert result.state == "found", result.trouble
 
 
 @pytest.mark.nightly
-def test_unchanged_copy_over_the_tests_and_seeds_of_known_bugs_is_found_guilty_of_nothing() -> None:
-    tests = [bug for bug in BUGS if bug.tests]
-    seeds = next(bug for bug in BUGS if bug.expected == ("I4",))
-    results = [hunt(seeds, Order())]
+def test_control_run_without_mutants_has_no_failures() -> None:
+    tests = [bug for bug in MUTANTS if bug.tests]
+    seeds = next(bug for bug in MUTANTS if bug.expected == ("I4",))
+    results = [run_mutant(seeds, SearchOptions())]
     for bug in tests:
         results[0].ran |= dict.fromkeys(bug.tests, 1)
     ran, findings = control(results)
@@ -92,7 +92,7 @@ NAMED = 'id = "X1"\ntitle = "t"\n'
         NAMED + '[[edit]]\nfile = "a"\n',
     ],
 )
-def test_file_that_holds_no_known_bug_is_refused_by_name(tmp_path: Path, text: str) -> None:
+def test_invalid_mutant_file_is_rejected_with_its_name(tmp_path: Path, text: str) -> None:
     (tmp_path / "x1.toml").write_text(text)
     with pytest.raises(PatchInvalid, match=r"x1\.toml: invalid mutant"):
         read_patches(tmp_path)
@@ -107,9 +107,7 @@ def test_file_that_holds_no_known_bug_is_refused_by_name(tmp_path: Path, text: s
         ("paxos/core/quorum.py", "class Quorums:", "is no Python"),
     ],
 )
-def test_edit_that_cannot_be_made_is_refused(
-    tmp_path: Path, file: str, old: str, complaint: str
-) -> None:
+def test_inapplicable_edit_is_rejected(tmp_path: Path, file: str, old: str, complaint: str) -> None:
     for each in ("paxos/core/quorum.py", "jepsen_like/history.py"):
         (tmp_path / each).parent.mkdir(parents=True)
         shutil.copy(ROOT / each, tmp_path / each)

@@ -38,7 +38,7 @@ def run(*words: str) -> Result:
 
 
 @pytest.mark.slow
-def test_mutant_in_json_is_found_with_its_shrunk_story_and_a_control() -> None:
+def test_json_output_includes_the_shrunk_failure_and_the_control_run() -> None:
     done = run("--only", "B1", "--bases", "1", "--shrink", "60", "--json")
     mutant, summary = map(json.loads, done.stdout.splitlines())
     assert (mutant["state"], mutant["found_by"], mutant["profile"]) == ("found", ["I4"], "cluster")
@@ -51,7 +51,7 @@ def test_mutant_in_json_is_found_with_its_shrunk_story_and_a_control() -> None:
 
 
 @pytest.mark.slow
-def test_mutant_that_changes_nothing_is_not_found_and_ends_with_1(tmp_path: Path) -> None:
+def test_surviving_mutant_exits_with_1(tmp_path: Path) -> None:
     (tmp_path / "x1.toml").write_text(COMMENT)
     done = run("--from", str(tmp_path))
     assert "NOT FOUND" in done.stdout
@@ -59,7 +59,7 @@ def test_mutant_that_changes_nothing_is_not_found_and_ends_with_1(tmp_path: Path
 
 
 @pytest.mark.nightly
-def test_unified_diff_of_somebody_else_is_found_by_whatever_test_sees_it(tmp_path: Path) -> None:
+def test_unified_diff_mutant_is_detected_by_the_default_tests(tmp_path: Path) -> None:
     (tmp_path / "theirs.patch").write_text(DIFF)
     done = run("--from", str(tmp_path), "--json")
     mutant = json.loads(done.stdout.splitlines()[0])
@@ -67,7 +67,7 @@ def test_unified_diff_of_somebody_else_is_found_by_whatever_test_sees_it(tmp_pat
 
 
 @pytest.mark.slow
-def test_mutants_of_which_none_can_run_end_with_2(tmp_path: Path) -> None:
+def test_no_runnable_mutant_exits_with_2(tmp_path: Path) -> None:
     (tmp_path / "x1.toml").write_text('id = "X1"\ntitle = "t"\nwaits_for = "leases"\n')
     done = run("--from", str(tmp_path))
     assert "X1   WAITS: leases" in done.stdout
@@ -75,7 +75,7 @@ def test_mutants_of_which_none_can_run_end_with_2(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_mutant_that_no_longer_applies_ends_with_3(tmp_path: Path) -> None:
+def test_mutant_that_no_longer_applies_exits_with_3(tmp_path: Path) -> None:
     (tmp_path / "x1.toml").write_text(COMMENT.replace('old = "class', 'old = "no class'))
     done = run("--from", str(tmp_path))
     assert "INVALID: X1: in paxos/core/quorum.py the text to replace occurs 0 times" in done.stdout
@@ -89,11 +89,11 @@ def test_mutant_that_no_longer_applies_ends_with_3(tmp_path: Path) -> None:
         (["--only", "Z9"], "no mutant is named Z9"),
     ],
 )
-def test_mutants_that_are_not_there_are_an_error_in_words(words: list[str], complaint: str) -> None:
+def test_missing_directory_or_mutant_gives_a_clear_error(words: list[str], complaint: str) -> None:
     assert complaint in str(run(*words).exception)
 
 
-def test_mutants_command_without_a_checkout_says_what_it_needs(
+def test_mutants_command_requires_a_source_checkout(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(mutants, "CHECKOUT", tmp_path)

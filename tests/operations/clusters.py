@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from paxos.client.admin.discovery import Survey
+from paxos.client.admin.discovery import DiscoveryResult
 from paxos.client.admin.requests import AdminDone, AdminRefused
 from paxos.codec.configuration_json import configuration_fields
 from paxos.core.config import Configuration, Governing, Member, Part
@@ -26,7 +26,7 @@ def configuration(*members: Member, version: int = 1) -> Configuration:
 THREE = configuration(member(1), member(2), member(3))
 
 
-class Told:
+class RecordingObserver:
     """Records progress events as (kind, node, ...), and lets a test react to them."""
 
     def __init__(self) -> None:
@@ -88,9 +88,9 @@ class FakeCluster:
         }
         return status
 
-    async def survey(self) -> Survey:
+    async def survey(self) -> DiscoveryResult:
         fields = {"configuration": configuration_fields(Governing(1, self.latest))}
-        return Survey(
+        return DiscoveryResult(
             Governing(1, self.latest),
             {url: document | fields for url, document in self.running.items()},
             {},

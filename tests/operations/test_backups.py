@@ -15,8 +15,8 @@ from paxos.core.config import Part
 from paxos.core.messages import SnapshotName
 from paxos.errors import NoReplicaReachable, RequestRefused
 from paxos.operations.backups import (
-    PATIENCE_S,
-    BackupHead,
+    STALL_TIMEOUT_S,
+    BackupHeader,
     BackupInvalid,
     open_backup,
     take_backup,
@@ -29,7 +29,7 @@ from tests.operations.states import state
 THROUGH = 7
 
 
-class Giving(FakeCluster):
+class SnapshotSourceCluster(FakeCluster):
     """Three nodes with snapshots; node 1 leads, node 2 is a little behind node 3."""
 
     def __init__(self) -> None:
@@ -79,13 +79,15 @@ def names(directory: Path) -> list[str]:
     return sorted(each.name for each in directory.iterdir())
 
 
-async def backed_up(cluster: Giving, path: Path, node: int | None = None) -> BackupHead:
+async def backed_up(
+    cluster: SnapshotSourceCluster, path: Path, node: int | None = None
+) -> BackupHeader:
     return await take_backup(cluster, path, node=node, cluster_file="alpha = 64\n", version="1.0")
 
 
-async def test_backup_holds_the_state_and_says_whose_it_is(tmp_path: Path) -> None:
+async def test_backup_contains_the_state_and_cluster_metadata(tmp_path: Path) -> None:
     path = tmp_path / "b"
-    head = await backed_up(Giving(), path)
+    head = await backed_up(SnapshotSourceCluster(), path)
     found, snapshot_head = verify_backup(path)
     assert found.head == head
     assert (head.cluster_id, head.through, head.cluster_file) == ("c" * 32, THROUGH, "alpha = 64\n")
@@ -94,33 +96,33 @@ async def test_backup_holds_the_state_and_says_whose_it_is(tmp_path: Path) -> No
     assert names(tmp_path) == ["b"]
 
 
-async def test_backup_is_taken_from_the_follower_that_is_furthest(tmp_path: Path) -> None:
-    cluster = Giving()
+async def test_backup_prefers_the_most_up_to_date_follower(tmp_path: Path) -> None:
+    cluster = SnapshotSourceCluster()
     assert (await backed_up(cluster, tmp_path / "b")).node == 3
     cluster.refusing = {member(3).url, member(2).url}
     assert (await backed_up(cluster, tmp_path / "c")).node == 1
     assert cluster.asked[1:] == [member(3).url, member(2).url, member(1).url]
-    assert (await backed_up(Giving(), tmp_path / "d", node=2)).node == 2
+    assert (await backed_up(SnapshotSourceCluster(), tmp_path / "d", node=2)).node == 2
 
 
-async def test_backup_waits_for_all_that_was_decided_when_it_was_asked_for(tmp_path: Path) -> None:
-    cluster = Giving()
+async def test_backup_includes_everything_decided_before_the_request(tmp_path: Path) -> None:
+    cluster = SnapshotSourceCluster()
     cluster.behind = 3
     assert (await backed_up(cluster, tmp_path / "b")).through == THROUGH
     assert len(cluster.asked) == 4
 
 
-async def test_backup_waits_for_what_only_a_leader_that_told_no_status_knows(
+async def test_backup_uses_the_read_barrier_when_leader_status_is_unavailable(
     tmp_path: Path,
 ) -> None:
-    cluster = Giving()
+    cluster = SnapshotSourceCluster()
     del cluster.running[member(1).url]
     cluster.acknowledged_through, cluster.behind = THROUGH + 2, 1
     assert (await backed_up(cluster, tmp_path / "b")).through == THROUGH + 2
 
 
 async def test_backup_without_a_leader_is_refused_unless_a_node_is_named(tmp_path: Path) -> None:
-    cluster = Giving()
+    cluster = SnapshotSourceCluster()
     cluster.leaderless = True
     with pytest.raises(RequestRefused, match=r"no replica led.*--node"):
         await backed_up(cluster, tmp_path / "b")
@@ -129,9 +131,9 @@ async def test_backup_without_a_leader_is_refused_unless_a_node_is_named(tmp_pat
 
 
 @pytest.mark.slow
-async def test_backup_is_taken_elsewhere_if_a_node_is_behind_for_good(tmp_path: Path) -> None:
-    cluster = Giving()
-    polls = round(PATIENCE_S / POLL_S)
+async def test_backup_falls_back_to_another_node_if_one_keeps_lagging(tmp_path: Path) -> None:
+    cluster = SnapshotSourceCluster()
+    polls = round(STALL_TIMEOUT_S / POLL_S)
     cluster.behind = polls + 1
     assert (await backed_up(cluster, tmp_path / "b")).node == 2
     cluster.behind = 10 * polls
@@ -139,8 +141,8 @@ async def test_backup_is_taken_elsewhere_if_a_node_is_behind_for_good(tmp_path: 
         await backed_up(cluster, tmp_path / "c", node=3)
 
 
-async def test_backup_whose_snapshot_is_superseded_is_taken_anew(tmp_path: Path) -> None:
-    cluster = Giving()
+async def test_backup_retries_if_the_snapshot_is_superseded(tmp_path: Path) -> None:
+    cluster = SnapshotSourceCluster()
     cluster.gone = 2
     await backed_up(cluster, tmp_path / "b")
     verify_backup(tmp_path / "b")
@@ -150,8 +152,8 @@ async def test_backup_whose_snapshot_is_superseded_is_taken_anew(tmp_path: Path)
     assert names(tmp_path) == ["b"]
 
 
-async def test_backup_that_no_node_gives_leaves_nothing_and_says_why(tmp_path: Path) -> None:
-    cluster = Giving()
+async def test_backup_rejected_by_every_node_raises_and_leaves_no_file(tmp_path: Path) -> None:
+    cluster = SnapshotSourceCluster()
     cluster.refusing = set(cluster.running)
     with pytest.raises(AdminRefused, match="disk is full"):
         await backed_up(cluster, tmp_path / "b")
@@ -162,13 +164,13 @@ async def test_backup_is_never_written_over_another_file(tmp_path: Path) -> None
     path = tmp_path / "b"
     path.write_text("mine")
     with pytest.raises(DirectoryTaken, match="never overwrites"):
-        await backed_up(Giving(), path)
+        await backed_up(SnapshotSourceCluster(), path)
     assert path.read_text() == "mine"
 
 
-async def test_backup_with_any_bit_flipped_is_found_out(tmp_path: Path) -> None:
+async def test_backup_verification_detects_bit_flips(tmp_path: Path) -> None:
     path = tmp_path / "b"
-    await backed_up(Giving(), path)
+    await backed_up(SnapshotSourceCluster(), path)
     whole = path.read_bytes()
     places = [*range(0, len(whole), 7), *range(len(whole) - 20, len(whole))]
     for place in places:
@@ -179,9 +181,9 @@ async def test_backup_with_any_bit_flipped_is_found_out(tmp_path: Path) -> None:
             verify_backup(path)
 
 
-async def test_backup_that_was_cut_or_added_to_is_found_out_at_once(tmp_path: Path) -> None:
+async def test_truncated_or_extended_backup_is_rejected_on_open(tmp_path: Path) -> None:
     path = tmp_path / "b"
-    await backed_up(Giving(), path)
+    await backed_up(SnapshotSourceCluster(), path)
     whole = path.read_bytes()
     for length in (0, 1, 30, len(whole) // 2, len(whole) - 1):
         path.write_bytes(whole[:length])

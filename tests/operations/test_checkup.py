@@ -24,9 +24,9 @@ def cluster_at(*urls: str) -> ClusterFile:
     return replace(cluster, nodes=nodes)
 
 
-def said(check: preflight.Check) -> list[str]:
-    assert all(finding.remedy for finding in check.findings)
-    return [finding.text for finding in check.findings]
+def finding_texts(check: preflight.Check) -> list[str]:
+    assert all(finding.remedy for finding in check.diagnostics)
+    return [finding.text for finding in check.diagnostics]
 
 
 @pytest.mark.parametrize(
@@ -43,18 +43,18 @@ def said(check: preflight.Check) -> list[str]:
         (["tcp://10.0.0.1:1", "tcp://10.0.0.2:1"], ["connections between hosts are not encrypted"]),
     ],
 )
-def test_addresses_that_others_cannot_use_are_found(urls: list[str], wrong: list[str]) -> None:
-    found = said(preflight.addresses(cluster_at(*urls)))
+def test_unusable_or_unencrypted_addresses_are_reported(urls: list[str], wrong: list[str]) -> None:
+    found = finding_texts(preflight.check_addresses(cluster_at(*urls)))
     assert len(found) == len(wrong)
     assert all(text.startswith(begin) for text, begin in zip(found, wrong, strict=True))
 
 
 @pytest.mark.parametrize(("allowed", "count"), [(1024, 1), (1256, 0), (resource.RLIM_INFINITY, 0)])
-def test_limit_of_open_files_below_what_all_clients_need_is_found(
+def test_low_open_file_limit_is_reported(
     monkeypatch: pytest.MonkeyPatch, allowed: int, count: int
 ) -> None:
     monkeypatch.setattr(resource, "getrlimit", lambda _: (allowed, allowed))
-    assert len(said(preflight.open_files(1000))) == count
+    assert len(finding_texts(preflight.check_open_files(1000))) == count
 
 
 MOUNTED = """\
@@ -75,7 +75,7 @@ server:/x {0}/Köln nfs4 rw 0 0
         ("Köln/node-1", "nfs4", ["this is a network file system"]),
     ],
 )
-def test_disk_that_may_lose_data_is_found(
+def test_in_memory_and_network_file_systems_are_reported(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, where: str, kind: str, wrong: list[str]
 ) -> None:
     mounts = tmp_path / "mounts"
@@ -83,39 +83,41 @@ def test_disk_that_may_lose_data_is_found(
     monkeypatch.setattr(preflight, "MOUNTS", mounts)
     usage = namedtuple("usage", "free")
     monkeypatch.setattr(preflight.shutil, "disk_usage", lambda _: usage(1 << 40))
-    monkeypatch.setattr(preflight, "_sync_s", lambda _: 0.001)
+    monkeypatch.setattr(preflight, "_fsync_latency_s", lambda _: 0.001)
     directory = tmp_path / where
     directory.mkdir(parents=True)
-    check = preflight.disk("disk", directory)
-    assert check.found == f"{kind}, 1024.0 GiB free, an fsync takes 1.0 ms"
-    assert [text[: len(begin)] for text, begin in zip(said(check), wrong, strict=True)] == wrong
+    check = preflight.check_disk("disk", directory)
+    assert check.summary == f"{kind}, 1024.0 GiB free, an fsync takes 1.0 ms"
+    assert [
+        text[: len(begin)] for text, begin in zip(finding_texts(check), wrong, strict=True)
+    ] == wrong
 
 
-def test_disk_that_is_slow_or_almost_full_is_found_and_left_as_it_was(
+def test_slow_or_nearly_full_disk_is_reported_without_leaving_files(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setattr(preflight, "MOUNTS", tmp_path / "absent")
-    monkeypatch.setattr(preflight, "ROOM_MIN", 1 << 80)
-    monkeypatch.setattr(preflight, "SYNC_SLOW_S", 0.0)
-    few, slow = said(preflight.disk("disk", tmp_path))
+    monkeypatch.setattr(preflight, "FREE_BYTES_MIN", 1 << 80)
+    monkeypatch.setattr(preflight, "FSYNC_SLOW_S", 0.0)
+    few, slow = finding_texts(preflight.check_disk("disk", tmp_path))
     assert few.endswith("MiB are free")
     assert slow.startswith("an fsync takes")
     assert list(tmp_path.iterdir()) == []
 
 
-def test_replicas_with_other_pythons_or_clocks_are_found() -> None:
+def test_python_version_mismatch_and_clock_skew_are_reported() -> None:
     def documents(*releases: str) -> list[dict[str, Any]]:
         return [{"node": n, "python": each} for n, each in enumerate(releases, 1)]
 
-    assert said(preflight.pythons(documents("3.11.2", "3.11.7"))) == []
-    assert len(said(preflight.pythons(documents("3.11.2", "3.12.1")))) == 1
-    assert preflight.pythons([{"node": 1}]).found == "unknown on node 1"
-    (late,) = said(preflight.clocks({1: 0.2, 2: -3.0}))
+    assert finding_texts(preflight.check_python_versions(documents("3.11.2", "3.11.7"))) == []
+    assert len(finding_texts(preflight.check_python_versions(documents("3.11.2", "3.12.1")))) == 1
+    assert preflight.check_python_versions([{"node": 1}]).summary == "unknown on node 1"
+    (late,) = finding_texts(preflight.check_clocks({1: 0.2, 2: -3.0}))
     assert late == "the clock of node 2 differs from this machine's by -3.0 s"
 
 
-def test_certificate_that_ends_soon_is_found() -> None:
+def test_certificate_near_expiry_is_reported() -> None:
     own = Identity(Role.CLIENT, "alice", ends=100 * DAY_S)
-    assert said(preflight.certificate(own, 0)) == []
-    (soon,) = said(preflight.certificate(own, 95 * DAY_S))
+    assert finding_texts(preflight.check_certificate(own, 0)) == []
+    (soon,) = finding_texts(preflight.check_certificate(own, 95 * DAY_S))
     assert "alice expires on 1970-04-11" in soon

@@ -12,7 +12,7 @@ import trio
 import paxos
 from paxos import cluster
 from paxos.client.event_loops import in_any_loop
-from paxos.operations.changes import Changes, Joining, NotInTime, Unwatched
+from paxos.operations.changes import CatchUpTimeout, Changes, JoinRequest, NullWatcher
 from paxos.operations.live import LiveCluster
 from paxos.testing.processes import free_base_port
 
@@ -27,11 +27,11 @@ def run_asyncio(function):
 @pytest.mark.parametrize("run", [run_asyncio, trio.run], ids=["asyncio", "trio"])
 def test_member_is_added_and_removed(tmp_path, run):
     port = free_base_port(3)
-    file = cluster.found(tmp_path / "c", replicas=1, machines=MACHINES, base_port=port)
+    file = cluster.bootstrap_cluster(tmp_path / "c", replicas=1, machines=MACHINES, base_port=port)
     live = LiveCluster(tuple(file.urls.values()), file.cluster, timeout_s=60)
-    joining = Joining(f"tcp://127.0.0.1:{port + 1}", tmp_path / "new")
+    joining = JoinRequest(f"tcp://127.0.0.1:{port + 1}", tmp_path / "new")
 
-    class Starter(Unwatched):
+    class Starter(NullWatcher):
         def joined(self, node):
             assert threading.current_thread() is threading.main_thread()
             path = joining.directory / "cluster.toml"
@@ -45,7 +45,7 @@ def test_member_is_added_and_removed(tmp_path, run):
         removed = await Changes(live).remove([2])
         assert [member.node for member in removed.members] == [1]
         absent = added.members[1]._replace(url=f"tcp://127.0.0.1:{port + 2}")
-        with pytest.raises(NotInTime, match="has not responded"):
+        with pytest.raises(CatchUpTimeout, match="has not responded"):
             await Changes(live, patience_s=0.3).wait_caught_up([absent])
 
     with ExitStack() as nodes:

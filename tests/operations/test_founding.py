@@ -20,7 +20,7 @@ from paxos.core.sessions import SessionTable
 from paxos.core.snapshot import SESSIONS, Snapshot, SnapshotPart
 from paxos.operations.bootstrap import SESSION_IDS_SKIPPED, BootstrapPlan, bootstrap_from
 from paxos.operations.membership_plans import DirectoryTaken
-from paxos.security.authority import FIRST_SETTINGS
+from paxos.security.authority import INITIAL_SETTINGS
 from paxos.storage.base import Loaded
 from statemachines.edge_config.client import EdgeConfigClient, RevisionCompacted
 from statemachines.task_log.client import TaskLogClient
@@ -32,10 +32,10 @@ THROUGH = 7
 
 @pytest.fixture
 def old(tmp_path: Path) -> ClusterFile:
-    return cluster_file.found(tmp_path / "old", replicas=3, machines=MACHINES)
+    return cluster_file.bootstrap_cluster(tmp_path / "old", replicas=3, machines=MACHINES)
 
 
-def founding(old: ClusterFile, count: int, storage: StorageKind = "segments") -> BootstrapPlan:
+def make_plan(old: ClusterFile, count: int, storage: StorageKind = "segments") -> BootstrapPlan:
     return BootstrapPlan(old.path.parent.parent / "new", memory_urls(count), old, storage)
 
 
@@ -53,10 +53,10 @@ def loaded(file: ClusterFile, node: int) -> tuple[Loaded, Snapshot]:
 
 
 @pytest.mark.parametrize("storage", ["segments", "sqlite"])
-def test_founded_nodes_begin_behind_the_state_with_their_own_configuration(
+def test_restored_nodes_start_from_the_snapshot_with_new_identities(
     old: ClusterFile, storage: StorageKind
 ) -> None:
-    made = bootstrap_from(state(THROUGH), founding(old, 3, storage))
+    made = bootstrap_from(state(THROUGH), make_plan(old, 3, storage))
     assert cluster_file.load(made.path) == made
     assert made.cluster != old.cluster
     assert {each.incarnation for each in made.nodes}.isdisjoint(
@@ -73,10 +73,10 @@ def test_founded_nodes_begin_behind_the_state_with_their_own_configuration(
     assert len({loaded(made, node)[0].snapshot for node in made.urls}) == 1
 
 
-def test_sessions_of_the_old_cluster_are_gone_and_their_ids_are_never_given_again(
+def test_restore_drops_sessions_and_never_reuses_their_ids(
     old: ClusterFile,
 ) -> None:
-    _, snapshot = loaded(bootstrap_from(state(THROUGH), founding(old, 1)), 1)
+    _, snapshot = loaded(bootstrap_from(state(THROUGH), make_plan(old, 1)), 1)
     table = SessionTable(10)
     table.restore(part.chunk for part in snapshot.parts() if part.section == SESSIONS)
     assert len(table) == 0
@@ -84,12 +84,12 @@ def test_sessions_of_the_old_cluster_are_gone_and_their_ids_are_never_given_agai
 
 
 @pytest.mark.parametrize("secure", [True, False])
-def test_rights_come_back_with_the_new_administrator_where_names_can_be_proved(
+def test_restore_keeps_the_acl_and_adds_the_new_administrator_only_with_tls(
     old: ClusterFile, secure: bool
 ) -> None:
     if secure:
         pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
-        old = replace(old, tls=FIRST_SETTINGS)
+        old = replace(old, tls=INITIAL_SETTINGS)
     rights, alices = AccessControlList(), Grant("alice", "read", "config", "a")
     rights.name_administrator("anna")
     (chunk,) = rights.capture([(SESSION, "alice")])
@@ -99,10 +99,10 @@ def test_rights_come_back_with_the_new_administrator_where_names_can_be_proved(
         SnapshotPart(ACCESS, chunk + b"\n" + b"\t".join([b"grant", *map(str.encode, alices)])),
         *rest[1:],
     ]
-    wanted = founding(old, 1)
+    wanted = make_plan(old, 1)
     wanted = replace(wanted, urls=["tls://127.0.0.1:7001"]) if secure else wanted
     made = bootstrap_from(Snapshot(state(THROUGH).head, lambda: parts), wanted)
-    assert alices in wanted.rights.grants
+    assert alices in wanted.acl.grants
     _, snapshot = loaded(made, 1)
     kept = AccessControlList()
     assert kept.restore(p.chunk for p in snapshot.parts() if p.section == ACCESS) == {}
@@ -121,11 +121,11 @@ async def _use(file: ClusterFile) -> None:
         assert written.slot > THROUGH
 
 
-def test_founded_cluster_goes_on_with_the_state_and_its_slots(old: ClusterFile) -> None:
-    trio.run(_use, bootstrap_from(state(THROUGH), founding(old, 3)))
+def test_restored_cluster_keeps_the_state_and_continues_slot_numbering(old: ClusterFile) -> None:
+    trio.run(_use, bootstrap_from(state(THROUGH), make_plan(old, 3)))
 
 
-async def _meet_old_revisions(file: ClusterFile, seen: int) -> int:
+async def _check_old_revisions(file: ClusterFile, seen: int) -> int:
     """A client that saw revisions after the backup comes back; return the next revision."""
     async with running(file) as client:
         store = EdgeConfigClient(client)
@@ -141,14 +141,16 @@ async def _meet_old_revisions(file: ClusterFile, seen: int) -> int:
         return written.revision
 
 
-def test_revisions_given_after_a_backup_are_never_given_again_by_what_is_restored(
+def test_restored_cluster_never_reuses_revisions_issued_after_the_backup(
     old: ClusterFile,
 ) -> None:
     """Otherwise a condition or a watch on such a revision would silently see another value."""
-    first = bootstrap_from(state(THROUGH), founding(old, 1))
-    revision = trio.run(_meet_old_revisions, first, THROUGH + 2)
-    again = replace(founding(old, 1), directory=old.path.parent.parent / "again")
-    assert trio.run(_meet_old_revisions, bootstrap_from(state(THROUGH), again), revision) > revision
+    first = bootstrap_from(state(THROUGH), make_plan(old, 1))
+    revision = trio.run(_check_old_revisions, first, THROUGH + 2)
+    again = replace(make_plan(old, 1), directory=old.path.parent.parent / "again")
+    assert (
+        trio.run(_check_old_revisions, bootstrap_from(state(THROUGH), again), revision) > revision
+    )
 
 
 def sections(file: ClusterFile, node: int) -> list[str]:
@@ -166,30 +168,30 @@ async def _use_all(file: ClusterFile) -> None:
             assert (await tasks.submit([task_spec("a", "work")])).created == (("a", 1),)
 
 
-def test_machines_that_the_old_cluster_did_not_run_begin_empty_on_every_node(
+def test_state_machines_added_at_restore_start_empty_on_every_node(
     old: ClusterFile,
 ) -> None:
     task_log = "statemachines.task_log:TaskLog"
     like = replace(old, machines={"another": task_log, **MACHINES, "tasks": task_log})
-    made = bootstrap_from(state(THROUGH), replace(founding(old, 3), like=like))
+    made = bootstrap_from(state(THROUGH), replace(make_plan(old, 3), template=like))
     assert [sections(made, node) for node in made.urls] == [
         ["", ".versions", "another", "config", "tasks"]
     ] * 3
     trio.run(_use_all, made)
 
 
-def test_added_machine_that_lacks_version_1_is_refused_before_a_cluster_exists(old, monkeypatch):
+def test_restore_rejects_an_added_state_machine_without_version_1(old, monkeypatch):
     for name in ("oldest_version", "machine_version"):
         monkeypatch.setattr(f"statemachines.task_log.TaskLog.{name}", 2, raising=False)
     like = replace(old, machines={**MACHINES, "tasks": "statemachines.task_log:TaskLog"})
-    plan = replace(founding(old, 1), like=like)
+    plan = replace(make_plan(old, 1), template=like)
     with pytest.raises(ConfigurationInvalid, match="'tasks' is not in the backup"):
         bootstrap_from(state(THROUGH), plan)
     assert not list(plan.directory.iterdir())
 
 
 def test_restored_cluster_adds_a_machine_that_is_deployed_later(old: ClusterFile) -> None:
-    made = bootstrap_from(state(THROUGH), founding(old, 1))
+    made = bootstrap_from(state(THROUGH), make_plan(old, 1))
     wider = replace(made, machines={**MACHINES, "tasks": "statemachines.task_log:TaskLog"})
 
     async def start() -> None:
@@ -200,7 +202,7 @@ def test_restored_cluster_adds_a_machine_that_is_deployed_later(old: ClusterFile
     trio.run(start)
 
 
-async def _grow(file: ClusterFile) -> None:
+async def _check_initial_configuration(file: ClusterFile) -> None:
     async with running(file):
         status = await service.node_status(file.urls[1], cluster=file.cluster)
         told = status["configuration"]
@@ -208,14 +210,14 @@ async def _grow(file: ClusterFile) -> None:
         assert [member["node"] for member in told["members"]] == [1, 2, 3]
 
 
-def test_founded_cluster_has_its_founding_configuration_whatever_the_old_one_had(
+def test_restored_cluster_starts_at_configuration_version_1(
     old: ClusterFile,
 ) -> None:
-    trio.run(_grow, bootstrap_from(state(THROUGH), founding(old, 3)))
+    trio.run(_check_initial_configuration, bootstrap_from(state(THROUGH), make_plan(old, 3)))
 
 
-def test_founding_in_a_directory_that_is_not_empty_changes_nothing(old: ClusterFile) -> None:
-    wanted = founding(old, 3)
+def test_bootstrap_into_a_non_empty_directory_changes_nothing(old: ClusterFile) -> None:
+    wanted = make_plan(old, 3)
     wanted.directory.mkdir()
     (wanted.directory / "mine").touch()
     with pytest.raises(DirectoryTaken, match="not an empty directory"):
@@ -223,7 +225,7 @@ def test_founding_in_a_directory_that_is_not_empty_changes_nothing(old: ClusterF
     assert [path.name for path in wanted.directory.iterdir()] == ["mine"]
 
 
-def test_founding_from_a_state_that_cannot_be_read_to_its_end_leaves_nothing(
+def test_bootstrap_from_an_unreadable_snapshot_leaves_no_files(
     old: ClusterFile,
 ) -> None:
     whole = state(THROUGH)
@@ -231,7 +233,7 @@ def test_founding_from_a_state_that_cannot_be_read_to_its_end_leaves_nothing(
     def parts() -> list[SnapshotPart]:
         raise OSError(5, "Input/output error")
 
-    wanted = founding(old, 3)
+    wanted = make_plan(old, 3)
     with pytest.raises(OSError, match="Input/output"):
         bootstrap_from(Snapshot(whole.head, parts), wanted)
     assert list(wanted.directory.iterdir()) == []

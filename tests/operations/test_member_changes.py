@@ -15,34 +15,34 @@ from paxos.core.config import Configuration, Member, Part
 from paxos.core.quorum import Quorums
 from paxos.errors import OutcomeUnknown
 from paxos.operations import membership_plans as plans
-from paxos.operations.changes import Changes, Joining, NotInTime
+from paxos.operations.changes import CatchUpTimeout, Changes, JoinRequest
 from paxos.operations.membership_plans import DirectoryTaken, PlanRefused
-from tests.operations.clusters import THREE, FakeCluster, Told, configuration, member
+from tests.operations.clusters import THREE, FakeCluster, RecordingObserver, configuration, member
 
-PATIENCE_S = 30.0
+TIMEOUT_S = 30.0
 URL_4 = "tcp://127.0.0.1:7004"
 
 
 @pytest.fixture
 def file(tmp_path: Path) -> ClusterFile:
     machines = {"config": "statemachines.edge_config:EdgeConfig"}
-    return cluster_file.found(tmp_path / "cluster", replicas=3, machines=machines)
+    return cluster_file.bootstrap_cluster(tmp_path / "cluster", replicas=3, machines=machines)
 
 
-class Stage:
+class ChangeHarness:
     """A fake cluster, and the progress events of a workflow on it."""
 
     def __init__(self, latest: Configuration = THREE) -> None:
         self.cluster = FakeCluster(latest)
-        self.told = Told()
-        self.changes = Changes(self.cluster, self.told, PATIENCE_S)
+        self.told = RecordingObserver()
+        self.changes = Changes(self.cluster, self.told, TIMEOUT_S)
 
     def what(self) -> list[object]:
         return [event[0] for event in self.told.events]
 
 
 async def test_added_node_joins_catches_up_and_votes(file: ClusterFile, tmp_path: Path) -> None:
-    stage = Stage()
+    stage = ChangeHarness()
 
     def run_the_node(event: tuple[Any, ...]) -> None:
         joined = stage.cluster.latest.members[-1]
@@ -53,7 +53,7 @@ async def test_added_node_joins_catches_up_and_votes(file: ClusterFile, tmp_path
             stage.cluster.running[joined.url]["applied_through"] = 100
 
     stage.told.react = run_the_node
-    joining = Joining(URL_4, tmp_path / "node-4", priority=3)
+    joining = JoinRequest(URL_4, tmp_path / "node-4", priority=3)
     made = await stage.changes.add(file, [joining])
     voter = made.member(4)
     assert voter is not None
@@ -66,12 +66,12 @@ async def test_added_node_joins_catches_up_and_votes(file: ClusterFile, tmp_path
     assert own.voter(4) == voter.voter
 
 
-async def test_add_that_was_cut_short_goes_on_with_the_directory_it_made(
+async def test_interrupted_add_resumes_with_its_existing_directory(
     file: ClusterFile, tmp_path: Path
 ) -> None:
-    stage = Stage()
-    joining = Joining(URL_4, tmp_path / "node-4")
-    with pytest.raises(NotInTime, match="responded") as late:
+    stage = ChangeHarness()
+    joining = JoinRequest(URL_4, tmp_path / "node-4")
+    with pytest.raises(CatchUpTimeout, match="responded") as late:
         await stage.changes.add(file, [joining])
     assert not late.value.appeared
     first = stage.cluster.latest.member(4)
@@ -83,35 +83,35 @@ async def test_add_that_was_cut_short_goes_on_with_the_directory_it_made(
     assert made.next_node == 5
 
 
-async def test_node_that_appears_and_does_not_catch_up_stays_a_learner(
+async def test_node_that_does_not_catch_up_stays_a_learner(
     file: ClusterFile, tmp_path: Path
 ) -> None:
-    stage = Stage()
-    await stage.changes.add(file, [Joining(URL_4, tmp_path / "n", Part.LEARNER)])
+    stage = ChangeHarness()
+    await stage.changes.add(file, [JoinRequest(URL_4, tmp_path / "n", Part.LEARNER)])
     stage.cluster.start(stage.cluster.latest.members[-1], 40)
-    with pytest.raises(NotInTime, match="caught up") as late:
+    with pytest.raises(CatchUpTimeout, match="caught up") as late:
         await stage.changes.promote({4: (Part.VOTER, None)})
     assert late.value.appeared
     assert stage.cluster.latest.version == 2
 
 
-async def test_node_is_not_taken_for_another_that_answers_at_its_url(
+async def test_promotion_ignores_another_incarnation_at_the_same_url(
     file: ClusterFile, tmp_path: Path
 ) -> None:
-    stage = Stage()
-    await stage.changes.add(file, [Joining(URL_4, tmp_path / "n", Part.LEARNER)])
+    stage = ChangeHarness()
+    await stage.changes.add(file, [JoinRequest(URL_4, tmp_path / "n", Part.LEARNER)])
     joined = stage.cluster.latest.members[-1]
     stage.cluster.start(joined._replace(incarnation=5))
-    with pytest.raises(NotInTime):
+    with pytest.raises(CatchUpTimeout):
         await stage.changes.promote({4: (Part.VOTER, None)})
     assert ("waiting", 4, "node 4 (another incarnation) responds at that URL") in stage.told.events
 
 
-async def test_join_that_is_decided_and_not_settled_goes_on_to_replace_who_does_not_confirm(
+async def test_replace_proceeds_when_the_dead_node_cannot_confirm_the_join(
     file: ClusterFile, tmp_path: Path
 ) -> None:
     """With a witness in the quorum, the full voter that died is one of those that must confirm."""
-    stage = Stage()
+    stage = ChangeHarness()
     answer = stage.cluster.reconfigure
 
     async def unsettled(wanted: Configuration) -> AdminDone:
@@ -121,24 +121,22 @@ async def test_join_that_is_decided_and_not_settled_goes_on_to_replace_who_does_
         return done
 
     stage.cluster.reconfigure = unsettled  # type: ignore[method-assign]
-    joining = Joining(URL_4, tmp_path / "n", Part.LEARNER)
-    with pytest.raises(NotInTime):
+    joining = JoinRequest(URL_4, tmp_path / "n", Part.LEARNER)
+    with pytest.raises(CatchUpTimeout):
         await stage.changes.replace(file, {1: joining})
     learner = stage.cluster.latest.member(4)
     assert learner is not None
     assert stage.told.events[0] == ("changed", 2)
     stage.cluster.silent = True
     with pytest.raises(OutcomeUnknown):
-        await stage.changes.add(file, [Joining("tcp://127.0.0.1:7005", tmp_path / "m")])
+        await stage.changes.add(file, [JoinRequest("tcp://127.0.0.1:7005", tmp_path / "m")])
 
 
-async def test_join_that_another_node_overtakes_gets_the_next_id(
-    file: ClusterFile, tmp_path: Path
-) -> None:
-    stage = Stage()
-    stage.cluster.race = [plans.with_joined(THREE, member(4))]
+async def test_join_that_loses_a_race_gets_the_next_id(file: ClusterFile, tmp_path: Path) -> None:
+    stage = ChangeHarness()
+    stage.cluster.race = [plans.with_member(THREE, member(4))]
     url = "tcp://127.0.0.1:7009"
-    await stage.changes.add(file, [Joining(url, tmp_path / "n", Part.LEARNER)])
+    await stage.changes.add(file, [JoinRequest(url, tmp_path / "n", Part.LEARNER)])
     assert [each.node for each in stage.cluster.latest.members] == [1, 2, 3, 4, 5]
     assert not (tmp_path / "n" / "node-4").exists()
     assert cluster_file.load(tmp_path / "n" / "cluster.toml").node(5).url == url
@@ -147,10 +145,10 @@ async def test_join_that_another_node_overtakes_gets_the_next_id(
 async def test_join_that_is_refused_leaves_no_directory_behind(
     file: ClusterFile, tmp_path: Path
 ) -> None:
-    stage = Stage()
+    stage = ChangeHarness()
     stage.cluster.refuse = ["another change is not settled yet"]
     with pytest.raises(AdminRefused, match="not settled"):
-        await stage.changes.add(file, [Joining(URL_4, tmp_path / "n")])
+        await stage.changes.add(file, [JoinRequest(URL_4, tmp_path / "n")])
     assert list((tmp_path / "n").iterdir()) == []
     assert stage.cluster.latest == THREE
 
@@ -158,23 +156,23 @@ async def test_join_that_is_refused_leaves_no_directory_behind(
 async def test_join_at_a_members_url_or_in_a_used_directory_is_refused(
     file: ClusterFile, tmp_path: Path
 ) -> None:
-    stage = Stage()
+    stage = ChangeHarness()
     with pytest.raises(PlanRefused, match="node 2 already listens at"):
-        await stage.changes.add(file, [Joining(member(2).url, tmp_path / "n")])
+        await stage.changes.add(file, [JoinRequest(member(2).url, tmp_path / "n")])
     (tmp_path / "used").mkdir()
     (tmp_path / "used" / "file").touch()
     with pytest.raises(DirectoryTaken, match="not an empty directory"):
-        await stage.changes.add(file, [Joining(URL_4, tmp_path / "used")])
+        await stage.changes.add(file, [JoinRequest(URL_4, tmp_path / "used")])
     with pytest.raises(DirectoryTaken, match="not the cluster file of a joining node"):
-        await stage.changes.add(file, [Joining(URL_4, file.path.parent)])
+        await stage.changes.add(file, [JoinRequest(URL_4, file.path.parent)])
     assert stage.cluster.latest == THREE
 
 
 async def test_join_with_the_directory_of_a_node_that_was_removed_is_refused(
     file: ClusterFile, tmp_path: Path
 ) -> None:
-    stage = Stage()
-    joining = Joining(URL_4, tmp_path / "n", Part.LEARNER)
+    stage = ChangeHarness()
+    joining = JoinRequest(URL_4, tmp_path / "n", Part.LEARNER)
     await stage.changes.add(file, [joining])
     await stage.changes.remove([4])
     with pytest.raises(PlanRefused, match="IDs are never reused"):
@@ -184,18 +182,20 @@ async def test_join_with_the_directory_of_a_node_that_was_removed_is_refused(
 async def test_join_with_a_directory_that_was_made_for_another_url_is_refused(
     file: ClusterFile, tmp_path: Path
 ) -> None:
-    stage = Stage()
-    await stage.changes.add(file, [Joining(URL_4, tmp_path / "n", Part.LEARNER)])
+    stage = ChangeHarness()
+    await stage.changes.add(file, [JoinRequest(URL_4, tmp_path / "n", Part.LEARNER)])
     with pytest.raises(
         PlanRefused, match=f"created for node 4 at {URL_4}, not at tcp://elsewhere:1"
     ):
-        await stage.changes.add(file, [Joining("tcp://elsewhere:1", tmp_path / "n", Part.LEARNER)])
+        await stage.changes.add(
+            file, [JoinRequest("tcp://elsewhere:1", tmp_path / "n", Part.LEARNER)]
+        )
     assert [each.url for each in stage.cluster.latest.members][3:] == [URL_4]
 
 
-async def test_removed_voters_lose_their_votes_before_their_membership() -> None:
+async def test_voters_are_demoted_before_they_are_removed() -> None:
     five = configuration(*(member(node) for node in range(1, 6)))
-    stage = Stage(five)
+    stage = ChangeHarness(five)
     await stage.changes.remove([1, 5])
     demoted, left = stage.cluster.history[1:]
     assert [each.node for each in demoted.members if each.part is Part.LEARNER] == [1, 5]
@@ -203,16 +203,16 @@ async def test_removed_voters_lose_their_votes_before_their_membership() -> None
     assert stage.cluster.settled == [2, 3]
 
 
-async def test_removal_that_was_cut_short_after_the_demotion_only_removes() -> None:
-    stage = Stage(plans.demoted(THREE, [3]))
+async def test_removal_interrupted_after_demotion_resumes_with_the_last_step() -> None:
+    stage = ChangeHarness(plans.with_demoted(THREE, [3]))
     await stage.changes.remove([3])
     assert [each.node for each in stage.cluster.latest.members] == [1, 2]
     assert len(stage.cluster.history) == 2
 
 
-async def test_removal_that_was_decided_already_is_only_waited_for_until_it_is_settled() -> None:
+async def test_already_decided_removal_only_waits_for_completion() -> None:
     witnessed = configuration(*THREE.members, member(4, Part.WITNESS))
-    stage = Stage(plans.demoted(witnessed, [4]))
+    stage = ChangeHarness(plans.with_demoted(witnessed, [4]))
     made = await stage.changes.remove([4])
     assert made == stage.cluster.latest
     assert stage.cluster.settled == [2]
@@ -221,8 +221,8 @@ async def test_removal_that_was_decided_already_is_only_waited_for_until_it_is_s
         await stage.changes.remove([4])
 
 
-async def test_removal_that_makes_no_sense_changes_nothing() -> None:
-    stage = Stage()
+async def test_invalid_removal_changes_nothing() -> None:
+    stage = ChangeHarness()
     with pytest.raises(PlanRefused, match="no voters left"):
         await stage.changes.remove([1, 2, 3])
     with pytest.raises(PlanRefused, match="not a member"):
@@ -230,12 +230,12 @@ async def test_removal_that_makes_no_sense_changes_nothing() -> None:
     assert stage.cluster.history == [THREE]
 
 
-async def test_dead_node_is_replaced_at_its_own_url_in_one_change_of_votes(
+async def test_dead_node_is_replaced_at_its_url_without_changing_the_voter_count(
     file: ClusterFile, tmp_path: Path
 ) -> None:
-    stage = Stage(configuration(member(1), member(2), member(3, priority=2)))
+    stage = ChangeHarness(configuration(member(1), member(2), member(3, priority=2)))
     del stage.cluster.running[member(3).url]
-    joining = Joining(member(3).url, tmp_path / "n")
+    joining = JoinRequest(member(3).url, tmp_path / "n")
 
     def run_the_node(event: tuple[Any, ...]) -> None:
         if event == ("joined", 4):
@@ -252,8 +252,8 @@ async def test_dead_node_is_replaced_at_its_own_url_in_one_change_of_votes(
     assert sizes == [3, 3, 3, 3]
 
 
-async def test_change_that_others_overtake_is_planned_anew_from_theirs() -> None:
-    stage = Stage()
+async def test_change_is_replanned_after_a_concurrent_change() -> None:
+    stage = ChangeHarness()
     theirs = replace(THREE, version=2, members=(member(1, priority=9), *THREE.members[1:]))
     stage.cluster.race = [theirs]
     made = await stage.changes.remove([3])
@@ -261,24 +261,24 @@ async def test_change_that_others_overtake_is_planned_anew_from_theirs() -> None
     assert made.member(3) is None
 
 
-async def test_change_that_is_there_already_waits_only_until_it_is_settled() -> None:
-    stage = Stage()
+async def test_no_op_change_creates_no_new_configuration() -> None:
+    stage = ChangeHarness()
     made = await stage.changes.apply(lambda now: plans.with_changed(now, THREE.members))
     assert made == THREE
     assert stage.cluster.settled == [1]
     assert stage.cluster.history == [THREE]
 
 
-async def test_change_that_the_leader_refuses_is_refused_with_its_reason() -> None:
-    stage = Stage()
+async def test_change_rejected_by_the_leader_raises_its_reason() -> None:
+    stage = ChangeHarness()
     stage.cluster.refuse = ["node 3 cannot be reached"]
     with pytest.raises(AdminRefused, match="cannot be reached"):
         await stage.changes.remove([3])
     assert stage.cluster.history == [THREE]
 
 
-async def test_change_without_an_answer_says_what_the_leader_waits_for() -> None:
-    stage = Stage()
+async def test_timed_out_change_reports_what_the_leader_is_waiting_for() -> None:
+    stage = ChangeHarness()
     stage.cluster.running[member(2).url] |= {
         "role": "leader",
         "change": "to configuration 2: node 3",
@@ -288,9 +288,11 @@ async def test_change_without_an_answer_says_what_the_leader_waits_for() -> None
         await stage.changes.remove([3])
 
 
-async def test_witness_joins_with_its_vote_once_it_is_up(file: ClusterFile, tmp_path: Path) -> None:
-    stage = Stage()
-    joining = Joining(URL_4, tmp_path / "w", Part.WITNESS)
+async def test_witness_joins_in_one_change_once_it_is_running(
+    file: ClusterFile, tmp_path: Path
+) -> None:
+    stage = ChangeHarness()
+    joining = JoinRequest(URL_4, tmp_path / "w", Part.WITNESS)
 
     def run_the_node(event: tuple[Any, ...]) -> None:
         if event == ("joined", 4):
@@ -308,21 +310,21 @@ async def test_witness_joins_with_its_vote_once_it_is_up(file: ClusterFile, tmp_
     assert await stage.changes.add(file, [joining]) == made
 
 
-async def test_directory_made_for_a_witness_is_not_taken_for_another_part(
+async def test_witness_directory_cannot_be_reused_for_another_role(
     file: ClusterFile, tmp_path: Path
 ) -> None:
-    stage = Stage()
-    with pytest.raises(NotInTime):
-        await stage.changes.add(file, [Joining(URL_4, tmp_path / "w", Part.WITNESS)])
+    stage = ChangeHarness()
+    with pytest.raises(CatchUpTimeout):
+        await stage.changes.add(file, [JoinRequest(URL_4, tmp_path / "w", Part.WITNESS)])
     with pytest.raises(PlanRefused, match="created for a node that is a witness"):
-        await stage.changes.add(file, [Joining(URL_4, tmp_path / "w")])
+        await stage.changes.add(file, [JoinRequest(URL_4, tmp_path / "w")])
     assert stage.cluster.history == [THREE]
 
 
-async def test_replaced_witness_is_followed_by_one_in_one_change(
+async def test_witness_is_replaced_by_a_witness_in_one_change(
     file: ClusterFile, tmp_path: Path
 ) -> None:
-    stage = Stage(configuration(member(1), member(2), member(3, Part.WITNESS)))
+    stage = ChangeHarness(configuration(member(1), member(2), member(3, Part.WITNESS)))
 
     def run_the_node(event: tuple[Any, ...]) -> None:
         if event == ("joined", 4):
@@ -330,7 +332,7 @@ async def test_replaced_witness_is_followed_by_one_in_one_change(
             stage.cluster.start(Member(4, own.incarnation, Part.WITNESS, own.url))
 
     stage.told.react = run_the_node
-    made = await stage.changes.replace(file, {3: Joining(URL_4, tmp_path / "w")})
+    made = await stage.changes.replace(file, {3: JoinRequest(URL_4, tmp_path / "w")})
     assert [(each.node, each.part) for each in made.members] == [
         (1, Part.VOTER),
         (2, Part.VOTER),
@@ -339,8 +341,8 @@ async def test_replaced_witness_is_followed_by_one_in_one_change(
     assert made.version == 2
 
 
-async def test_witness_is_no_learner_to_be_promoted() -> None:
-    stage = Stage(configuration(member(1), member(2), member(3, Part.WITNESS)))
+async def test_witness_cannot_be_promoted() -> None:
+    stage = ChangeHarness(configuration(member(1), member(2), member(3, Part.WITNESS)))
     with pytest.raises(PlanRefused, match="has no state"):
         await stage.changes.promote({3: (Part.VOTER, None)})
     assert len(stage.cluster.history) == 1

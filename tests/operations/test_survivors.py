@@ -23,9 +23,9 @@ from paxos.core.value import Value
 from paxos.operations.bootstrap import BootstrapPlan, bootstrap_from
 from paxos.operations.disaster_recovery import (
     RecoveredState,
-    read_survivors,
-    recovered_state,
-    sum_up,
+    build_snapshot,
+    merge_sources,
+    read_sources,
 )
 from paxos.operations.membership_plans import PlanRefused
 from statemachines.edge_config.client import EdgeConfigClient
@@ -36,7 +36,7 @@ OLD, NEW = Ballot(3, 1), Ballot(5, 2)
 
 @pytest.fixture
 def file(tmp_path: Path) -> ClusterFile:
-    return cluster_file.found(tmp_path / "old", replicas=3, machines=MACHINES)
+    return cluster_file.bootstrap_cluster(tmp_path / "old", replicas=3, machines=MACHINES)
 
 
 def decided(slots: Mapping[Slot, Value]) -> list[Record]:
@@ -64,92 +64,92 @@ def fill(
     storage.close()
 
 
-def remains(file: ClusterFile, *nodes: int) -> RecoveredState:
-    return sum_up(file, read_survivors(file, [file.data_directory(node) for node in nodes]))
+def recover_from(file: ClusterFile, *nodes: int) -> RecoveredState:
+    return merge_sources(file, read_sources(file, [file.data_directory(node) for node in nodes]))
 
 
-def some(all_values: Mapping[Slot, Value], first: Slot, last: Slot) -> dict[Slot, Value]:
+def slot_range(all_values: Mapping[Slot, Value], first: Slot, last: Slot) -> dict[Slot, Value]:
     return {slot: all_values[slot] for slot in range(first, last + 1)}
 
 
-def test_slots_decided_and_accepted_by_one_survivor_are_kept_and_told_apart(
+def test_recovery_keeps_and_distinguishes_decided_and_accepted_slots(
     file: ClusterFile,
 ) -> None:
     known = values(9)
-    fill(file, 1, [*decided(some(known, 1, 6)), *accepted(OLD, some(known, 7, 9))])
-    left = remains(file, 1)
+    fill(file, 1, [*decided(slot_range(known, 1, 6)), *accepted(OLD, slot_range(known, 7, 9))])
+    left = recover_from(file, 1)
     assert (left.through, left.decided_through, left.accepted_only) == (9, 6, (7, 8, 9))
     assert (left.missing, left.dropped) == ((2, 3), ())
-    assert left.may_lose
+    assert left.may_lose_writes
     assert not left.has_quorum
 
 
-def test_value_of_the_highest_ballot_among_survivors_stands_unless_one_is_known_decided(
+def test_recovery_prefers_a_decided_value_and_then_the_highest_ballot(
     file: ClusterFile,
 ) -> None:
     known = values(4)
     other = {slot: writing(slot - 1, "k", b"other") for slot in (3, 4)}
-    fill(file, 1, [*decided(some(known, 1, 2)), *accepted(OLD, other)])
-    fill(file, 2, [*decided(some(known, 1, 3)), *accepted(NEW, {4: known[4]})])
-    left = remains(file, 1, 2)
+    fill(file, 1, [*decided(slot_range(known, 1, 2)), *accepted(OLD, other)])
+    fill(file, 2, [*decided(slot_range(known, 1, 3)), *accepted(NEW, {4: known[4]})])
+    left = recover_from(file, 1, 2)
     assert left.values == known
     fill(file, 3, decided(other))
-    assert remains(file, 1, 3).values[4] == other[4]
+    assert recover_from(file, 1, 3).values[4] == other[4]
 
 
-def test_state_ends_before_the_first_slot_that_nobody_knows_and_says_what_is_dropped(
+def test_recovery_stops_at_the_first_gap_and_reports_dropped_slots(
     file: ClusterFile,
 ) -> None:
     known = values(9)
-    fill(file, 1, [*decided(some(known, 1, 4)), *accepted(OLD, some(known, 6, 9))])
-    left = remains(file, 1)
+    fill(file, 1, [*decided(slot_range(known, 1, 4)), *accepted(OLD, slot_range(known, 6, 9))])
+    left = recover_from(file, 1)
     assert (left.through, left.dropped) == (4, (6, 7, 8, 9))
     fill(file, 2, accepted(OLD, {5: known[5]}))
-    assert remains(file, 1, 2).through == 9
+    assert recover_from(file, 1, 2).through == 9
 
 
-def test_latest_snapshot_begins_the_state_and_others_logs_go_on_from_it(file: ClusterFile) -> None:
+def test_recovery_replays_all_logs_on_top_of_the_latest_snapshot(file: ClusterFile) -> None:
     known = values(12)
-    fill(file, 1, decided(some(known, 8, 8)), state(7))
-    fill(file, 2, decided(some(known, 5, 12)), state(4))
-    left = remains(file, 1, 2)
+    fill(file, 1, decided(slot_range(known, 8, 8)), state(7))
+    fill(file, 2, decided(slot_range(known, 5, 12)), state(4))
+    left = recover_from(file, 1, 2)
     assert (left.base_through, left.through, left.decided_through) == (7, 12, 12)
-    found = recovered_state(file, left)
+    found = build_snapshot(file, left)
     expected = state(12)
     assert digest(found) == digest(expected)
     assert found.head.through == 12
 
 
-def head(through: int) -> Snapshot:
+def witness_snapshot(through: int) -> Snapshot:
     """What a witness keeps: a snapshot without state."""
     return Snapshot(state(through).head, tuple)
 
 
-def test_snapshot_of_a_witness_is_not_taken_for_the_state(file: ClusterFile) -> None:
+def test_recovery_does_not_use_a_witness_snapshot_as_state(file: ClusterFile) -> None:
     """The witness is ahead of every node with state, so the later slots are reported as lost."""
     known = values(9)
-    fill(file, 1, decided(some(known, 5, 6)), state(4))
-    fill(file, 3, decided(some(known, 8, 9)), head(7))
-    left = remains(file, 1, 3)
+    fill(file, 1, decided(slot_range(known, 5, 6)), state(4))
+    fill(file, 3, decided(slot_range(known, 8, 9)), witness_snapshot(7))
+    left = recover_from(file, 1, 3)
     assert (left.base_through, left.through, left.dropped) == (4, 6, (8, 9))
-    assert digest(recovered_state(file, left)) == digest(state(6))
+    assert digest(build_snapshot(file, left)) == digest(state(6))
     with pytest.raises(PlanRefused, match="contain no state"):
-        remains(file, 3)
+        recover_from(file, 3)
 
 
-def test_state_that_a_survivor_compacted_its_log_by_and_nobody_has_is_told_as_lost(
+def test_compacted_slots_that_no_node_has_are_reported_as_data_loss(
     file: ClusterFile,
 ) -> None:
     """A quorum without those slots cannot elect a leader, so recovery is needed."""
     fill(file, 1, decided(values(5)))
-    fill(file, 2, [], head(7))
-    left = remains(file, 1, 2)
+    fill(file, 2, [], witness_snapshot(7))
+    left = recover_from(file, 1, 2)
     assert left.through == 5
     assert not left.has_quorum
-    assert left.may_lose
-    fill(file, 1, decided(some(values(7), 6, 7)))
-    assert remains(file, 1, 2).has_quorum
-    assert not remains(file, 1, 2).may_lose
+    assert left.may_lose_writes
+    fill(file, 1, decided(slot_range(values(7), 6, 7)))
+    assert recover_from(file, 1, 2).has_quorum
+    assert not recover_from(file, 1, 2).may_lose_writes
 
 
 def digest(snapshot: Snapshot) -> str:
@@ -159,24 +159,24 @@ def digest(snapshot: Snapshot) -> str:
     return total.hexdigest()
 
 
-def test_quorum_that_is_left_is_seen(file: ClusterFile) -> None:
+def test_surviving_quorum_is_detected(file: ClusterFile) -> None:
     for node in (1, 2, 3):
         fill(file, node, decided(values(3)))
-    assert remains(file, 1, 2).has_quorum
-    assert not remains(file, 3).has_quorum
+    assert recover_from(file, 1, 2).has_quorum
+    assert not recover_from(file, 3).has_quorum
 
 
-def test_nothing_is_lost_where_every_deciding_quorum_has_a_survivor(tmp_path: Path) -> None:
-    four = cluster_file.found(tmp_path / "four", replicas=4, machines=MACHINES)
+def test_no_data_loss_if_every_write_quorum_has_a_surviving_node(tmp_path: Path) -> None:
+    four = cluster_file.bootstrap_cluster(tmp_path / "four", replicas=4, machines=MACHINES)
     for node in (1, 2):
         fill(four, node, decided(values(3)))
-    left = remains(four, 1, 2)
+    left = recover_from(four, 1, 2)
     assert not left.has_quorum
-    assert not left.may_lose
-    assert remains(four, 1).may_lose
+    assert not left.may_lose_writes
+    assert recover_from(four, 1).may_lose_writes
 
 
-def test_changes_in_the_recovered_log_say_who_is_missing(file: ClusterFile) -> None:
+def test_missing_nodes_follow_membership_changes_in_the_recovered_log(file: ClusterFile) -> None:
     before = file.configurations().latest
     gone = Member(9, 5, Part.VOTER, "tcp://127.0.0.1:7009")
     members = (before.members[0], gone)
@@ -187,28 +187,28 @@ def test_changes_in_the_recovered_log_say_who_is_missing(file: ClusterFile) -> N
         slot: Value(None, b"") for slot in range(4, file.alpha + 6)
     }
     fill(file, 1, decided(known))
-    left = remains(file, 1)
-    assert [each.version for each in left.live] == [2]
+    left = recover_from(file, 1)
+    assert [each.version for each in left.active_configurations] == [2]
     assert left.missing == (9,)
 
 
-def test_directories_that_hold_nothing_or_are_not_the_clusters_are_refused(
+def test_empty_duplicate_or_foreign_directories_are_rejected(
     file: ClusterFile, tmp_path: Path
 ) -> None:
     with pytest.raises(PlanRefused, match="contain no state"):
-        remains(file, 1, 2)
+        recover_from(file, 1, 2)
     with pytest.raises(PlanRefused, match="two directories belong to node 1"):
-        remains(file, 1, 1)
-    other = cluster_file.found(tmp_path / "other", replicas=1, machines=MACHINES)
+        recover_from(file, 1, 1)
+    other = cluster_file.bootstrap_cluster(tmp_path / "other", replicas=1, machines=MACHINES)
     with pytest.raises(PlanRefused, match="belongs to cluster"):
-        read_survivors(file, [other.data_directory(1)])
+        read_sources(file, [other.data_directory(1)])
 
 
 def test_directory_that_a_node_still_uses_is_refused(file: ClusterFile) -> None:
     storage = service.open_storage(file, 1)
     try:
         with pytest.raises(PlanRefused, match="is still running"):
-            remains(file, 1)
+            recover_from(file, 1)
     finally:
         storage.close()
 
@@ -220,14 +220,14 @@ async def _read(file: ClusterFile) -> None:
         assert found.item.value == b"9"
 
 
-def test_recovered_cluster_runs_with_the_state_and_the_survivors_are_untouched(
+def test_recovered_cluster_serves_the_state_and_sources_are_unmodified(
     file: ClusterFile, tmp_path: Path
 ) -> None:
     known = values(9)
-    fill(file, 1, [*decided(some(known, 8, 8)), *accepted(OLD, {9: known[9]})], state(7))
+    fill(file, 1, [*decided(slot_range(known, 8, 8)), *accepted(OLD, {9: known[9]})], state(7))
     before = contents(file.data_directory(1))
     wanted = BootstrapPlan(tmp_path / "new", memory_urls(3), file, "segments")
-    made = bootstrap_from(recovered_state(file, remains(file, 1)), wanted)
+    made = bootstrap_from(build_snapshot(file, recover_from(file, 1)), wanted)
     assert contents(file.data_directory(1)) == before
     assert made.cluster != file.cluster
     trio.run(_read, made)

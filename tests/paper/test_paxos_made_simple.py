@@ -42,7 +42,7 @@ from paxos.core.records import (
 )
 from paxos.core.replica import Role
 from paxos.core.value import NOOP, Value
-from paxos.testing.stepped import Stepped
+from paxos.testing.stepped import SteppedCluster
 
 V, W = Value(1, b"v"), Value(2, b"w")
 NOW = Instant(1.0, 1_000_000)
@@ -86,7 +86,7 @@ def promise_of(ballot: Ballot, held: Holdings) -> Promise:
     return Promise(ballot, 0, None, 0, 0, 0, reports)
 
 
-def led(proposer: Proposer, promises: dict[Voter, Holdings]) -> Ballot:
+def run_phase1(proposer: Proposer, promises: dict[Voter, Holdings]) -> Ballot:
     """Run phase 1 of a proposer with these answers; return its ballot."""
     proposer.campaign(BALLOT_ZERO, 0, {}, NOW)
     for voter, held in promises.items():
@@ -117,7 +117,7 @@ def test_p1_acceptor_may_accept_more_than_one_proposal() -> None:
     assert (held.ballot, held.value) == (Ballot(2, 2), W)
 
 
-def test_choosing_majority_accepted_is_chosen_and_less_is_not() -> None:
+def test_value_is_chosen_only_when_a_majority_accepts_it() -> None:
     """2.1: "a value is chosen when a single proposal has been accepted by a majority"."""
     learner = Learner(CONFIGURATIONS)
     ballot = Ballot(1, 1)
@@ -127,7 +127,7 @@ def test_choosing_majority_accepted_is_chosen_and_less_is_not() -> None:
     assert learner.handle_accepted(VOTERS[1], Accepted(ballot, 1, 0)) == V
 
 
-def test_choosing_any_two_majorities_share_an_acceptor() -> None:
+def test_any_two_majorities_share_an_acceptor() -> None:
     """2.1: "any two majorities have at least one acceptor in common", for 1 to 7 acceptors."""
     for count in range(1, 8):
         voters = [Voter(node, 1) for node in range(1, count + 1)]
@@ -139,7 +139,7 @@ def test_choosing_any_two_majorities_share_an_acceptor() -> None:
         assert all(a & b for a in phase1 for b in phase2)
 
 
-def test_choosing_votes_of_different_proposals_are_not_added_up() -> None:
+def test_votes_for_different_ballots_are_not_combined() -> None:
     """2.1: what is chosen is a *proposal*: acceptances of two numbers do not make a majority."""
     learner = Learner(CONFIGURATIONS)
     learner.count_at(Ballot(2, 1))
@@ -148,7 +148,7 @@ def test_choosing_votes_of_different_proposals_are_not_added_up() -> None:
     assert learner.handle_accepted(VOTERS[1], Accepted(Ballot(2, 1), 1, 0)) is None
 
 
-def test_choosing_one_acceptor_that_answers_twice_counts_once() -> None:
+def test_duplicate_votes_of_one_acceptor_count_once() -> None:
     """2.1: a majority is a set of acceptors, not a number of messages."""
     learner = Learner(CONFIGURATIONS)
     learner.count_at(Ballot(1, 1))
@@ -157,7 +157,7 @@ def test_choosing_one_acceptor_that_answers_twice_counts_once() -> None:
         assert learner.handle_accepted(VOTERS[0], Accepted(Ballot(1, 1), 1, 0)) is None
 
 
-def test_choosing_acceptance_by_another_incarnation_of_a_voter_does_not_count() -> None:
+def test_vote_of_another_incarnation_of_a_voter_does_not_count() -> None:
     """2.1 with 2.5: an acceptor that lost its memory is another acceptor."""
     learner = Learner(CONFIGURATIONS)
     learner.count_at(Ballot(1, 1))
@@ -169,7 +169,7 @@ def test_choosing_acceptance_by_another_incarnation_of_a_voter_does_not_count() 
 def test_p2c_proposer_with_no_reported_value_proposes_its_own() -> None:
     """2.1, P2c (a): no acceptor of a majority has accepted anything, so any value will do."""
     proposer = new_proposer()
-    ballot = led(proposer, {VOTERS[0]: {}, VOTERS[1]: {}})
+    ballot = run_phase1(proposer, {VOTERS[0]: {}, VOTERS[1]: {}})
     proposer.submit(7, b"mine")
     (proposal,) = proposer.propose(0, 0, NOW)
     assert (proposal.ballot, proposal.slot, proposal.value.commands) == (ballot, 1, b"mine")
@@ -178,7 +178,7 @@ def test_p2c_proposer_with_no_reported_value_proposes_its_own() -> None:
 def test_p2c_proposer_takes_the_value_of_the_highest_numbered_proposal_reported() -> None:
     """2.1, P2c (b): v is the value of the highest-numbered proposal accepted in the majority."""
     proposer = new_proposer(issued=Ballot(5, 1))
-    led(proposer, {VOTERS[1]: {1: (Ballot(2, 2), V)}, VOTERS[2]: {1: (Ballot(3, 3), W)}})
+    run_phase1(proposer, {VOTERS[1]: {1: (Ballot(2, 2), V)}, VOTERS[2]: {1: (Ballot(3, 3), W)}})
     proposer.submit(7, b"mine")
     assert proposer.propose(0, 0, NOW)[0].value == W
 
@@ -188,7 +188,9 @@ def test_p2c_highest_report_wins_in_whatever_order_it_arrives() -> None:
     for order in itertools.permutations(VOTERS):
         proposer = new_proposer(issued=Ballot(5, 1))
         reports = {VOTERS[0]: Ballot(1, 1), VOTERS[1]: Ballot(4, 2), VOTERS[2]: Ballot(3, 3)}
-        led(proposer, {v: {1: (reports[v], Value(0, str(reports[v]).encode()))} for v in order})
+        run_phase1(
+            proposer, {v: {1: (reports[v], Value(0, str(reports[v]).encode()))} for v in order}
+        )
         assert proposer.propose(0, 0, NOW)[0].value.commands == b"4.2"
 
 
@@ -308,7 +310,7 @@ def test_p1a_acceptance_is_a_promise_too() -> None:
     assert isinstance(answer(accept(acceptor, Ballot(4, 2), W, slot=2)), Nack)
 
 
-def test_phase1_prepare_below_the_promise_is_refused_and_the_proposer_told() -> None:
+def test_phase1_prepare_below_the_promise_gets_a_nack() -> None:
     """2.2: an acceptor may ignore an old prepare, and should inform the proposer of it."""
     acceptor = new_acceptor()
     prepare(acceptor, Ballot(3, 3))
@@ -316,7 +318,7 @@ def test_phase1_prepare_below_the_promise_is_refused_and_the_proposer_told() -> 
     assert acceptor.promised == Ballot(3, 3)
 
 
-def test_phase1_prepare_repeated_is_answered_again_behind_earlier_writes() -> None:
+def test_phase1_duplicate_prepare_gets_the_same_promise_without_a_write() -> None:
     """2.2: messages may be duplicated; the second answer says the same and writes nothing."""
     acceptor = new_acceptor()
     first, second = prepare(acceptor, Ballot(3, 3)), prepare(acceptor, Ballot(3, 3))
@@ -328,14 +330,14 @@ def test_phase1_prepare_repeated_is_answered_again_behind_earlier_writes() -> No
 def test_phase2_proposer_without_a_majority_of_promises_proposes_nothing() -> None:
     """2.2, phase 2 (a): only with responses from a majority may a proposal be issued."""
     proposer = new_proposer()
-    led(proposer, {VOTERS[0]: {}})
+    run_phase1(proposer, {VOTERS[0]: {}})
     proposer.submit(7, b"mine")
     assert proposer.propose(0, 0, NOW) == []
 
 
-def test_phase2_accept_requests_go_to_acceptors_that_never_promised_too() -> None:
+def test_phase2_accept_is_also_sent_to_acceptors_that_did_not_promise() -> None:
     """2.2: "This need not be the same set of acceptors that responded to the initial requests."."""
-    cluster = Stepped()
+    cluster = SteppedCluster()
     cluster.run(1.5, lambda t: 3 not in (t.source, t.target))
     (leader,) = cluster.leaders()
     cluster.submit(leader, 1, OpenSession(5))
@@ -346,15 +348,15 @@ def test_phase2_accept_requests_go_to_acceptors_that_never_promised_too() -> Non
 def test_phase2_proposer_may_abandon_a_proposal_and_issue_another_with_a_new_number() -> None:
     """2.2: it is safe to abandon; each new proposal has a higher number."""
     proposer = new_proposer()
-    first = led(proposer, {VOTERS[0]: {}, VOTERS[1]: {}})
+    first = run_phase1(proposer, {VOTERS[0]: {}, VOTERS[1]: {}})
     proposer.submit(7, b"abandoned")
     proposer.propose(0, 0, NOW)
-    second = led(proposer, {VOTERS[0]: {}, VOTERS[1]: {}})
+    second = run_phase1(proposer, {VOTERS[0]: {}, VOTERS[1]: {}})
     assert second > first
     assert proposer.in_flight == {}
 
 
-def test_memory_an_acceptor_needs_only_its_promise_and_its_last_acceptance() -> None:
+def test_acceptor_recovers_from_only_its_promise_and_last_acceptance() -> None:
     """2.2: both are remembered over a failure, and nothing else is needed."""
     acceptor = new_acceptor((PromisedRecord(Ballot(4, 2)), AcceptedRecord(Ballot(4, 2), 1, V)))
     assert acceptor.promised == Ballot(4, 2)
@@ -366,9 +368,9 @@ def test_memory_an_acceptor_needs_only_its_promise_and_its_last_acceptance() -> 
 # --- 2.3 learning ---------------------------------------------------------------------------------
 
 
-def test_learning_only_an_accepted_value_by_a_majority_is_learned() -> None:
+def test_value_is_learned_only_after_a_majority_of_votes_arrives() -> None:
     """2.3: with the messages to the proposer lost, nobody learns; a repeated Accept finds out."""
-    cluster = Stepped()
+    cluster = SteppedCluster()
     cluster.run(1.5)
     (leader,) = cluster.leaders()
     cluster.submit(leader, 1, OpenSession(5))
@@ -379,9 +381,9 @@ def test_learning_only_an_accepted_value_by_a_majority_is_learned() -> None:
     assert [r.learner.decided_through for r in cluster.replicas.values()] == [1, 1, 1]
 
 
-def test_learning_chosen_but_unlearned_value_is_found_by_a_new_proposal() -> None:
+def test_chosen_but_unlearned_value_is_recovered_by_the_next_leader() -> None:
     """2.3: to find out, a learner can have a proposer issue a proposal: it gets the same v."""
-    cluster = Stepped()
+    cluster = SteppedCluster()
     cluster.run(1.5)
     (leader,) = cluster.leaders()
     cluster.submit(leader, 1, OpenSession(5))
@@ -399,7 +401,7 @@ def test_learning_chosen_but_unlearned_value_is_found_by_a_new_proposal() -> Non
 # --- 2.4 progress ---------------------------------------------------------------------------------
 
 
-def test_progress_two_proposers_that_keep_outbidding_choose_nothing() -> None:
+def test_dueling_proposers_choose_nothing() -> None:
     """2.4: the paper's schedule: p prepares, q prepares higher, p's accepts are refused, ..."""
     acceptor = new_acceptor()
     ballot = BALLOT_ZERO
@@ -411,10 +413,10 @@ def test_progress_two_proposers_that_keep_outbidding_choose_nothing() -> None:
         assert isinstance(answer(accept(acceptor, mine, V)), Nack)
 
 
-def test_progress_nodes_that_start_together_end_with_one_leader() -> None:
+def test_nodes_that_start_together_elect_one_leader() -> None:
     """2.4: a single distinguished proposer; randomised timeouts find one from a symmetric start."""
     for seed in range(20):
-        cluster = Stepped(voters=(1, 2, 3, 4, 5), seed=seed)
+        cluster = SteppedCluster(voters=(1, 2, 3, 4, 5), seed=seed)
         cluster.run(3.0)
         assert len(cluster.leaders()) == 1
 
@@ -422,7 +424,7 @@ def test_progress_nodes_that_start_together_end_with_one_leader() -> None:
 # --- 2.5 implementation ---------------------------------------------------------------------------
 
 
-def test_stable_storage_no_promise_or_acceptance_leaves_before_its_write() -> None:
+def test_promise_and_acceptance_are_persisted_before_they_are_sent() -> None:
     """2.5: "records its intended response in stable storage before actually sending"."""
     acceptor = new_acceptor()
     for effects in (prepare(acceptor, Ballot(1, 1)), accept(acceptor, Ballot(1, 1), V)):
@@ -431,7 +433,7 @@ def test_stable_storage_no_promise_or_acceptance_leaves_before_its_write() -> No
         assert effect.records
 
 
-def test_stable_storage_a_prepare_leaves_only_after_its_number_is_recorded() -> None:
+def test_ballot_is_persisted_before_prepare_is_sent() -> None:
     """2.5: each proposer remembers in stable storage the highest number it has tried to issue."""
     proposer = new_proposer()
     (effect,) = proposer.campaign(BALLOT_ZERO, 0, {}, NOW)
@@ -440,14 +442,14 @@ def test_stable_storage_a_prepare_leaves_only_after_its_number_is_recorded() -> 
     assert {send.to for send in effect.then} == {1, 2, 3}
 
 
-def test_numbers_two_proposers_never_share_one() -> None:
+def test_ballots_of_different_proposers_are_distinct() -> None:
     """2.5: "different proposers choose their numbers from disjoint sets of numbers"."""
     rounds = [BALLOT_ZERO.next_for(node) for node in (1, 2, 3)]
     assert len(set(rounds)) == 3
     assert rounds == sorted(rounds)
 
 
-def test_numbers_a_restarted_proposer_goes_above_every_number_it_issued() -> None:
+def test_restarted_proposer_uses_a_higher_ballot() -> None:
     """2.5: "begins phase 1 with a higher proposal number than any it has already used"."""
     before = new_proposer()
     (effect,) = before.campaign(Ballot(7, 3), 0, {}, NOW)
@@ -458,10 +460,10 @@ def test_numbers_a_restarted_proposer_goes_above_every_number_it_issued() -> Non
 
 
 @pytest.mark.parametrize("down", [11, 12, 13])
-def test_roles_separate_proposers_and_acceptors_decide_with_one_acceptor_down(down: int) -> None:
+def test_separate_proposers_and_acceptors_decide_with_one_acceptor_down(down: int) -> None:
     """2.1, 2.5: proposers that are no acceptors, acceptors that only accept, one of them dead."""
     apart = frozenset({Role.PROPOSER, Role.EXECUTOR})
-    cluster = Stepped(
+    cluster = SteppedCluster(
         voters=(11, 12, 13), voter_roles=frozenset({Role.ACCEPTOR}), others={1: apart, 2: apart}
     )
     cluster.stop(down)
@@ -476,10 +478,10 @@ def test_roles_separate_proposers_and_acceptors_decide_with_one_acceptor_down(do
     assert {cluster.replicas[node].executor.applied_through for node in (1, 2)} == {2}
 
 
-def test_roles_separate_nodes_with_two_of_three_acceptors_down_decide_nothing() -> None:
+def test_no_leader_is_elected_with_two_of_three_acceptors_down() -> None:
     """2.1: and no majority, no decision."""
     apart = frozenset({Role.PROPOSER, Role.EXECUTOR})
-    cluster = Stepped(
+    cluster = SteppedCluster(
         voters=(11, 12, 13), voter_roles=frozenset({Role.ACCEPTOR}), others={1: apart}
     )
     cluster.stop(11)
@@ -491,7 +493,7 @@ def test_roles_separate_nodes_with_two_of_three_acceptors_down_decide_nothing() 
 # --- 3 implementing a state machine ---------------------------------------------------------------
 
 
-def test_log_phase1_covers_all_slots_with_one_message_per_acceptor() -> None:
+def test_phase1_covers_all_slots_with_one_message_per_acceptor() -> None:
     """3: the leader "executes phase 1 for infinitely many instances" with one short message."""
     proposer = new_proposer()
     (effect,) = proposer.campaign(BALLOT_ZERO, 134, {}, NOW)
@@ -499,7 +501,7 @@ def test_log_phase1_covers_all_slots_with_one_message_per_acceptor() -> None:
     assert [send.message for send in effect.then] == [Prepare(proposer.ballot, 134)] * 3
 
 
-def test_log_the_papers_example_gaps_become_noops() -> None:
+def test_log_gaps_become_noops_as_in_the_example_of_the_paper() -> None:
     """3: the leader knows 1-134, 138, 139; phase 1 reports 135 and 140: 136 and 137 get no-ops."""
     proposer = new_proposer()
     proposer.campaign(BALLOT_ZERO, 134, {}, NOW)
@@ -523,11 +525,11 @@ def test_log_the_papers_example_gaps_become_noops() -> None:
     assert proposed[141].commands == b"next"
 
 
-def test_log_commands_wait_until_at_most_alpha_slots_are_undecided() -> None:
+def test_at_most_alpha_slots_are_in_flight() -> None:
     """3: with alpha = 3 a leader proposes i + 1 to i + alpha after 1 to i are chosen."""
     configurations = Configurations(Configuration(1, Quorums.majority(VOTERS)), alpha=3)
     proposer = Proposer(Voter(9, 1), configurations, BALLOT_ZERO, DEFAULT_LIMITS, DEFAULT_TIMING)
-    led(proposer, {VOTERS[0]: {}, VOTERS[1]: {}})
+    run_phase1(proposer, {VOTERS[0]: {}, VOTERS[1]: {}})
     slots = []
     for _ in range(6):
         proposer.submit(7, b"x")
@@ -537,9 +539,9 @@ def test_log_commands_wait_until_at_most_alpha_slots_are_undecided() -> None:
     assert [accept.slot for accept in proposer.propose(1, 0, NOW)] == [4]
 
 
-def test_log_every_command_is_executed_in_the_same_order_everywhere() -> None:
+def test_every_replica_executes_commands_in_the_same_order() -> None:
     """3: "the servers are all in the same state" after the same prefix."""
-    cluster = Stepped(machines=dict)
+    cluster = SteppedCluster(machines=dict)
     cluster.run(1.5)
     (leader,) = cluster.leaders()
     session = cluster.open_session(leader, 7)
@@ -550,9 +552,9 @@ def test_log_every_command_is_executed_in_the_same_order_everywhere() -> None:
     assert len({r.digest() for r in cluster.replicas.values()}) == 1
 
 
-def test_log_a_new_leader_keeps_what_the_old_one_decided() -> None:
+def test_new_leader_keeps_the_decisions_of_the_old_one() -> None:
     """3: leader failure: the new one completes the old one's instances, and goes on after them."""
-    cluster = Stepped()
+    cluster = SteppedCluster()
     cluster.run(1.5)
     (old,) = cluster.leaders()
     session = cluster.open_session(old, 7)
@@ -570,7 +572,7 @@ def test_log_a_new_leader_keeps_what_the_old_one_decided() -> None:
 FOUR = Configuration(2, Quorums.majority([Voter(node, 100 + node) for node in (4, 5, 6, 7)]))
 
 
-def test_reconfiguration_servers_of_slot_i_plus_alpha_follow_from_the_state_after_slot_i() -> None:
+def test_change_in_slot_i_sets_the_voters_of_slot_i_plus_alpha() -> None:
     """3: "The set of servers that execute instance i + alpha" is in "the state after" command i."""
     configurations = Configurations(Configuration(1, Quorums.majority(VOTERS)), alpha=3)
     learner = Learner(configurations)
@@ -586,11 +588,11 @@ def test_reconfiguration_servers_of_slot_i_plus_alpha_follow_from_the_state_afte
         assert votes[:-1] == [None] * (len(votes) - 1)
 
 
-def test_reconfiguration_a_leader_proposes_only_slots_whose_servers_it_knows() -> None:
+def test_leader_proposes_only_slots_whose_voters_are_known() -> None:
     """3: a leader can get only alpha commands ahead: later configurations are not yet decided."""
     configurations = Configurations(Configuration(1, Quorums.majority(VOTERS)), alpha=2)
     proposer = Proposer(Voter(9, 1), configurations, BALLOT_ZERO, DEFAULT_LIMITS, DEFAULT_TIMING)
-    led(proposer, {VOTERS[0]: {}, VOTERS[1]: {}})
+    run_phase1(proposer, {VOTERS[0]: {}, VOTERS[1]: {}})
     proposer.submit_change(Change(FOUR))
     for _ in range(3):
         proposer.submit(7, b"x")

@@ -15,15 +15,15 @@ def main(config: str) -> None:
         for _ in sys.stdin:
             lock = client.lock("it", seconds=SECONDS)
             lock.acquire()
-            tell(token=lock.token)
+            print_json(token=lock.token)
             written = 0
             while (done := client.config.transaction(lock.guard, put={"it": lock.token})).succeeded:
                 written = done.revision
-            tell(written=written, held=lock.held)
+            print_json(written=written, held=lock.held)
             lock.release()
 
 
-def tell(**fields: object) -> None:
+def print_json(**fields: object) -> None:
     print(json.dumps(fields), flush=True)
 
 

@@ -49,10 +49,10 @@ def elapsed(monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
     return slept
 
 
-Story = Callable[[Cluster, KeptLease], Awaitable[None]]
+Scenario = Callable[[Cluster, KeptLease], Awaitable[None]]
 
 
-def tell(story: Story, **named: Any) -> Cluster:
+def run_scenario(story: Scenario, **named: Any) -> Cluster:
     cluster = Cluster()
 
     async def main() -> None:
@@ -78,7 +78,7 @@ def tell(story: Story, **named: Any) -> Cluster:
 pytestmark = pytest.mark.usefixtures("elapsed")
 
 
-def test_lease_that_is_renewed_is_held_for_as_long_as_one_likes() -> None:
+def test_renewed_lease_is_held_until_dropped() -> None:
     async def story(cluster: Cluster, kept: KeptLease) -> None:
         await trio.sleep(100)
         assert not kept.lost
@@ -88,10 +88,10 @@ def test_lease_that_is_renewed_is_held_for_as_long_as_one_likes() -> None:
         assert cluster.ended == [1]
         assert kept.lost
 
-    tell(story)
+    run_scenario(story)
 
 
-def test_holder_believes_for_nine_tenths_from_when_it_first_sent_what_was_answered() -> None:
+def test_lease_is_lost_at_90_percent_of_ttl_after_last_acked_renewal_was_sent() -> None:
     async def story(cluster: Cluster, kept: KeptLease) -> None:
         told = trio.Event()
         kept.when_lost(told.set)
@@ -109,10 +109,10 @@ def test_holder_believes_for_nine_tenths_from_when_it_first_sent_what_was_answer
         assert kept.lost  # permanently
         assert cluster.ended == [1]
 
-    tell(story)
+    run_scenario(story)
 
 
-def test_renewal_of_unknown_outcome_is_tried_again() -> None:
+def test_renewal_with_unknown_outcome_is_retried() -> None:
     async def story(cluster: Cluster, kept: KeptLease) -> None:
         async def unknown() -> None:
             cluster.answer = trio.lowlevel.checkpoint
@@ -124,10 +124,10 @@ def test_renewal_of_unknown_outcome_is_tried_again() -> None:
         await trio.sleep(100)
         assert not kept.lost
 
-    tell(story)
+    run_scenario(story)
 
 
-def test_lease_that_the_cluster_says_is_over_is_lost_at_once() -> None:
+def test_lease_is_lost_immediately_when_the_cluster_reports_it_expired() -> None:
     async def story(cluster: Cluster, kept: KeptLease) -> None:
         async def over() -> None:
             raise LeaseEnded(1)
@@ -141,10 +141,10 @@ def test_lease_that_the_cluster_says_is_over_is_lost_at_once() -> None:
         kept.when_lost(late.set)
         assert late.is_set()
 
-    tell(story)
+    run_scenario(story)
 
 
-def test_lease_is_lost_while_the_machine_sleeps(elapsed: SimpleNamespace) -> None:
+def test_lease_is_lost_during_system_suspend(elapsed: SimpleNamespace) -> None:
     async def story(cluster: Cluster, kept: KeptLease) -> None:
         told = trio.Event()
         kept.when_lost(told.set)
@@ -155,10 +155,10 @@ def test_lease_is_lost_while_the_machine_sleeps(elapsed: SimpleNamespace) -> Non
         assert trio.current_time() <= 0.5 + leases.SLEEP_MAX_S
         assert cluster.renewals == []
 
-    tell(story)
+    run_scenario(story)
 
 
-def test_what_can_be_written_anew_is_lost_only_with_its_client() -> None:
+def test_expired_lease_with_a_recreate_callback_is_replaced() -> None:
     written = []
 
     async def renewed(_store: Any, lease: int) -> None:
@@ -173,10 +173,10 @@ def test_what_can_be_written_anew_is_lost_only_with_its_client() -> None:
         await trio.sleep(50)
         assert (written, kept.lease, kept.lost) == ([2], 2, False)
 
-    tell(story, renewed=renewed)
+    run_scenario(story, renewed=renewed)
 
 
-def test_copy_in_a_forked_process_holds_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_forked_child_neither_holds_nor_revokes_the_lease(monkeypatch: pytest.MonkeyPatch) -> None:
     async def story(cluster: Cluster, kept: KeptLease) -> None:
         with monkeypatch.context() as child:
             child.setattr(os, "getpid", lambda: 1)
@@ -186,4 +186,4 @@ def test_copy_in_a_forked_process_holds_nothing(monkeypatch: pytest.MonkeyPatch)
         assert not kept.lost
         assert cluster.ended == []
 
-    tell(story)
+    run_scenario(story)

@@ -12,7 +12,7 @@ import trio
 
 import paxos
 from paxos import blocking
-from paxos.client.sync.wrappers import AsyncAdapter, finished
+from paxos.client.sync.wrappers import AsyncAdapter, run_sync
 from statemachines.common.errors import LeaseLost
 from statemachines.edge_config.client import EdgeConfigClient
 from tests.client.ways import MACHINES
@@ -57,11 +57,11 @@ def test_asyncio_block_is_cancelled_when_its_lock_is_lost() -> None:
     asyncio.run(main())
 
 
-def test_thread_is_told_when_it_asks_and_at_the_end_of_its_block() -> None:
+def test_blocking_lock_raises_lease_lost_on_check_and_on_exit() -> None:
     with blocking.open_local(MACHINES, replicas=1) as client:
         lock = client.lock("it", seconds=SECONDS)
         with pytest.raises(LeaseLost, match="'it' was lost"), lock:
-            finished(end_lease(AsyncAdapter(client), lock))
+            run_sync(end_lease(AsyncAdapter(client), lock))
             while lock.held:
                 client.barrier()
             with pytest.raises(LeaseLost):
@@ -70,7 +70,7 @@ def test_thread_is_told_when_it_asks_and_at_the_end_of_its_block() -> None:
             pass
 
 
-def test_item_of_a_consumer_that_lost_its_lease_goes_to_another() -> None:
+def test_queue_item_is_redelivered_after_its_consumer_loses_the_lease() -> None:
     async def main() -> None:
         async with paxos.open_local(MACHINES, replicas=1) as client:
             queue = client.queue("uploads")
@@ -85,7 +85,7 @@ def test_item_of_a_consumer_that_lost_its_lease_goes_to_another() -> None:
     trio.run(main)
 
 
-def test_entry_of_a_registry_comes_back_after_its_lease_ended() -> None:
+def test_registry_entry_is_recreated_after_its_lease_is_revoked() -> None:
     async def main() -> None:
         async with paxos.open_local(MACHINES, replicas=1) as client:
             cameras = client.registry("cameras")
@@ -109,7 +109,7 @@ async def one_node() -> AsyncIterator[Any]:
         yield cluster
 
 
-def test_client_that_is_closed_ends_its_leases() -> None:
+def test_closing_a_client_revokes_its_leases() -> None:
     async def main() -> None:
         async with one_node() as cluster, paxos.open_client(cluster) as other:
             async with paxos.open_client(cluster) as client:

@@ -16,16 +16,16 @@ import trio
 
 import paxos
 from paxos.client.client import running
-from paxos.client.recipes import OffersRecipes
-from paxos.client.sync.wrappers import AsyncAdapter, finished
+from paxos.client.recipes import RecipesMixin
+from paxos.client.sync.wrappers import AsyncAdapter, run_sync
 from statemachines.edge_config.client import EdgeConfigClient
 from statemachines.recipes.queue import Queue
-from tests.client.ways import MACHINES, WAYS, Awaited
+from tests.client.ways import FLAVORS, MACHINES, Awaited
 
 MOMENTS = ["unsent", "in flight", "applied"]
 
 
-class Faulty(OffersRecipes):
+class FaultyClient(RecipesMixin):
     """A client that injects one fault at its request ``number``, counted from 0."""
 
     def __init__(self, client: Any, number: int, moment: str, fault: Callable[[], Any]) -> None:
@@ -132,10 +132,10 @@ CANCELLATIONS = [
 
 async def with_fault(client: Any, how: Any, number: int, moment: str, use: Any) -> tuple[Any, bool]:
     """Return the result of ``use``, and whether it made enough requests to trigger the fault."""
-    made: list[Faulty] = []
+    made: list[FaultyClient] = []
 
     async def call(fault: Any) -> Any:
-        made.append(Faulty(client, number, moment, fault))
+        made.append(FaultyClient(client, number, moment, fault))
         return await use(made[0])
 
     result = await how(call)
@@ -144,8 +144,10 @@ async def with_fault(client: Any, how: Any, number: int, moment: str, use: Any) 
 
 
 @pytest.mark.parametrize("moment", MOMENTS)
-@pytest.mark.parametrize(("way", "how"), [*CANCELLATIONS, *((w, unknown_outcome) for w in WAYS)])
-def test_get_returns_the_item_or_leaves_it_first(way: str, how: Any, moment: str) -> None:
+@pytest.mark.parametrize(("way", "how"), [*CANCELLATIONS, *((w, unknown_outcome) for w in FLAVORS)])
+def test_interrupted_get_returns_the_item_or_leaves_it_at_the_head(
+    way: str, how: Any, moment: str
+) -> None:
     async def scenario(client: Any) -> None:
         queue = client.queue("q")
         for number in count():
@@ -161,7 +163,7 @@ def test_get_returns_the_item_or_leaves_it_first(way: str, how: Any, moment: str
                 assert number > 4
                 return
 
-    WAYS[way](scenario)
+    FLAVORS[way](scenario)
 
 
 async def hold(held: Any) -> None:
@@ -190,7 +192,7 @@ def test_cancelled_recipe_holds_nothing(way: str, how: Any, recipe: str) -> None
                 if not struck:
                     break
 
-    WAYS[way](scenario)
+    FLAVORS[way](scenario)
 
 
 @pytest.mark.parametrize(("way", "how"), CANCELLATIONS)
@@ -214,7 +216,7 @@ def test_cancelled_take_leaves_the_item_unless_its_block_ran(way: str, how: Any)
                 if not struck:
                     break
 
-    WAYS[way](scenario)
+    FLAVORS[way](scenario)
 
 
 @pytest.mark.parametrize(("way", "how"), CANCELLATIONS)
@@ -230,7 +232,7 @@ def test_cancelled_put_and_add_are_applied_at_most_once(way: str, how: Any) -> N
         assert len(await client.config.list("queue/q/@/items/")) == 5
         assert await client.counter("n").get() == 2
 
-    WAYS[way](scenario)
+    FLAVORS[way](scenario)
 
 
 DELETE = 5
@@ -250,11 +252,11 @@ def test_item_that_another_consumer_got_meanwhile_is_not_restored(moment: str) -
 
         await queue.put("it")
         with pytest.raises(paxos.OutcomeUnknown):
-            await Queue(Faulty(client, DELETE, moment, fault), "q").get()
+            await Queue(FaultyClient(client, DELETE, moment, fault), "q").get()
         left = [entry.value for entry in await client.config.list("queue/q/@/items/")]
         assert (got, left) == ((["it"], []) if moment == "unsent" else ([], ["it"]))
 
-    WAYS["trio"](scenario)
+    FLAVORS["trio"](scenario)
 
 
 @pytest.mark.parametrize("number", [0, 1])
@@ -278,12 +280,12 @@ def test_restore_of_unknown_outcome_is_retried_and_applied_once(number: int) -> 
 
         await queue.put("it")
         with pytest.raises(paxos.OutcomeUnknown):
-            await Queue(Faulty(client, DELETE, "applied", fault), "q").get()
+            await Queue(FaultyClient(client, DELETE, "applied", fault), "q").get()
         await client.end_leases()
         got += [entry.value for entry in await client.config.list("queue/q/@/items/")]
         assert got == ["it"]
 
-    WAYS["trio"](scenario)
+    FLAVORS["trio"](scenario)
 
 
 def test_cancelling_the_client_together_with_get_loses_no_item() -> None:
@@ -294,7 +296,7 @@ def test_cancelling_the_client_together_with_get_loses_no_item() -> None:
                 async with running(
                     other.endpoints, other._transport_for, random.Random(1), timeout_s=10
                 ) as client:
-                    await Queue(Faulty(client, DELETE, "applied", fault), "q").get()
+                    await Queue(FaultyClient(client, DELETE, "applied", fault), "q").get()
 
             await other.queue("q").put("it")
             await trio_scope(call)
@@ -306,7 +308,7 @@ def test_cancelling_the_client_together_with_get_loses_no_item() -> None:
 @pytest.mark.parametrize("answered", [False, True])
 def test_asyncio_cancel_while_an_answer_crosses_threads_loses_no_item(answered: bool) -> None:
     async def scenario(client: Any) -> None:
-        queue, note = client.queue("q"), client._note
+        queue, note = client.queue("q"), client._queue_result
         await queue.put("it")
         answers = count()
 
@@ -318,13 +320,13 @@ def test_asyncio_cancel_while_an_answer_crosses_threads_loses_no_item(answered: 
 
             note(cancel if next(answers) == DELETE else ended, value, error)
 
-        client._note = noted
+        client._queue_result = noted
         task = asyncio.create_task(queue.get())
         await asyncio.wait([task])
         assert task.cancelled()
         assert await queue.get(wait=0) == "it"
 
-    WAYS["asyncio"](scenario)
+    FLAVORS["asyncio"](scenario)
 
 
 def test_sigint_while_the_delete_is_applied_loses_no_item() -> None:
@@ -352,7 +354,7 @@ def test_ctrl_c_just_after_the_coroutine_returned_undoes_the_call(
     calls = count()
 
     def interrupted(coroutine: Any) -> Any:
-        result = finished(coroutine)
+        result = run_sync(coroutine)
         if next(calls) == 0:
             raise KeyboardInterrupt
         return result

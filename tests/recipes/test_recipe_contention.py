@@ -11,14 +11,14 @@ import trio
 
 import paxos
 from statemachines.edge_config import format as form
-from statemachines.recipes.barrier import Barrier, _met, meet
+from statemachines.recipes.barrier import Barrier, _wait_for_release, wait_at_barrier
 from statemachines.recipes.lock import Lock
 from statemachines.recipes.semaphore import Semaphore
-from statemachines.recipes.wait_queue import keys_below
+from statemachines.recipes.wait_queue import list_keys
 from tests.client.ways import MACHINES
 
 
-class Watched:
+class CountingClient:
     """A client that counts watches and bytes read, and can lose one response."""
 
     def __init__(self, client: Any) -> None:
@@ -48,7 +48,7 @@ class Watched:
         return answer
 
 
-class Listing(Watched):
+class ListingClient(CountingClient):
     """A client of a node without the position query. It lists all waiters, as release 0.4.0 did."""
 
     async def query(self, machine: str, query: bytes, level: str) -> Any:
@@ -78,7 +78,7 @@ async def until_waiting(client: Any, prefix: str, count: int) -> None:
 
 def test_lock_serves_in_order_and_wakes_only_the_next() -> None:
     async def scenario(client: Any) -> None:
-        watched = Watched(client)
+        watched = CountingClient(client)
         served: list[tuple[int, int]] = []
         inside = 0
 
@@ -114,7 +114,7 @@ def test_ten_times_the_waiters_read_at_most_fifteen_times_the_bytes(recipe: str)
     read = []
 
     async def scenario(client: Any) -> None:
-        watched = Watched(client)
+        watched = CountingClient(client)
 
         async def contend(number: int) -> None:
             async with RECIPES[recipe](watched, number):
@@ -133,7 +133,7 @@ def test_ten_times_the_waiters_read_at_most_fifteen_times_the_bytes(recipe: str)
 
 
 @pytest.mark.parametrize("recipe", RECIPES)
-def test_waiters_that_list_and_waiters_that_look_up_share_one_queue(recipe: str) -> None:
+def test_waiters_with_and_without_the_position_query_share_one_queue(recipe: str) -> None:
     async def scenario(client: Any) -> None:
         served: list[int] = []
         inside: set[int] = set()
@@ -142,7 +142,7 @@ def test_waiters_that_list_and_waiters_that_look_up_share_one_queue(recipe: str)
             return recipe == "shared lock" and number % 4 > 0
 
         async def contend(number: int) -> None:
-            async with RECIPES[recipe](Listing(client) if number % 3 else client, number):
+            async with RECIPES[recipe](ListingClient(client) if number % 3 else client, number):
                 inside.add(number)
                 served.append(number)
                 await client.read_barrier()
@@ -159,7 +159,7 @@ def test_waiters_that_list_and_waiters_that_look_up_share_one_queue(recipe: str)
     run(scenario)
 
 
-def test_waiter_that_gives_up_leaves_nothing_and_lets_the_next_one_on() -> None:
+def test_canceled_waiter_leaves_no_key_and_does_not_block_the_next() -> None:
     async def scenario(client: Any) -> None:
         got = trio.Event()
 
@@ -186,9 +186,9 @@ def test_waiter_that_gives_up_leaves_nothing_and_lets_the_next_one_on() -> None:
 
 
 @pytest.mark.parametrize("unheard", [1, 2, 3])
-def test_lock_of_unknown_outcome_is_held_by_nobody(unheard: int) -> None:
+def test_lock_is_free_after_a_request_with_unknown_outcome(unheard: int) -> None:
     async def scenario(client: Any) -> None:
-        watched = Watched(client)
+        watched = CountingClient(client)
         watched.unheard = unheard  # the lease, the key, or the end of the lease
         if unheard < 3:
             with pytest.raises(paxos.OutcomeUnknown):
@@ -228,7 +228,7 @@ def test_writers_and_readers_take_turns_in_order() -> None:
     run(scenario)
 
 
-def test_semaphore_lets_in_no_more_than_it_has_places() -> None:
+def test_semaphore_admits_no_more_holders_than_its_permits() -> None:
     async def scenario(client: Any) -> None:
         inside = most = done = 0
         full = trio.Event()
@@ -254,7 +254,7 @@ def test_semaphore_lets_in_no_more_than_it_has_places() -> None:
     run(scenario)
 
 
-def test_meetings_of_four_let_sixteen_go_on_four_at_a_time() -> None:
+def test_barrier_of_four_blocks_three_callers_and_releases_sixteen() -> None:
     async def scenario(client: Any) -> None:
         gone = 0
 
@@ -282,10 +282,12 @@ def barrier_bytes_read(callers: int, size: int) -> int:
     read = []
 
     async def scenario(client: Any) -> None:
-        watched = Watched(client)
+        watched = CountingClient(client)
         async with trio.open_nursery() as nursery:
             for _ in range(callers):
-                nursery.start_soon(partial(meet, watched, "it", size, seconds=60, wait=None))
+                nursery.start_soon(
+                    partial(wait_at_barrier, watched, "it", size, seconds=60, wait=None)
+                )
         read.append(watched.bytes_read)
 
     run(scenario)
@@ -305,23 +307,23 @@ def test_barrier_with_a_burst_of_many_groups_reads_a_bounded_amount_per_caller()
 class ListingBarrier(Barrier):
     """The barrier up to release 0.5.0, in which every caller lists all waiters."""
 
-    async def _gather(self, store: Any, mine: Any) -> None:
+    async def _form_groups(self, store: Any, ticket: Any) -> None:
         while True:
-            present, _ = await keys_below(store, self._prefix)
+            present, _ = await list_keys(store, self._prefix)
             waiting = [item for item in present if item.version == 1]
-            if len(waiting) < self._size or all(item.key != mine.key for item in waiting):
+            if len(waiting) < self._size or all(item.key != ticket.key for item in waiting):
                 break
-            await self._open(store, waiting[: self._size])
-        await _met(store, mine.key)
+            await self._release_group(store, waiting[: self._size])
+        await _wait_for_release(store, ticket.key)
 
 
-def test_barrier_shared_with_released_clients_and_nodes_releases_only_whole_groups() -> None:
+def test_barrier_shared_with_older_clients_and_nodes_releases_only_whole_groups() -> None:
     async def scenario(client: Any) -> None:
-        kinds = [(Barrier, client), (ListingBarrier, client), (Barrier, Listing(client))]
+        kinds = [(Barrier, client), (ListingBarrier, client), (Barrier, ListingClient(client))]
         async with trio.open_nursery() as nursery:
             for number in range(40):
                 kind, connection = kinds[number % 3]
-                nursery.start_soon(kind(connection, "it", 4, seconds=60)._pass)
+                nursery.start_soon(kind(connection, "it", 4, seconds=60)._arrive_and_wait)
         released: Counter[int] = Counter()
         async for change in client.config.watch("meeting/", after=0):
             if change.value == b"met":
@@ -333,7 +335,7 @@ def test_barrier_shared_with_released_clients_and_nodes_releases_only_whole_grou
     run(scenario)
 
 
-def test_who_leaves_a_meeting_is_not_counted() -> None:
+def test_barrier_does_not_count_a_caller_that_timed_out() -> None:
     async def scenario(client: Any) -> None:
         with pytest.raises(TimeoutError):
             await client.meet("start", 2, wait=0.05)

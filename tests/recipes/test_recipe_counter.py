@@ -10,11 +10,11 @@ import trio
 import paxos
 from statemachines.edge_config.client import RequestInvalid
 from statemachines.recipes.counter import add_command
-from tests.client.ways import MACHINES, WAYS
+from tests.client.ways import FLAVORS, MACHINES
 
 
-@pytest.mark.parametrize("run", WAYS.values(), ids=WAYS)
-def test_counter_adds_and_tells_the_sum(run: Any) -> None:
+@pytest.mark.parametrize("run", FLAVORS.values(), ids=FLAVORS)
+def test_counter_add_returns_the_new_total(run: Any) -> None:
     async def scenario(client: Any) -> None:
         visitors = client.counter("site-7/visitors")
         assert await visitors.get() == 0
@@ -27,8 +27,8 @@ def test_counter_adds_and_tells_the_sum(run: Any) -> None:
     run(scenario)
 
 
-@pytest.mark.parametrize("run", WAYS.values(), ids=WAYS)
-def test_counter_refuses_what_it_cannot_count(run: Any) -> None:
+@pytest.mark.parametrize("run", FLAVORS.values(), ids=FLAVORS)
+def test_counter_rejects_non_integers_overflow_and_invalid_names(run: Any) -> None:
     async def scenario(client: Any) -> None:
         with pytest.raises(TypeError, match="must be an int"):
             await client.counter("visitors").add(0.5)
@@ -47,7 +47,7 @@ def test_counter_refuses_what_it_cannot_count(run: Any) -> None:
     run(scenario)
 
 
-def test_counter_that_many_add_to_misses_and_repeats_nothing() -> None:
+def test_concurrent_additions_are_each_applied_once() -> None:
     async def main() -> None:
         made: list[int] = []
 
@@ -65,7 +65,7 @@ def test_counter_that_many_add_to_misses_and_repeats_nothing() -> None:
     trio.run(main)
 
 
-def test_counter_lets_through_who_is_overtaken_with_each_request() -> None:
+def test_slow_client_is_not_starved_by_concurrent_additions() -> None:
     async def scenario(client: Any) -> None:
         class Slow:
             query = client.query
@@ -76,8 +76,8 @@ def test_counter_lets_through_who_is_overtaken_with_each_request() -> None:
 
         assert await type(client.counter("visitors"))(Slow(), "visitors").add(100) == 101
 
-    WAYS["trio"](scenario)
+    FLAVORS["trio"](scenario)
 
 
-def test_addition_keeps_the_bytes_that_logs_hold() -> None:
+def test_add_command_encoding_is_stable() -> None:
     assert add_command("n", -12) == b"\x94\x01\x13\xa1n\xc4\x03-12"

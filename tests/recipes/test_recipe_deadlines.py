@@ -12,8 +12,8 @@ from trio.testing import MockClock
 import paxos
 from paxos.client import leases
 from statemachines.edge_config.client import EdgeConfigClient
-from statemachines.recipes.barrier import meet
-from tests.client.ways import MACHINES, WAYS
+from statemachines.recipes.barrier import wait_at_barrier
+from tests.client.ways import FLAVORS, MACHINES
 from tests.recipes.test_recipe_contention import keys, until_waiting
 from tests.statemachines.one_replica import pass_time
 
@@ -93,15 +93,15 @@ def test_call_outlasts_an_outage_that_is_shorter_than_its_wait(simulate: Any, ca
     simulate(scenario)
 
 
-@pytest.mark.parametrize("way", WAYS)
-def test_deadline_reaches_the_requests_of_every_client(way: str) -> None:
+@pytest.mark.parametrize("way", FLAVORS)
+def test_wait_deadline_works_with_every_client_api(way: str) -> None:
     async def scenario(client: Any) -> None:
         await client.queue("it").put("item")
         assert await client.queue("it").get(wait=30) == "item"
         with pytest.raises(TimeoutError, match="waiting for an item of the queue 'it'"):
             await client.queue("it").get(wait=0)
 
-    WAYS[way](scenario)
+    FLAVORS[way](scenario)
 
 
 @pytest.mark.parametrize(("callers", "available"), [(4, 20), (30, 30), (12, 5)])
@@ -135,7 +135,7 @@ def test_concurrent_calls_that_do_not_wait_fail_only_if_nothing_is_available(
 
 
 @pytest.mark.parametrize("wait", [0, 3])
-def test_stalled_waiter_does_not_hide_what_is_available(simulate: Any, wait: int) -> None:
+def test_stalled_waiter_does_not_block_available_items_or_permits(simulate: Any, wait: int) -> None:
     async def scenario(client: Any, start: Any) -> None:
         await start()
         async with client.lease() as lease:
@@ -150,7 +150,7 @@ def test_stalled_waiter_does_not_hide_what_is_available(simulate: Any, wait: int
     simulate(scenario)
 
 
-def test_suspend_cancels_a_holder_also_after_a_time_without_leases(
+def test_system_suspend_cancels_a_lock_holder_even_after_an_idle_period(
     simulate: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def scenario(client: Any, start: Any) -> None:
@@ -196,9 +196,9 @@ def test_barrier_caller_that_was_paused_past_its_lease_is_counted_once(
         async def arrive() -> None:
             if compacted:
                 with pytest.raises(paxos.LeaseLost):
-                    await meet(paused, "it", 2, seconds=10, wait=30)
+                    await wait_at_barrier(paused, "it", 2, seconds=10, wait=30)
             else:
-                await meet(paused, "it", 2, seconds=10, wait=30)
+                await wait_at_barrier(paused, "it", 2, seconds=10, wait=30)
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(arrive)
@@ -226,7 +226,7 @@ def test_barrier_caller_that_is_counted_at_its_deadline_returns(simulate: Any) -
 
     async def scenario(client: Any, start: Any) -> None:
         await start()
-        await meet(Late(client), "it", 2, seconds=10, wait=3)
+        await wait_at_barrier(Late(client), "it", 2, seconds=10, wait=3)
         assert await keys(client, "") == []
 
     simulate(scenario)

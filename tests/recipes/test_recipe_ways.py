@@ -8,9 +8,9 @@ import pytest
 
 from statemachines.common.errors import LeaseLost
 from statemachines.edge_config.client import RequestInvalid
-from tests.client.ways import WAYS
+from tests.client.ways import FLAVORS
 
-pytestmark = pytest.mark.parametrize("run", WAYS.values(), ids=WAYS)
+pytestmark = pytest.mark.parametrize("run", FLAVORS.values(), ids=FLAVORS)
 
 
 def test_lock_is_held_for_a_block_and_free_afterwards(run: Any) -> None:
@@ -62,7 +62,7 @@ def test_error_in_a_block_is_raised_and_frees_the_lock(run: Any) -> None:
     run(scenario)
 
 
-def test_shared_lock_is_held_by_several_and_keeps_others_out(run: Any) -> None:
+def test_shared_lock_allows_several_readers_and_excludes_writers(run: Any) -> None:
     async def scenario(client: Any) -> None:
         async with client.lock("map", shared=True), client.lock("map", shared=True, wait=0):
             with pytest.raises(TimeoutError):
@@ -74,7 +74,7 @@ def test_shared_lock_is_held_by_several_and_keeps_others_out(run: Any) -> None:
     run(scenario)
 
 
-def test_guard_refuses_what_a_former_holder_writes(run: Any) -> None:
+def test_lock_guard_fences_writes_of_a_former_holder(run: Any) -> None:
     async def scenario(client: Any) -> None:
         async with client.lock("calibration") as lock:
             guard = lock.guard
@@ -87,7 +87,7 @@ def test_guard_refuses_what_a_former_holder_writes(run: Any) -> None:
     run(scenario)
 
 
-def test_keys_put_with_a_lease_go_when_it_is_over(run: Any) -> None:
+def test_leased_keys_are_deleted_when_the_lease_ends(run: Any) -> None:
     async def scenario(client: Any) -> None:
         config = client.config
         async with client.lease(5) as lease:
@@ -102,7 +102,7 @@ def test_keys_put_with_a_lease_go_when_it_is_over(run: Any) -> None:
     run(scenario)
 
 
-def test_semaphore_has_as_many_places_as_it_says(run: Any) -> None:
+def test_semaphore_enforces_its_permit_count(run: Any) -> None:
     async def scenario(client: Any) -> None:
         with pytest.raises(ValueError, match="at least one place"):
             client.semaphore("gpu", 0)
@@ -117,7 +117,7 @@ def test_semaphore_has_as_many_places_as_it_says(run: Any) -> None:
     run(scenario)
 
 
-def test_elected_one_is_known_to_everybody(run: Any) -> None:
+def test_election_leader_is_visible_to_observers(run: Any) -> None:
     async def scenario(client: Any) -> None:
         office = client.elected("scheduler")
         assert await office.leader() is None
@@ -134,7 +134,7 @@ def test_elected_one_is_known_to_everybody(run: Any) -> None:
     run(scenario)
 
 
-def test_meeting_of_one_is_over_at_once_and_of_two_waits(run: Any) -> None:
+def test_meet_returns_for_one_caller_blocks_for_two_and_validates_the_count(run: Any) -> None:
     async def scenario(client: Any) -> None:
         await client.meet("start", 1)
         with pytest.raises(TimeoutError):
@@ -157,7 +157,7 @@ def test_barrier_with_a_name_waits_for_count_callers(run: Any) -> None:
     run(scenario)
 
 
-def test_barrier_refuses_a_mix_of_its_two_forms(run: Any) -> None:
+def test_barrier_rejects_incomplete_or_mixed_arguments(run: Any) -> None:
     async def scenario(client: Any) -> None:
         for arguments in ({"name": "start"}, {"count": 2}, {"wait": 1}, {"seconds": 1}):
             with pytest.raises(TypeError, match="a name and a count"):
@@ -182,7 +182,7 @@ def test_queue_gives_each_value_once_in_order(run: Any) -> None:
     run(scenario)
 
 
-def test_item_whose_block_fails_is_the_next_to_be_taken(run: Any) -> None:
+def test_queue_item_is_redelivered_first_if_its_consumer_raises(run: Any) -> None:
     async def scenario(client: Any) -> None:
         queue = client.queue("uploads")
         for value in (1, 2, 3):
@@ -198,7 +198,7 @@ def test_item_whose_block_fails_is_the_next_to_be_taken(run: Any) -> None:
     run(scenario)
 
 
-def test_registry_lists_who_is_there(run: Any) -> None:
+def test_registry_lists_its_live_entries(run: Any) -> None:
     async def scenario(client: Any) -> None:
         cameras = client.registry("cameras")
         assert list(await cameras.list()) == []
@@ -212,7 +212,7 @@ def test_registry_lists_who_is_there(run: Any) -> None:
     run(scenario)
 
 
-def test_lease_too_short_to_take_anything_ends_the_wait(run: Any) -> None:
+def test_acquire_fails_if_the_lease_is_too_short(run: Any) -> None:
     async def scenario(client: Any) -> None:
         with pytest.raises(LeaseLost, match="increase `seconds`"):
             await client.lock("map", seconds=1e-6).acquire()

@@ -55,7 +55,7 @@ def holder(config: Path) -> Iterator[Holder]:
     "times",
     [pytest.param(10, marks=pytest.mark.slow), pytest.param(200, marks=pytest.mark.nightly)],
 )
-def test_holder_stopped_past_its_lease_writes_nothing_once_another_has_the_lock(
+def test_holder_paused_past_its_lease_is_fenced_once_another_has_the_lock(
     times: int, tmp_path: Path
 ) -> None:
     with (

@@ -102,9 +102,9 @@ class Versioned(HandWritten):
     machine_version = 1
 
 
-def found(directory, replicas=1, storage="segments", feature=FEATURE, **limits):
+def create_cluster(directory, replicas=1, storage="segments", feature=FEATURE, **limits):
     """Create a cluster whose file names the unedited state machine."""
-    made = cluster.found(
+    made = cluster.bootstrap_cluster(
         directory / "cluster",
         replicas=replicas,
         machines={"shop": f"{__name__}:machine"},
@@ -147,7 +147,7 @@ def write(made, make=machine, commands=HISTORY):
     trio.run(run)
 
 
-def left(made, make=machine):
+def read_stock(made, make=machine):
     """Run the cluster, and return the stock of one article."""
 
     async def run():

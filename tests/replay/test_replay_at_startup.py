@@ -16,7 +16,7 @@ from paxos import typed
 from paxos.core.errors import MachineIncompatible, StatesDiffer
 from paxos.logging.flight_recorder import read_events
 from paxos.replay import record, recorder
-from paxos.replay.record import BOTH_NAMES, RESULTS_NAME, read_record
+from paxos.replay.record import RESULTS_GLOB, RESULTS_NAME, read_record
 from paxos.runtime import startup_progress
 from paxos.testing.replay import check_replay
 from statemachines.edge_config.machine import EdgeConfig
@@ -51,58 +51,58 @@ def refusal(made, make, node=1):
     ("storage", "feature", "make"),
     [("segments", 6, machine), ("sqlite", 5, machine), ("segments", 6, shop.Versioned)],
 )
-def test_single_node_refuses_changed_logic_and_starts_again_with_the_previous_code(
+def test_single_node_refuses_changed_logic_and_restarts_with_the_previous_code(
     tmp_path, storage, feature, make
 ):
-    made = shop.found(tmp_path, storage=storage, feature=feature)
+    made = shop.create_cluster(tmp_path, storage=storage, feature=feature)
     shop.write(made, make)
     why = refusal(made, partial(make, "result"))
     assert "Reserve" in why
     assert "Restore the previous code, or make the change in a new version" in why
     assert "the state after slot" in refusal(made, partial(make, "state"))
-    assert shop.left(made, partial(make, "reworded")) == 2
-    assert shop.left(made, make) == 2
+    assert shop.read_stock(made, partial(make, "reworded")) == 2
+    assert shop.read_stock(made, make) == 2
 
 
 def test_restart_replays_a_transactional_state_once_and_shows_progress(
     tmp_path, monkeypatch, state
 ):
-    made = shop.found(tmp_path, snapshot_entries=20)
+    made = shop.create_cluster(tmp_path, snapshot_entries=20)
     shop.write(made, commands=[*[Restock("a", 1)] * 22, Restock("b", 1), *shop.HISTORY])
     calls = []
     apply, restore = Restock.apply, typed.Machine.restore
     monkeypatch.setattr(Restock, "apply", lambda c, s, at: calls.append(c.sku) or apply(c, s, at))
     monkeypatch.setattr(typed.Machine, "restore", lambda m, c: calls.append("r") or restore(m, c))
     monkeypatch.setattr(startup_progress, "INTERVAL_S", 0)
-    assert shop.left(made) == 24
+    assert shop.read_stock(made) == 24
     assert calls.count("b") == calls.count("r") == (2 if state is shop.Shop else 1)
     steps = [each["event"] for each in read_events(made.data_directory(1)) if "percent" in each]
     assert list(dict.fromkeys(steps)) == ["restoring the snapshot", "replaying the log"]
 
 
-def test_last_command_counts_although_the_log_does_not_mark_it_as_decided(tmp_path):
-    made = shop.found(tmp_path)
+def test_last_command_is_checked_even_if_not_marked_decided(tmp_path):
+    made = shop.create_cluster(tmp_path)
     shop.write(made, commands=shop.HISTORY[:2])
     assert "Reserve(sku='a', count=1) was 4" in refusal(made, shop.edited)
 
 
-def test_operator_accepts_other_results_by_deleting_the_files_that_the_error_names(tmp_path):
-    made = shop.found(tmp_path)
+def test_deleting_the_results_record_lets_changed_code_start(tmp_path):
+    made = shop.create_cluster(tmp_path)
     shop.write(made)
     directory, accepting = made.data_directory(1), partial(machine, "accepts")
-    assert f"delete {directory / BOTH_NAMES}" in refusal(made, accepting)
-    for path in directory.glob(BOTH_NAMES):
+    assert f"delete {directory / RESULTS_GLOB}" in refusal(made, accepting)
+    for path in directory.glob(RESULTS_GLOB):
         path.unlink()
-    assert shop.left(made, accepting) == 2
+    assert shop.read_stock(made, accepting) == 2
     assert "Reserve(sku='b', count=1) was -1" in refusal(made, machine)
 
 
 @pytest.mark.parametrize("edit", ["", "result", "state"])
 def test_hand_written_machine_without_a_version_starts_with_a_warning(tmp_path, edit):
-    made = shop.found(tmp_path)
+    made = shop.create_cluster(tmp_path)
     shop.write(made, shop.HandWritten)
     with capture_logs() as events:
-        assert shop.left(made, partial(shop.HandWritten, edit)) == 2
+        assert shop.read_stock(made, partial(shop.HandWritten, edit)) == 2
     assert sum("replays to different" in each["event"] for each in events) == bool(edit)
 
 
@@ -118,7 +118,7 @@ async def confirmed(made, nodes):
 
 @pytest.mark.slow
 def test_all_nodes_restarted_together_refuse_changed_logic(tmp_path):
-    made = shop.found(tmp_path, replicas=3)
+    made = shop.create_cluster(tmp_path, replicas=3)
     shop.write(made, commands=[Restock("b", 0)])
 
     async def write_after_a_restart():
@@ -129,12 +129,12 @@ def test_all_nodes_restarted_together_refuse_changed_logic(tmp_path):
     trio.run(write_after_a_restart)
     for node in made.urls:
         assert "Reserve(sku='a', count=1)" in refusal(made, shop.edited, node)
-    assert shop.left(made) == 2
+    assert shop.read_stock(made) == 2
 
 
 @pytest.mark.slow
 def test_states_of_a_restarted_node_are_trusted_after_its_probation(tmp_path, monkeypatch):
-    made = shop.found(tmp_path, replicas=3)
+    made = shop.create_cluster(tmp_path, replicas=3)
     shop.write(made, commands=[Restock("b", 0)])
     monkeypatch.setattr(recorder, "PROBATION_S", 0.0)
 
@@ -151,7 +151,7 @@ def test_states_of_a_restarted_node_are_trusted_after_its_probation(tmp_path, mo
 @pytest.mark.parametrize("has_run", [True, pytest.param(False, marks=pytest.mark.slow)])
 @pytest.mark.parametrize(("edit", "diverges"), [("result", 1), ("result", 0), ("state", 0)])
 def test_correct_code_starts_after_faulty_code_has_caught_up(tmp_path, edit, diverges, has_run):
-    made = shop.found(tmp_path, replicas=3)
+    made = shop.create_cluster(tmp_path, replicas=3)
 
     async def run_faulty_code(slot):
         async with shop.running(made, partial(machine, edit), [3]) as (node,):
@@ -183,8 +183,8 @@ def test_correct_code_starts_after_faulty_code_has_caught_up(tmp_path, edit, div
     assert check_replay(made.data_directory(3), {"shop": machine}).commands == 5 + has_run
 
 
-def test_correct_code_starts_after_a_founding_node_was_outvoted(tmp_path):
-    made = shop.found(tmp_path, replicas=3)
+def test_correct_code_starts_after_an_initial_member_diverged(tmp_path):
+    made = shop.create_cluster(tmp_path, replicas=3)
 
     async def run_faulty_code(task_status):
         with pytest.raises(StatesDiffer):
@@ -199,7 +199,7 @@ def test_correct_code_starts_after_a_founding_node_was_outvoted(tmp_path):
                 await shop.submit(nodes)
 
     trio.run(run)
-    assert shop.left(made) == 2
+    assert shop.read_stock(made) == 2
 
 
 def flip_a_bit(path):
@@ -223,8 +223,8 @@ FAULTS = {
 
 
 @pytest.mark.parametrize("fault", FAULTS)
-def test_faulty_record_never_stops_a_node(tmp_path, fault):
-    made = shop.found(tmp_path)
+def test_missing_or_corrupt_results_record_never_stops_a_node(tmp_path, fault):
+    made = shop.create_cluster(tmp_path)
     shop.write(made)
     path = made.data_directory(1) / RESULTS_NAME
     FAULTS[fault](path)
@@ -238,20 +238,20 @@ def test_faulty_record_never_stops_a_node(tmp_path, fault):
 
 
 def test_record_is_readable_by_its_owner_only(tmp_path):
-    written = shop.found(tmp_path)
+    written = shop.create_cluster(tmp_path)
     shop.write(written)
     assert stat.S_IMODE((written.data_directory(1) / RESULTS_NAME).stat().st_mode) == 0o600
 
 
 def test_node_with_only_built_in_machines_keeps_no_record(tmp_path):
-    made = shop.found(tmp_path)
+    made = shop.create_cluster(tmp_path)
     with paxos.blocking.open_node(made, 1, machines={"config": EdgeConfig()}) as node:
         node.client.config.put("key", 1)
-    assert list(made.data_directory(1).glob(BOTH_NAMES)) == []
+    assert list(made.data_directory(1).glob(RESULTS_GLOB)) == []
 
 
 def test_single_node_that_lost_its_last_batches_keeps_accepting_its_code(tmp_path):
-    made = shop.found(tmp_path)
+    made = shop.create_cluster(tmp_path)
     directory = made.data_directory(1)
     shop.write(made)
     earlier = shutil.copytree(directory, tmp_path / "earlier")
@@ -261,15 +261,15 @@ def test_single_node_that_lost_its_last_batches_keeps_accepting_its_code(tmp_pat
     earlier.rename(directory)
     with capture_logs() as logs:
         shop.write(made, commands=[Restock("a", 1)] * 4)  # other values for the lost slots
-        assert shop.left(made) == 6
+        assert shop.read_stock(made) == 6
     assert [each for each in logs if "replays to different" in each["event"]] == []
     assert check_replay(directory, {"shop": machine}).unrecorded == 0
 
 
 @pytest.mark.parametrize("state", [shop.Shop], indirect=True)
-def test_refusal_of_unchanged_code_names_a_query_that_changes_the_state(tmp_path, monkeypatch):
+def test_startup_error_for_unchanged_code_suggests_a_mutating_query(tmp_path, monkeypatch):
     monkeypatch.setattr(shop.Left, "answer", lambda _, state: state.stock.setdefault("new", 0))
-    made = shop.found(tmp_path)
+    made = shop.create_cluster(tmp_path)
 
     async def read_and_write():
         async with shop.running(made) as nodes:
@@ -283,8 +283,10 @@ def test_refusal_of_unchanged_code_names_a_query_that_changes_the_state(tmp_path
     assert "Python" not in why
 
 
-def test_refusal_on_another_interpreter_names_both_and_the_way_to_finish(tmp_path, monkeypatch):
-    made = shop.found(tmp_path)
+def test_startup_error_after_a_python_upgrade_names_both_versions_and_the_fix(
+    tmp_path, monkeypatch
+):
+    made = shop.create_cluster(tmp_path)
     with monkeypatch.context() as patched:
         patched.setattr(record, "PYTHON", "3.10")
         shop.write(made)
@@ -299,6 +301,6 @@ def test_hand_written_machine_whose_snapshot_never_worked_starts_again(tmp_path)
         made.snapshot = lambda: ["text"]
         return made
 
-    made = shop.found(tmp_path)
+    made = shop.create_cluster(tmp_path)
     shop.write(made, make)
-    assert shop.left(made, make) == 2
+    assert shop.read_stock(made, make) == 2

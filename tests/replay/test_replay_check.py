@@ -24,7 +24,7 @@ pytestmark = pytest.mark.costly
 @pytest.fixture(scope="module", params=[("segments", 6), ("sqlite", 5)], ids=str)
 def made(request, tmp_path_factory):
     storage, feature = request.param
-    made = shop.found(tmp_path_factory.mktemp("shop"), storage=storage, feature=feature)
+    made = shop.create_cluster(tmp_path_factory.mktemp("shop"), storage=storage, feature=feature)
     shop.write(made)
     return made
 
@@ -70,7 +70,7 @@ def test_command_that_now_crashes_is_named(directory):
     assert "KeyError" in difference(directory, machine("crash")).result.replayed
 
 
-def test_change_of_the_state_alone_is_found_with_its_slots(directory):
+def test_state_change_with_equal_results_is_reported_with_its_slot_range(directory):
     first_reserve = difference(directory, machine("result")).result.slot
     error = difference(directory, machine("state"))
     assert error.result is None
@@ -120,18 +120,18 @@ def test_inspect_prints_the_report_or_the_command_and_sets_the_exit_status(
     assert json.loads(failed.stdout)["result"]["command"] == "Reserve(sku='a', count=1)"
     assert "Reserve(sku='a', count=1) was 4, and with this code it is 5" in failed.stderr
     assert run(tmp_path, made.path).exit_code == 2
-    assert run(shop.found(tmp_path).data_directory(1), made.path).exit_code == 1
+    assert run(shop.create_cluster(tmp_path).data_directory(1), made.path).exit_code == 1
 
 
 def test_log_without_commands_does_not_pass(tmp_path):
-    made = shop.found(tmp_path)
-    shop.left(made)
+    made = shop.create_cluster(tmp_path)
+    shop.read_stock(made)
     with pytest.raises(NothingToReplay, match="no command"):
         check_replay(made.data_directory(1), {"shop": machine})
 
 
 def test_long_results_are_compared_by_their_hash(tmp_path, monkeypatch):
-    made = shop.found(tmp_path)
+    made = shop.create_cluster(tmp_path)
     shop.write(made, commands=[Label(50_000)])
     directory = made.data_directory(1)
     assert (directory / RESULTS_NAME).stat().st_size < 1000
@@ -140,8 +140,8 @@ def test_long_results_are_compared_by_their_hash(tmp_path, monkeypatch):
     assert "a long result" in difference(directory, machine).result.recorded
 
 
-def test_hand_written_machine_is_checked_beside_a_built_in_one_in_shared_batches(tmp_path):
-    made = shop.found(tmp_path)
+def test_hand_written_machine_is_checked_in_batches_shared_with_a_built_in_one(tmp_path):
+    made = shop.create_cluster(tmp_path)
 
     async def write():
         machines = {"shop": shop.HandWritten(), "config": EdgeConfig()}
@@ -161,7 +161,7 @@ def test_copy_from_a_running_node_is_checked_through_its_last_command(
     tmp_path, storage, monkeypatch
 ):
     monkeypatch.setattr("paxos.replay.recorder.STATE_INTERVAL_S", 0.0)
-    made = shop.found(tmp_path, storage=storage)
+    made = shop.create_cluster(tmp_path, storage=storage)
     directory = made.data_directory(1)
 
     async def copy_while_running():
@@ -195,7 +195,7 @@ def with_snapshots(made, rounds):
 
 def test_replay_starts_before_the_snapshots_and_compares_the_state_with_them(tmp_path, monkeypatch):
     monkeypatch.setattr("paxos.replay.recorder.ResultsRecorder._add_state", lambda *_: None)
-    directory = with_snapshots(shop.found(tmp_path), 2)
+    directory = with_snapshots(shop.create_cluster(tmp_path), 2)
     report = check_replay(directory, {"shop": machine})
     assert (report.first, report.commands) == (1, 9)
     assert report.notes == ("no recorded state of 'shop' covers the last 1 command",)
@@ -203,14 +203,14 @@ def test_replay_starts_before_the_snapshots_and_compares_the_state_with_them(tmp
 
 
 def test_compacted_log_is_replayed_from_the_oldest_snapshot_that_it_reaches(tmp_path):
-    made = shop.found(tmp_path, kept_entries=5)
+    made = shop.create_cluster(tmp_path, kept_entries=5)
     directory = with_snapshots(made, 8)
     assert check_replay(directory, {"shop": machine}).commands == 5
     assert difference(directory, machine("result")).result.command == repr(Reserve("a", 1))
 
 
 def test_deleted_command_passes_once_a_snapshot_covers_it(tmp_path):
-    directory = with_snapshots(shop.found(tmp_path, feature=5), 1)
+    directory = with_snapshots(shop.create_cluster(tmp_path, feature=5), 1)
     report = check_replay(directory, {"shop": typed.Machine(shop.Shop, Restock)})
     assert report.commands == 1
     assert "does not know the command" in report.notes[0]
@@ -230,7 +230,7 @@ class Migrating(shop.HandWritten):
 
 
 def test_pending_migrations_run_on_the_final_state(tmp_path):
-    made = shop.found(tmp_path)
+    made = shop.create_cluster(tmp_path)
     shop.write(made, shop.HandWritten)
     directory, migrating = made.data_directory(1), Migrating()
     assert check_replay(directory, {"shop": migrating}).migrated == {"shop": (1, 3)}

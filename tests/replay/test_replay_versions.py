@@ -70,7 +70,7 @@ class AddStock(typed.Command[Shop, int], name="Restock"):
 
 async def upgraded(node):
     """Raise the feature level if necessary, and wait until version 2 is in force."""
-    latest = (await node.client.governing()).configuration
+    latest = (await node.client.latest_configuration()).configuration
     if latest.feature < FEATURE:
         await node.client.reconfigure(replace(latest, version=latest.version + 1, feature=FEATURE))
     with trio.fail_after(shop.WAIT_S):
@@ -92,7 +92,7 @@ def switch(made, *, snapshot=False):
 
 @pytest.mark.parametrize("feature", [5, 6])
 def test_new_version_passes_before_and_after_its_activation(tmp_path, feature):
-    made = shop.found(tmp_path, feature=feature)
+    made = shop.create_cluster(tmp_path, feature=feature)
     directory = made.data_directory(1)
     shop.write(made)
     assert check_replay(directory, {"shop": second}).migrated == {"shop": (1, 2)}
@@ -104,55 +104,55 @@ def test_new_version_passes_before_and_after_its_activation(tmp_path, feature):
     report = check_replay(directory, {"shop": second})
     assert (report.commands, report.migrated) == (5, {})
     (directory / "machines.json").unlink()  # the strictest form of the schema check
-    assert shop.left(made, second) == 21
+    assert shop.read_stock(made, second) == 21
     with pytest.raises(ReplayDiffers, match=r"Receive\(sku='a'\) was 21.*is 3"):
         check_replay(directory, {"shop": second(lambda old, at: Depot(dict(old.stock)))})
     with pytest.raises(MachineIncompatible, match="cannot be rolled back"):
-        shop.left(made, machine)
+        shop.read_stock(made, machine)
 
 
 def test_old_version_can_be_deleted_once_a_snapshot_covers_it(tmp_path):
-    made = shop.found(tmp_path)
+    made = shop.create_cluster(tmp_path)
     shop.write(made)
     switch(made, snapshot=True)
     report = check_replay(made.data_directory(1), {"shop": second_alone})
     assert report.commands == 1
     assert "from slot 1 was skipped" in report.notes[0]
-    assert shop.left(made, second_alone) == 21
-    assert shop.left(made, second) == 21
+    assert shop.read_stock(made, second_alone) == 21
+    assert shop.read_stock(made, second) == 21
 
 
 @pytest.mark.parametrize("feature", [5, 6])
 def test_command_and_field_with_wire_names_can_be_renamed(tmp_path, feature):
-    made = shop.found(tmp_path, feature=feature)
+    made = shop.create_cluster(tmp_path, feature=feature)
     shop.write(made)
     renamed = partial(typed.Machine, Shop, AddStock, Reserve, Label, Left)
     assert check_replay(made.data_directory(1), {"shop": renamed}).commands == 4
-    assert shop.left(made, renamed) == 2
+    assert shop.read_stock(made, renamed) == 2
 
 
 def test_command_that_the_active_schema_rejected_stays_rejected_when_it_is_added(tmp_path):
-    made = shop.found(tmp_path)
+    made = shop.create_cluster(tmp_path)
     without_reserve = partial(typed.Machine, Shop, Restock, Left)
     shop.write(made, without_reserve)
     assert check_replay(made.data_directory(1), {"shop": machine}).commands == 4
-    assert shop.left(made, machine) == 5
-    assert shop.left(made, machine) == 5
+    assert shop.read_stock(made, machine) == 5
+    assert shop.read_stock(made, machine) == 5
 
 
 def test_command_that_was_rejected_below_level_6_must_not_be_applied_by_a_replay(tmp_path):
-    made = shop.found(tmp_path, feature=5)
+    made = shop.create_cluster(tmp_path, feature=5)
     shop.write(made, partial(typed.Machine, Shop, Restock, Left))
     with pytest.raises(MachineIncompatible, match=r"Reserve.*do not know.*`paxos snapshot`"):
-        shop.left(made, machine)
+        shop.read_stock(made, machine)
 
 
 def test_disaster_recovery_refuses_changed_logic(tmp_path):
-    made = replace(shop.found(tmp_path), machines={"shop": f"{shop.__name__}:edited"})
+    made = replace(shop.create_cluster(tmp_path), machines={"shop": f"{shop.__name__}:edited"})
     shop.write(made)
-    survivors = disaster_recovery.read_survivors(made, [made.data_directory(1)])
+    survivors = disaster_recovery.read_sources(made, [made.data_directory(1)])
     with pytest.raises(MachineIncompatible, match=r"Reserve\(sku='a', count=1\) was 4"):
-        disaster_recovery.recovered_state(made, disaster_recovery.sum_up(made, survivors))
+        disaster_recovery.build_snapshot(made, disaster_recovery.merge_sources(made, survivors))
 
 
 def invoke(command, *arguments):
@@ -180,7 +180,7 @@ def check_second_version(directory):
 @pytest.mark.slow
 @pytest.mark.parametrize(("feature", "has_switched"), [(5, False), (6, False), (6, True)])
 def test_backup_and_restore_keep_the_version_in_force(tmp_path, feature, has_switched):
-    made = with_code(shop.found(tmp_path, feature=feature), "second")
+    made = with_code(shop.create_cluster(tmp_path, feature=feature), "second")
     shop.write(made)
     if has_switched:
         switch(made)
@@ -195,7 +195,7 @@ def test_backup_and_restore_keep_the_version_in_force(tmp_path, feature, has_swi
 @pytest.mark.slow
 @pytest.mark.parametrize(("has_switched", "snapshot"), [(0, False), (1, False), (1, True)])
 def test_disaster_recovery_keeps_the_version_in_force(tmp_path, has_switched, snapshot):
-    made = with_code(shop.found(tmp_path, replicas=3), "second")
+    made = with_code(shop.create_cluster(tmp_path, replicas=3), "second")
     shop.write(made)
     if has_switched:
         switch(made, snapshot=snapshot)

@@ -10,7 +10,7 @@ from paxos.core.ballot import Ballot
 from paxos.core.records import Held
 from paxos.core.value import Value
 from paxos.replay.history import History
-from paxos.replay.record import BOTH_NAMES, RecordWriter, Run, read_record, value_checksum
+from paxos.replay.record import RESULTS_GLOB, RecordWriter, Run, read_record, value_checksum
 
 
 def writer_of(directory, number=1, **options):
@@ -29,7 +29,7 @@ def slots(entries):
     return sorted(entries.results), sorted(entries.states)
 
 
-def test_next_run_discards_untrusted_entries_and_its_trust_does_not_cover_them(tmp_path):
+def test_restart_discards_untrusted_entries(tmp_path):
     write(writer_of(tmp_path), [1, 2, 3], trusted=(2, 0))
     record = read_record(tmp_path, "c")
     assert (slots(record.entries), slots(record.trusted)) == (([1, 2, 3], [3]), ([1, 2], []))
@@ -38,11 +38,11 @@ def test_next_run_discards_untrusted_entries_and_its_trust_does_not_cover_them(t
     assert slots(record.entries) == slots(record.trusted) == ([1, 2, 4], [4])
 
 
-def test_trust_can_be_withdrawn_also_from_the_previous_file(tmp_path):
+def test_trust_can_be_withdrawn_from_entries_in_a_rotated_file(tmp_path):
     writer = writer_of(tmp_path)
     write(writer, [1, 2])
     write(writer, [3], trusted=(1, 0), compacted_through=1)
-    assert len(list(tmp_path.glob(BOTH_NAMES))) == 2
+    assert len(list(tmp_path.glob(RESULTS_GLOB))) == 2
     assert slots(read_record(tmp_path, "c").trusted) == ([1], [])
 
 
@@ -107,4 +107,4 @@ def test_record_names_the_last_slot_of_each_python_version(tmp_path, monkeypatch
     for number, python in enumerate(["3.11", "3.11", "3.12"], 1):
         monkeypatch.setattr("paxos.replay.record.PYTHON", python)
         write(writer_of(tmp_path, number), [number])
-    assert read_record(tmp_path, "c").pythons == {"3.11": 2, "3.12": 3}
+    assert read_record(tmp_path, "c").python_versions == {"3.11": 2, "3.12": 3}

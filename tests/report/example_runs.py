@@ -13,7 +13,7 @@ from dataclasses import replace
 from typing import Any
 
 from jepsen_like.history import NEMESIS, Entry
-from jepsen_like.report.facts import Arrow, Band, Facts, Phase, Slots, Step
+from jepsen_like.report.facts import Arrow, Band, Phase, ReportData, Slots, Step
 from jepsen_like.report.operations import NANOSECONDS, counts, pair
 
 KINDS = ("kill", "pause", "partition", "delay", "clock")
@@ -110,7 +110,7 @@ class Registers:
             self._processes[op["client"]] += self._clients
 
 
-def struck_history(
+def history_with_faults(
     entries: Sequence[Entry], bands: Sequence[Band], phases: Sequence[Phase]
 ) -> list[Entry]:
     """Return a history with the nemesis' entries among the clients'."""
@@ -128,7 +128,7 @@ def struck_history(
     return sorted([*entries, *extra], key=lambda entry: entry.time)
 
 
-def good_run(operations: int = 1_000, keys: int = 20, seconds: float = 60.0) -> Facts:
+def good_run(operations: int = 1_000, keys: int = 20, seconds: float = 60.0) -> ReportData:
     """Return the report data of a live run without violations."""
     registers = Registers(operations, clients=10, keys=keys, seconds=seconds)
     registers.run(operations, seconds)
@@ -138,11 +138,11 @@ def good_run(operations: int = 1_000, keys: int = 20, seconds: float = 60.0) -> 
         Phase("heal", 0.8 * seconds, 0.9 * seconds),
         Phase("final reads", 0.9 * seconds, seconds),
     ]
-    history = struck_history(registers.entries, registers.bands, phases)
+    history = history_with_faults(registers.entries, registers.bands, phases)
     effects = dict.fromkeys(KINDS, 0)
     for band in registers.bands:
         effects[band.kind] += band.effects
-    return Facts(
+    return ReportData(
         title="register under kill, pause, partition, delay, clock: 5 nodes, 10 clients",
         verdict="yes",
         sentence=f"Every one of {operations:,} operations on {keys} keys has a place in an order"
@@ -157,22 +157,22 @@ def good_run(operations: int = 1_000, keys: int = 20, seconds: float = 60.0) -> 
     )
 
 
-def failing_run(operations: int = 1_000, keys: int = 20, seconds: float = 60.0) -> Facts:
+def failing_run(operations: int = 1_000, keys: int = 20, seconds: float = 60.0) -> ReportData:
     """Return the same run with one read, about two thirds through, that returns an old value."""
     facts = good_run(operations, keys, seconds)
     history = list(facts.history)
     reads = [
         each
         for each in pair(history).operations
-        if each.f == "read" and each.outcome == "ok" and each.answered_at is not None
+        if each.f == "read" and each.outcome == "ok" and each.completed_at is not None
     ]
     stale = reads[len(reads) * 2 // 3]
-    assert stale.answered_at is not None
-    entry = history[stale.answered_at]
-    history[stale.answered_at] = entry._replace(value=7)
+    assert stale.completed_at is not None
+    entry = history[stale.completed_at]
+    history[stale.completed_at] = entry._replace(value=7)
     writes = [each for each in pair(history).operations if each.key == stale.key]
     old = next(each for each in writes if each.f == "write" and each.outcome == "ok")
-    for position in (old.invoked_at, old.answered_at):
+    for position in (old.invoked_at, old.completed_at):
         assert position is not None
         history[position] = history[position]._replace(value=7)
     explained = [
@@ -186,12 +186,12 @@ def failing_run(operations: int = 1_000, keys: int = 20, seconds: float = 60.0) 
         sentence=f"Not linearizable: key {stale.key} was read as 7 by process {stale.process},"
         " long after 7 had been overwritten.",
         history=history,
-        impossible={stale.key: stale.answered_at},
+        impossible={stale.key: stale.completed_at},
         explained={stale.key: explained},
     )
 
 
-def long_run(operations: int, keys: int) -> Facts:
+def long_run(operations: int, keys: int) -> ReportData:
     """Return a long failing run, built by repeating a short one."""
     short = failing_run(2_500, keys, seconds=15.0)
     times = operations // 2_500
@@ -223,10 +223,10 @@ def long_run(operations: int, keys: int) -> Facts:
     )
 
 
-def simulated_run() -> Facts:
+def simulated_run() -> ReportData:
     """Return the facts of a shrunk simulation: two leaders decide one slot differently."""
     story, arrows = _two_leaders()
-    return Facts(
+    return ReportData(
         title="simulation of seed 4711, shrunk: 3 nodes, 2 clients, 1 key",
         verdict="no",
         sentence="I1 at most one value is ever chosen for a slot: slot 3 was decided as write 2 by"

@@ -72,7 +72,7 @@ def attributes(document: str) -> str:
 
 
 @pytest.mark.slow
-def test_page_of_a_thousand_operations_in_a_browser_answers_its_reader(browser: Browser) -> None:
+def test_page_supports_search_key_selection_and_paging(browser: Browser) -> None:
     facts = failing_run()
     (bad_key,) = facts.impossible
     use = """
@@ -110,7 +110,7 @@ def test_page_of_a_thousand_operations_in_a_browser_answers_its_reader(browser: 
 
 
 @pytest.mark.slow
-def test_page_of_a_hundred_thousand_operations_in_a_browser_is_small_and_quick(
+def test_page_with_100_000_operations_is_small_and_loads_quickly(
     browser: Browser,
 ) -> None:
     facts = long_run(100_000, keys=100)
@@ -139,7 +139,7 @@ def test_page_of_a_hundred_thousand_operations_in_a_browser_is_small_and_quick(
 
 
 @pytest.mark.slow
-def test_page_with_hostile_texts_in_a_browser_shows_them_and_runs_nothing(
+def test_injected_markup_is_not_executed(
     browser: Browser,
 ) -> None:
     document = browser.document(report.render(evil_facts()))
@@ -151,7 +151,7 @@ def test_page_with_hostile_texts_in_a_browser_shows_them_and_runs_nothing(
 
 
 @pytest.mark.slow
-def test_page_with_a_hole_in_its_escaping_still_runs_and_loads_nothing(
+def test_content_security_policy_blocks_unescaped_scripts_and_requests(
     browser: Browser, listener: Listener
 ) -> None:
     port = listener.address[1]
@@ -172,7 +172,7 @@ def test_page_with_a_hole_in_its_escaping_still_runs_and_loads_nothing(
 
 
 @pytest.mark.slow
-def test_page_without_scripts_in_a_browser_still_tells_the_essentials(browser: Browser) -> None:
+def test_page_shows_verdict_and_violation_without_javascript(browser: Browser) -> None:
     from matplotlib.image import imread
 
     facts = failing_run()

@@ -28,7 +28,7 @@ def run(*arguments: str) -> tuple[int, Result]:
     return int(result.return_value or 0), result
 
 
-def test_report_of_a_history_that_is_wrong_shows_where_and_says_no(tmp_path: Path) -> None:
+def test_report_of_a_nonlinearizable_history_marks_the_violation(tmp_path: Path) -> None:
     history = tmp_path / "history.jsonl"
     write_history(history, STALE)
     status, result = run("--model", "cas-register", str(history))
@@ -39,7 +39,7 @@ def test_report_of_a_history_that_is_wrong_shows_where_and_says_no(tmp_path: Pat
     assert "✖ </span>read → null" in html
 
 
-def test_report_of_a_run_takes_model_faults_and_doubts_from_its_result(tmp_path: Path) -> None:
+def test_report_of_a_run_reads_model_faults_and_verdict_from_result_json(tmp_path: Path) -> None:
     facts = good_run(200)
     write_history(tmp_path / "history.jsonl", facts.history)
     document = {
@@ -60,7 +60,7 @@ def test_report_of_a_run_takes_model_faults_and_doubts_from_its_result(tmp_path:
     assert "final reads" in html
 
 
-def test_report_of_a_history_without_a_model_asks_for_it(tmp_path: Path) -> None:
+def test_report_of_a_history_requires_the_model_option(tmp_path: Path) -> None:
     history = tmp_path / "history.jsonl"
     write_history(history, STALE)
     _, result = run(str(history))
@@ -68,7 +68,7 @@ def test_report_of_a_history_without_a_model_asks_for_it(tmp_path: Path) -> None
     assert not (tmp_path / "history.jsonl.html").exists()
 
 
-def test_report_without_its_libraries_says_what_to_install(
+def test_report_without_its_dependencies_suggests_the_install_command(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(report, "available", lambda: "pip install jinja2")

@@ -17,7 +17,7 @@ import pytest
 from jepsen_like import report
 from jepsen_like.history import Entry
 from jepsen_like.report import libraries, page_data
-from jepsen_like.report.facts import Arrow, Band, Facts, Phase, Slots, Step
+from jepsen_like.report.facts import Arrow, Band, Phase, ReportData, Slots, Step
 from tests.report.example_runs import failing_run, good_run, simulated_run
 
 EVIL = "</script><script>bad()</script><img src=x onerror=bad()>\"'&$x$ \ud800\x00\u202e{{ 7*7 }}"
@@ -25,7 +25,7 @@ EVIL = "</script><script>bad()</script><img src=x onerror=bad()>\"'&$x$ \ud800\x
 ROOT = Path(__file__).resolve().parents[2]
 
 
-def evil_facts() -> Facts:
+def evil_facts() -> ReportData:
     """Return report data with injected markup in every string."""
     history = [
         Entry(0, "invoke", EVIL, EVIL, [EVIL], 1_000),
@@ -35,7 +35,7 @@ def evil_facts() -> Facts:
         Entry(2, "invoke", "read", None, None, 1_600),
         Entry(2, "info", "read", None, None, 5_000, EVIL),
     ]
-    return Facts(
+    return ReportData(
         title=EVIL,
         verdict="no",
         sentence=EVIL,
@@ -67,7 +67,7 @@ def failing_page() -> str:
     return report.render(failing_run())
 
 
-def test_page_of_a_failing_run_begins_with_the_verdict_and_the_line_to_replay(
+def test_failing_run_page_begins_with_the_verdict_and_replay_command(
     failing_page: str,
 ) -> None:
     facts = failing_run()
@@ -79,7 +79,7 @@ def test_page_of_a_failing_run_begins_with_the_verdict_and_the_line_to_replay(
     assert failing_page.index("Violation") < code.start()
 
 
-def test_page_of_a_failing_run_shows_the_impossible_operation_in_its_key(
+def test_failing_run_page_highlights_the_violating_operation(
     failing_page: str,
 ) -> None:
     window = failing_page[failing_page.index('<article class="window">') :]
@@ -92,7 +92,7 @@ def test_page_of_a_failing_run_shows_the_impossible_operation_in_its_key(
     assert "The longest valid order found" in window
 
 
-def test_page_of_a_simulated_run_shows_story_messages_and_slots_that_differ() -> None:
+def test_simulation_page_shows_steps_messages_and_conflicting_slots() -> None:
     html = report.render(simulated_run())
     assert html.count('class="flight arrived"') == 14
     assert html.count('class="flight arrived talk"') == 5
@@ -113,14 +113,14 @@ def test_counts_of_zero_are_shown_with_a_warning() -> None:
     ]
 
 
-def test_page_without_facts_leaves_every_part_out() -> None:
-    html = report.render(Facts("nothing", "unknown", "Nothing was done."))
+def test_page_omits_sections_without_data() -> None:
+    html = report.render(ReportData("nothing", "unknown", "Nothing was done."))
     sections = re.findall(r'<section id="(\w+)"', html)
     assert sections == ["legend"]
     assert 'data-verdict="unknown"' in html
 
 
-def test_figures_that_are_not_given_are_counted_from_the_history() -> None:
+def test_missing_counts_are_derived_from_the_history() -> None:
     facts = replace(good_run(100), counts={"seed": 1234})
     figures = re.findall(r"<dt>([^<]*)</dt><dd>([^<]*)</dd>", report.render(facts))
     assert figures[0] == ("operations", "100")
@@ -128,7 +128,7 @@ def test_figures_that_are_not_given_are_counted_from_the_history() -> None:
     assert sum(int(figure) for _, figure in figures[1:4]) == 100
 
 
-def test_equal_facts_give_equal_pages() -> None:
+def test_rendering_is_deterministic() -> None:
     assert report.render(failing_run(400)) == report.render(failing_run(400))
 
 
@@ -151,7 +151,7 @@ def test_history_without_times_gives_a_page_without_times() -> None:
 # --- escaping and external resources --------------------------------------------------------------
 
 
-def test_texts_of_a_run_reach_the_page_only_as_text() -> None:
+def test_untrusted_text_is_escaped() -> None:
     html = report.render(evil_facts())
     assert "<script>bad" not in html
     assert "<img" not in html
@@ -163,7 +163,7 @@ def test_texts_of_a_run_reach_the_page_only_as_text() -> None:
     assert html.count("</script>") == 2
 
 
-def test_data_of_the_script_holds_hostile_texts_whole_and_ends_no_element() -> None:
+def test_embedded_json_preserves_hostile_text_without_closing_the_script_tag() -> None:
     data = embedded_data(report.render(evil_facts()))
     assert any("</script><script>bad()" in text for text in data["texts"])
 
@@ -188,11 +188,11 @@ def test_page_of_lists_that_grow_with_every_read_stays_small() -> None:
     for number in range(1_000):
         history.append(Entry(0, "invoke", "read", None, None, 2 * number))
         history.append(Entry(0, "ok", "read", None, list(range(5 * number)), 2 * number + 1))
-    html = report.render(Facts("growing", "yes", "All good.", history=history))
+    html = report.render(ReportData("growing", "yes", "All good.", history=history))
     assert len(html) < 400_000
 
 
-def test_data_beyond_its_room_keeps_what_surrounds_the_impossible_operation(
+def test_truncated_page_data_keeps_the_operations_around_the_violation(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(page_data, "CHARS_MAX", 20_000)
@@ -206,7 +206,7 @@ def test_data_beyond_its_room_keeps_what_surrounds_the_impossible_operation(
     assert len(json.dumps(data)) < 40_000
 
 
-def test_keys_beyond_the_index_are_counted(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_keys_over_the_limit_are_counted_as_omitted(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(page_data, "KEYS_MAX", 5)
     data = embedded_data(report.render(good_run(500, keys=20)))
     assert len(data["keys"]) == 5
@@ -216,18 +216,18 @@ def test_keys_beyond_the_index_are_counted(monkeypatch: pytest.MonkeyPatch) -> N
 # --- where the libraries are missing -------------------------------------------------------------
 
 
-def test_missing_library_is_named_before_and_when_a_page_is_made(
+def test_missing_dependency_is_reported_by_available_and_render(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     assert report.available() is None
-    monkeypatch.setattr(libraries, "NEEDED", ("jinja2", "matplotlib_that_nobody_has"))
+    monkeypatch.setattr(libraries, "REQUIRED", ("jinja2", "matplotlib_that_nobody_has"))
     said = "a report needs matplotlib_that_nobody_has: pip install matplotlib_that_nobody_has"
     assert report.available() == said
     with pytest.raises(report.ReportUnavailable, match="pip install matplotlib_"):
-        report.render(Facts("nothing", "unknown", "Nothing was done."))
+        report.render(ReportData("nothing", "unknown", "Nothing was done."))
 
 
-def test_command_line_without_a_report_imports_no_library_of_the_page() -> None:
+def test_cli_imports_report_dependencies_lazily() -> None:
     program = (
         "import sys, jepsen_like.cli.program, jepsen_like.report\n"
         "print([name for name in ('jinja2', 'markupsafe', 'matplotlib') if name in sys.modules])"

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from jepsen_like.history import Entry
 from jepsen_like.report import escape as escaping
 from jepsen_like.report import keys, operations, page_data, plots, trace, views
-from jepsen_like.report.counterexample import look
+from jepsen_like.report.counterexample import lay_out_window
 from jepsen_like.report.diagram import lay_out
 from jepsen_like.report.facts import Arrow, Band, Step
 from jepsen_like.report.operations import NANOSECONDS, Operation, counts, pair
@@ -30,7 +30,7 @@ def test_operation_without_an_answer_counts_as_info() -> None:
     assert (answered.answer, answered.latency, answered.done_at) == (7, 1, 2)
 
 
-def test_entries_that_fit_nowhere_are_counted_and_left_out() -> None:
+def test_unmatched_entries_are_counted_and_skipped() -> None:
     history = [
         Entry(0, "ok", "read", None, 1, 1),
         Entry(1, "invoke", "read", None, None, 2),
@@ -38,11 +38,11 @@ def test_entries_that_fit_nowhere_are_counted_and_left_out() -> None:
         Entry(1, "ok", "read", None, None, 4),
     ]
     paired = pair(history)
-    assert paired.stray == 2
+    assert paired.unmatched == 2
     assert [each.outcome for each in paired.operations] == ["info", "ok"]
 
 
-def test_faults_and_phases_of_a_history_are_those_that_the_nemesis_wrote() -> None:
+def test_faults_and_phases_are_read_from_nemesis_entries() -> None:
     facts = good_run(200)
     found = operations.bands(facts.history)
     assert [(each.kind, each.target, each.effects) for each in found] == [
@@ -74,7 +74,7 @@ def _operation(f: str, value: object, answer: object = None, outcome: str = "ok"
     return pair(history).operations[0]
 
 
-def test_labels_say_what_went_in_and_what_came_out() -> None:
+def test_labels_show_argument_and_result() -> None:
     assert escaping.label(_operation("read", None, None)) == "read → null"
     assert escaping.label(_operation("read", None, 4)) == "read → 4"
     assert escaping.label(_operation("write", 3, 3)) == "write 3"
@@ -91,11 +91,11 @@ def test_long_lists_keep_their_beginning_and_their_end() -> None:
 
 
 def test_characters_that_hide_or_reorder_are_written_as_escapes() -> None:
-    assert escaping.visible("a\u202eb\x00c\ud800") == "a\\u202eb\\x00c\\ud800"
-    assert escaping.visible("é 漢 ✓") == "é 漢 ✓"
+    assert escaping.escape_text("a\u202eb\x00c\ud800") == "a\\u202eb\\x00c\\ud800"
+    assert escaping.escape_text("é 漢 ✓") == "é 漢 ✓"
 
 
-def test_quantile_is_the_smallest_that_enough_are_not_above() -> None:
+def test_quantile_uses_the_nearest_rank_method() -> None:
     assert quantile([1, 2, 3, 4], 0.5) == 2
     assert quantile([1, 2, 3, 4], 0.51) == 3
     assert quantile([1], 0.01) == 1
@@ -105,17 +105,17 @@ def test_quantile_is_the_smallest_that_enough_are_not_above() -> None:
 # --- keys ----------------------------------------------------------------------------------------
 
 
-def test_index_of_keys_begins_with_the_impossible_then_the_most_unknown() -> None:
+def test_keys_are_sorted_by_violation_and_then_by_unknown_outcomes() -> None:
     facts = failing_run(2_000)
     index = keys.index(pair(facts.history).operations, facts.impossible)
     assert {index[0].name} == set(facts.impossible)
-    assert index[0].impossible is not None
+    assert index[0].violation is not None
     unknown = [key.counts["info"] for key in index[1:]]
     assert unknown == sorted(unknown, reverse=True)
     assert sum(key.counts["operations"] for key in index) == 2_000
 
 
-def test_packed_operations_read_back_are_the_operations() -> None:
+def test_packed_operations_round_trip() -> None:
     facts = good_run(300)
     index = keys.index(pair(facts.history).operations, {})
     data = json.loads(page_data.pack(index))
@@ -134,7 +134,7 @@ def test_packed_operations_read_back_are_the_operations() -> None:
             assert sum(within) == begun
 
 
-def test_errors_that_differ_in_numbers_only_are_one_where_there_are_too_many() -> None:
+def test_errors_that_differ_only_in_numbers_are_merged_above_the_limit() -> None:
     history: list[Entry] = []
     for number in range(30):
         history.append(Entry(number, "invoke", "read", None, None, number))
@@ -148,10 +148,10 @@ def test_errors_that_differ_in_numbers_only_are_one_where_there_are_too_many() -
 # --- the window ----------------------------------------------------------------------------------
 
 
-def test_bars_of_a_window_overlap_exactly_where_operations_do() -> None:
+def test_timeline_bars_overlap_only_for_concurrent_operations() -> None:
     facts = failing_run(3_000, keys=1, seconds=3)
     index = keys.index(pair(facts.history).operations, facts.impossible)
-    window = look(index[0], (), facts.bands)
+    window = lay_out_window(index[0], (), facts.bands)
     assert window is not None
     compared = 0
     for one in window.bars:
@@ -163,7 +163,7 @@ def test_bars_of_a_window_overlap_exactly_where_operations_do() -> None:
     assert compared > 50
 
 
-def test_window_tells_how_each_operation_lies_to_the_impossible_one() -> None:
+def test_counterexample_relates_each_operation_to_the_violation() -> None:
     history = [
         Entry(0, "invoke", "write", None, 1, 0),
         Entry(0, "ok", "write", None, 1, 1),
@@ -176,9 +176,9 @@ def test_window_tells_how_each_operation_lies_to_the_impossible_one() -> None:
         Entry(4, "invoke", "read", None, None, 8),
     ]
     index = keys.index(pair(history).operations, {None: 7})
-    window = look(index[0], (), ())
+    window = lay_out_window(index[0], (), ())
     assert window is not None
-    assert [each.relation for each in window.told] == [
+    assert [each.relation for each in window.rows] == [
         "before",
         "open",
         "overlaps",
@@ -189,13 +189,13 @@ def test_window_tells_how_each_operation_lies_to_the_impossible_one() -> None:
     assert [bar.open for bar in window.bars] == [False, True, False, False, True]
 
 
-def test_window_without_room_says_what_it_leaves_out() -> None:
+def test_counterexample_counts_the_operations_that_it_omits() -> None:
     facts = failing_run(2_000, keys=1)
     index = keys.index(pair(facts.history).operations, facts.impossible)
-    window = look(index[0], (), ())
+    window = lay_out_window(index[0], (), ())
     assert window is not None
-    assert len(window.told) + sum(window.left_out.values()) == 2_000
-    assert window.left_out["before"] > 500
+    assert len(window.rows) + sum(window.omitted.values()) == 2_000
+    assert window.omitted["before"] > 500
 
 
 # --- messages ------------------------------------------------------------------------------------
@@ -252,7 +252,7 @@ entries = st.builds(
 
 @pytest.mark.slow
 @given(st.lists(entries, max_size=30), st.data())
-def test_history_of_any_entries_can_be_told(history: list[Entry], data: st.DataObject) -> None:
+def test_arbitrary_history_can_be_rendered(history: list[Entry], data: st.DataObject) -> None:
     operations.bands(history)
     operations.phases(history)
     paired = pair(history)
@@ -263,9 +263,11 @@ def test_history_of_any_entries_can_be_told(history: list[Entry], data: st.DataO
     packed = json.loads(page_data.pack(index))
     assert sum(row[1] for row in packed["keys"]) == len(paired.operations)
     for key in index:
-        window = look(key, data.draw(st.lists(positions, max_size=3)), operations.bands(history))
+        window = lay_out_window(
+            key, data.draw(st.lists(positions, max_size=3)), operations.bands(history)
+        )
         if window is not None:
-            views.window(window, paired.timed)
+            views.window(window, paired.has_timestamps)
             assert all(bar.width > 0 for bar in window.bars)
 
 
@@ -298,7 +300,7 @@ TRACE = """\
 """
 
 
-def test_trace_gives_messages_with_their_fate() -> None:
+def test_trace_parser_marks_messages_as_delivered_lost_or_in_flight() -> None:
     arrows = trace.read(TRACE.splitlines()).arrows
     told = [
         (each.sender, each.to, each.text.partition("(")[0], each.received_s, each.in_flight)
@@ -312,17 +314,17 @@ def test_trace_gives_messages_with_their_fate() -> None:
         ("n1", "n2", "Accept", None, False),
         ("n1", "n2", "Accept", 0.091, False),
         ("n1", "c1", "Results", 0.093, False),
-        ("n1", trace.SOMEBODY, "ReadAnswer", None, True),
+        ("n1", trace.UNKNOWN_CLIENT, "ReadAnswer", None, True),
     ]
 
 
-def test_trace_with_heartbeats_gives_them_too() -> None:
+def test_trace_parser_includes_heartbeats_on_request() -> None:
     arrows = trace.read(TRACE.splitlines(), heartbeats=True).arrows
     assert sum("Heartbeat" in each.text for each in arrows) == 1
 
 
-def test_trace_gives_the_turning_points_as_a_story() -> None:
-    story = trace.read(TRACE.splitlines()).story
+def test_trace_parser_extracts_the_key_events() -> None:
+    story = trace.read(TRACE.splitlines()).steps
     assert [(step.who, step.text, step.wrong) for step in story] == [
         ("n1", "starts life 1 with 0 records", False),
         ("n1", "campaigns with ballot 1.1", False),
@@ -330,13 +332,13 @@ def test_trace_gives_the_turning_points_as_a_story() -> None:
         ("n2", "crashes, 1 records in doubt", False),
         ("", "I1 two values were chosen", True),
     ]
-    assert trace.read(TRACE.splitlines(), last=2).story == story[-2:]
+    assert trace.read(TRACE.splitlines(), last=2).steps == story[-2:]
 
 
 # --- plots ---------------------------------------------------------------------------------------
 
 
-def test_plot_of_many_operations_is_a_density_of_bounded_size() -> None:
+def test_many_operations_are_drawn_as_a_density_plot_of_bounded_size() -> None:
     many = [
         Operation(1, "read", None, None, 1, None, "ok", n * 1_000, n * 1_000 + 999, n, n + 1)
         for n in range(20_000)
@@ -347,13 +349,13 @@ def test_plot_of_many_operations_is_a_density_of_bounded_size() -> None:
     assert len(plot.svg) < 150_000
 
 
-def test_plot_leaves_colours_and_names_to_the_page() -> None:
+def test_plot_uses_css_variables_and_embeds_no_fault_names() -> None:
     facts = good_run(300)
     plot = plots.draw(pair(facts.history).operations, facts.bands, facts.phases)
     assert plot is not None
     assert not plot.dense
     assert "var(--ok)" in plot.svg
-    assert all(colour not in plot.svg for colour in plots.VARIABLES)
+    assert all(colour not in plot.svg for colour in plots.CSS_VARIABLES)
     assert "partition" not in plot.svg
     assert sorted(plot.lanes) == sorted({band.kind for band in facts.bands})
     assert "http" not in plot.svg

@@ -259,7 +259,7 @@ def any_cluster(
     def make(**changes: Any) -> AbstractAsyncContextManager[LocalCluster]:
         if request.param == "memory":
             return _local_cluster(replace(paxos.memory_cluster(3), **changes))
-        file = cluster_file.found(
+        file = cluster_file.bootstrap_cluster(
             short_lived_path / "cluster",
             replicas=3,
             machines={NAME: "somewhere:Ledger"},

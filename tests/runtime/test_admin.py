@@ -29,12 +29,12 @@ from paxos.core.messages import (
 from paxos.net import handshake
 from paxos.net.handshake import Welcome
 from paxos.net.poller import Poller
-from paxos.net.status import NEWS, members_document
+from paxos.net.status import MEMBERSHIP_UPDATE, members_document
 from paxos.operations.live import LiveCluster
 from paxos.transport import Channel, ChannelClosed
 from transports import transport_for
 
-virtual = pytest.mark.usefixtures("autojump_clock")
+virtual_time = pytest.mark.usefixtures("autojump_clock")
 """Not for tests that wait for a thread: virtual time would jump ahead meanwhile."""
 
 CLUSTER = "ab" * 16
@@ -43,7 +43,7 @@ Answer = Callable[[Any], Sequence[ClientAnswer] | None]
 URLS = {node: f"memory://admin-{node}" for node in (1, 2, 3)}
 
 
-class Scripted:
+class ScriptedNodes:
     """Fake nodes with scripted responses."""
 
     def __init__(self, nursery: trio.Nursery) -> None:
@@ -59,7 +59,7 @@ class Scripted:
         greeted: set[Channel] = set()
         with Poller() as bell:
             transport = transport_for(URLS[node])
-            async with transport.listen(URLS[node], bell, bell.ring):
+            async with transport.listen(URLS[node], bell, bell.wake):
                 task_status.started()
                 while True:
                     for channel in await bell.wait(trio.current_time() + 1_000):
@@ -84,9 +84,9 @@ class Scripted:
 
 
 @asynccontextmanager
-async def scripted() -> AsyncIterator[Scripted]:
+async def scripted() -> AsyncIterator[ScriptedNodes]:
     async with trio.open_nursery() as nursery:
-        yield Scripted(nursery)
+        yield ScriptedNodes(nursery)
         nursery.cancel_scope.cancel()
 
 
@@ -102,24 +102,24 @@ async def transfer(*urls: str, within_s: float = 60) -> admin.AdminDone:
     return await LiveCluster(urls, CLUSTER, within_s).transfer_leader(2)
 
 
-def anywhere(timeout_s: float = 10) -> LiveCluster:
+def without_endpoints(timeout_s: float = 10) -> LiveCluster:
     """Return a cluster handle for calls that specify their own URL."""
     return LiveCluster((), CLUSTER, timeout_s)
 
 
-@virtual
-async def test_request_follows_the_leader_also_to_a_url_that_was_not_given() -> None:
+@virtual_time
+async def test_request_follows_a_redirect_to_an_unlisted_url() -> None:
     async with scripted() as nodes:
         await nodes.node(1, redirect(3))
         await nodes.node(3, done)
         start = trio.current_time()
         assert await transfer(URLS[1]) == (5, "done as asked")
         assert [node for node, _ in nodes.asked] == [1, 3]
-        assert trio.current_time() - start < admin.PAUSE_S
+        assert trio.current_time() - start < admin.RETRY_DELAY_S
 
 
-@virtual
-async def test_request_sent_in_circles_pauses_and_goes_on_until_somebody_leads() -> None:
+@virtual_time
+async def test_redirect_loop_backs_off_until_there_is_a_leader() -> None:
     rounds = 0
 
     def undecided(_: Any) -> list[ClientAnswer]:
@@ -132,28 +132,28 @@ async def test_request_sent_in_circles_pauses_and_goes_on_until_somebody_leads()
         await nodes.node(2, undecided)
         start = trio.current_time()
         assert (await transfer(URLS[1])).slot == 5
-        assert trio.current_time() - start >= admin.PAUSE_S
+        assert trio.current_time() - start >= admin.RETRY_DELAY_S
 
 
-@virtual
-async def test_request_whose_connection_breaks_is_asked_again_elsewhere() -> None:
+@virtual_time
+async def test_request_is_retried_on_another_node_after_a_disconnect() -> None:
     async with scripted() as nodes:
         await nodes.node(1, lambda _: None)
         await nodes.node(2, done)
         assert (await transfer(URLS[1], URLS[2])).slot == 5
 
 
-@virtual
-async def test_request_without_an_answer_is_asked_again_on_a_new_connection() -> None:
+@virtual_time
+async def test_unanswered_request_is_retried_on_a_new_connection() -> None:
     async with scripted() as nodes:
         await nodes.node(1, lambda _: [])
         await nodes.node(2, done)
         start = trio.current_time()
         assert (await transfer(URLS[1], URLS[2])).slot == 5
-        assert trio.current_time() - start >= admin.ATTEMPT_S
+        assert trio.current_time() - start >= admin.ATTEMPT_TIMEOUT_S
 
 
-@virtual
+@virtual_time
 async def test_request_that_is_refused_raises_the_reason() -> None:
     async with scripted() as nodes:
         await nodes.node(1, lambda _: [AdminAnswer(1, Status.REFUSED, 0, "because")])
@@ -161,22 +161,22 @@ async def test_request_that_is_refused_raises_the_reason() -> None:
             await transfer(URLS[1])
 
 
-@virtual
-async def test_request_that_left_and_has_no_answer_in_time_is_unknown_not_failed() -> None:
+@virtual_time
+async def test_sent_request_that_times_out_has_unknown_outcome() -> None:
     async with scripted() as nodes:
         await nodes.node(1, lambda _: [])
         with pytest.raises(paxos.OutcomeUnknown, match=URLS[1]):
             await transfer(URLS[1], within_s=25)
 
 
-@virtual
-async def test_request_that_never_left_says_that_no_node_could_be_reached() -> None:
+@virtual_time
+async def test_unsent_request_raises_no_replica_reachable() -> None:
     with pytest.raises(paxos.NoReplicaReachable, match=URLS[1]):
         await transfer(URLS[1], within_s=3)
 
 
-@virtual
-async def test_request_to_another_cluster_is_never_made() -> None:
+@virtual_time
+async def test_request_is_never_sent_to_another_cluster() -> None:
     async with scripted() as nodes:
         await nodes.node(1, done)
         with pytest.raises(paxos.NoReplicaReachable, match="of cluster"):
@@ -184,9 +184,9 @@ async def test_request_to_another_cluster_is_never_made() -> None:
         assert nodes.asked == []
 
 
-@virtual
-async def test_request_does_not_take_news_of_the_members_for_its_answer() -> None:
-    news = StatusAnswer(NEWS, members_document(URLS))
+@virtual_time
+async def test_membership_notification_is_not_mistaken_for_the_response() -> None:
+    news = StatusAnswer(MEMBERSHIP_UPDATE, members_document(URLS))
     async with scripted() as nodes:
         url = await nodes.node(1, lambda _: [news, AdminAnswer(1, Status.DONE, 5, "after news")])
         assert (await transfer(url)).text == "after news"
@@ -217,29 +217,29 @@ def serve(data: bytes = DATA, breaks_every: int = 0) -> Answer:
     return answer
 
 
-async def test_snapshot_taken_on_request_is_named() -> None:
+async def test_take_snapshot_returns_the_snapshot_name() -> None:
     async with scripted() as nodes:
-        assert await anywhere().take_snapshot(await nodes.node(1, serve())) == NAME
+        assert await without_endpoints().take_snapshot(await nodes.node(1, serve())) == NAME
 
 
-async def test_snapshot_fetched_over_connections_that_break_goes_on_where_it_was() -> None:
+async def test_snapshot_download_resumes_after_disconnects() -> None:
     async with scripted() as nodes:
         url = await nodes.node(1, serve(breaks_every=4))
         got: list[bytes] = []
-        await anywhere().fetch_snapshot(url, NAME, got.append)
+        await without_endpoints().fetch_snapshot(url, NAME, got.append)
         assert b"".join(got) == DATA
         asked = [message.offset for _, message in nodes.asked]
         assert len(asked) < 2 * len(got)
 
 
-async def test_snapshot_that_differs_from_its_name_is_void() -> None:
+async def test_snapshot_with_a_digest_mismatch_is_rejected() -> None:
     async with scripted() as nodes:
         url = await nodes.node(1, serve(DATA[:-1] + b"x"))
         with pytest.raises(LookupError, match="damaged"):
-            await anywhere().fetch_snapshot(url, NAME, lambda _: None)
+            await without_endpoints().fetch_snapshot(url, NAME, lambda _: None)
 
 
-async def test_snapshot_of_a_node_that_falls_silent_is_given_up_with_how_far_it_came() -> None:
+async def test_stalled_snapshot_download_times_out_and_reports_progress() -> None:
     serving = serve()
 
     def falls_silent(message: Any) -> Sequence[ClientAnswer] | None:
@@ -248,4 +248,4 @@ async def test_snapshot_of_a_node_that_falls_silent_is_given_up_with_how_far_it_
     async with scripted() as nodes:
         url = await nodes.node(1, falls_silent)
         with pytest.raises(paxos.NoReplicaReachable, match="after 3000 of"):
-            await anywhere(0.5).fetch_snapshot(url, NAME, lambda _: None)
+            await without_endpoints(0.5).fetch_snapshot(url, NAME, lambda _: None)

@@ -15,7 +15,7 @@ from paxos.transport import Channel, Transport, TransportError
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 
-class Doors:
+class ProxyTransport:
     """Maps one proxy URL to each node. The members' own URLs are unreachable."""
 
     def __init__(self, inside: dict[int, str]) -> None:
@@ -33,13 +33,13 @@ class Doors:
         return await transports.transport_for(inner).connect(inner, doorbell, nursery)
 
 
-async def test_client_learns_which_url_leads_to_the_leader_and_dials_no_other(
+async def test_client_follows_the_leader_using_only_proxy_urls(
     memory_cluster: Any, ledger_name: str
 ) -> None:
     async with memory_cluster() as cluster:
         await cluster.start()
         await cluster.leader()
-        doors = Doors(cluster.file.urls)
+        doors = ProxyTransport(cluster.file.urls)
         async with paxos.open_client(
             list(doors.inside), transport_for=doors.transport_for
         ) as client:
@@ -54,14 +54,14 @@ async def test_client_learns_which_url_leads_to_the_leader_and_dials_no_other(
         assert set(doors.dialled) <= set(doors.inside)
 
 
-async def test_client_with_one_url_of_a_proxy_finds_the_leader_by_the_clusters_names(
+async def test_client_with_one_proxy_url_falls_back_to_member_urls(
     memory_cluster: Any, ledger_name: str
 ) -> None:
     async with memory_cluster() as cluster:
         await cluster.start()
         leader = await cluster.leader()
         follower = next(node for node in cluster.nodes if node != leader)
-        doors = Doors(cluster.file.urls)
+        doors = ProxyTransport(cluster.file.urls)
         doors.inside |= {url: url for url in cluster.file.urls.values()}
         async with paxos.open_client(
             [f"memory://door-{follower}"], transport_for=doors.transport_for

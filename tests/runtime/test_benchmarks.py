@@ -9,7 +9,7 @@ from benchmarks.writers import Write, Writers
 from paxos.core.state_machine import Stamp
 
 
-def test_phase_tells_the_longest_pause_also_where_nothing_was_done() -> None:
+def test_phase_reports_the_longest_pause_even_without_writes() -> None:
     writers = Writers(iter(()))
     writers.done += [Write(0.5, 0.1), Write(1.25, 0.25), Write(1.5, 0.5), Write(9.0, 3.0)]
     phase = writers.phase(1.0, 2.0)
@@ -19,7 +19,7 @@ def test_phase_tells_the_longest_pause_also_where_nothing_was_done() -> None:
     assert writers.phase(2.0, 5.0).pause_ms == pytest.approx(3000)
 
 
-def test_minimal_store_gives_back_what_was_put_last_also_from_a_snapshot() -> None:
+def test_minimal_store_returns_the_latest_values_after_restore() -> None:
     store, at = MinimalStore(), Stamp(1, 0, 0)
     for number in range(3_000):
         assert store.apply(put(b"k%d" % (number % 1_000), b"%d" % number * 30), at) == b""

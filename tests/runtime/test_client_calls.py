@@ -51,7 +51,7 @@ CALLS: dict[str, Callable[[paxos.Client], Awaitable[object]]] = {
 
 
 @pytest.mark.parametrize("call", CALLS.values(), ids=CALLS)
-async def test_client_used_from_another_threads_run_says_where_it_belongs(
+async def test_client_used_from_another_trio_run_raises(
     call: Callable[[paxos.Client], Awaitable[object]],
 ) -> None:
     async with paxos.open_local({"counter": Counter}, replicas=1) as client:
@@ -64,7 +64,7 @@ async def test_client_used_from_another_threads_run_says_where_it_belongs(
         assert (await client.submit("counter", b"x")).data == b"1"  # the client still works
 
 
-async def test_client_used_from_a_thread_without_a_run_says_how_to_call_it() -> None:
+async def test_client_used_from_a_plain_thread_suggests_from_thread() -> None:
     async with paxos.open_local({"counter": Counter}, replicas=1) as client:
 
         def elsewhere() -> bytes:
@@ -98,7 +98,7 @@ trio.run(main)
 
 
 @pytest.mark.processes
-def test_client_used_after_a_fork_says_that_the_child_needs_its_own() -> None:
+def test_client_used_after_fork_raises_in_the_child_only() -> None:
     done = subprocess.run(
         [sys.executable, "-c", FORK],
         check=False,
@@ -128,7 +128,7 @@ def test_client_used_after_a_fork_says_that_the_child_needs_its_own() -> None:
         (lambda client: client.watch_once("counter", "text"), "a query must be bytes, not str"),
     ],
 )
-async def test_call_with_wrong_types_names_the_right_ones_and_ends_no_client(
+async def test_wrong_argument_type_raises_type_error_and_the_client_stays_usable(
     call: Callable[[Any], Awaitable[object]], says: str
 ) -> None:
     async with paxos.open_local({"counter": Counter}, replicas=1) as client:
@@ -137,19 +137,19 @@ async def test_call_with_wrong_types_names_the_right_ones_and_ends_no_client(
         assert (await client.submit("counter", bytearray(b"x"))).data == b"1"
 
 
-async def test_read_at_a_level_that_does_not_exist_names_those_that_do() -> None:
+async def test_unknown_consistency_level_error_lists_the_valid_ones() -> None:
     async with paxos.open_local({"counter": Counter}, replicas=1) as client:
         with pytest.raises(ValueError, match="'linearizable', not 'strong'"):
             await client.read("counter", b"", level="strong")  # type: ignore[arg-type]
 
 
-async def test_local_cluster_given_an_instance_asks_for_a_factory() -> None:
+async def test_open_local_requires_state_machine_factories() -> None:
     with pytest.raises(paxos.MachineInvalid, match=r"factory is required.*Counter"):
         async with paxos.open_local({"counter": Counter()}):  # type: ignore[dict-item]
             pass
 
 
-async def test_local_cluster_whose_replicas_would_share_one_instance_is_refused() -> None:
+async def test_open_local_rejects_a_state_machine_instance_shared_by_replicas() -> None:
     shared = Counter()
     with pytest.raises(paxos.MachineInvalid, match="same instance"):
         async with paxos.open_local({"counter": lambda: shared}):
@@ -157,7 +157,7 @@ async def test_local_cluster_whose_replicas_would_share_one_instance_is_refused(
 
 
 @pytest.mark.parametrize("machine", [Counter, lambda: None], ids=["class", "function"])
-async def test_node_given_a_factory_asks_for_an_instance(machine: Any) -> None:
+async def test_open_node_requires_state_machine_instances(machine: Any) -> None:
     with pytest.raises(paxos.MachineInvalid, match="an instance is required"):
         async with paxos.open_node(paxos.memory_cluster(1), 1, machines={"counter": machine}):
             pass

@@ -25,7 +25,7 @@ from transports import transport_for
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 
-async def test_request_without_a_replica_names_every_url_and_reason(ledger_name: str) -> None:
+async def test_unreachable_cluster_error_lists_every_url_and_reason(ledger_name: str) -> None:
     urls = ["memory://nobody-1", "memory://nobody-2"]
     async with paxos.open_client(urls, timeout=5) as client:
         start = trio.current_time()
@@ -37,7 +37,7 @@ async def test_request_without_a_replica_names_every_url_and_reason(ledger_name:
         assert "nobody listens" in caught.value.reason
 
 
-async def test_read_without_a_quorum_is_refused_and_writes_are_never_called_failed(
+async def test_without_a_quorum_reads_are_refused_and_writes_have_unknown_outcome(
     memory_cluster: Any, ledger_name: str
 ) -> None:
     async with memory_cluster() as cluster:
@@ -70,9 +70,7 @@ async def test_client_that_reaches_a_follower_first_finds_the_leader(
         assert await cluster.leader() == leader
 
 
-async def test_url_that_is_written_in_two_ways_counts_once(
-    memory_cluster: Any, ledger_name: str
-) -> None:
+async def test_equivalent_urls_are_deduplicated(memory_cluster: Any, ledger_name: str) -> None:
     async with memory_cluster() as cluster:
         await cluster.start(2, 3)
         dead, *_, alive = cluster.file.urls.values()
@@ -105,7 +103,7 @@ async def test_submit_nowait_calls_back_once_for_each_command(
     assert outcomes[2].data == b"2"
 
 
-async def test_write_that_follows_in_the_callback_costs_no_second_wake_up(
+async def test_write_submitted_from_a_callback_needs_no_extra_wakeup(
     memory_cluster: Any, ledger_name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     writes = 50
@@ -155,7 +153,7 @@ async def test_callback_that_raises_ends_the_client_with_its_error(
             await use(cluster)
 
 
-async def test_read_many_answers_each_query_in_order_and_none_if_none_is_asked(
+async def test_read_many_returns_one_outcome_per_query_in_order(
     memory_cluster: Any, ledger_name: str
 ) -> None:
     async with memory_cluster() as cluster:
@@ -202,7 +200,7 @@ async def test_read_nowait_calls_back_once_for_each_query(
     assert answers == [(0, Done(done.slot, b"x")), (1, Done(done.slot, b"1"))]
 
 
-async def test_cancelled_submit_returns_at_once_and_harms_no_other(
+async def test_cancelled_calls_return_immediately_and_do_not_affect_later_ones(
     memory_cluster: Any, ledger_name: str
 ) -> None:
     async with memory_cluster() as cluster, cluster.client(timeout=60) as client:
@@ -220,7 +218,7 @@ async def test_cancelled_submit_returns_at_once_and_harms_no_other(
         assert (await client.submit(ledger_name, b"kept")).data == b"1"
 
 
-async def test_what_tasks_submit_at_once_is_applied_in_order_with_what_comes_between(
+async def test_concurrent_submits_are_applied_before_later_ones(
     memory_cluster: Any, ledger_name: str
 ) -> None:
     async with memory_cluster() as cluster:
@@ -239,7 +237,7 @@ async def test_what_tasks_submit_at_once_is_applied_in_order_with_what_comes_bet
     assert (sorted(applied[:2]), applied[2:]) == ([b"a", b"b"], [b"c", b"c"])
 
 
-async def test_first_of_many_commands_leave_while_other_tasks_still_ask(
+async def test_concurrent_commands_are_flushed_in_bounded_batches(
     memory_cluster: Any, ledger_name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     sent: list[int] = []
@@ -265,7 +263,7 @@ async def test_first_of_many_commands_leave_while_other_tasks_still_ask(
 
 
 @pytest.mark.parametrize("portion", [1, 256])
-async def test_tasks_beyond_what_a_client_may_have_under_way_are_refused_and_no_others(
+async def test_only_requests_over_the_in_flight_limit_are_refused(
     memory_cluster: Any, ledger_name: str, monkeypatch: pytest.MonkeyPatch, portion: int
 ) -> None:
     monkeypatch.setattr(client_module, "FLUSH_COUNT", portion)
@@ -292,7 +290,7 @@ async def test_tasks_beyond_what_a_client_may_have_under_way_are_refused_and_no_
     assert sorted(ended) == ["a client may have 3 re"] * 2 + ["done"] * 3
 
 
-async def test_client_left_ends_what_is_outstanding_as_unknown(ledger_name: str) -> None:
+async def test_closing_the_client_gives_pending_writes_an_unknown_outcome(ledger_name: str) -> None:
     ended: list[BaseException] = []
 
     async def submit(client: paxos.Client) -> None:
@@ -332,7 +330,7 @@ async def test_watch_survives_the_death_of_the_replica_that_served_it(
             assert answers[0].data == b"2"
 
 
-async def test_status_shows_every_endpoint_reachable_or_why_not(memory_cluster: Any) -> None:
+async def test_status_reports_each_endpoint_or_why_it_is_unreachable(memory_cluster: Any) -> None:
     async with memory_cluster() as cluster:
         await cluster.start(1, 2)
         await cluster.leader()
@@ -349,7 +347,7 @@ async def test_status_shows_every_endpoint_reachable_or_why_not(memory_cluster: 
         assert "nobody listens" in down["reason"]
 
 
-async def test_adapter_for_state_machines_gives_slot_and_bytes(
+async def test_execute_and_query_return_slot_and_data(
     memory_cluster: Any, ledger_name: str
 ) -> None:
     async with memory_cluster() as cluster:
@@ -362,7 +360,7 @@ async def test_adapter_for_state_machines_gives_slot_and_bytes(
                 assert (read_slot >= slot, read) == (True, b"x")
 
 
-async def test_client_opens_from_a_path_a_text_and_a_list(
+async def test_client_accepts_a_path_a_url_string_or_a_url_list(
     memory_cluster: Any, ledger_name: str, tmp_path: Path
 ) -> None:
     async with memory_cluster() as cluster:
@@ -377,13 +375,13 @@ async def test_client_opens_from_a_path_a_text_and_a_list(
                 assert client.endpoints == tuple(urls)
 
 
-async def test_client_of_a_url_that_makes_no_sense_is_refused_at_once() -> None:
+async def test_unknown_url_scheme_is_rejected_on_open() -> None:
     with pytest.raises(paxos.TransportError, match="carrier-pigeon"):
         async with paxos.open_client(["carrier-pigeon://somewhere"]):
             raise AssertionError("it was not refused")
 
 
-async def test_command_over_the_limit_is_refused_and_harms_no_other(
+async def test_oversized_command_is_refused_and_the_client_stays_usable(
     memory_cluster: Any, ledger_name: str
 ) -> None:
     limits = Limits(command_bytes_max=1000)
@@ -395,7 +393,7 @@ async def test_command_over_the_limit_is_refused_and_harms_no_other(
             assert (await client.submit(ledger_name, bytes(1000))).data == b"1"
 
 
-async def test_more_commands_than_a_session_may_have_open_are_all_applied_in_order(
+async def test_batch_larger_than_the_session_window_is_applied_in_order(
     memory_cluster: Any, ledger_name: str
 ) -> None:
     limits = Limits(session_requests_max=10)

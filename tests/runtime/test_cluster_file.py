@@ -28,7 +28,7 @@ def three_nodes() -> ClusterFile:
     return ClusterFile(PATH, CLUSTER, nodes, MACHINES)
 
 
-def later_node(node: int = 5) -> NodeEntry:
+def joined_node(node: int = 5) -> NodeEntry:
     return NodeEntry(node, f"tcp://127.0.0.1:{7000 + node}", f"node-{node}", 100 + node)
 
 
@@ -38,7 +38,7 @@ def edited(old: str, new: str, count: int = 1) -> str:
     return text.replace(old, new, count)
 
 
-def refusal(text: str) -> str:
+def parse_error(text: str) -> str:
     with pytest.raises(ClusterFileInvalid) as caught:
         cluster.parse(text, PATH)
     assert str(PATH) in str(caught.value)
@@ -55,7 +55,7 @@ def test_cluster_file_dumped_and_parsed_is_equal() -> None:
         storage="sqlite",
         machines={"config": "a.b:C", 'odd "name"\t': "x:Y"},
         feature=1,
-        joined=(later_node(5), later_node(7)),
+        joined=(joined_node(5), joined_node(7)),
     )
     assert cluster.parse(cluster.dump(original), PATH) == original
 
@@ -76,13 +76,13 @@ def test_cluster_file_comments_name_every_key() -> None:
     }
     for table, shape in shapes.items():
         assert set(cluster.KEYS[table]) == {item.name for item in fields(shape)}
-    text = cluster.dump(replace(three_nodes(), joined=(later_node(),)))
+    text = cluster.dump(replace(three_nodes(), joined=(joined_node(),)))
     for keys in cluster.KEYS.values():
         for comment in keys.values():
             assert f"# {comment}\n" in text
 
 
-def test_cluster_file_says_what_the_release_before_does_not_know_only_where_it_must() -> None:
+def test_newer_keys_are_written_only_when_set() -> None:
     text = cluster.dump(three_nodes())
     assert "\n# origins = []\n" in text
     assert not [key for key in cluster.LATER_KEYS if f"\n{key} = " in text]
@@ -95,14 +95,14 @@ def test_cluster_file_says_what_the_release_before_does_not_know_only_where_it_m
 @pytest.mark.parametrize(
     "value", ['"https://a.example"', '["a.example"]', '["https://a/b"]', "[1]"]
 )
-def test_cluster_file_with_an_origin_that_no_browser_sends_is_refused(value: str) -> None:
-    text = refusal(edited("# origins = []", f"origins = {value}"))
+def test_invalid_websocket_origin_is_rejected(value: str) -> None:
+    text = parse_error(edited("# origins = []", f"origins = {value}"))
     assert "'origins'" in text
     assert "https://console.example" in text
 
 
 @pytest.mark.parametrize("address", ["127.0.0.1:9101", "[::1]:9101", "monitor.example:80"])
-def test_cluster_file_names_the_pages_of_all_nodes_or_of_one(address: str) -> None:
+def test_per_node_http_address_overrides_the_global_one(address: str) -> None:
     text = edited('# http = ""\n\n[[nodes]]', f'http = "{address}"\n\n[[nodes]]')
     text = text.replace('# http = ""', 'http = "0.0.0.0:9"')  # in the table for all
     file = cluster.parse(text, PATH)
@@ -114,13 +114,13 @@ def test_cluster_file_names_the_pages_of_all_nodes_or_of_one(address: str) -> No
     "value",
     ["9101", '"9101"', '":9101"', '"a.example"', '"http://a:1"', '"a:1/metrics"', '"a:99999"'],
 )
-def test_cluster_file_with_pages_at_no_host_and_port_is_refused(value: str) -> None:
-    text = refusal(edited('# http = ""', f"http = {value}"))
+def test_invalid_http_address_is_rejected(value: str) -> None:
+    text = parse_error(edited('# http = ""', f"http = {value}"))
     assert "[[nodes]] number 1: key 'http'" in text
     assert '"127.0.0.1:9101"' in text
 
 
-def test_bound_with_a_unit_is_the_number_that_it_stands_for() -> None:
+def test_sizes_and_durations_accept_units() -> None:
     text = edited("kept_bytes = 8388608", 'kept_bytes = "16MiB"')
     text = text.replace("heartbeat_interval_s = 0.1", 'heartbeat_interval_s = "50ms"')
     text = text.replace("election_timeout_s = 0.5", 'election_timeout_s = "2s"')
@@ -140,16 +140,16 @@ def test_bound_with_a_unit_is_the_number_that_it_stands_for() -> None:
         ("election_timeout_s = 0.5", 'election_timeout_s = "2d"', "at most 86400"),
     ],
 )
-def test_bound_with_a_unit_that_makes_no_sense_is_refused(old: str, new: str, why: str) -> None:
-    assert why in refusal(edited(old, new))
+def test_invalid_size_or_duration_is_rejected(old: str, new: str, why: str) -> None:
+    assert why in parse_error(edited(old, new))
 
 
-def test_cluster_file_names_nodes_by_a_transport_that_a_program_registered(
+def test_urls_may_use_a_registered_custom_transport(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     text = edited("tcp://127.0.0.1:7001", "pigeon://loft/1")
-    assert "one of memory, tcp, unix, ws" in refusal(text)
-    monkeypatch.setattr(transports, "_makers", dict(transports._makers))
+    assert "one of memory, tcp, unix, ws" in parse_error(text)
+    monkeypatch.setattr(transports, "_factories", dict(transports._factories))
     transports.register(transports.MemoryTransport, "pigeon")
     assert cluster.parse(text, PATH).urls[1] == "pigeon://loft/1"
 
@@ -167,19 +167,19 @@ def test_cluster_file_read_from_disk_finds_its_data_directories(tmp_path: Path) 
     assert [member.url for member in founding.members] == [*loaded.urls.values()]
 
 
-def test_cluster_file_without_a_feature_has_the_first() -> None:
+def test_feature_level_defaults_to_1() -> None:
     loaded = cluster.parse(edited(f"feature = {FEATURE}\n", ""), PATH)
     assert loaded.feature == 1
     assert loaded.configurations().at(1).feature == 1
     assert loaded == replace(three_nodes(), feature=1)
 
 
-def test_cluster_file_with_joined_nodes_has_them_beside_the_founding_ones() -> None:
+def test_joined_nodes_do_not_change_the_initial_configuration() -> None:
     # It reuses the URL of a removed initial node, and the entries may be in any order.
-    entry = replace(later_node(5), url="tcp://127.0.0.1:7001")
-    text = cluster.dump(replace(three_nodes(), joined=(later_node(7), entry)))
+    entry = replace(joined_node(5), url="tcp://127.0.0.1:7001")
+    text = cluster.dump(replace(three_nodes(), joined=(joined_node(7), entry)))
     loaded = cluster.parse(text, PATH)
-    assert loaded.joined == (entry, later_node(7))
+    assert loaded.joined == (entry, joined_node(7))
     assert loaded.node(5) == entry
     assert loaded.voter(5) == Voter(5, 105)
     assert loaded.identity(5).incarnation == 105
@@ -209,19 +209,17 @@ def test_cluster_file_with_joined_nodes_has_them_beside_the_founding_ones() -> N
         ("incarnation = 105", "incarnation = 105\nport = 1", ["[[joined]] number 1", "'port'"]),
     ],
 )
-def test_cluster_file_bad_joined_node_is_refused_by_name(
-    old: str, new: str, parts: list[str]
-) -> None:
-    text = cluster.dump(replace(three_nodes(), joined=(later_node(5), later_node(7))))
+def test_invalid_joined_node_error_names_the_entry(old: str, new: str, parts: list[str]) -> None:
+    text = cluster.dump(replace(three_nodes(), joined=(joined_node(5), joined_node(7))))
     assert old in text
-    said = refusal(text.replace(old, new))
+    said = parse_error(text.replace(old, new))
     for part in parts:
         assert part in said
 
 
-def test_cluster_file_with_a_witness_founds_with_it() -> None:
+def test_initial_configuration_includes_witnesses_and_learners() -> None:
     one, two, three = three_nodes().nodes
-    nodes = (one, two, replace(three, part="witness"), replace(later_node(4), part="learner"))
+    nodes = (one, two, replace(three, part="witness"), replace(joined_node(4), part="learner"))
     loaded = cluster.parse(cluster.dump(replace(three_nodes(), nodes=nodes)), PATH)
     assert loaded.nodes == nodes
     founding = loaded.configurations().at(1)
@@ -234,31 +232,31 @@ def test_cluster_file_with_a_witness_founds_with_it() -> None:
     assert founding.quorums == Quorums.majority([loaded.voter(node) for node in (1, 2, 3)])
 
 
-def test_cluster_file_whose_nodes_can_found_nothing_is_refused() -> None:
+def test_invalid_initial_roles_are_rejected() -> None:
     text = cluster.dump(three_nodes())
-    said = refusal(text.replace('part = "voter"', 'part = "witness"'))
+    said = parse_error(text.replace('part = "voter"', 'part = "witness"'))
     assert "do not form a valid cluster: the full voters" in said
-    said = refusal(text.replace('part = "voter"', 'part = "leader"', 1))
+    said = parse_error(text.replace('part = "voter"', 'part = "leader"', 1))
     assert "[[nodes]] number 1: key 'part' is 'leader'; it must be one of: 'voter', " in said
     old = text.replace(f"feature = {FEATURE}", "feature = 1")
-    said = refusal(old.replace('part = "voter"', 'part = "witness"', 1))
+    said = parse_error(old.replace('part = "voter"', 'part = "witness"', 1))
     assert "node 1 is a witness, which is not supported at feature level 1" in said
 
 
-def test_cluster_file_with_a_table_where_tables_belong_is_refused() -> None:
+def test_joined_must_be_an_array_of_tables() -> None:
     text = cluster.dump(three_nodes())
-    assert "write [[joined]]" in refusal(text + "\n[joined]\n")
-    assert "write [[joined]]" in refusal("joined = [1]\n" + text)
+    assert "write [[joined]]" in parse_error(text + "\n[joined]\n")
+    assert "write [[joined]]" in parse_error("joined = [1]\n" + text)
 
 
-def test_cluster_file_with_more_nodes_than_can_be_named_is_refused() -> None:
-    many = tuple(later_node(node) for node in range(4, 101))
-    assert "more than 99" in refusal(cluster.dump(replace(three_nodes(), joined=many)))
+def test_more_than_99_nodes_are_rejected() -> None:
+    many = tuple(joined_node(node) for node in range(4, 101))
+    assert "more than 99" in parse_error(cluster.dump(replace(three_nodes(), joined=many)))
     fewer = replace(three_nodes(), joined=many[:-1])
     assert cluster.parse(cluster.dump(fewer), PATH) == fewer
 
 
-def test_cluster_file_absent_is_refused_with_the_command_that_makes_one(tmp_path: Path) -> None:
+def test_missing_cluster_file_error_suggests_init(tmp_path: Path) -> None:
     with pytest.raises(ClusterFileInvalid, match="paxos init"):
         cluster.load(tmp_path / "none.toml")
 
@@ -312,8 +310,8 @@ def test_cluster_file_absent_is_refused_with_the_command_that_makes_one(tmp_path
         ("[timing]", "[limits]", ["TOML"]),
     ],
 )
-def test_cluster_file_bad_key_is_refused_by_name(old: str, new: str, parts: list[str]) -> None:
-    text = refusal(edited(old, new))
+def test_invalid_setting_error_names_the_key(old: str, new: str, parts: list[str]) -> None:
+    text = parse_error(edited(old, new))
     for part in parts:
         assert part in text
 
@@ -321,11 +319,13 @@ def test_cluster_file_bad_key_is_refused_by_name(old: str, new: str, parts: list
 def test_cluster_file_without_nodes_is_refused() -> None:
     text = cluster.dump(three_nodes())
     start, end = text.index("[[nodes]]"), text.index("# The replicated state machines")
-    assert "no nodes are defined" in refusal(text[:start] + text[end:])
+    assert "no nodes are defined" in parse_error(text[:start] + text[end:])
 
 
-def test_found_makes_the_file_and_every_data_directory(tmp_path: Path) -> None:
-    made = cluster.found(tmp_path / "new", replicas=3, machines=MACHINES, base_port=9100)
+def test_bootstrap_creates_the_cluster_file_and_data_directories(tmp_path: Path) -> None:
+    made = cluster.bootstrap_cluster(
+        tmp_path / "new", replicas=3, machines=MACHINES, base_port=9100
+    )
     assert cluster.load(made.path) == made
     assert [entry.url for entry in made.nodes] == [
         f"tcp://127.0.0.1:{p}" for p in (9100, 9101, 9102)
@@ -335,22 +335,20 @@ def test_found_makes_the_file_and_every_data_directory(tmp_path: Path) -> None:
     assert made.feature == FEATURE
 
 
-def test_found_in_a_directory_that_is_not_empty_is_refused(tmp_path: Path) -> None:
+def test_bootstrap_rejects_a_non_empty_directory(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("precious")
     with pytest.raises(ClusterFileInvalid, match="not an empty directory"):
-        cluster.found(tmp_path, replicas=3, machines=MACHINES)
+        cluster.bootstrap_cluster(tmp_path, replicas=3, machines=MACHINES)
     assert [entry.name for entry in tmp_path.iterdir()] == ["file"]
 
 
-def test_found_with_a_bad_argument_leaves_nothing(tmp_path: Path) -> None:
+def test_bootstrap_with_an_invalid_argument_creates_nothing(tmp_path: Path) -> None:
     with pytest.raises(ClusterFileInvalid, match="port"):
-        cluster.found(tmp_path / "new", replicas=3, machines=MACHINES, base_port=65_534)
+        cluster.bootstrap_cluster(tmp_path / "new", replicas=3, machines=MACHINES, base_port=65_534)
     assert list(tmp_path.iterdir()) == []
 
 
-def test_found_that_fails_half_way_leaves_nothing(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_failed_bootstrap_cleans_up(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     made: list[int] = []
 
     def create(file: ClusterFile, node: int) -> None:
@@ -361,16 +359,16 @@ def test_found_that_fails_half_way_leaves_nothing(
 
     monkeypatch.setattr(cluster.bootstrap, "create_data_directory", create)
     with pytest.raises(OSError, match="no space"):
-        cluster.found(tmp_path / "new", replicas=3, machines=MACHINES)
+        cluster.bootstrap_cluster(tmp_path / "new", replicas=3, machines=MACHINES)
     assert made == [1, 2]
     assert list((tmp_path / "new").iterdir()) == []
 
 
-def test_found_with_too_many_replicas_is_refused(tmp_path: Path) -> None:
+def test_bootstrap_rejects_too_many_replicas(tmp_path: Path) -> None:
     with pytest.raises(ClusterFileInvalid, match="between 1 and 9"):
-        cluster.found(tmp_path / "new", replicas=10, machines=MACHINES)
+        cluster.bootstrap_cluster(tmp_path / "new", replicas=10, machines=MACHINES)
 
 
-def test_cluster_file_asked_for_a_node_it_has_not_says_which_it_has() -> None:
+def test_unknown_node_error_lists_the_valid_ids() -> None:
     with pytest.raises(ClusterFileInvalid, match="no node 4; the file has nodes 1 to 3"):
         three_nodes().voter(4)

@@ -15,7 +15,7 @@ class ApiError(Exception):
 
 def test_exception_that_cannot_be_formatted_is_logged_by_its_class():
     with capture_logs() as logs:
-        CommandErrors(logger()).note_exception("m", 1, ApiError("no such user"))
+        CommandErrors(logger()).log_exception("m", 1, ApiError("no such user"))
     assert "ApiError: no such user" in logs[0]["exception"]
 
 
@@ -23,5 +23,5 @@ def test_failing_timer_is_logged_once():
     with capture_logs() as logs:
         errors = CommandErrors(logger())
         for _ in range(3):
-            errors.note_timers({"m": "pass_time() left due() in the past"})
+            errors.log_timer_errors({"m": "pass_time() left due() in the past"})
     assert [(each["event"], each["machine"]) for each in logs] == [("timer fails", "m")]

@@ -16,13 +16,13 @@ import trio
 import paxos
 from paxos import service
 from paxos.client.admin.requests import AdminRefused
-from paxos.cluster import ClusterFile, NodeEntry, found
+from paxos.cluster import ClusterFile, NodeEntry, bootstrap_cluster
 from paxos.net import handshake
 from paxos.net.handshake import Hello, Kind
 from paxos.operations.live import LiveCluster
 from paxos.runtime.options import NodeOptions
 from paxos.testing.processes import free_base_port
-from transports.framing import wrap
+from transports.framing import encode_frames
 
 PENDING_MAX = 4
 
@@ -33,7 +33,7 @@ async def one_node(
 ) -> AsyncIterator[tuple[ClusterFile, str]]:
     """Run a node over sockets; the value is its cluster and where it listens."""
     url = f"{scheme}://127.0.0.1:{free_base_port(1)}"
-    file = found(path / "c", replicas=1, machines={"ledger": "a:B"})
+    file = bootstrap_cluster(path / "c", replicas=1, machines={"ledger": "a:B"})
     nodes = tuple(NodeEntry(each.id, url, each.data, each.incarnation) for each in file.nodes)
     file = replace(file, nodes=nodes, serving=serving)
     from tests.runtime.conftest import Ledger
@@ -43,16 +43,16 @@ async def one_node(
         yield file, url
 
 
-def greeted(stack: ExitStack, url: str) -> socket.socket:
+def connect_and_handshake(stack: ExitStack, url: str) -> socket.socket:
     """Return a client connection after its handshake. Call this in a thread."""
     parts = urlsplit(url)
     sock = stack.enter_context(socket.create_connection((parts.hostname, parts.port), timeout=20))
-    sock.sendall(wrap([handshake.encode(Hello("", Kind.CLIENT))]))
+    sock.sendall(encode_frames([handshake.encode(Hello("", Kind.CLIENT))]))
     assert sock.recv(65536)
     return sock
 
 
-async def test_operators_and_new_clients_get_in_where_idle_clients_hold_all_places(
+async def test_admins_and_new_clients_connect_when_idle_clients_fill_the_quota(
     short_lived_path: Path,
 ) -> None:
     serving = NodeOptions(clients_max=PENDING_MAX)
@@ -61,7 +61,7 @@ async def test_operators_and_new_clients_get_in_where_idle_clients_hold_all_plac
             await client.submit("ledger", b"x")
         with ExitStack() as stack:
             for _ in range(PENDING_MAX):
-                await trio.to_thread.run_sync(greeted, stack, url)
+                await trio.to_thread.run_sync(connect_and_handshake, stack, url)
             assert (await service.node_status(url))["connections"] == PENDING_MAX + 1
             assert (await LiveCluster([url], "", 60).take_snapshot(url)).through > 0
             with pytest.raises(AdminRefused, match="nobody could lead"):
@@ -71,7 +71,7 @@ async def test_operators_and_new_clients_get_in_where_idle_clients_hold_all_plac
 
 
 @pytest.mark.slow
-async def test_client_that_finds_no_place_at_the_leader_is_told_so(memory_cluster: Any) -> None:
+async def test_client_error_reports_the_leaders_connection_limit(memory_cluster: Any) -> None:
     async with memory_cluster(serving=NodeOptions(clients_max=1)) as cluster:
         await cluster.start()
         leader = await cluster.leader()
@@ -87,14 +87,16 @@ async def test_client_that_finds_no_place_at_the_leader_is_told_so(memory_cluste
             nursery.cancel_scope.cancel()
 
 
-async def test_frames_that_never_end_are_bounded_over_all_clients_and_a_large_write_goes_through(
+async def test_partial_frames_share_a_memory_budget_and_large_writes_still_work(
     short_lived_path: Path,
 ) -> None:
     bound, part = 3_000_000, 900_000
     serving = NodeOptions(unfinished_bytes_max=bound)
     async with one_node(short_lived_path, serving) as (file, url):
         with ExitStack() as stack:
-            socks = [await trio.to_thread.run_sync(greeted, stack, url) for _ in range(6)]
+            socks = [
+                await trio.to_thread.run_sync(connect_and_handshake, stack, url) for _ in range(6)
+            ]
             for sock in socks:
                 begun = b"\xc6" + (2_000_000).to_bytes(4, "big") + bytes(part)
                 await trio.to_thread.run_sync(sock.sendall, begun)
@@ -112,14 +114,14 @@ def message(declared: int, data: bytes) -> bytes:
     return b"\x82" + length + bytes(4) + data
 
 
-async def test_messages_over_websocket_that_never_end_are_bounded_too(
+async def test_partial_websocket_messages_share_the_memory_budget(
     short_lived_path: Path,
 ) -> None:
     upgrade = (
         b"GET / HTTP/1.1\r\nHost: a\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
         b"Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nSec-WebSocket-Version: 13\r\n\r\n"
     )
-    hello = wrap([handshake.encode(Hello("", Kind.CLIENT))])
+    hello = encode_frames([handshake.encode(Hello("", Kind.CLIENT))])
     serving = NodeOptions(unfinished_bytes_max=1_000_000)
     async with one_node(short_lived_path, serving, "ws") as (file, url):
         parts = urlsplit(url)
@@ -142,24 +144,24 @@ async def test_messages_over_websocket_that_never_end_are_bounded_too(
                 assert (await client.submit("ledger", bytes(900_000))).data == b"1"
 
 
-async def test_frame_that_declares_more_than_any_may_have_is_refused_long_before_it_is_there(
+async def test_oversized_frame_is_rejected_from_its_declared_length(
     short_lived_path: Path,
 ) -> None:
     async with one_node(short_lived_path, NodeOptions()) as (_, url):
         with ExitStack() as stack:
-            sock = await trio.to_thread.run_sync(greeted, stack, url)
+            sock = await trio.to_thread.run_sync(connect_and_handshake, stack, url)
             begun = b"\xc6" + (10**9).to_bytes(4, "big") + bytes(100_000)
             await trio.to_thread.run_sync(sock.sendall, begun)
             assert await trio.to_thread.run_sync(_ended, sock)
 
 
-async def test_frame_that_takes_too_long_ends_its_connection_and_an_idle_one_stays(
+async def test_frame_timeout_closes_a_slow_connection_but_not_an_idle_one(
     short_lived_path: Path,
 ) -> None:
     async with one_node(short_lived_path, NodeOptions(frame_timeout_s=0.5)) as (_, url):
         with ExitStack() as stack:
-            idle = await trio.to_thread.run_sync(greeted, stack, url)
-            slow = await trio.to_thread.run_sync(greeted, stack, url)
+            idle = await trio.to_thread.run_sync(connect_and_handshake, stack, url)
+            slow = await trio.to_thread.run_sync(connect_and_handshake, stack, url)
             slow.sendall(b"\xc4\x10abc")
             assert await trio.to_thread.run_sync(_ended, slow)
             idle.setblocking(False)

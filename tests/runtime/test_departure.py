@@ -13,37 +13,42 @@ from paxos.core.config import Configuration, Governing, Member, Part
 from paxos.core.ids import Voter
 from paxos.core.limits import Timing
 from paxos.core.quorum import Quorums
-from paxos.runtime.connections import LEAVING_TIMEOUTS
+from paxos.runtime.connections import REMOVAL_GRACE_FACTOR
 from paxos.runtime.node import Node
-from paxos.runtime.removal import CHECK_TIMEOUTS, Removal, RemovalWatcher, removal_in
-from tests.runtime.test_members import Opened
+from paxos.runtime.removal import (
+    CHECK_INTERVAL_FACTOR,
+    Removal,
+    RemovalWatcher,
+    removal_from_status,
+)
+from tests.runtime.test_members import ClusterContext
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 WAIT_S = 100.0
 """Virtual time. A node without a leader starts to check for its removal after about 5 s."""
 
-FORGOTTEN_S = 2 * LEAVING_TIMEOUTS * Timing().election_timeout_s
+FORGOTTEN_S = 2 * REMOVAL_GRACE_FACTOR * Timing().election_timeout_s
 """By then the others do not talk to a removed node any more."""
 
 
-async def let_go(node: Node) -> Removal:
+async def wait_released(node: Node) -> Removal:
     with trio.fail_after(WAIT_S):
         return await node.released()
 
 
 @pytest.mark.parametrize("leads", [True, False], ids=["leader", "follower"])
-async def test_removed_node_that_goes_on_says_so_and_is_let_go(
+async def test_running_node_reports_its_removal_and_that_its_data_can_be_deleted(
     memory_cluster: Any, ledger_name: str, leads: bool
 ) -> None:
-    async with Opened(memory_cluster) as years:
+    async with ClusterContext(memory_cluster) as years:
         await years.client.submit(ledger_name, b"before")
         await years.join(Part.VOTER)
         await years.client.transfer_leader(3 if leads else 1)
         removed = years.cluster.nodes[3]
         assert (removed.status()["removed"], removed.status()["removed_by"]) == (False, None)
         await years.remove(3)
-        removal = await let_go(removed)
+        removal = await wait_released(removed)
         version = (await years.configuration()).version
         assert str(removal) == (
             f"removed from the cluster by configuration {version}: this directory may be deleted"
@@ -55,10 +60,10 @@ async def test_removed_node_that_goes_on_says_so_and_is_let_go(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("node", [1, 3], ids=["dialled by nobody", "refused by all"])
-async def test_node_removed_while_it_was_away_hears_of_it_when_it_comes_back(
+async def test_node_removed_while_down_learns_of_it_after_restart(
     memory_cluster: Any, ledger_name: str, node: int
 ) -> None:
-    async with Opened(memory_cluster) as years:
+    async with ClusterContext(memory_cluster) as years:
         await years.client.submit(ledger_name, b"before")
         await years.join(Part.VOTER)
         await years.cluster.kill(node)
@@ -68,20 +73,20 @@ async def test_node_removed_while_it_was_away_hears_of_it_when_it_comes_back(
             await trio.sleep_forever()
         await years.cluster.start(node)
         removed = years.cluster.nodes.pop(node)
-        await let_go(removed)
+        await wait_released(removed)
         # Its own configuration is still the old one: it trusted its peers only about the removal.
         assert removed.status()["configuration"]["version"] < removed.status()["removed_by"]
 
 
-async def test_removed_node_refuses_what_it_would_answer_from_the_past(
+async def test_removed_node_refuses_stale_reads_and_watches(
     memory_cluster: Any, ledger_name: str
 ) -> None:
-    async with Opened(memory_cluster) as years:
+    async with ClusterContext(memory_cluster) as years:
         await years.client.submit(ledger_name, b"before")
         await years.join(Part.VOTER)
         removed = years.cluster.nodes[3]
         await years.remove(3)
-        await let_go(removed)
+        await wait_released(removed)
         async with paxos.open_client([removed.url], timeout=5) as client:
             for level in ("local", "session"):
                 with pytest.raises(paxos.RequestRefused, match="n3 was removed from the cluster"):
@@ -92,10 +97,10 @@ async def test_removed_node_refuses_what_it_would_answer_from_the_past(
             assert (await client.read(ledger_name, b"all")).data == b"before"
 
 
-async def test_node_without_a_quorum_stays_however_long_that_lasts(
+async def test_node_without_a_quorum_never_assumes_it_was_removed(
     memory_cluster: Any, ledger_name: str
 ) -> None:
-    async with Opened(memory_cluster) as years:
+    async with ClusterContext(memory_cluster) as years:
         await years.client.submit(ledger_name, b"before")
         await years.cluster.caught_up()
         await years.cluster.kill(1, 2)
@@ -111,7 +116,7 @@ async def test_node_without_a_quorum_stays_however_long_that_lasts(
 ME = Voter(3, 1003)
 
 
-def told(**changes: Any) -> dict[str, Any]:
+def leader_status(**changes: Any) -> dict[str, Any]:
     """Return the status of a leader that has settled a configuration without node 3."""
     members = tuple(Member(n, 1000 + n, Part.VOTER, f"memory://m{n}") for n in (1, 2))
     quorums = Quorums.majority([member.voter for member in members])
@@ -121,7 +126,7 @@ def told(**changes: Any) -> dict[str, Any]:
     return document | changes
 
 
-def governing(node: int, next_node: int = 4, first: int = 50) -> Governing:
+def configuration_with(node: int, next_node: int = 4, first: int = 50) -> Governing:
     """Return a configuration of nodes 1, 2 and ``node``."""
     members = tuple(Member(n, 1000 + n) for n in sorted({1, 2, node}))
     quorums = Quorums.majority([member.voter for member in members])
@@ -131,14 +136,14 @@ def governing(node: int, next_node: int = 4, first: int = 50) -> Governing:
 @pytest.mark.parametrize(
     ("known", "status", "removal"),
     [
-        (governing(2), told(), Removal(4, True)),
-        (governing(2), told(settled=None), Removal(4, False)),
-        (governing(2), told(settled=False), Removal(4, False)),
-        (governing(2), told(role="follower"), Removal(4, False)),
-        (governing(2, first=81), told(), Removal(4, True)),
-        (governing(2, first=82), told(), None),
-        (governing(3), told(), None),
-        (governing(2, next_node=3), told(), None),
+        (configuration_with(2), leader_status(), Removal(4, True)),
+        (configuration_with(2), leader_status(settled=None), Removal(4, False)),
+        (configuration_with(2), leader_status(settled=False), Removal(4, False)),
+        (configuration_with(2), leader_status(role="follower"), Removal(4, False)),
+        (configuration_with(2, first=81), leader_status(), Removal(4, True)),
+        (configuration_with(2, first=82), leader_status(), None),
+        (configuration_with(3), leader_status(), None),
+        (configuration_with(2, next_node=3), leader_status(), None),
     ],
     ids=[
         "settled",
@@ -151,13 +156,13 @@ def governing(node: int, next_node: int = 4, first: int = 50) -> Governing:
         "one that joins",
     ],
 )
-def test_status_of_another_node_says_a_removal_only_where_it_governs(
+def test_peer_status_implies_removal_only_once_the_configuration_is_active(
     known: Governing, status: dict[str, Any], removal: Removal | None
 ) -> None:
-    assert removal_in(ME, known, status) == removal
+    assert removal_from_status(ME, known, status) == removal
 
 
-class Standing:
+class FakeReplicaStatus:
     """The fields of a replica's status that the watcher reads."""
 
     leader = 0
@@ -166,16 +171,16 @@ class Standing:
     governing = ()
 
 
-async def test_node_asks_whom_others_name_and_skips_what_it_cannot_read() -> None:
-    moved = told(settled=None)
+async def test_removal_watcher_follows_member_urls_and_skips_invalid_statuses() -> None:
+    moved = leader_status(settled=None)
     answers = {
         "memory://gone": None,
         "memory://older": {"role": "leader", "settled": True},
-        "memory://later": told(configuration={"version": "of a release to come"}),
-        "memory://wrong": told(decided_through="many"),
+        "memory://later": leader_status(configuration={"version": "of a release to come"}),
+        "memory://wrong": leader_status(decided_through="many"),
         "memory://first": moved,
         "memory://m1": None,
-        "memory://m2": told(),
+        "memory://m2": leader_status(),
     }
     asked = []
 
@@ -184,18 +189,18 @@ async def test_node_asks_whom_others_name_and_skips_what_it_cannot_read() -> Non
         return answers[url]
 
     urls = list(answers)[:5]
-    departure = RemovalWatcher(ME, 0.5, Standing, lambda: urls, ask)  # type: ignore[arg-type]
+    departure = RemovalWatcher(ME, 0.5, FakeReplicaStatus, lambda: urls, ask)  # type: ignore[arg-type]
     with trio.fail_after(WAIT_S):
         await departure.run()
     assert asked == list(answers)
     assert departure.removal == Removal(4, True)
 
 
-async def test_leader_and_node_that_hears_one_ask_nobody() -> None:
+async def test_removal_watcher_is_idle_while_there_is_a_leader() -> None:
     async def ask(url: str) -> Any:
         raise AssertionError(f"asked {url}")
 
-    class Heard(Standing):
+    class Heard(FakeReplicaStatus):
         leader = 2
 
     class Leading(Heard):
@@ -204,6 +209,6 @@ async def test_leader_and_node_that_hears_one_ask_nobody() -> None:
 
     for standing in (Heard, Leading):
         departure = RemovalWatcher(ME, 0.5, standing, lambda: ["memory://m1"], ask)  # type: ignore[arg-type]
-        with trio.move_on_after(100 * CHECK_TIMEOUTS * 0.5):
+        with trio.move_on_after(100 * CHECK_INTERVAL_FACTOR * 0.5):
             await departure.run()
         assert departure.removal is None

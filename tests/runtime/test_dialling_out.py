@@ -17,10 +17,10 @@ from tests.transports.connect_proxy import connect_proxy
 MACHINES = {"config": "statemachines.edge_config:EdgeConfig"}
 
 
-async def test_cluster_client_and_edge_need_nothing_but_the_proxy(
+async def test_nodes_clients_and_edges_connect_through_an_http_proxy(
     tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    file = cluster_file.found(tmp_path / "c", replicas=3, machines=MACHINES)
+    file = cluster_file.bootstrap_cluster(tmp_path / "c", replicas=3, machines=MACHINES)
     async with connect_proxy({}) as proxy, AsyncExitStack() as stack:
         text = file.path.read_text().replace("127.0.0.1:700", "node.invalid:700")
         file.path.write_text(text.replace('# connect_proxy = ""', f'connect_proxy = "{proxy.url}"'))
@@ -44,8 +44,8 @@ async def test_cluster_client_and_edge_need_nothing_but_the_proxy(
     assert "correct" not in told.out + told.err
 
 
-def test_file_with_an_unsound_proxy_is_refused_without_its_password(tmp_path: Path) -> None:
-    file = cluster_file.found(tmp_path / "c", replicas=1, machines=MACHINES)
+def test_invalid_proxy_error_omits_the_password(tmp_path: Path) -> None:
+    file = cluster_file.bootstrap_cluster(tmp_path / "c", replicas=1, machines=MACHINES)
     text = cluster_file.dump(
         replace(file, serving=replace(file.serving, connect_proxy="https://u:secret@proxy:1"))
     )
@@ -54,8 +54,10 @@ def test_file_with_an_unsound_proxy_is_refused_without_its_password(tmp_path: Pa
     assert "secret" not in str(caught.value)
 
 
-def test_urls_of_the_web_need_no_port_and_may_have_a_path(tmp_path: Path) -> None:
-    text = cluster_file.dump(cluster_file.found(tmp_path / "c", replicas=1, machines=MACHINES))
+def test_websocket_urls_may_omit_the_port_and_have_a_path(tmp_path: Path) -> None:
+    text = cluster_file.dump(
+        cluster_file.bootstrap_cluster(tmp_path / "c", replicas=1, machines=MACHINES)
+    )
     for url in ("wss://paxos.example.com/1", "ws://10.0.0.1:7001/deep/path"):
         made = cluster_file.parse(text.replace("tcp://127.0.0.1:7001", url), tmp_path / "x")
         assert made.urls == {1: url}

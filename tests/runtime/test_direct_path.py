@@ -26,7 +26,7 @@ from paxos.security.authority import Authority
 from paxos.storage.base import StorageFailed
 from paxos.storage.memory import MemoryStorage
 from tests.runtime.conftest import NAME, Ledger, _local_cluster
-from tests.runtime.test_embedding import WAYS, each_way
+from tests.runtime.test_embedding import FLAVORS, each_flavor
 from transports.memory import WINDOW_BYTES
 
 
@@ -36,7 +36,7 @@ def found(short_lived_path, free_ports):
     def make(replicas=1, **options):
         if options.get("secure"):
             pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
-        file = cluster_file.found(
+        file = cluster_file.bootstrap_cluster(
             short_lived_path / "c",
             replicas=replicas,
             machines={NAME: "tests.runtime.conftest:Ledger"},
@@ -63,7 +63,7 @@ def dialed(monkeypatch):
 
 
 def is_direct(node):
-    return isinstance(node.client._connection.channel, client_module.Hosting)
+    return isinstance(node.client._connection.channel, client_module.HostChannel)
 
 
 @pytest.mark.parametrize(
@@ -77,7 +77,7 @@ def is_direct(node):
         ("blocking", "ws", True),
     ],
 )
-def test_requests_to_the_own_node_use_no_socket(way, transport, secure, found, dialed):
+def test_requests_to_the_embedded_node_use_no_socket(way, transport, secure, found, dialed):
     file = found(transport=transport, secure=secure)
 
     async def main(open_node):
@@ -89,7 +89,7 @@ def test_requests_to_the_own_node_use_no_socket(way, transport, secure, found, d
             assert (await node.client.read(NAME, b"all")).data == b"a b c"
             assert (await node.client.watch_once(NAME, b"2")).data == b"3"
 
-    WAYS[way](main)
+    FLAVORS[way](main)
     assert dialed == []
 
 
@@ -102,7 +102,7 @@ async def test_custom_transport_is_not_bypassed(found, dialed, free_ports):
     assert dialed == [("127.0.0.1", free_ports[0])]
 
 
-async def test_acl_with_tls_applies_to_the_name_of_the_node(found):
+async def test_embedded_client_is_subject_to_the_acl_of_its_node(found):
     file = found(secure=True)
     async with paxos.open_node(file, 1) as node, paxos.open_client(file) as admin:
         await node.client.submit(NAME, b"before")
@@ -128,7 +128,7 @@ async def test_client_without_tls_is_anonymous_like_any_other(found):
 
 
 async def test_revoked_node_certificate_ends_the_direct_connection(found, monkeypatch):
-    monkeypatch.setattr(credentials, "LOOK_INTERVAL_S", 0)
+    monkeypatch.setattr(credentials, "RELOAD_INTERVAL_S", 0)
     file, ledger = found(secure=True), Ledger()
     async with paxos.open_node(file, 1, machines={NAME: ledger}) as node:
         await node.client.submit(NAME, b"before")
@@ -174,7 +174,7 @@ async def test_write_during_a_slow_fsync_is_not_acknowledged_and_times_out(found
         assert [outcome.data for outcome in outcomes] == [b"2"]
 
 
-async def test_request_that_the_node_task_sent_times_out_on_time(found, autojump_clock):
+async def test_in_process_request_times_out_on_time(found, autojump_clock):
     async with paxos.open_node(found(), 1) as node:
         await node.client.read(NAME, b"")
         began = trio.current_time()
@@ -244,8 +244,8 @@ async def test_error_of_a_callback_stops_the_client_and_is_not_a_node_failure(fo
     assert nodes[0].failure is None
 
 
-@each_way
-def test_requests_and_responses_beyond_the_window_arrive_whole(run, found):
+@each_flavor
+def test_messages_larger_than_the_flow_control_window_arrive_intact(run, found):
     file, commands = found(), [bytes([65 + each]) * (WINDOW_BYTES // 2) for each in range(12)]
 
     async def main(open_node):

@@ -62,7 +62,7 @@ class Fragile:
 @pytest.fixture
 def file(short_lived_path: Path, free_ports: list[int]) -> ClusterFile:
     machines = {"m": "tests.runtime.test_embedding:Fragile"}
-    return cluster_file.found(
+    return cluster_file.bootstrap_cluster(
         short_lived_path / "c", replicas=1, machines=machines, base_port=free_ports[0]
     )
 
@@ -100,16 +100,16 @@ def run_in_thread(main: Callable[[Any], Any]) -> None:
         coroutine.send(None)  # nothing in it waits for an event loop
 
 
-WAYS: dict[str, Callable[[Callable[[Any], Any]], None]] = {
+FLAVORS: dict[str, Callable[[Callable[[Any], Any]], None]] = {
     "trio": lambda main: trio.run(main, paxos.open_node),
     "asyncio": lambda main: asyncio.run(main(paxos.open_node)),
     "blocking": run_in_thread,
 }
-each_way = pytest.mark.parametrize("run", WAYS.values(), ids=WAYS)
+each_flavor = pytest.mark.parametrize("run", FLAVORS.values(), ids=FLAVORS)
 
 
 @pytest.mark.parametrize("other", [paxos.Node, AsyncioNode, BlockingNode])
-def test_node_in_each_way_has_the_names_and_arguments_of_the_declared_type(other: type) -> None:
+def test_every_node_class_matches_the_declared_interface(other: type) -> None:
     names = {name for name in vars(interface.Node) if not name.startswith("_")}
     assert names - {"id"} <= set(dir(other))
     for name in names:
@@ -123,8 +123,8 @@ def parameters(method: Any) -> list[tuple[str, Any, Any]]:
     return [(each.name, each.kind, each.default) for each in found]
 
 
-@each_way
-def test_node_in_each_way_answers_from_the_first_line_and_keeps_what_it_had(
+@each_flavor
+def test_embedded_node_serves_immediately_and_keeps_state_across_restarts(
     run: Any, file: ClusterFile
 ) -> None:
     async def main(open_node: Any) -> None:
@@ -145,15 +145,15 @@ def test_node_in_each_way_answers_from_the_first_line_and_keeps_what_it_had(
     run(main)
 
 
-@each_way
-def test_read_with_a_bound_needs_no_connection_in_each_way(
+@each_flavor
+def test_bounded_staleness_read_needs_no_connection(
     run: Any, file: ClusterFile, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def main(open_node: Any) -> None:
         async with open_node(file.path, 1) as node:
             done = await node.client.submit("m", b"x")
             await node.client.read("m", b"", max_age=600)  # now the node knows its age
-            monkeypatch.setattr(paxos.Node, "_take_client", lambda *_: None)
+            monkeypatch.setattr(paxos.Node, "_handle_client", lambda *_: None)
             answer = await node.client.read("m", b"", max_age=600)
             assert (answer.data, answer.slot >= done.slot) == (b"1", True)
             assert 0 < answer.age < 300
@@ -161,7 +161,7 @@ def test_read_with_a_bound_needs_no_connection_in_each_way(
     run(main)
 
 
-class Transfers(Fragile):
+class TornReadDetector(Fragile):
     """Is inconsistent in the middle of each command, and yields to other threads there."""
 
     def __init__(self) -> None:
@@ -181,10 +181,10 @@ class Transfers(Fragile):
         return b"whole" if before == (False, self.count) and not self.is_amid else b"torn"
 
 
-def test_thread_that_reads_the_state_itself_never_does_so_beside_a_command(
+def test_local_read_from_another_thread_never_overlaps_apply(
     file: ClusterFile,
 ) -> None:
-    machine, seen = Transfers(), set()
+    machine, seen = TornReadDetector(), set()
 
     def write() -> None:
         for _ in range(40):
@@ -201,8 +201,8 @@ def test_thread_that_reads_the_state_itself_never_does_so_beside_a_command(
     assert (seen, machine.count) == ({b"whole"}, 40)
 
 
-@each_way
-def test_node_that_cannot_start_says_why_in_each_way(run: Any, file: ClusterFile) -> None:
+@each_flavor
+def test_startup_errors_are_raised_to_the_caller(run: Any, file: ClusterFile) -> None:
     async def main(open_node: Any) -> None:
         with pytest.raises(paxos.ClusterFileInvalid, match="there is no node 7"):
             async with open_node(file, 7):
@@ -219,8 +219,8 @@ def test_node_that_cannot_start_says_why_in_each_way(run: Any, file: ClusterFile
     run(main)
 
 
-@each_way
-def test_error_that_ends_a_node_is_raised_to_the_program(run: Any, file: ClusterFile) -> None:
+@each_flavor
+def test_fatal_node_error_is_raised_to_the_application(run: Any, file: ClusterFile) -> None:
     async def main(open_node: Any) -> None:
         with pytest.raises(MemoryError, match="no room for this"):
             async with open_node(file, 1) as node:
@@ -231,7 +231,7 @@ def test_error_that_ends_a_node_is_raised_to_the_program(run: Any, file: Cluster
     run(main)
 
 
-@each_way
+@each_flavor
 def test_calls_after_a_node_failed_name_and_chain_the_cause(run: Any, file: ClusterFile) -> None:
     async def main(open_node: Any) -> None:
         with pytest.raises(MemoryError) as cause:
@@ -251,7 +251,7 @@ def test_calls_after_a_node_failed_name_and_chain_the_cause(run: Any, file: Clus
 
 
 @pytest.mark.parametrize("way", ["trio", "asyncio"])
-def test_calls_pending_outside_the_block_of_a_failed_node_raise_its_cause(
+def test_pending_calls_in_other_tasks_raise_the_cause_of_a_node_failure(
     way: str, file: ClusterFile
 ) -> None:
     """The tasks are arranged as in a web server, whose handlers are outside the lifespan."""
@@ -291,7 +291,7 @@ def test_calls_pending_outside_the_block_of_a_failed_node_raise_its_cause(
         assert "MemoryError: no room for this" in str(errors[name])
 
 
-def test_callback_that_raises_in_the_thread_of_a_node_is_its_failure(file: ClusterFile) -> None:
+def test_callback_exception_on_the_node_thread_fails_the_node(file: ClusterFile) -> None:
     with pytest.raises(ZeroDivisionError), embedding.open_blocking(file, 1) as node:
         node.client.submit_nowait("m", [b"x"], lambda *_: 1 // 0)
         node.released()
@@ -299,9 +299,9 @@ def test_callback_that_raises_in_the_thread_of_a_node_is_its_failure(file: Clust
         node.client.submit("m", b"x")
 
 
-@each_way
+@each_flavor
 @pytest.mark.parametrize("fails", [False, True])
-def test_leadership_of_a_leader_that_stops_ends_with_false(
+def test_leadership_stream_yields_false_when_the_leader_stops(
     run: Any, file: ClusterFile, fails: bool
 ) -> None:
     async def main(open_node: Any) -> None:
@@ -338,8 +338,8 @@ async def test_leadership_after_a_transfer_changes_on_both_nodes() -> None:
         assert [await anext(each) for each in changes] == [False, True]
 
 
-@each_way
-def test_error_of_the_body_is_raised_as_it_is(run: Any, file: ClusterFile) -> None:
+@each_flavor
+def test_exception_in_the_with_block_propagates_unwrapped(run: Any, file: ClusterFile) -> None:
     async def main(open_node: Any) -> None:
         with pytest.raises(ZeroDivisionError):
             async with open_node(file, 1):
@@ -348,8 +348,8 @@ def test_error_of_the_body_is_raised_as_it_is(run: Any, file: ClusterFile) -> No
     run(main)
 
 
-@each_way
-def test_signals_stay_as_the_program_has_them(run: Any, file: ClusterFile) -> None:
+@each_flavor
+def test_embedded_node_leaves_signal_handlers_unchanged(run: Any, file: ClusterFile) -> None:
     async def main(open_node: Any) -> None:
         before = handlers()
         async with open_node(file, 1):
@@ -365,7 +365,7 @@ def handlers() -> list[Any]:
 # --- in a thread of its own -----------------------------------------------------------------------
 
 
-def test_asyncio_body_that_waits_for_something_else_is_cancelled_when_the_node_fails(
+def test_node_failure_cancels_the_asyncio_with_block(
     file: ClusterFile,
 ) -> None:
     async def main() -> None:
@@ -399,7 +399,7 @@ def test_asyncio_task_that_is_cancelled_closes_its_node(file: ClusterFile) -> No
     asyncio.run(main())
 
 
-def test_node_serves_while_the_loop_of_its_program_is_blocked(file: ClusterFile) -> None:
+def test_node_serves_while_the_application_event_loop_is_blocked(file: ClusterFile) -> None:
     async def main() -> None:
         async with paxos.open_node(file, 1):
             with paxos.blocking.open_client(file.path) as client:  # blocks the loop
@@ -408,7 +408,7 @@ def test_node_serves_while_the_loop_of_its_program_is_blocked(file: ClusterFile)
     asyncio.run(main())
 
 
-def test_blocking_program_that_uses_the_client_alone_hears_why_its_node_failed(
+def test_blocking_calls_report_the_cause_of_a_node_failure(
     file: ClusterFile, caplog: pytest.LogCaptureFixture
 ) -> None:
     with pytest.raises(MemoryError), embedding.open_blocking(file, 1) as node:
@@ -425,7 +425,7 @@ def test_blocking_program_that_uses_the_client_alone_hears_why_its_node_failed(
 
 
 @pytest.mark.parametrize("way", ["asyncio", "blocking"])
-def test_node_that_does_not_end_in_time_is_told_and_not_waited_for(
+def test_hung_node_raises_timeout_error_on_close(
     way: str, file: ClusterFile, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(node_thread, "STOP_TIMEOUT_S", 0.1)
@@ -435,7 +435,7 @@ def test_node_that_does_not_end_in_time_is_told_and_not_waited_for(
 
     async def main(open_node: Any) -> None:
         async with open_node(file, 1) as node:
-            ended.append(node._thread.ended)
+            ended.append(node._thread.stopped)
             node.client.submit_nowait("m", [b"hang"], lambda *_: None)
             if way == "blocking":
                 Fragile.hanging.wait()
@@ -443,12 +443,12 @@ def test_node_that_does_not_end_in_time_is_told_and_not_waited_for(
                 await asyncio.to_thread(Fragile.hanging.wait)
 
     with pytest.raises(TimeoutError, match=r"node 1 did not stop within 0\.1 s"):
-        WAYS[way](main)
+        FLAVORS[way](main)
     Fragile.go_on.set()
     ended[0].result(timeout=30)
 
 
-def test_node_whose_opening_is_given_up_is_closed(
+def test_cancelling_open_node_closes_the_node(
     file: ClusterFile, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     begun, go_on = threading.Event(), threading.Event()
@@ -476,7 +476,7 @@ def test_node_whose_opening_is_given_up_is_closed(
     service.open_storage(file, 1).close()
 
 
-def test_node_in_memory_is_refused_where_no_client_could_reach_it() -> None:
+def test_blocking_node_rejects_the_in_memory_transport() -> None:
     with pytest.raises(paxos.TransportError, match="memory"):
         embedding.open_blocking(paxos.memory_cluster(1), 1, machines={})
 
@@ -490,7 +490,7 @@ print(node.client.submit("m", b"x").data)
 
 
 @pytest.mark.processes
-def test_program_that_forgets_its_node_ends_all_the_same(file: ClusterFile) -> None:
+def test_process_exits_cleanly_with_an_unclosed_node(file: ClusterFile) -> None:
     root = str(Path(__file__).parents[2])
     done = subprocess.run(
         [sys.executable, "-c", PROGRAM, str(file.path)],

@@ -34,7 +34,7 @@ async def test_timed_out_call_names_its_request_and_the_client_explains_it(
 
 
 @pytest.mark.usefixtures("autojump_clock")
-async def test_client_explains_what_it_has_waited_for_longest(
+async def test_explain_defaults_to_the_oldest_pending_request(
     memory_cluster: Any, ledger_name: str
 ) -> None:
     async with memory_cluster() as cluster, cluster.client() as client:

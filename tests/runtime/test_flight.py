@@ -8,15 +8,17 @@ import pytest
 import trio
 
 import paxos
-from paxos.cluster import found
-from paxos.logging.flight_recorder import BEFORE_NAME, EVENTS_NAME, FlightRecorder, read_events
+from paxos.cluster import bootstrap_cluster
+from paxos.logging.flight_recorder import EVENTS_NAME, ROTATED_NAME, FlightRecorder, read_events
 from paxos.testing.processes import free_base_port
 from tests.runtime.conftest import Ledger
 
 
-async def test_node_writes_down_when_it_began_and_who_leads(short_lived_path: Path) -> None:
+async def test_node_records_starts_and_leader_changes(short_lived_path: Path) -> None:
     port = free_base_port(1)
-    file = found(short_lived_path / "c", replicas=1, machines={"ledger": "a:B"}, base_port=port)
+    file = bootstrap_cluster(
+        short_lived_path / "c", replicas=1, machines={"ledger": "a:B"}, base_port=port
+    )
 
     def led() -> list[str]:
         events = read_events(file.data_directory(1))
@@ -38,28 +40,28 @@ async def test_node_writes_down_when_it_began_and_who_leads(short_lived_path: Pa
 def test_recorder_keeps_the_latest_events_in_two_files_of_bounded_size(tmp_path: Path) -> None:
     recorder = FlightRecorder(tmp_path, bytes_max=1000)
     for number in range(500):
-        recorder.note("event", number=number, path=tmp_path)
+        recorder.record("event", number=number, path=tmp_path)
     kept = list(tmp_path.iterdir())  # only one file just after a rotation
-    assert {path.name for path in kept} <= {EVENTS_NAME, BEFORE_NAME}
+    assert {path.name for path in kept} <= {EVENTS_NAME, ROTATED_NAME}
     assert max(path.stat().st_size for path in kept) < 1300
     numbers = [event["number"] for event in read_events(tmp_path)]
     assert numbers == list(range(numbers[0], 500))
     assert len(numbers) > 4
 
 
-def test_recorder_without_room_counts_what_it_lost_and_says_so(tmp_path: Path) -> None:
+def test_recorder_reports_how_many_events_it_failed_to_write(tmp_path: Path) -> None:
     directory = tmp_path / "node"
     recorder = FlightRecorder(directory)
-    recorder.note("one")
-    recorder.note("two")
+    recorder.record("one")
+    recorder.record("two")
     directory.mkdir()
-    recorder.note("three")
-    recorder.note("four")
+    recorder.record("three")
+    recorder.record("four")
     first, second = read_events(directory)
     assert (first["event"], first["lost"], "lost" in second) == ("three", 2, False)
 
 
-def test_events_that_a_crash_cut_off_are_left_out_and_none_at_all_is_an_error(
+def test_read_events_skips_truncated_lines_and_raises_without_a_file(
     tmp_path: Path,
 ) -> None:
     with pytest.raises(FileNotFoundError, match="no events"):

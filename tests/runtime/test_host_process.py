@@ -49,10 +49,10 @@ class Observer(Counter):
 
 
 @pytest.mark.costly
-def test_node_changes_no_setting_even_while_it_applies_a_command(tmp_path):
+def test_node_changes_no_process_wide_setting_even_during_apply(tmp_path):
     before, machine = settings(), Observer()
     frozen = gc.get_freeze_count()
-    made = cluster.found(
+    made = cluster.bootstrap_cluster(
         tmp_path, replicas=1, machines={"m": "app:machine"}, base_port=free_base_port(1)
     )
     with (

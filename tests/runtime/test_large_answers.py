@@ -34,7 +34,7 @@ LIMIT = FRAME_BYTES_MAX - 64
 async def replica(directory: Path, machine: Sized, **options: float) -> AsyncIterator[paxos.Node]:
     """Run a cluster of one; a second call with the same directory restarts it."""
     if not (directory / "c").exists():
-        cluster_file.found(directory / "c", replicas=1, machines={"sized": "a:B"})
+        cluster_file.bootstrap_cluster(directory / "c", replicas=1, machines={"sized": "a:B"})
     file = replace(
         cluster_file.load(directory / "c" / "cluster.toml"), serving=NodeOptions(**options)
     )
@@ -59,11 +59,11 @@ async def client_of(where: str, directory: Path, machine: Sized) -> AsyncIterato
             yield client
 
 
-everywhere = pytest.mark.parametrize("where", ["replica", "edge"])
+via_replica_and_edge = pytest.mark.parametrize("where", ["replica", "edge"])
 
 
-@everywhere
-async def test_oversized_result_is_an_error_that_says_whether_it_was_applied(
+@via_replica_and_edge
+async def test_oversized_result_error_states_whether_the_command_was_applied(
     where: str, short_lived_path: Path
 ) -> None:
     machine, size = Sized(), b"%d" % (LIMIT + 1)
@@ -84,7 +84,7 @@ async def test_oversized_result_is_an_error_that_says_whether_it_was_applied(
         assert len((await client.read("sized", b"%d" % LIMIT, max_age=5)).data) == LIMIT
 
 
-@everywhere
+@via_replica_and_edge
 async def test_oversized_error_text_is_truncated(where: str, short_lived_path: Path) -> None:
     async with client_of(where, short_lived_path, Sized()) as client:
         for ask in (client.submit, client.read, client.watch_once):
@@ -93,7 +93,7 @@ async def test_oversized_error_text_is_truncated(where: str, short_lived_path: P
 
 
 @pytest.mark.slow
-@everywhere
+@via_replica_and_edge
 async def test_batch_of_large_results_arrives_whole_over_one_connection(
     where: str, short_lived_path: Path
 ) -> None:
@@ -110,7 +110,7 @@ async def test_batch_of_large_results_arrives_whole_over_one_connection(
     assert "client cut off" not in [line["event"] for line in logs]
 
 
-@everywhere
+@via_replica_and_edge
 async def test_oversized_request_is_refused_and_the_client_stays_usable(
     where: str, short_lived_path: Path
 ) -> None:
@@ -122,17 +122,19 @@ async def test_oversized_request_is_refused_and_the_client_stays_usable(
 
 
 async def status_of(talk: NodeConnection, submit: Submit) -> tuple[int, bytes]:
-    talk.say(submit)
-    answer = await talk.hear()
+    talk.send(submit)
+    answer = await talk.receive()
     assert isinstance(answer, Results)
     return answer.results[0].status, answer.results[0].data
 
 
-async def test_retry_gets_the_same_error_also_from_a_snapshot(short_lived_path: Path) -> None:
+async def test_retry_of_an_oversized_result_gets_the_same_error_after_restart(
+    short_lived_path: Path,
+) -> None:
     async with replica(short_lived_path, Sized()) as node:
         async with connect_to_node(node.url, transport_for) as talk:
-            talk.say(OpenSession(1))
-            opened = await talk.hear()
+            talk.send(OpenSession(1))
+            opened = await talk.receive()
             assert isinstance(opened, SessionOpened)
             submit = Submit(opened.session, 1, 0, "sized", (b"9000000",))
             first = await status_of(talk, submit)
@@ -148,7 +150,7 @@ async def test_retry_gets_the_same_error_also_from_a_snapshot(short_lived_path: 
     assert (machine.applied, machine.answered) == (1, 0)
 
 
-async def test_client_that_does_not_read_gets_few_answers_computed_and_is_disconnected(
+async def test_client_that_does_not_read_is_throttled_and_disconnected(
     short_lived_path: Path,
 ) -> None:
     machine = Sized()
@@ -157,8 +159,8 @@ async def test_client_that_does_not_read_gets_few_answers_computed_and_is_discon
         connect_to_node(node.url, transport_for) as talk,
     ):
         for number in range(1, 201):
-            talk.say(Read(number, Level.LINEARIZABLE, "sized", b"1000000", 0))
-        await node.wait_status(lambda _: node.figures().shell.connections == 0)
+            talk.send(Read(number, Level.LINEARIZABLE, "sized", b"1000000", 0))
+        await node.wait_status(lambda _: node.metrics().runtime.connections == 0)
     assert 0 < machine.answered < 40
 
 

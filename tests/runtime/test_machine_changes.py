@@ -47,7 +47,7 @@ BEFORE_ACTIVATIONS = [("segments", 5), ("sqlite", 5)]
 @pytest.fixture(params=[*BEFORE_ACTIVATIONS, ("segments", 6)], ids=str)
 def file(request, tmp_path):
     storage, feature = request.param
-    made = cluster_file.found(
+    made = cluster_file.bootstrap_cluster(
         tmp_path / "c",
         replicas=1,
         machines={"stock": "unused:unused"},
@@ -88,7 +88,7 @@ CHANGES = {
 
 
 @pytest.mark.parametrize("changed", CHANGES.values(), ids=CHANGES)
-def test_node_refuses_to_start_names_the_command_and_leaves_its_data_alone(file, changed):
+def test_incompatible_command_change_blocks_startup_without_modifying_data(file, changed):
     restock(file)
     before = contents(file)
     with pytest.raises(paxos.ConfigurationInvalid, match=r"'stock'.*slot \d+.*Restock"):
@@ -150,7 +150,7 @@ def test_log_is_checked_if_the_schema_file_is_missing_or_corrupt(file, spoil):
 
 
 @pytest.mark.parametrize("file", BEFORE_ACTIVATIONS, ids=str, indirect=True)
-def test_operator_can_confirm_that_an_older_release_refused_the_command_too(file):
+def test_empty_schema_file_overrides_the_replay_check(file):
     restock(file)
     refuse_unknown_requests(file)
     schemas = file.data_directory(1) / "machines.json"
@@ -168,8 +168,8 @@ def renamed():
 def test_disaster_recovery_refuses_code_that_cannot_replay_the_log(file):
     restock(file)
     file = replace(file, machines={"stock": f"{__name__}:renamed"})
-    remains = disaster_recovery.sum_up(
-        file, disaster_recovery.read_survivors(file, [file.data_directory(1)])
+    remains = disaster_recovery.merge_sources(
+        file, disaster_recovery.read_sources(file, [file.data_directory(1)])
     )
     with pytest.raises(paxos.ConfigurationInvalid, match="Restock"):
-        disaster_recovery.recovered_state(file, remains)
+        disaster_recovery.build_snapshot(file, remains)

@@ -26,7 +26,7 @@ def lines():
     structlog.reset_defaults()
 
 
-class Unlike(Ledger):
+class DivergentLedger(Ledger):
     """Returns a node-specific result from its third command on, as if it read a clock."""
 
     def __init__(self, own: bytes) -> None:
@@ -38,21 +38,21 @@ class Unlike(Ledger):
         return b"" if len(self.commands) < 3 else self.own
 
 
-class Broken(Ledger):
+class CrashingLedger(Ledger):
     """Fails on a command that it should refuse."""
 
     def apply(self, command, at):
         return b"%d" % (1 // int(command))
 
 
-class Unsaved(Ledger):
+class FailingSnapshot(Ledger):
     """Cannot write its state."""
 
     def snapshot(self):
         raise TypeError("a set has no order")
 
 
-class UnsavedLater(Ledger):
+class LazilyFailingSnapshot(Ledger):
     """Fails only when its snapshot is iterated."""
 
     def snapshot(self):
@@ -60,8 +60,8 @@ class UnsavedLater(Ledger):
         raise TypeError("a set has no order")
 
 
-@pytest.mark.parametrize("machine", [Unsaved, UnsavedLater])
-async def test_node_whose_machine_cannot_write_its_state_serves_on_and_says_so(
+@pytest.mark.parametrize("machine", [FailingSnapshot, LazilyFailingSnapshot])
+async def test_snapshot_exception_is_reported_and_the_node_keeps_serving(
     machine: type[Ledger], lines
 ) -> None:
     async with paxos.open_local({"ledger": machine}, replicas=1) as client:
@@ -77,12 +77,12 @@ async def test_node_whose_machine_cannot_write_its_state_serves_on_and_says_so(
 
 
 @pytest.mark.usefixtures("autojump_clock")
-async def test_nodes_whose_states_differ_name_the_first_slot_in_status_and_log(lines) -> None:
+async def test_diverged_nodes_report_the_first_differing_slot_in_status_and_log(lines) -> None:
     cluster = paxos.memory_cluster(3)
     async with AsyncExitStack() as stack:
         nodes = []
         for node in cluster.urls:
-            machines = {"ledger": Unlike(b"%d" % node)}
+            machines = {"ledger": DivergentLedger(b"%d" % node)}
             opened = paxos.open_node(cluster, node, machines=machines)
             nodes.append(await stack.enter_async_context(opened))
         client = await stack.enter_async_context(paxos.open_client(cluster))
@@ -108,12 +108,12 @@ async def test_nodes_whose_states_differ_name_the_first_slot_in_status_and_log(l
 
 
 @pytest.mark.usefixtures("autojump_clock")
-async def test_every_node_logs_once_what_a_state_machine_raised(lines) -> None:
+async def test_every_node_logs_a_state_machine_exception_once(lines) -> None:
     cluster = paxos.memory_cluster(3)
     async with AsyncExitStack() as stack:
         nodes = []
         for node in cluster.urls:
-            opened = paxos.open_node(cluster, node, machines={"ledger": Broken()})
+            opened = paxos.open_node(cluster, node, machines={"ledger": CrashingLedger()})
             nodes.append(await stack.enter_async_context(opened))
         client = await stack.enter_async_context(paxos.open_client(cluster))
         for _ in range(2):
@@ -127,21 +127,21 @@ async def test_every_node_logs_once_what_a_state_machine_raised(lines) -> None:
     assert all("1 // int(command)" in line["exception"] for line in told)
 
 
-def test_nodes_that_differ_are_told_again_only_when_there_is_news(lines) -> None:
+def test_divergence_is_logged_again_only_when_it_changes(lines) -> None:
     troubles = CommandErrors(log_setup.logger())
     for differing in ({}, {Voter(2, 1): 9}, {Voter(2, 1): 9}, {Voter(2, 1): 5, Voter(3, 1): 5}):
-        troubles.look(differing)
+        troubles.log_divergence(differing)
     assert [(line["other"], line["slot"]) for line in lines()] == [(2, 9), (2, 5), (3, 5)]
 
 
-def test_exceptions_of_a_state_machine_are_told_once_per_kind_with_their_traceback(lines) -> None:
+def test_state_machine_exceptions_are_logged_once_per_kind_with_traceback(lines) -> None:
     troubles = CommandErrors(log_setup.logger())
 
     def fail(machine: str, slot: int, what: type[Exception]) -> None:
         try:
             raise what("the text")
         except what as error:
-            troubles.note_exception(machine, slot, error)
+            troubles.log_exception(machine, slot, error)
 
     for slot in range(3):
         fail("bank", slot, KeyError)
@@ -167,14 +167,14 @@ def test_two_bugs_that_end_in_the_same_library_line_are_both_logged(lines) -> No
     ):
         with pytest.raises(json.JSONDecodeError) as caught:
             bug()
-        troubles.note_exception("bank", 1, caught.value)
+        troubles.log_exception("bank", 1, caught.value)
     assert len(lines()) == 2
 
 
-def test_refusal_for_want_of_a_right_is_told_once_and_then_counted(lines) -> None:
+def test_repeated_permission_denial_is_logged_once(lines) -> None:
     troubles = CommandErrors(log_setup.logger())
     for _ in range(3):
-        troubles.note_exception("config", 7, refusal("bob", Grant("bob", "write", "config", "a")))
+        troubles.log_exception("config", 7, refusal("bob", Grant("bob", "write", "config", "a")))
     (line,) = lines()
     assert (line["event"], line["level"], line["slot"]) == ("refused", "warning", 7)
     assert "bob may not write a in config" in line["why"]

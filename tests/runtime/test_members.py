@@ -23,7 +23,7 @@ pytestmark = pytest.mark.usefixtures("autojump_clock")
 TINY = Limits(snapshot_entries=10, kept_entries=3)
 
 
-def following(before: Configuration, *members: Member) -> Configuration:
+def next_configuration(before: Configuration, *members: Member) -> Configuration:
     """Return the next configuration, with majorities of those that vote."""
     ordered = tuple(sorted(members))
     quorums = Quorums.majority([member.voter for member in ordered if member.part])
@@ -39,7 +39,7 @@ async def until(condition: Callable[[], bool]) -> None:
             await trio.sleep_forever()
 
 
-class Years:
+class ReconfigurableCluster:
     """A cluster in memory whose members are changed through one client."""
 
     def __init__(self, cluster: Any, client: paxos.Client) -> None:
@@ -48,10 +48,10 @@ class Years:
         self.file = cluster.file
 
     async def configuration(self) -> Configuration:
-        return (await self.client.governing()).configuration
+        return (await self.client.latest_configuration()).configuration
 
     async def change(self, *members: Member) -> None:
-        await self.client.reconfigure(following(await self.configuration(), *members))
+        await self.client.reconfigure(next_configuration(await self.configuration(), *members))
 
     async def join(self, part: Part = Part.LEARNER) -> Member:
         """Add a node as a learner, run it, and give it its role once it has caught up."""
@@ -78,25 +78,25 @@ class Years:
         await self.change(*others)
 
 
-class Opened:
+class ClusterContext:
     """Opens a cluster and a client around a test."""
 
     def __init__(self, memory_cluster: Any, **changes: Any) -> None:
         self._stack = AsyncExitStack()
         self._make = memory_cluster(**changes)
 
-    async def __aenter__(self) -> Years:
+    async def __aenter__(self) -> ReconfigurableCluster:
         cluster = await self._stack.enter_async_context(self._make)
         await cluster.start()
         client = await self._stack.enter_async_context(cluster.client(timeout=30))
-        return Years(cluster, client)
+        return ReconfigurableCluster(cluster, client)
 
     async def __aexit__(self, *error: Any) -> None:
         await self._stack.__aexit__(*error)
 
 
 async def test_node_that_joins_catches_up_and_votes(memory_cluster: Any, ledger_name: str) -> None:
-    async with Opened(memory_cluster) as years:
+    async with ClusterContext(memory_cluster) as years:
         for number in range(5):
             await years.client.submit(ledger_name, b"c%d" % number)
         joined = await years.join(Part.VOTER)
@@ -109,10 +109,10 @@ async def test_node_that_joins_catches_up_and_votes(memory_cluster: Any, ledger_
         assert years.cluster.ledgers[joined.node].commands[:5] == [b"c%d" % n for n in range(5)]
 
 
-async def test_node_that_joins_long_after_compaction_is_brought_up_by_a_snapshot(
+async def test_node_joining_after_compaction_catches_up_from_a_snapshot(
     memory_cluster: Any, ledger_name: str
 ) -> None:
-    async with Opened(memory_cluster, limits=TINY) as years:
+    async with ClusterContext(memory_cluster, limits=TINY) as years:
         for number in range(60):
             await years.client.submit(ledger_name, b"c%d" % number)
         joined = await years.join(Part.VOTER)
@@ -124,10 +124,10 @@ async def test_node_that_joins_long_after_compaction_is_brought_up_by_a_snapshot
 
 
 @pytest.mark.parametrize("leads", [True, False])
-async def test_removed_node_may_be_wiped_at_once_and_is_told_why_it_is_refused(
+async def test_cluster_works_without_a_removed_node_and_rejects_it_on_restart(
     memory_cluster: Any, ledger_name: str, leads: bool
 ) -> None:
-    async with Opened(memory_cluster) as years:
+    async with ClusterContext(memory_cluster) as years:
         await years.client.submit(ledger_name, b"before")
         await years.join(Part.VOTER)
         node = 3  # it dials the others after its restart, and so receives their rejection
@@ -143,10 +143,10 @@ async def test_removed_node_may_be_wiped_at_once_and_is_told_why_it_is_refused(
 
 
 @pytest.mark.slow
-async def test_all_founding_nodes_replaced_one_by_one_keep_every_acknowledged_command(
+async def test_replacing_every_initial_node_keeps_all_acknowledged_commands(
     memory_cluster: Any, ledger_name: str
 ) -> None:
-    async with Opened(memory_cluster, limits=TINY) as years:
+    async with ClusterContext(memory_cluster, limits=TINY) as years:
         told = []
         for node in (1, 2, 3):
             for number in range(15):
@@ -166,10 +166,10 @@ async def test_all_founding_nodes_replaced_one_by_one_keep_every_acknowledged_co
         await years.cluster.caught_up()
 
 
-async def test_member_that_was_away_while_all_others_were_replaced_finds_its_way_back(
+async def test_member_that_was_down_while_its_peers_were_replaced_catches_up(
     memory_cluster: Any, ledger_name: str
 ) -> None:
-    async with Opened(memory_cluster, limits=TINY) as years:
+    async with ClusterContext(memory_cluster, limits=TINY) as years:
         await years.client.submit(ledger_name, b"x")
         await years.join(Part.VOTER)
         await years.join(Part.VOTER)
@@ -187,40 +187,40 @@ async def test_member_that_was_away_while_all_others_were_replaced_finds_its_way
         assert years.cluster.nodes[1].status()["configuration"]["next_node"] == 7
 
 
-async def test_change_that_makes_no_sense_is_refused_with_the_reason(
+async def test_invalid_reconfiguration_is_rejected_with_the_reason(
     memory_cluster: Any, ledger_name: str
 ) -> None:
-    async with Opened(memory_cluster) as years:
+    async with ClusterContext(memory_cluster) as years:
         await years.client.submit(ledger_name, b"x")
         latest = await years.configuration()
-        stale = replace(following(latest, *latest.members), version=latest.version + 5)
+        stale = replace(next_configuration(latest, *latest.members), version=latest.version + 5)
         with pytest.raises(AdminRefused, match="the latest is 1"):
             await years.client.reconfigure(stale)
         unreachable = Member(4, 99, Part.VOTER, "memory://nowhere")
         with pytest.raises(AdminRefused, match="4"):
-            await years.client.reconfigure(following(latest, *latest.members, unreachable))
+            await years.client.reconfigure(next_configuration(latest, *latest.members, unreachable))
         # The cluster still works.
         assert (await years.client.submit(ledger_name, b"y")).data == b"2"
 
 
 async def test_configuration_is_the_latest_that_any_node_knows(memory_cluster: Any) -> None:
-    async with Opened(memory_cluster) as years:
-        governing = await years.client.governing()
+    async with ClusterContext(memory_cluster) as years:
+        governing = await years.client.latest_configuration()
         assert governing.first == 1
         assert governing.configuration.version == 1
         assert governing.configuration.voters[0] == Voter(1, years.file.node(1).incarnation)
         await years.join()
-        assert (await years.client.governing()).configuration.version == 2
+        assert (await years.client.latest_configuration()).configuration.version == 2
         statuses = await years.client.members_status()
         assert len(statuses) == 4
         assert all(status["reachable"] for status in statuses.values())
 
 
-async def test_configuration_without_a_node_that_answers_is_refused_with_reasons(
+async def test_admin_calls_to_an_unreachable_cluster_report_the_reasons(
     memory_cluster: Any,
 ) -> None:
     async with memory_cluster() as cluster, cluster.client(timeout=2) as client:
         with pytest.raises(paxos.NoReplicaReachable, match="nobody listens"):
-            await client.governing()
+            await client.latest_configuration()
         with pytest.raises(paxos.NoReplicaReachable, match="nobody listens"):
             await client.transfer_leader(timeout=2)

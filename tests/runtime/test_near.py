@@ -9,7 +9,7 @@ import pytest
 import trio
 
 import paxos
-from paxos.client.follower_reads import RETURN_S
+from paxos.client.follower_reads import FAILBACK_INTERVAL_S
 from paxos.core.errors import ConfigurationInvalid
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
@@ -20,7 +20,7 @@ async def follower_of(cluster: Any) -> int:
     return next(node for node in cluster.nodes if node != leader)
 
 
-async def test_reads_of_a_client_near_a_follower_are_answered_there_and_see_its_writes(
+async def test_preferred_follower_serves_reads_with_read_your_writes(
     memory_cluster: Any, ledger_name: str
 ) -> None:
     async with memory_cluster() as cluster:
@@ -41,7 +41,7 @@ async def test_reads_of_a_client_near_a_follower_are_answered_there_and_see_its_
             assert cluster.nodes[follower].status()["connections"] == 1
 
 
-async def test_reads_leave_a_near_replica_that_ends_and_come_back(
+async def test_reads_fail_over_from_the_preferred_replica_and_return_to_it(
     memory_cluster: Any, ledger_name: str
 ) -> None:
     async with memory_cluster() as cluster:
@@ -52,27 +52,27 @@ async def test_reads_leave_a_near_replica_that_ends_and_come_back(
             await client.submit(ledger_name, b"x")
             await cluster.kill(follower)
             assert (await client.read(ledger_name, b"")).data == b"1"
-            await trio.sleep(2 * RETURN_S)
+            await trio.sleep(2 * FAILBACK_INTERVAL_S)
             assert (await client.read(ledger_name, b"")).data == b"1"
             await cluster.start(follower)
-            await trio.sleep(2 * RETURN_S)
+            await trio.sleep(2 * FAILBACK_INTERVAL_S)
             assert (await client.read(ledger_name, b"", max_age=60)).data == b"1"
             assert cluster.nodes[follower].status()["connections"] == 1
 
 
-async def test_reads_of_a_cluster_below_the_feature_go_to_the_leader_and_tell_their_age(
+async def test_follower_reads_fall_back_to_the_leader_at_feature_level_2(
     memory_cluster: Any, ledger_name: str
 ) -> None:
     async with memory_cluster(feature=2) as cluster:
         await cluster.start()
         async with cluster.client(near=await follower_of(cluster)) as client:
             await client.submit(ledger_name, b"x")
-            await trio.sleep(2 * RETURN_S)
+            await trio.sleep(2 * FAILBACK_INTERVAL_S)
             answer = await client.read(ledger_name, b"", max_age=0.5)
             assert (answer.data, answer.age is None) == (b"1", False)
 
 
-async def test_cancelled_reads_of_a_near_client_are_given_up_and_closing_ends_the_others(
+async def test_follower_reads_end_on_cancellation_timeout_and_close(
     memory_cluster: Any, ledger_name: str
 ) -> None:
     async with memory_cluster() as cluster, cluster.client(near=2) as client:
@@ -87,7 +87,7 @@ async def test_cancelled_reads_of_a_near_client_are_given_up_and_closing_ends_th
         assert [type(outcome) for _, outcome in told] == [paxos.Unknown]
 
 
-async def test_nonsense_about_ages_and_near_replicas_raises_at_the_call(
+async def test_invalid_near_or_max_age_argument_raises(
     ledger_name: str,
 ) -> None:
     cluster = paxos.memory_cluster(3)

@@ -18,21 +18,21 @@ from paxos import cluster as cluster_file
 from paxos.cluster import ClusterFile
 from paxos.cluster.credentials import credentials_of
 from paxos.core.errors import ConfigurationInvalid
-from paxos.edge.relay_proxy import COPY
+from paxos.edge.relay_proxy import COPY_TARGET
 from paxos.edge.site import open_edge
 from paxos.operations.live import LiveCluster
 from paxos.testing.processes import free_base_port
 from transports import address
-from transports.http_proxy import Proxy, dial_by
+from transports.http_proxy import Proxy, dial_via_proxy
 
 pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
 
 MACHINES = {"config": "statemachines.edge_config:EdgeConfig"}
 
 
-def found(directory: Path, replicas: int = 1) -> ClusterFile:
+def bootstrap(directory: Path, replicas: int = 1) -> ClusterFile:
     port = free_base_port(replicas)
-    return cluster_file.found(
+    return cluster_file.bootstrap_cluster(
         directory / "c", replicas=replicas, machines=MACHINES, base_port=port, secure=True
     )
 
@@ -45,7 +45,7 @@ def with_plain_urls(file: ClusterFile) -> ClusterFile:
 
 @pytest.mark.parametrize(("given", "bound"), [("tcp", "tls"), ("ws", "wss")])
 async def test_url_option_keeps_tls_on(given: str, bound: str, tmp_path: Path) -> None:
-    async with paxos.open_node(found(tmp_path), 1, url=f"{given}://127.0.0.1:0") as node:
+    async with paxos.open_node(bootstrap(tmp_path), 1, url=f"{given}://127.0.0.1:0") as node:
         assert node.url.startswith(f"{bound}://")
         await node.client.config.put("key", 1)
         with pytest.raises(paxos.NoReplicaReachable, match="TLS"):
@@ -54,18 +54,20 @@ async def test_url_option_keeps_tls_on(given: str, bound: str, tmp_path: Path) -
 
 async def test_unix_socket_is_refused_because_it_checks_no_certificate(short_path: Path) -> None:
     with pytest.raises(ConfigurationInvalid, match=r"Unix socket.*tls://"):
-        async with paxos.open_node(found(short_path), 1, url=f"unix://{short_path}/socket"):
+        async with paxos.open_node(bootstrap(short_path), 1, url=f"unix://{short_path}/socket"):
             pass
 
 
 async def test_url_option_does_not_downgrade_a_file_that_lost_its_tls_table(tmp_path: Path) -> None:
     with pytest.raises(paxos.PaxosError, match=r"\[tls\]"):
-        async with paxos.open_node(replace(found(tmp_path), tls=None), 1, url="tcp://127.0.0.1:0"):
+        async with paxos.open_node(
+            replace(bootstrap(tmp_path), tls=None), 1, url="tcp://127.0.0.1:0"
+        ):
             pass
 
 
 async def test_node_dials_a_member_with_a_tcp_url_over_tls(tmp_path: Path) -> None:
-    file = with_plain_urls(found(tmp_path, 2))
+    file = with_plain_urls(bootstrap(tmp_path, 2))
     where = address.parse(file.node(1).url, "tcp")
     with trio.socket.from_stdlib_socket(socket.create_server(where)) as impostor:
         async with paxos.service.open_node(file, 2):
@@ -77,7 +79,7 @@ async def test_node_dials_a_member_with_a_tcp_url_over_tls(tmp_path: Path) -> No
 @asynccontextmanager
 async def upgraded_cluster(directory: Path) -> AsyncIterator[tuple[ClusterFile, str]]:
     """Run two nodes whose member URLs are still tcp://; yield the file and the follower's URL."""
-    file = with_plain_urls(found(directory, 2))
+    file = with_plain_urls(bootstrap(directory, 2))
     async with AsyncExitStack() as stack:
         nodes = [await stack.enter_async_context(paxos.service.open_node(file, n)) for n in (1, 2)]
         with trio.fail_after(20):
@@ -87,7 +89,7 @@ async def upgraded_cluster(directory: Path) -> AsyncIterator[tuple[ClusterFile, 
 
 async def test_client_that_was_given_tls_follows_member_urls_over_tls(tmp_path: Path) -> None:
     async with upgraded_cluster(tmp_path) as (file, follower):
-        transports.show(credentials_of(file))
+        transports.set_default_credentials(credentials_of(file))
         async with paxos.open_client([follower]) as client:
             await client.config.put("key", 1)
         told = await LiveCluster([follower], "", 10).ask_members()
@@ -97,14 +99,14 @@ async def test_client_that_was_given_tls_follows_member_urls_over_tls(tmp_path: 
 async def test_relay_port_of_an_edge_does_not_write_with_the_edges_certificate(
     tmp_path: Path,
 ) -> None:
-    file, url = found(tmp_path), f"tcp://127.0.0.1:{free_base_port(1)}"
-    dial = partial(dial_by, Proxy(address.parse(url, "tcp")))
+    file, url = bootstrap(tmp_path), f"tcp://127.0.0.1:{free_base_port(1)}"
+    dial = partial(dial_via_proxy, Proxy(address.parse(url, "tcp")))
     through = partial(transports.transport_for, dial=dial)
     async with paxos.open_node(file, 1) as node:
         await node.client.config.put("s/key", 1)
         async with (
             open_edge(file, tmp_path / "e", scope=["s/"], listen="tcp://127.0.0.1:0", pass_on=url),
-            paxos.open_client([f"tcp://{COPY}"], transport_for=through) as stranger,
+            paxos.open_client([f"tcp://{COPY_TARGET}"], transport_for=through) as stranger,
         ):
             assert (await stranger.config.get("s/key")).value == 1
             with pytest.raises(paxos.RequestRefused):

@@ -19,7 +19,7 @@ from paxos.core.state_machine import Stamp
 from paxos.net import handshake
 from paxos.net.handshake import Hello, Kind
 from paxos.net.poller import Poller
-from paxos.runtime.log_writer import room_min
+from paxos.runtime.log_writer import min_free_bytes
 from paxos.runtime.options import NodeOptions
 from paxos.storage.base import Damage, DataDamaged, Loaded, StorageFailed, WrongIdentity
 from paxos.storage.memory import MemoryStorage
@@ -28,10 +28,10 @@ from transports import transport_for
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
-ROOM_MIN = room_min(Limits())
+FREE_BYTES_MIN = min_free_bytes(Limits())
 
 
-async def test_disk_full_is_seen_refuses_writes_keeps_reads_and_mends_itself(
+async def test_full_disks_block_writes_allow_local_reads_and_recover(
     memory_cluster: Any, ledger_name: str
 ) -> None:
     async with memory_cluster() as cluster:
@@ -42,7 +42,7 @@ async def test_disk_full_is_seen_refuses_writes_keeps_reads_and_mends_itself(
             await client.submit(ledger_name, b"before")
             await cluster.caught_up()
             for storage in storages.values():
-                storage.capacity = storage.disk_bytes + ROOM_MIN - 1
+                storage.capacity = storage.disk_bytes + FREE_BYTES_MIN - 1
             for node in cluster.nodes.values():
                 await node.wait_status(lambda status: status.disk_full)
             with pytest.raises((paxos.RequestRefused, paxos.OutcomeUnknown)):
@@ -62,7 +62,7 @@ async def test_disk_full_on_one_node_leaves_the_others_working(
 ) -> None:
     async with memory_cluster() as cluster:
         await cluster.start(1, 2)
-        small = MemoryStorage(cluster.file.identity(3), capacity=ROOM_MIN - 1)
+        small = MemoryStorage(cluster.file.identity(3), capacity=FREE_BYTES_MIN - 1)
         await cluster.start(3, storage=small)
         async with cluster.client() as client:
             await client.submit(ledger_name, b"one")
@@ -75,7 +75,7 @@ async def test_disk_full_on_one_node_leaves_the_others_working(
 
 
 @pytest.mark.parametrize("sync", ["inline", "thread"])
-async def test_failed_sync_ends_the_node_and_nothing_leaves_after_it(
+async def test_failed_fsync_stops_the_node_and_the_cluster_continues(
     memory_cluster: Any, ledger_name: str, sync: Any
 ) -> None:
     async with memory_cluster(serving=NodeOptions(sync=sync)) as cluster:
@@ -101,7 +101,7 @@ async def test_failed_sync_ends_the_node_and_nothing_leaves_after_it(
         await cluster.caught_up()
 
 
-async def test_storage_of_another_node_is_refused_by_name(memory_cluster: Any) -> None:
+async def test_storage_of_another_node_is_rejected_with_both_ids(memory_cluster: Any) -> None:
     async with memory_cluster() as cluster:
         foreign = MemoryStorage(cluster.file.identity(2))
         with pytest.raises(WrongIdentity, match=r"belongs to node 2 .* this is node 1"):
@@ -115,7 +115,7 @@ async def test_node_refuses_to_start_on_pypy(memory_cluster, monkeypatch):
             await cluster_open(cluster.file, 1)
 
 
-async def test_damaged_log_is_refused_with_what_was_found(memory_cluster: Any) -> None:
+async def test_corrupt_log_blocks_startup_with_details(memory_cluster: Any) -> None:
     class Damaged(MemoryStorage):
         def load(self) -> Loaded:
             super().load()
@@ -163,7 +163,9 @@ async def test_second_process_with_the_same_node_id_does_not_disturb_the_first(
             assert cluster.nodes[3].status()["peers"] == [1, 2]
 
 
-async def test_client_of_another_cluster_is_told_so(memory_cluster: Any, ledger_name: str) -> None:
+async def test_client_with_the_wrong_cluster_id_is_rejected(
+    memory_cluster: Any, ledger_name: str
+) -> None:
     async with memory_cluster() as cluster:
         await cluster.start()
         stranger = replace(cluster.file, cluster="f" * 32)
@@ -172,7 +174,7 @@ async def test_client_of_another_cluster_is_told_so(memory_cluster: Any, ledger_
                 await client.submit(ledger_name, b"x")
 
 
-NONSENSE = {
+INVALID_FRAMES = {
     "empty": b"",
     "unknown tag": b"\xff\x00",
     "message of a replica": codec.encode(CatchUp(0)),
@@ -180,8 +182,8 @@ NONSENSE = {
 }
 
 
-@pytest.mark.parametrize("frame", NONSENSE.values(), ids=NONSENSE)
-async def test_client_that_sends_nonsense_is_cut_off_and_no_other(
+@pytest.mark.parametrize("frame", INVALID_FRAMES.values(), ids=INVALID_FRAMES)
+async def test_invalid_frame_disconnects_only_that_client(
     memory_cluster: Any, ledger_name: str, frame: bytes
 ) -> None:
     async with memory_cluster() as cluster:
@@ -198,7 +200,7 @@ async def test_client_that_sends_nonsense_is_cut_off_and_no_other(
             assert cluster.nodes[1].status()["dropped"]["bad frames"] == 1
 
 
-async def test_peer_that_sends_nonsense_is_cut_off_and_the_node_goes_on(
+async def test_invalid_frame_from_a_peer_disconnects_it_and_the_node_continues(
     memory_cluster: Any, ledger_name: str
 ) -> None:
     async with memory_cluster() as cluster, trio.open_nursery() as nursery:
@@ -216,7 +218,7 @@ async def test_peer_that_sends_nonsense_is_cut_off_and_the_node_goes_on(
             assert (await client.submit(ledger_name, b"fine")).data == b"1"
 
 
-async def test_malformed_submission_body_is_refused_on_every_node_alike(
+async def test_malformed_submission_is_a_no_op_on_every_node(
     memory_cluster: Any, ledger_name: str
 ) -> None:
     async with memory_cluster() as cluster:
@@ -252,7 +254,7 @@ async def test_state_machine_out_of_memory_stops_the_node(ledger_name: str) -> N
             await client.submit(ledger_name, b"exhaust")
 
 
-async def test_node_left_by_its_user_ends_without_a_trace(
+async def test_exception_in_the_with_block_releases_the_log_and_address(
     memory_cluster: Any, ledger_name: str
 ) -> None:
     async with memory_cluster() as cluster:
@@ -267,7 +269,7 @@ async def test_node_left_by_its_user_ends_without_a_trace(
         await cluster.caught_up()
 
 
-async def test_leader_that_leaves_in_the_middle_of_writing_loses_nothing_acknowledged(
+async def test_killing_the_leader_during_writes_loses_no_acknowledged_command(
     memory_cluster: Any, ledger_name: str, acknowledged: Any
 ) -> None:
     async with memory_cluster(serving=NodeOptions(sync="thread")) as cluster:
@@ -326,7 +328,7 @@ async def cluster_open(file: paxos.ClusterFile, node: int, **options: Any) -> No
 async def frames_until_closed(channel: Channel, doorbell: Poller) -> list[bytes]:
     """Take frames until the other side closes the channel."""
     frames: list[bytes] = []
-    doorbell.ring(channel)
+    doorbell.wake(channel)
     while True:
         await doorbell.wait(trio.current_time() + 60)
         try:

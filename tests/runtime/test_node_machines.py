@@ -20,10 +20,10 @@ from tests.operations.states import MACHINES, memory_urls
 TASK_LOG = {"tasks": "statemachines.task_log:TaskLog"}
 
 
-def test_node_with_a_machine_that_the_others_lack_is_kept_out_and_acknowledges_nothing(
+def test_node_with_an_extra_state_machine_is_rejected_by_its_peers(
     tmp_path: Path,
 ) -> None:
-    file = cluster_file.found(tmp_path / "c", replicas=3, machines=MACHINES)
+    file = cluster_file.bootstrap_cluster(tmp_path / "c", replicas=3, machines=MACHINES)
     nodes = zip(file.nodes, memory_urls(3), strict=True)
     file = replace(file, feature=FEATURE_ROSTER - 1)
     file = replace(file, nodes=tuple(replace(node, url=url) for node, url in nodes))

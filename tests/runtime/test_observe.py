@@ -33,7 +33,7 @@ def test_logger_with_a_log_handler_prints_nothing_itself(
     assert (captured.out, captured.err) == ("", "")
 
 
-def test_logger_before_set_up_tells_the_logging_of_the_program(
+def test_unconfigured_logger_forwards_to_standard_logging(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     log = log_setup.logger(node=1)
@@ -68,7 +68,7 @@ def test_logger_on_the_console_goes_to_standard_error(capsys: pytest.CaptureFixt
 
 
 @pytest.mark.usefixtures("autojump_clock")
-async def test_node_tells_what_happens_to_it(memory_cluster: Any) -> None:
+async def test_node_logs_readiness_leader_changes_and_peer_connections(memory_cluster: Any) -> None:
     stream = io.StringIO()
     log_setup.configure("json", stream=stream)
     async with memory_cluster() as cluster:
@@ -95,7 +95,7 @@ class FullDisk(io.StringIO):
         return super().write(text)
 
 
-def test_logger_whose_stream_fails_loses_lines_counts_them_and_raises_nothing():
+def test_failing_log_stream_counts_lost_lines_without_raising():
     stream = FullDisk()
     log_setup.configure("json", stream=stream)
     log = log_setup.logger(node=1)
@@ -110,7 +110,7 @@ def test_logger_whose_stream_fails_loses_lines_counts_them_and_raises_nothing():
     log.info("to a closed file")
 
 
-def test_logger_on_the_console_shows_what_strangers_say_and_keeps_it_in_its_line():
+def test_console_logger_escapes_control_characters():
     stream = io.StringIO()
     log_setup.configure("console", stream=stream)
     log_setup.logger(node=1).warning("connection refused", why="\x1b]0;title\x07\nforged [error]")
@@ -118,14 +118,14 @@ def test_logger_on_the_console_shows_what_strangers_say_and_keeps_it_in_its_line
     assert stream.getvalue().count("\n") == 1
 
 
-def test_line_that_is_written_beside_the_logger_looks_like_one_of_its_own():
+def test_log_line_matches_the_logger_format():
     told = json.loads(log_setup.log_line("json", "log lines were lost", lines=2))
     assert (told["event"], told["level"], told["lines"]) == ("log lines were lost", "warning", 2)
     assert "log lines were lost" in log_setup.log_line("console", "log lines were lost", lines=2)
 
 
 @pytest.mark.usefixtures("autojump_clock")
-async def test_node_logs_the_version_in_force_once() -> None:
+async def test_node_logs_the_active_state_machine_version_once() -> None:
     stream = io.StringIO()
     log_setup.configure("json", stream=stream)
     machine = type("Second", (Ledger,), {"machine_version": 2})()

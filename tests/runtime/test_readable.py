@@ -6,7 +6,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from paxos.logging.format_bytes import SHOWN_MAX, format_bytes, format_pair
+from paxos.logging.format_bytes import OUTPUT_CHARS_MAX, format_bytes, format_pair
 from statemachines.edge_config.client import put_command
 
 PUT = put_command("site-7/fps", b"25", "text/plain")
@@ -28,19 +28,19 @@ PUT = put_command("site-7/fps", b"25", "text/plain")
         (b"\xff\xfe", r"b'\xff\xfe'"),
     ],
 )
-def test_command_is_shown_as_text_or_as_the_fields_it_holds(data: bytes, shown: str) -> None:
+def test_bytes_are_formatted_as_text_or_msgpack_fields(data: bytes, shown: str) -> None:
     assert format_bytes(data) == shown
 
 
 @example(b"\x91" * 1000 + b"\xc0")
 @given(st.binary(max_size=2000))
-def test_any_bytes_become_one_short_line_in_which_nothing_acts(data: bytes) -> None:
+def test_any_bytes_format_as_one_short_printable_line(data: bytes) -> None:
     shown = format_bytes(data)
     assert shown.isprintable()
-    assert 0 < len(shown) <= SHOWN_MAX
+    assert 0 < len(shown) <= OUTPUT_CHARS_MAX
 
 
-def test_two_that_would_look_alike_are_shown_where_they_differ() -> None:
+def test_format_pair_shows_where_long_values_differ() -> None:
     assert format_pair(b"4", b"6") == ("'4'", "'6'")
     one, other = format_pair(b"x" * 900 + b"a", b"x" * 900 + b"b")
     assert one == f"{b'x' * 16 + b'a'!r} from byte 884 on"

@@ -20,7 +20,9 @@ pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 
 @asynccontextmanager
-async def three_programs(seed: int = 0) -> AsyncIterator[tuple[list[Any], Callable[..., None]]]:
+async def three_embedded_nodes(
+    seed: int = 0,
+) -> AsyncIterator[tuple[list[Any], Callable[..., None]]]:
     """Yield the nodes, leader first, and a function that isolates one of them, or none."""
     file, network = paxos.memory_cluster(3, "n"), MemoryNetwork()
 
@@ -46,8 +48,8 @@ async def three_programs(seed: int = 0) -> AsyncIterator[tuple[list[Any], Callab
         yield sorted(nodes, key=lambda node: node.id != leader), cut_off
 
 
-async def test_read_with_a_bound_waits_for_no_other_task_and_is_a_checkpoint() -> None:
-    async with three_programs() as ((_, node, _), _):
+async def test_local_read_needs_no_other_task_but_is_a_trio_checkpoint() -> None:
+    async with three_embedded_nodes() as ((_, node, _), _):
         await node.client.read(NAME, b"", max_age=10)  # now the node knows its age
         node.client._reader.close()
         await trio.sleep(2)
@@ -56,23 +58,23 @@ async def test_read_with_a_bound_waits_for_no_other_task_and_is_a_checkpoint() -
         assert (answer.data, answer.age) == (b"1", pytest.approx(2, abs=0.01))
 
 
-async def test_read_with_a_bound_shows_what_the_program_wrote_through_the_leader() -> None:
-    async with three_programs() as ((_, node, _), _):
+async def test_local_read_sees_the_clients_own_writes() -> None:
+    async with three_embedded_nodes() as ((_, node, _), _):
         for count in range(2, 12):
             await node.client.submit(NAME, b"x")
             assert (await node.client.read(NAME, b"", max_age=60)).data == b"%d" % count
 
 
-async def test_steady_reads_keep_the_state_young_so_that_none_has_to_wait() -> None:
-    async with three_programs() as ((_, node, _), _):
+async def test_steady_local_reads_refresh_before_max_age_is_reached() -> None:
+    async with three_embedded_nodes() as ((_, node, _), _):
         for _ in range(100):
             assert (await node.client.read(NAME, b"", max_age=1)).age <= 0.6
             await trio.sleep(0.05)
 
 
 @pytest.mark.slow
-async def test_node_that_is_cut_off_answers_until_its_state_is_too_old() -> None:
-    async with three_programs() as ((_, node, _), cut_off):
+async def test_isolated_node_serves_reads_until_max_age_is_exceeded() -> None:
+    async with three_embedded_nodes() as ((_, node, _), cut_off):
         await node.client.read(NAME, b"", max_age=5)
         cut_off(node)
         for age in (2, 4):
@@ -84,21 +86,21 @@ async def test_node_that_is_cut_off_answers_until_its_state_is_too_old() -> None
             await node.client.read(NAME, b"", max_age=5)
 
 
-async def test_refusals_and_mistakes_are_told_as_over_a_connection() -> None:
-    async with three_programs() as ((_, node, _), _):
+async def test_local_reads_raise_the_same_errors_as_remote_reads() -> None:
+    async with three_embedded_nodes() as ((_, node, _), _):
         await node.client.read(NAME, b"", max_age=60)
         with pytest.raises(paxos.CommandFailed, match="no state machine is named 'other'"):
             await node.client.read("other", b"", max_age=60)
         with pytest.raises(TypeError, match="a query must be bytes"):
             await node.client.read(NAME, "text", max_age=60)
-    assert node.read_at_once(NAME, b"", 60, 0) is None
+    assert node.read_nowait(NAME, b"", 60, 0) is None
     with pytest.raises(paxos.RequestRefused, match="closed"):
         await node.client.read(NAME, b"", max_age=60)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
-async def test_no_answer_is_older_than_it_says_while_nodes_are_cut_off(seed: int) -> None:
+async def test_reported_age_bounds_actual_staleness_under_partitions(seed: int) -> None:
     rng, acknowledged, answers = Random(seed), [], []
 
     async def write(node: Any) -> None:
@@ -117,7 +119,7 @@ async def test_no_answer_is_older_than_it_says_while_nodes_are_cut_off(seed: int
                 continue
             answers.append((trio.current_time(), answer.age, int(answer.data)))
 
-    async with three_programs(seed) as (nodes, cut_off), trio.open_nursery() as nursery:
+    async with three_embedded_nodes(seed) as (nodes, cut_off), trio.open_nursery() as nursery:
         for node in nodes:
             nursery.start_soon(write, node)
             nursery.start_soon(read, node)

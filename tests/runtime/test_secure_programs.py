@@ -31,7 +31,9 @@ MACHINES = {"config": "statemachines.edge_config:EdgeConfig"}
 
 def found(directory: Path) -> ClusterFile:
     port = free_base_port(1)
-    return cluster_file.found(directory, replicas=1, machines=MACHINES, base_port=port, secure=True)
+    return cluster_file.bootstrap_cluster(
+        directory, replicas=1, machines=MACHINES, base_port=port, secure=True
+    )
 
 
 def node_of(file: ClusterFile) -> Any:
@@ -43,7 +45,7 @@ def client_of(file: ClusterFile, **options: Any) -> Any:
 
 
 @pytest.mark.slow
-async def test_clients_of_two_secure_clusters_each_show_their_own_certificate(
+async def test_clients_of_two_clusters_each_present_their_own_certificate(
     tmp_path: Path,
 ) -> None:
     one, other = found(tmp_path / "one"), found(tmp_path / "other")
@@ -65,7 +67,7 @@ async def test_clients_of_two_secure_clusters_each_show_their_own_certificate(
 
 
 @pytest.mark.parametrize("by_url", [False, True], ids=["their file", "said once"])
-async def test_asyncio_and_threads_show_the_certificate_of_their_file_or_what_was_said_once(
+async def test_asyncio_and_blocking_clients_use_file_or_default_credentials(
     by_url: bool, tmp_path: Path
 ) -> None:
     secure = found(tmp_path / "c")
@@ -82,11 +84,11 @@ async def test_asyncio_and_threads_show_the_certificate_of_their_file_or_what_wa
 
     async with node_of(secure):
         if by_url:
-            transports.show(credentials_of(secure))
+            transports.set_default_credentials(credentials_of(secure))
         assert await trio.to_thread.run_sync(in_thread) == "asyncio"
 
 
-async def test_embedded_node_and_edge_show_the_certificates_of_their_file(tmp_path: Path) -> None:
+async def test_embedded_node_and_edge_use_the_cluster_file_certificates(tmp_path: Path) -> None:
     secure = found(tmp_path / "c")
     async with node_of(secure) as node:
         await node.client.config.put("site-7/fps", 25)
@@ -95,7 +97,7 @@ async def test_embedded_node_and_edge_show_the_certificates_of_their_file(tmp_pa
             assert (await edge.client.config.get("site-7/fps")).value == 25
 
 
-async def test_program_reads_of_its_own_node_only_what_that_has_a_right_to(tmp_path: Path) -> None:
+async def test_local_reads_enforce_the_acl(tmp_path: Path) -> None:
     secure = found(tmp_path / "c")
     async with node_of(secure) as node, client_of(secure) as admin:
         await admin.config.put("site-7/fps", 25)
@@ -103,12 +105,14 @@ async def test_program_reads_of_its_own_node_only_what_that_has_a_right_to(tmp_p
         await Access(admin).grant(
             Grant("admin", "administer"), Grant("node 1", "read", "config", "site-8")
         )
-        assert node.read_at_once("config", get_query("site-8/fps"), 600, 0) is not None
+        assert node.read_nowait("config", get_query("site-8/fps"), 600, 0) is not None
         with pytest.raises(paxos.RequestForbidden, match="node 1"):
             await node.client.config.get("site-7/fps", max_age=600)
 
 
-async def test_edge_whose_scope_lacks_a_slash_and_so_a_right_is_told_both(tmp_path: Path) -> None:
+async def test_permission_error_for_an_edge_scope_suggests_grant_and_trailing_slash(
+    tmp_path: Path,
+) -> None:
     secure = found(tmp_path / "c")
     site = open_edge(secure, tmp_path / "edge", scope=["site-7"], listen="tcp://127.0.0.1:0")
     async with node_of(secure) as node:
@@ -125,7 +129,7 @@ async def test_edge_whose_scope_lacks_a_slash_and_so_a_right_is_told_both(tmp_pa
     assert "end the scope with a slash" in told[0]
 
 
-async def test_client_whose_certificate_is_gone_is_told_where_it_should_be(tmp_path: Path) -> None:
+async def test_missing_certificate_error_includes_its_path(tmp_path: Path) -> None:
     secure = found(tmp_path / "c")
     (tmp_path / "c" / "tls" / "administrator-admin.pem").unlink()
     with pytest.raises(ConfigurationInvalid, match=r"administrator-admin.pem: cannot be read"):
@@ -133,15 +137,15 @@ async def test_client_whose_certificate_is_gone_is_told_where_it_should_be(tmp_p
             pass
 
 
-async def test_program_cannot_read_its_own_node_after_the_certificate_expires(
+async def test_local_reads_stop_when_the_node_certificate_expires(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with node_of(found(tmp_path / "c")) as node:
         await node.client.config.put("a", 1)
         await node.client.config.get("a", max_age=600)
-        assert node.read_at_once("config", get_query("a"), 600, 0) is not None
+        assert node.read_nowait("config", get_query("a"), 600, 0) is not None
         in_a_century = time.time() + 100 * 365 * 86_400
         monkeypatch.setattr(time, "time", lambda: in_a_century)
         with trio.fail_after(5):
-            while node.read_at_once("config", get_query("a"), 600, 0):  # noqa: ASYNC110
+            while node.read_nowait("config", get_query("a"), 600, 0):  # noqa: ASYNC110
                 await trio.sleep(0.02)

@@ -42,7 +42,7 @@ class Exploding:
         ("lame_module:Exploding", ["'m'", "RuntimeError: boom"]),
     ],
 )
-def test_state_machine_that_cannot_be_loaded_is_refused_with_what_is_wrong(
+def test_state_machine_load_error_includes_the_reason(
     where: str, parts: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(sys.modules, "lame_module", sys.modules[__name__])
@@ -52,10 +52,12 @@ def test_state_machine_that_cannot_be_loaded_is_refused_with_what_is_wrong(
         assert part in str(caught.value)
 
 
-async def test_node_whose_machine_cannot_be_loaded_leaves_its_directory_free(
+async def test_state_machine_load_error_leaves_the_directory_unlocked(
     short_lived_path: Path,
 ) -> None:
-    file = cluster_file.found(short_lived_path / "c", replicas=1, machines={"m": "no_such:Thing"})
+    file = cluster_file.bootstrap_cluster(
+        short_lived_path / "c", replicas=1, machines={"m": "no_such:Thing"}
+    )
     with pytest.raises(paxos.MachineInvalid):
         async with paxos.open_node(file, 1):
             raise AssertionError("it was not refused")
@@ -66,7 +68,7 @@ async def test_node_whose_machine_cannot_be_loaded_leaves_its_directory_free(
 async def test_cluster_file_alone_is_enough_to_run_a_node(
     short_lived_path: Path, storage: Any, free_ports: list[int]
 ) -> None:
-    file = cluster_file.found(
+    file = cluster_file.bootstrap_cluster(
         short_lived_path / "c",
         replicas=1,
         machines={"config": "statemachines.edge_config:EdgeConfig"},
@@ -102,7 +104,7 @@ class StampReader:
 
 
 @pytest.mark.usefixtures("autojump_clock")
-async def test_node_with_a_wall_clock_of_its_own_stamps_commands_by_it() -> None:
+async def test_injected_wall_clock_timestamps_commands() -> None:
     file = paxos.memory_cluster(1)
     long_ago_us = 1_000_000_000
     async with (
@@ -114,7 +116,7 @@ async def test_node_with_a_wall_clock_of_its_own_stamps_commands_by_it() -> None
 
 
 @pytest.mark.usefixtures("autojump_clock")
-async def test_serve_says_when_it_is_ready_and_runs_until_cancelled(ledger_name: str) -> None:
+async def test_serve_calls_the_ready_callback_and_runs_until_cancelled(ledger_name: str) -> None:
     file = replace(
         paxos.memory_cluster(1), machines={"config": "statemachines.edge_config:EdgeConfig"}
     )
@@ -129,7 +131,7 @@ async def test_serve_says_when_it_is_ready_and_runs_until_cancelled(ledger_name:
     assert [node.id for node in ready] == [1]
 
 
-def test_public_names_are_all_loaded_and_no_others_exist() -> None:
+def test_every_public_name_resolves_and_unknown_names_raise() -> None:
     for name in paxos.__all__:
         assert getattr(paxos, name) is not None
     assert set(paxos.__all__) <= set(dir(paxos))

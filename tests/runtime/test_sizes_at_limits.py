@@ -19,7 +19,7 @@ import trio
 
 import paxos
 from paxos import service
-from paxos.cluster import found
+from paxos.cluster import bootstrap_cluster
 from paxos.core.limits import Limits
 from paxos.edge.site import open_edge
 from paxos.runtime.options import NodeOptions
@@ -54,7 +54,7 @@ class Padded(Sized):
 
 @asynccontextmanager
 async def clients_of_cluster_and_edge(machines, directory):
-    file = found(
+    file = bootstrap_cluster(
         directory / "c", replicas=3, machines={"sized": "a:B"}, base_port=free_base_port(3)
     )
     urls = file.urls

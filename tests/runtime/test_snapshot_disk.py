@@ -34,13 +34,13 @@ from paxos.storage.memory import MemoryStorage
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 IDENTITY = Identity("0" * 32, 1, 1)
-FOUNDING = Governing(1, Configuration(1, Quorums.majority([Voter(1, 1)])))
+INITIAL_CONFIGURATION = Governing(1, Configuration(1, Quorums.majority([Voter(1, 1)])))
 EAGER = NodeOptions(snapshot_slice_s=1e-9, snapshot_pause_s=0.01, disk_retry_s=1.0)
 """Every part is a slice of its own."""
 
 
 def snapshot(chunks: list[bytes], through: int = 7) -> Snapshot:
-    head = SnapshotHead(through, 5, 100, b"d" * 16, (FOUNDING,))
+    head = SnapshotHead(through, 5, 100, b"d" * 16, (INITIAL_CONFIGURATION,))
     return Snapshot(head, lambda: (SnapshotPart("m", chunk) for chunk in chunks))
 
 
@@ -58,7 +58,7 @@ async def elapse(seconds: float) -> None:
         await trio.sleep_forever()
 
 
-class Heard:
+class EventQueue:
     """Collects reported events, and lets a test wait for the next."""
 
     def __init__(self) -> None:
@@ -83,8 +83,8 @@ def loaded(storage: MemoryStorage) -> MemoryStorage:
 @asynccontextmanager
 async def saving(
     storage: Any, options: NodeOptions = EAGER
-) -> AsyncIterator[tuple[SnapshotSaver, Heard]]:
-    heard = Heard()
+) -> AsyncIterator[tuple[SnapshotSaver, EventQueue]]:
+    heard = EventQueue()
     saver = SnapshotSaver(storage, options, 1, heard.tell)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(saver.run)
@@ -95,8 +95,8 @@ async def saving(
 @asynccontextmanager
 async def fetching(
     storage: Any, room_made: Callable[[], None] = lambda: None
-) -> AsyncIterator[tuple[SnapshotFetcher, Heard]]:
-    heard = Heard()
+) -> AsyncIterator[tuple[SnapshotFetcher, EventQueue]]:
+    heard = EventQueue()
     fetcher = SnapshotFetcher(storage, EAGER, 1, heard.tell, room_made)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(fetcher.run)
@@ -107,7 +107,7 @@ async def fetching(
 # --- saving ------------------------------------------------------------
 
 
-async def test_snapshot_is_told_saved_once_it_can_be_read_back_whole() -> None:
+async def test_saved_snapshot_is_readable_once_reported() -> None:
     storage = loaded(MemoryStorage(IDENTITY))
     parts = [bytes([number]) * 50_000 for number in range(60)]
     async with saving(storage) as (saver, heard):
@@ -118,10 +118,10 @@ async def test_snapshot_is_told_saved_once_it_can_be_read_back_whole() -> None:
     assert event.name == encoded(parts)[0]
     assert chunks_of(stored_snapshot(storage, event.name)) == parts
     assert saver.progress is None
-    assert saver.trouble == ""
+    assert saver.last_error == ""
 
 
-async def test_snapshot_is_made_in_slices_between_which_other_tasks_run() -> None:
+async def test_saving_a_snapshot_yields_to_other_tasks() -> None:
     storage = loaded(MemoryStorage(IDENTITY))
     between = 0
 
@@ -147,20 +147,20 @@ async def test_snapshot_is_made_in_slices_between_which_other_tasks_run() -> Non
     assert max(taken.count(moment) for moment in taken) <= 3
 
 
-async def test_snapshot_on_a_full_disk_is_abandoned_told_and_the_next_one_is_saved() -> None:
+async def test_snapshot_on_a_full_disk_fails_and_the_next_one_succeeds() -> None:
     storage = loaded(MemoryStorage(IDENTITY, capacity=200_000))
     async with saving(storage) as (saver, heard):
         saver.save(snapshot([bytes(100_000)] * 30))
         assert await heard.next() == SnapshotNotSaved(7)
-        assert "full" in saver.trouble
+        assert "full" in saver.last_error
         assert storage.snapshots == ()
         storage.capacity = 2**30
         saver.save(snapshot([bytes(100_000)] * 30, through=9))
         assert isinstance(await heard.next(), SnapshotSaved)
-        assert saver.trouble == ""
+        assert saver.last_error == ""
 
 
-async def test_snapshot_of_a_machine_that_raises_is_not_saved_and_the_reason_is_kept() -> None:
+async def test_state_machine_exception_aborts_the_snapshot_and_records_the_reason() -> None:
     storage = loaded(MemoryStorage(IDENTITY))
 
     def parts() -> Iterator[SnapshotPart]:
@@ -170,11 +170,11 @@ async def test_snapshot_of_a_machine_that_raises_is_not_saved_and_the_reason_is_
     async with saving(storage) as (saver, heard):
         saver.save(Snapshot(snapshot([]).head, parts))
         assert await heard.next() == SnapshotNotSaved(7)
-        assert "KeyError" in saver.trouble
+        assert "KeyError" in saver.last_error
         assert storage.snapshots == ()
 
 
-async def test_snapshot_on_a_disk_that_fails_ends_the_node() -> None:
+async def test_disk_failure_during_a_snapshot_stops_the_node() -> None:
     class Broken(MemoryStorage):
         def begin_snapshot(self, through: int) -> Any:
             raise StorageFailed("no more")
@@ -192,7 +192,7 @@ async def test_second_snapshot_while_one_is_being_saved_breaks_an_invariant() ->
             saver.save(snapshot([b"x"]))
 
 
-async def test_snapshot_that_is_cut_off_by_the_end_of_the_node_leaves_nothing() -> None:
+async def test_shutdown_during_a_snapshot_leaves_no_partial_snapshot() -> None:
     storage = loaded(MemoryStorage(IDENTITY))
     begun = trio.Event()
 
@@ -217,7 +217,7 @@ def pieces(name: SnapshotName, data: bytes, size: int = 10_000) -> list[StoreChu
     ]
 
 
-async def test_fetched_snapshot_is_told_once_it_is_durable_and_equal_to_its_name() -> None:
+async def test_fetched_snapshot_is_reported_once_durable_and_verified() -> None:
     storage = loaded(MemoryStorage(IDENTITY))
     parts = [bytes([number]) * 5_000 for number in range(20)]
     name, data = encoded(parts)
@@ -233,7 +233,7 @@ async def test_fetched_snapshot_is_told_once_it_is_durable_and_equal_to_its_name
 
 
 @pytest.mark.parametrize("flaw", ["a byte differs", "too much", "of another slot", "nonsense"])
-async def test_fetched_snapshot_with_a_flaw_is_spoilt_and_never_durable(flaw: str) -> None:
+async def test_invalid_fetched_snapshot_is_reported_corrupt_and_not_stored(flaw: str) -> None:
     storage = loaded(MemoryStorage(IDENTITY))
     name, data = encoded([b"x" * 30_000])
     if flaw == "a byte differs":
@@ -249,11 +249,11 @@ async def test_fetched_snapshot_with_a_flaw_is_spoilt_and_never_durable(flaw: st
         for piece in pieces(name, data):
             fetcher.store(piece)
         assert await heard.next() == SnapshotSpoilt(name)
-        assert fetcher.trouble
+        assert fetcher.last_error
         assert storage.snapshots == ()
 
 
-async def test_fetched_snapshot_that_newer_ones_have_displaced_meanwhile_is_not_told() -> None:
+async def test_fetched_snapshot_superseded_by_local_ones_is_discarded() -> None:
     """The node has saved two newer snapshots, so storage drops the fetched one on completion."""
     storage = loaded(MemoryStorage(IDENTITY))
     async with saving(storage) as (saver, heard):
@@ -268,7 +268,7 @@ async def test_fetched_snapshot_that_newer_ones_have_displaced_meanwhile_is_not_
     assert [each.through for each in storage.snapshots] == [8, 9]
 
 
-async def test_fetched_pieces_out_of_order_are_dropped_and_offset_0_begins_anew() -> None:
+async def test_out_of_order_chunks_are_dropped_and_offset_0_restarts_the_download() -> None:
     storage = loaded(MemoryStorage(IDENTITY))
     name, data = encoded([b"x" * 30_000])
     first, second, third, *rest = pieces(name, data)
@@ -280,7 +280,7 @@ async def test_fetched_pieces_out_of_order_are_dropped_and_offset_0_begins_anew(
         assert heard.pending == 0
 
 
-async def test_fetched_snapshot_without_room_is_spoilt_after_a_pause_not_at_once() -> None:
+async def test_download_on_a_full_disk_fails_after_the_retry_delay() -> None:
     storage = loaded(MemoryStorage(IDENTITY, capacity=20_000))
     name, data = encoded([b"x" * 50_000])
     async with fetching(storage) as (fetcher, heard):
@@ -289,10 +289,10 @@ async def test_fetched_snapshot_without_room_is_spoilt_after_a_pause_not_at_once
             fetcher.store(piece)
         assert await heard.next() == SnapshotSpoilt(name)
         assert trio.current_time() - start >= EAGER.disk_retry_s
-        assert "full" in fetcher.trouble
+        assert "full" in fetcher.last_error
 
 
-async def test_fetcher_with_too_much_unwritten_is_congested_and_tells_when_there_is_room() -> None:
+async def test_fetcher_applies_backpressure_until_its_backlog_is_written() -> None:
     storage = loaded(MemoryStorage(IDENTITY))
     name, data = encoded([b"x" * 200_000])
     room = trio.Event()

@@ -38,7 +38,7 @@ def storage_with_snapshot(size: int = SIZE) -> tuple[MemoryStorage, SnapshotName
     return storage, writer.finish(), data
 
 
-class World:
+class ServerHarness:
     """A server, and fetchers whose links carry ``rates`` bytes a second."""
 
     def __init__(self, storage: MemoryStorage, rate: int = FAST) -> None:
@@ -54,7 +54,7 @@ class World:
             1,
             send=self._send,
             unsent_bytes=lambda fetcher: self.unsent.get(fetcher, 0),
-            tell=self.told.append,
+            emit=self.told.append,
         )
 
     def _send(self, fetcher: Fetcher, chunk: SnapshotChunk) -> bool:
@@ -78,7 +78,7 @@ class World:
         """Fetch all of it over a link of that speed; return it and the sizes of the pieces."""
         data, sizes = b"", []
         while len(data) < name.size:
-            self.server.ask(fetcher, name, len(data))
+            self.server.enqueue(fetcher, name, len(data))
             chunk = await self.chunk(fetcher)
             assert chunk.offset == len(data)
             with trio.move_on_after(len(chunk.data) / bytes_per_s):
@@ -89,26 +89,26 @@ class World:
 
 
 @asynccontextmanager
-async def serving_world(storage: MemoryStorage, rate: int = FAST) -> AsyncIterator[World]:
-    world = World(storage, rate)
+async def running_server(storage: MemoryStorage, rate: int = FAST) -> AsyncIterator[ServerHarness]:
+    world = ServerHarness(storage, rate)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(world.server.run)
         yield world
         nursery.cancel_scope.cancel()
 
 
-async def test_snapshot_is_served_whole_in_pieces_that_grow_on_a_fast_link() -> None:
+async def test_chunk_size_grows_on_a_fast_connection() -> None:
     storage, name, data = storage_with_snapshot()
-    async with serving_world(storage) as world:
+    async with running_server(storage) as world:
         got, sizes = await world.fetch(PEER, name)
     assert got == data
     assert sizes[0] == CHUNK_FIRST_BYTES
     assert max(sizes) == CHUNK_MAX
 
 
-async def test_snapshot_over_one_megabit_per_second_goes_in_pieces_of_a_tenth_of_a_second() -> None:
+async def test_chunks_shrink_to_100_ms_on_a_slow_connection() -> None:
     storage, name, data = storage_with_snapshot(512 * 1024)
-    async with serving_world(storage) as world:
+    async with running_server(storage) as world:
         got, sizes = await world.fetch(PEER, name, bytes_per_s=125_000)
     assert got == data
     assert min(sizes[2:-1]) >= CHUNK_MIN_BYTES
@@ -116,9 +116,9 @@ async def test_snapshot_over_one_megabit_per_second_goes_in_pieces_of_a_tenth_of
     assert max(sizes[3:]) <= 12_500
 
 
-async def test_snapshots_served_together_stay_within_the_rate() -> None:
+async def test_concurrent_downloads_share_the_rate_limit() -> None:
     storage, name, _ = storage_with_snapshot()
-    async with serving_world(storage, rate=1024 * 1024) as world:
+    async with running_server(storage, rate=1024 * 1024) as world:
         start = trio.current_time()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(world.fetch, PEER, name)
@@ -127,11 +127,11 @@ async def test_snapshots_served_together_stay_within_the_rate() -> None:
     assert 2 * SIZE / 2**20 - 1 <= took_s <= 2 * SIZE / 2**20 + 1
 
 
-async def test_fetcher_with_a_full_outbox_waits_and_does_not_hold_up_others() -> None:
+async def test_slow_fetcher_does_not_block_the_others() -> None:
     storage, name, data = storage_with_snapshot()
-    async with serving_world(storage) as world:
+    async with running_server(storage) as world:
         world.unsent[PEER] = NodeOptions().snapshot_unsent_bytes_max
-        world.server.ask(PEER, name, 0)
+        world.server.enqueue(PEER, name, 0)
         got, _ = await world.fetch(OTHER, name)
         assert got == data
         assert all(to != PEER for _, to, _ in world.sent)
@@ -139,28 +139,28 @@ async def test_fetcher_with_a_full_outbox_waits_and_does_not_hold_up_others() ->
         assert (await world.chunk(PEER)).data == data[:CHUNK_FIRST_BYTES]
 
 
-async def test_snapshot_that_is_gone_is_answered_by_an_empty_piece() -> None:
+async def test_request_for_a_missing_snapshot_gets_an_empty_chunk() -> None:
     storage, name, _ = storage_with_snapshot()
     other = name._replace(through=4)
-    async with serving_world(storage) as world:
-        world.server.ask(CLIENT, other, 0)
+    async with running_server(storage) as world:
+        world.server.enqueue(CLIENT, other, 0)
         assert await world.chunk(CLIENT) == SnapshotChunk(other, 0, b"")
 
 
-async def test_snapshot_found_damaged_is_not_served_and_the_replica_hears_of_it() -> None:
+async def test_corrupt_snapshot_is_reported_and_not_served() -> None:
     storage, name, _ = storage_with_snapshot()
     storage.spoil_snapshot(name)
-    async with serving_world(storage) as world:
-        world.server.ask(PEER, name, 0)
+    async with running_server(storage) as world:
+        world.server.enqueue(PEER, name, 0)
         assert await world.chunk(PEER) == SnapshotChunk(name, 0, b"")
     assert world.told == [SnapshotSpoilt(name)]
 
 
-async def test_fetcher_that_is_gone_is_forgotten_with_all_it_asked_for() -> None:
+async def test_disconnected_fetchers_pending_requests_are_dropped() -> None:
     storage, name, data = storage_with_snapshot()
-    async with serving_world(storage) as world:
+    async with running_server(storage) as world:
         for offset in (0, 100):
-            world.server.ask(PEER, name, offset)
+            world.server.enqueue(PEER, name, offset)
         world.server.forget(PEER)
         world.server.forget(OTHER)
         got, _ = await world.fetch(OTHER, name)
@@ -168,12 +168,12 @@ async def test_fetcher_that_is_gone_is_forgotten_with_all_it_asked_for() -> None
         assert all(to != PEER for _, to, _ in world.sent)
 
 
-async def test_fetcher_that_asks_for_too_much_at_once_gets_the_first_few() -> None:
+async def test_chunk_requests_over_the_limit_are_dropped() -> None:
     storage, name, _ = storage_with_snapshot()
-    async with serving_world(storage) as world:
+    async with running_server(storage) as world:
         for offset in range(2 * server.REQUESTS_MAX):
-            world.server.ask(PEER, name, offset)
-        world.server.ask(PEER, name, 0)
+            world.server.enqueue(PEER, name, offset)
+        world.server.enqueue(PEER, name, 0)
         offsets = [(await world.chunk(PEER)).offset for _ in range(server.REQUESTS_MAX)]
         assert offsets == list(range(server.REQUESTS_MAX))
         with trio.move_on_after(1) as waited:

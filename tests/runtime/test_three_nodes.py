@@ -42,7 +42,7 @@ async def test_reads_of_every_level_see_what_this_client_wrote(
             assert local.data == b"1"
 
 
-async def test_watch_is_answered_once_there_is_something_to_tell(
+async def test_watch_returns_only_after_a_matching_change(
     any_cluster: Any, ledger_name: str
 ) -> None:
     async with any_cluster() as cluster:
@@ -81,7 +81,7 @@ async def test_many_commands_are_applied_in_order_and_each_has_its_outcome(
             assert answer.data.split() == [c for c in commands if not c.startswith(b"bad")]
 
 
-async def test_command_that_fails_raises_what_the_state_machine_said(
+async def test_failed_command_raises_the_state_machine_error(
     any_cluster: Any, ledger_name: str
 ) -> None:
     async with any_cluster() as cluster:
@@ -95,7 +95,7 @@ async def test_command_that_fails_raises_what_the_state_machine_said(
                 await client.read("nobody", b"")
 
 
-async def test_barrier_is_at_or_above_everything_acknowledged_to_anybody(
+async def test_read_barrier_covers_writes_acknowledged_to_other_clients(
     any_cluster: Any, ledger_name: str
 ) -> None:
     async with any_cluster() as cluster:

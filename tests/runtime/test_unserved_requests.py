@@ -11,7 +11,7 @@ import trio
 import paxos
 from paxos import cluster as cluster_file
 from paxos.client import reachability
-from paxos.client.reachability import DENIED_S, Reachability, is_denial
+from paxos.client.reachability import DENIAL_GRACE_S, Reachability, is_denial
 from paxos.net.peer_identity import Role
 from paxos.security.authority import Authority
 from paxos.security.tokens import new_token
@@ -22,7 +22,7 @@ from transports.tls import session
 @pytest.mark.usefixtures("autojump_clock")
 @pytest.mark.parametrize("near", [None, 1])
 @pytest.mark.parametrize("timeout_s", [1, 1.3, 2.7, 10])
-async def test_request_with_one_of_three_replicas_names_who_responds(
+async def test_no_quorum_error_lists_reachable_and_unreachable_replicas(
     near: int | None, timeout_s: float
 ) -> None:
     cluster = paxos.memory_cluster(3)
@@ -45,7 +45,7 @@ async def test_request_with_one_of_three_replicas_names_who_responds(
 
 
 @pytest.mark.usefixtures("autojump_clock")
-async def test_watch_at_another_cluster_ends_with_the_reason() -> None:
+async def test_watch_with_the_wrong_cluster_id_raises_connection_denied() -> None:
     cluster = paxos.memory_cluster(1)
     async with (
         paxos.open_node(cluster, 1, machines={}),
@@ -58,7 +58,7 @@ async def test_watch_at_another_cluster_ends_with_the_reason() -> None:
 @pytest.mark.usefixtures("autojump_clock")
 async def test_watch_during_a_long_outage_keeps_waiting() -> None:
     async with paxos.open_client(paxos.memory_cluster(3)) as client:
-        with trio.move_on_after(10 * DENIED_S) as scope:
+        with trio.move_on_after(10 * DENIAL_GRACE_S) as scope:
             await client.watch_once("m", b"")
     assert scope.cancelled_caught
 
@@ -68,8 +68,8 @@ def secure(
     request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> cluster_file.ClusterFile:
     pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
-    monkeypatch.setattr(reachability, "DENIED_S", 0.0)
-    return cluster_file.found(
+    monkeypatch.setattr(reachability, "DENIAL_GRACE_S", 0.0)
+    return cluster_file.bootstrap_cluster(
         tmp_path / "c",
         replicas=1,
         machines={"config": "statemachines.edge_config:EdgeConfig"},
@@ -101,7 +101,7 @@ async def test_revoked_certificate_ends_a_watch_and_a_lock_wait_with_the_reason(
         Authority(secure.path.parent, secure.cluster).revoke(Role.ADMINISTRATOR, "admin")
 
 
-async def test_token_in_a_cluster_without_tokens_is_called_invalid(
+async def test_token_is_rejected_by_a_cluster_without_tokens(
     secure: cluster_file.ClusterFile, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("PAXOS_TOKEN", new_token())
@@ -111,7 +111,7 @@ async def test_token_in_a_cluster_without_tokens_is_called_invalid(
 
 
 def test_tls_errors_about_certificates_are_denials_and_other_errors_are_not() -> None:
-    texts = [*session._REASONS.values(), *session._VERIFY_CODES.values(), session._FOREIGN]
+    texts = [*session._REASONS.values(), *session._VERIFY_CODES.values(), session._UNTRUSTED_CA]
     assert [is_denial(text) for text in texts] == ["certificate" in text for text in texts]
     for text in ("client eve: its certificate was revoked", "x: its CA 'a' is no longer trusted"):
         assert is_denial(text)
@@ -121,14 +121,14 @@ def test_tls_errors_about_certificates_are_denials_and_other_errors_are_not() ->
 
 def test_denial_is_permanent_only_if_it_lasts_and_no_replica_is_left_to_try() -> None:
     urls, seen = ("a", "b", "c"), Reachability()
-    seen.note_lost("a", "invalid token", 0)
-    seen.note_lost("b", "invalid token", 1)
-    assert not seen.denial(urls, urls, DENIED_S)  # c was not tried
-    seen.note_lost("c", "nobody listens", 2)
-    assert not seen.denial(urls, urls, DENIED_S - 1)
-    assert "a: invalid token" in seen.denial(urls, urls, DENIED_S)
-    seen.note_lost("b", "nobody listens", DENIED_S)
-    assert not seen.denial(urls, urls, DENIED_S)  # one denial during an outage
-    seen.note_connected("b")
-    seen.note_lost("b", "invalid token", DENIED_S)
-    assert not seen.denial(urls, urls, DENIED_S + 1)  # the time starts again
+    seen.record_lost("a", "invalid token", 0)
+    seen.record_lost("b", "invalid token", 1)
+    assert not seen.denial_reason(urls, urls, DENIAL_GRACE_S)  # c was not tried
+    seen.record_lost("c", "nobody listens", 2)
+    assert not seen.denial_reason(urls, urls, DENIAL_GRACE_S - 1)
+    assert "a: invalid token" in seen.denial_reason(urls, urls, DENIAL_GRACE_S)
+    seen.record_lost("b", "nobody listens", DENIAL_GRACE_S)
+    assert not seen.denial_reason(urls, urls, DENIAL_GRACE_S)  # one denial during an outage
+    seen.record_connected("b")
+    seen.record_lost("b", "invalid token", DENIAL_GRACE_S)
+    assert not seen.denial_reason(urls, urls, DENIAL_GRACE_S + 1)  # the time starts again

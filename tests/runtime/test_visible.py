@@ -20,16 +20,16 @@ from paxos.logging.escape import escape, escape_block, one_line
         ("byte \udce9", r"byte \udce9"),
     ],
 )
-def test_visible_text_acts_on_no_terminal_and_ordinary_text_stays(text, shown):
+def test_escape_replaces_control_characters_and_keeps_ordinary_text(text, shown):
     assert escape(text) == shown
 
 
-def test_block_keeps_its_lines_and_tabs():
+def test_escape_block_keeps_newlines_and_tabs():
     assert escape_block("a:\n\t- \x1b[2J\r\n") == "a:\n\t- \\x1b[2J\\r\n"
 
 
 @given(st.text())
-def test_line_of_a_pipe_is_the_text_itself_unless_something_would_end_it(text):
+def test_one_line_changes_text_only_if_it_has_line_breaks(text):
     line = one_line(text)
     assert len(line.splitlines()) <= 1
     assert (line == text) == (len(f"{text}x".splitlines()) == 1)

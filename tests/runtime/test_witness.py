@@ -21,7 +21,7 @@ WITNESS = 3
 
 
 @asynccontextmanager
-async def witnessed(made: Any) -> AsyncIterator[Any]:
+async def cluster_with_witness(made: Any) -> AsyncIterator[Any]:
     """Run a cluster of two full voters and a witness."""
     async with made as cluster:
         nodes = [
@@ -36,7 +36,10 @@ async def witnessed(made: Any) -> AsyncIterator[Any]:
 async def test_witness_votes_never_leads_and_runs_no_state_machine(
     memory_cluster: Any, ledger_name: str
 ) -> None:
-    async with witnessed(memory_cluster()) as cluster, cluster.client(timeout=30) as client:
+    async with (
+        cluster_with_witness(memory_cluster()) as cluster,
+        cluster.client(timeout=30) as client,
+    ):
         for number in range(5):
             await client.submit(ledger_name, b"c%d" % number)
         status = cluster.nodes[WITNESS].status()
@@ -49,10 +52,10 @@ async def test_witness_votes_never_leads_and_runs_no_state_machine(
         assert cluster.ledgers[WITNESS].commands == []
 
 
-async def test_witness_asked_for_state_sends_the_client_to_the_leader(
+async def test_witness_redirects_clients_to_the_leader(
     memory_cluster: Any, ledger_name: str
 ) -> None:
-    async with witnessed(memory_cluster()) as cluster:
+    async with cluster_with_witness(memory_cluster()) as cluster:
         witness = [cluster.file.urls[WITNESS]]
         async with paxos.open_client(witness, timeout=30) as client:
             await client.submit(ledger_name, b"one")
@@ -62,11 +65,13 @@ async def test_witness_asked_for_state_sends_the_client_to_the_leader(
             assert (await client.watch_once(ledger_name, b"0")).data == b"1"
 
 
-async def test_witness_compacts_what_full_voters_have_and_is_restarted_as_a_witness(
+async def test_witness_compacts_its_log_and_keeps_its_role_after_restart(
     memory_cluster: Any, ledger_name: str
 ) -> None:
     async with (
-        witnessed(memory_cluster(limits=Limits(snapshot_entries=10, kept_entries=3))) as cluster,
+        cluster_with_witness(
+            memory_cluster(limits=Limits(snapshot_entries=10, kept_entries=3))
+        ) as cluster,
         cluster.client(timeout=30) as client,
     ):
         count = await cluster.compacted(client, 20, node=WITNESS)
@@ -83,7 +88,10 @@ async def test_witness_compacts_what_full_voters_have_and_is_restarted_as_a_witn
 async def test_witness_refuses_to_be_the_source_of_a_backup(
     memory_cluster: Any, ledger_name: str
 ) -> None:
-    async with witnessed(memory_cluster()) as cluster, cluster.client(timeout=30) as client:
+    async with (
+        cluster_with_witness(memory_cluster()) as cluster,
+        cluster.client(timeout=30) as client,
+    ):
         await client.submit(ledger_name, b"x")
         got: list[bytes] = []
         with pytest.raises(paxos.PaxosError, match="state"):
@@ -91,7 +99,7 @@ async def test_witness_refuses_to_be_the_source_of_a_backup(
         assert got == []
 
 
-async def test_witness_that_joins_does_so_in_one_change_and_is_never_a_learner(
+async def test_witness_joins_in_one_change_without_a_learner_phase(
     memory_cluster: Any, ledger_name: str
 ) -> None:
     async with memory_cluster(limits=Limits(snapshot_entries=10, kept_entries=3)) as cluster:
@@ -103,7 +111,7 @@ async def test_witness_that_joins_does_so_in_one_change_and_is_never_a_learner(
             entry = NodeEntry(4, url, "node-4", 1004, part="witness")
             cluster.file = replace(cluster.file, joined=(entry,))
             await cluster.start(4)
-            before = (await client.governing()).configuration
+            before = (await client.latest_configuration()).configuration
             members = (*before.members, Member(4, 1004, Part.WITNESS, url))
             quorums = Quorums.majority([member.voter for member in members])
             await client.reconfigure(Configuration(2, quorums, members))

@@ -23,12 +23,12 @@ from paxos.runtime.log_writer import (
     InlineDisk,
     ThreadDisk,
     Writer,
+    min_free_bytes,
     record_bytes,
-    room_min,
 )
 from paxos.storage.base import Identity, Loaded, SnapshotWriter, StorageFailed, StorageFull
 
-ROOM = 1_000_000
+FREE_BYTES = 1_000_000
 
 
 class ScriptedStorage:
@@ -39,7 +39,7 @@ class ScriptedStorage:
     sync_method = "scripted"
 
     def __init__(self) -> None:
-        self.room_bytes = ROOM
+        self.room_bytes = FREE_BYTES
         self.batches: list[list[Record]] = []
         self.fails = False
         self.full = False
@@ -100,7 +100,7 @@ def released(sends: list[Send]) -> list[int]:
     return [send.message.after for send in sends if isinstance(send.message, CatchUp)]
 
 
-class RungThread:
+class ObservedThreadDisk:
     """A threaded disk, and a way to wait for its completion callback."""
 
     def __init__(self, storage: ScriptedStorage) -> None:
@@ -111,7 +111,7 @@ class RungThread:
         assert self.rung.acquire(timeout=10)
 
 
-def test_writer_inline_releases_a_write_in_the_call_that_made_it() -> None:
+def test_inline_writer_syncs_and_releases_messages_in_one_call() -> None:
     storage = ScriptedStorage()
     writer = Writer(storage, InlineDisk(storage))
     writer.stage(persist(1))
@@ -124,9 +124,9 @@ def test_writer_inline_releases_a_write_in_the_call_that_made_it() -> None:
     assert writer.syncs == 1
 
 
-def test_writer_on_a_thread_groups_what_arrives_during_a_write_into_the_next() -> None:
+def test_threaded_writer_group_commits_records_staged_during_a_write() -> None:
     storage = ScriptedStorage()
-    thread = RungThread(storage)
+    thread = ObservedThreadDisk(storage)
     writer = Writer(storage, thread.disk)
     storage.gate.clear()
     writer.stage(persist(1))
@@ -146,7 +146,7 @@ def test_writer_on_a_thread_groups_what_arrives_during_a_write_into_the_next() -
 
 def test_writer_barrier_waits_for_the_write_before_it() -> None:
     storage = ScriptedStorage()
-    thread = RungThread(storage)
+    thread = ObservedThreadDisk(storage)
     writer = Writer(storage, thread.disk)
     storage.gate.clear()
     writer.stage(persist(1))
@@ -169,10 +169,10 @@ def test_writer_barrier_with_nothing_before_it_is_released_without_a_sync() -> N
 
 
 @pytest.mark.parametrize("threaded", [False, True])
-def test_writer_after_a_failed_sync_releases_nothing(threaded: bool) -> None:
+def test_failed_fsync_releases_no_messages(threaded: bool) -> None:
     storage = ScriptedStorage()
     storage.fails = True
-    thread = RungThread(storage)
+    thread = ObservedThreadDisk(storage)
     disk: Disk = thread.disk if threaded else InlineDisk(storage)
     writer = Writer(storage, disk)
     writer.stage(persist(1))
@@ -186,10 +186,10 @@ def test_writer_after_a_failed_sync_releases_nothing(threaded: bool) -> None:
 
 
 @pytest.mark.parametrize("threaded", [False, True])
-def test_writer_holds_back_a_sync_that_found_no_room_and_all_behind_it(threaded: bool) -> None:
+def test_full_disk_holds_back_the_write_and_all_later_messages(threaded: bool) -> None:
     storage = ScriptedStorage()
     storage.full = True
-    thread = RungThread(storage)
+    thread = ObservedThreadDisk(storage)
     writer = Writer(storage, thread.disk if threaded else InlineDisk(storage))
 
     def write() -> list[int]:
@@ -208,12 +208,12 @@ def test_writer_holds_back_a_sync_that_found_no_room_and_all_behind_it(threaded:
         assert not writer.outstanding
         assert not writer.can_write()
         assert write() == []
-    storage.room_bytes = ROOM  # space looks free, but the next fsync fails again
+    storage.room_bytes = FREE_BYTES  # space looks free, but the next fsync fails again
     assert writer.can_write()
     assert write() == []
     assert not writer.can_write()
     assert writer.compactions == 0
-    storage.full, storage.room_bytes = False, ROOM
+    storage.full, storage.room_bytes = False, FREE_BYTES
     assert writer.can_write()
     sent = write()
     while writer.can_write() or writer.outstanding:
@@ -224,7 +224,7 @@ def test_writer_holds_back_a_sync_that_found_no_room_and_all_behind_it(threaded:
     thread.disk.close()
 
 
-def test_writer_without_room_writes_what_fits_and_keeps_the_rest_in_order() -> None:
+def test_low_disk_space_writes_what_fits_and_queues_the_rest_in_order() -> None:
     storage = ScriptedStorage()
     large = AcceptedRecord(Ballot(1, 1), 1, Value(1, bytes(100_000)))
     storage.room_bytes = record_bytes([large]) + WRITE_OVERHEAD
@@ -235,13 +235,13 @@ def test_writer_without_room_writes_what_fits_and_keeps_the_rest_in_order() -> N
     storage.room_bytes = WRITE_OVERHEAD
     assert not writer.can_write()
     assert writer.write() == []
-    storage.room_bytes = ROOM
+    storage.room_bytes = FREE_BYTES
     assert writer.can_write()
     assert released(writer.write()) == [2, 3]
     assert [len(batch) for batch in storage.batches] == [1, 2]
 
 
-def test_record_bytes_is_never_below_what_is_encoded() -> None:
+def test_record_size_estimate_is_an_upper_bound() -> None:
     from paxos import codec
 
     for size in (0, 1, 300, 70_000):
@@ -250,7 +250,7 @@ def test_record_bytes_is_never_below_what_is_encoded() -> None:
 
 
 @pytest.mark.parametrize("staged", [False, True])
-def test_writer_makes_a_compaction_durable_with_the_next_write_or_with_one_of_its_own(
+def test_compaction_is_synced_with_the_next_write_or_on_its_own(
     staged: bool,
 ) -> None:
     storage = ScriptedStorage()
@@ -269,7 +269,7 @@ def test_writer_makes_a_compaction_durable_with_the_next_write_or_with_one_of_it
 
 def test_writer_compaction_during_a_write_waits_for_the_next() -> None:
     storage = ScriptedStorage()
-    thread = RungThread(storage)
+    thread = ObservedThreadDisk(storage)
     writer = Writer(storage, thread.disk)
     storage.gate.clear()
     writer.stage(persist(1))
@@ -289,7 +289,7 @@ def test_writer_compaction_during_a_write_waits_for_the_next() -> None:
 
 def test_writer_barrier_behind_a_compaction_waits_for_it() -> None:
     storage = ScriptedStorage()
-    thread = RungThread(storage)
+    thread = ObservedThreadDisk(storage)
     writer = Writer(storage, thread.disk)
     storage.gate.clear()
     writer.compact(7)
@@ -303,16 +303,16 @@ def test_writer_barrier_behind_a_compaction_waits_for_it() -> None:
     writer.close()
 
 
-def test_writer_counts_a_change_of_the_configuration_at_its_largest() -> None:
+def test_configuration_change_is_estimated_at_its_maximum_size() -> None:
     member = Configuration(1, Quorums.majority([Voter(1, 1)]))
     change = AcceptedRecord(Ballot(1, 1), 1, Value(None, b"", Change(member)))
     assert record_bytes([change]) >= CHANGE_BYTES_MAX
 
 
-def test_room_min_has_place_for_the_largest_record_of_any_kind() -> None:
+def test_minimum_free_space_fits_the_largest_record() -> None:
     small = Limits(batch_bytes_max=10, submission_bytes_max=20)
     member = Configuration(1, Quorums.majority([Voter(1, 1)]))
     change = AcceptedRecord(Ballot(1, 1), 1, Value(None, b"", Change(member)))
-    assert room_min(small) >= record_bytes([change]) + WRITE_OVERHEAD
+    assert min_free_bytes(small) >= record_bytes([change]) + WRITE_OVERHEAD
     batch = AcceptedRecord(Ballot(1, 1), 1, Value(1, bytes(Limits().submission_bytes_max)))
-    assert room_min(Limits()) >= record_bytes([batch]) + WRITE_OVERHEAD
+    assert min_free_bytes(Limits()) >= record_bytes([batch]) + WRITE_OVERHEAD

@@ -53,7 +53,7 @@ async def test_snapshots_are_taken_at_equal_slots_and_the_log_is_compacted(
         assert all(len(found) == 1 for found in digests.values())
 
 
-async def test_all_nodes_restarted_after_compaction_have_all_that_was_acknowledged(
+async def test_full_restart_after_compaction_keeps_all_acknowledged_commands(
     memory_cluster: Any, ledger_name: str
 ) -> None:
     async with memory_cluster(limits=TINY) as cluster:
@@ -69,7 +69,7 @@ async def test_all_nodes_restarted_after_compaction_have_all_that_was_acknowledg
         await cluster.caught_up()
 
 
-async def test_node_that_was_away_too_long_is_brought_up_by_a_snapshot_in_pieces(
+async def test_lagging_node_catches_up_from_a_chunked_snapshot(
     memory_cluster: Any, ledger_name: str
 ) -> None:
     async with memory_cluster(limits=TINY) as cluster:
@@ -93,7 +93,7 @@ async def test_node_that_was_away_too_long_is_brought_up_by_a_snapshot_in_pieces
             assert last.data == b"%d" % (count + 1)
 
 
-async def test_node_whose_snapshot_rotted_is_mended_from_peers_without_an_operator(
+async def test_corrupt_snapshot_is_repaired_from_peers_automatically(
     memory_cluster: Any, ledger_name: str
 ) -> None:
     async with memory_cluster(limits=TINY) as cluster:
@@ -112,7 +112,7 @@ async def test_node_whose_snapshot_rotted_is_mended_from_peers_without_an_operat
             assert cluster.nodes[1].status()["damage"] == []
 
 
-async def test_node_with_slots_in_doubt_runs_says_so_and_is_mended(
+async def test_node_with_corrupt_slots_starts_and_is_repaired_from_peers(
     memory_cluster: Any, ledger_name: str
 ) -> None:
     class Damaged(MemoryStorage):
@@ -161,7 +161,7 @@ async def test_snapshot_on_request_is_durable_when_the_call_returns(
                 assert status["snapshot"]["digest"] == name.digest.hex()
 
 
-async def test_backup_is_whole_verified_and_holds_the_state(
+async def test_backup_matches_its_digest_and_contains_the_state(
     memory_cluster: Any, ledger_name: str
 ) -> None:
     async with memory_cluster(limits=Limits(snapshot_chunk_bytes=50)) as cluster:
@@ -196,7 +196,7 @@ async def test_backup_without_a_leader_is_refused_unless_a_node_is_named(
             assert sum(map(len, got)) == name.size
 
 
-async def test_backup_of_a_snapshot_that_is_gone_says_so(
+async def test_fetching_a_missing_snapshot_raises_lookup_error(
     memory_cluster: Any, ledger_name: str
 ) -> None:
     async with memory_cluster() as cluster:
@@ -207,7 +207,7 @@ async def test_backup_of_a_snapshot_that_is_gone_says_so(
             await LiveCluster([url], "", 10).fetch_snapshot(url, gone, lambda _: None)
 
 
-async def test_snapshot_of_a_node_that_does_not_answer_ends_with_its_url(
+async def test_snapshot_request_to_an_unreachable_node_reports_its_url(
     memory_cluster: Any,
 ) -> None:
     async with memory_cluster() as cluster, cluster.client() as client:
@@ -216,7 +216,9 @@ async def test_snapshot_of_a_node_that_does_not_answer_ends_with_its_url(
             await client.take_snapshot(url, timeout=3)
 
 
-async def test_leader_hands_over_to_whom_it_is_told(memory_cluster: Any, ledger_name: str) -> None:
+async def test_leadership_transfers_to_the_requested_node(
+    memory_cluster: Any, ledger_name: str
+) -> None:
     async with memory_cluster() as cluster:
         await cluster.start()
         async with cluster.client() as client:

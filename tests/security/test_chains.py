@@ -9,11 +9,11 @@ import pytest
 
 from paxos.security import credentials as module
 from paxos.security import revocation
-from paxos.security.credentials import Credentials, warning
+from paxos.security.credentials import Credentials, expiry_warning
 from paxos.security.revocation import read_revoked
 from paxos.security.settings import CredentialsInvalid, TlsSettings
 from paxos.security.token_credentials import TokenCredentials
-from paxos.transport import ChannelClosed, Unproven
+from paxos.transport import AuthenticationFailed, ChannelClosed
 from tests.security.external_ca import issue
 from transports.tls.session import Session
 
@@ -54,8 +54,8 @@ class Channel:
     def send_nowait(self, _frames):
         pass
 
-    def expel(self, why):
-        self.expelled = why
+    def revoke(self, reason):
+        self.expelled = reason
 
     def close(self):
         self.closed = True
@@ -63,17 +63,17 @@ class Channel:
 
 def connect(client, server):
     """Run a handshake in memory; return the client's channel and the server's."""
-    near, far = Session(client, listening=False), Session(server, listening=True)
-    near.shake_hands(b"")
-    far.shake_hands(near.leaving.read())
-    assert near.shake_hands(far.leaving.read())
-    assert far.shake_hands(near.leaving.read())
+    near, far = Session(client, server_side=False), Session(server, server_side=True)
+    near.handshake(b"")
+    far.handshake(near.outgoing.read())
+    assert near.handshake(far.outgoing.read())
+    assert far.handshake(near.outgoing.read())
     return Channel(near), Channel(far)
 
 
 @pytest.fixture
 def site(tmp_path, monkeypatch):
-    monkeypatch.setattr(module, "LOOK_INTERVAL_S", 0)
+    monkeypatch.setattr(module, "RELOAD_INTERVAL_S", 0)
     return Site(tmp_path)
 
 
@@ -128,7 +128,9 @@ def test_client_stops_reading_from_a_node_that_was_revoked(site, token):
     with pytest.raises(ChannelClosed, match="node 1: its certificate was revoked") as caught:
         near.session.authenticate(near, [b"third"])
     assert near.closed
-    assert not isinstance(caught.value, Unproven)  # the node may have a new certificate by now
+    assert not isinstance(
+        caught.value, AuthenticationFailed
+    )  # the node may have a new certificate by now
 
 
 def test_revoked_intermediate_invalidates_what_it_issued(site):
@@ -138,7 +140,7 @@ def test_revoked_intermediate_invalidates_what_it_issued(site):
     assert far.who.fault == "the certificate of its CA 'branch' was revoked"
 
 
-def test_short_serial_without_issuer_revokes_only_the_leaf_as_before(site, caplog):
+def test_short_serial_without_issuer_revokes_only_the_leaf(site, caplog):
     """`openssl ca` numbers the certificates of each CA from the same start."""
     branch = issue("branch", site.root, ca=True, serial=0x1000)
     node = site.credentials("db1", branch)
@@ -195,7 +197,7 @@ def test_decimal_serial_from_openssl_text_is_read_as_decimal(site, line):
 def test_expiry_warning_names_the_intermediate_that_expires_first(site):
     own = site.credentials("db1", issue("branch", site.root, ca=True, days=2)).own
     assert own.ends < time.time() + 3 * DAY_S
-    assert "the certificate of CA 'branch', which node 1 depends on, expires" in warning(
+    assert "the certificate of CA 'branch', which node 1 depends on, expires" in expiry_warning(
         own, time.time()
     )
 
@@ -203,7 +205,7 @@ def test_expiry_warning_names_the_intermediate_that_expires_first(site):
 @pytest.mark.parametrize(
     ("usage", "missing"), [("CLIENT_AUTH", "serverAuth"), ("SERVER_AUTH", "clientAuth")]
 )
-def test_node_certificate_needs_both_uses(site, usage, missing):
+def test_node_certificate_needs_both_server_and_client_auth(site, usage, missing):
     node = site.credentials("db1")
     context = node.context(listening=True)
     with pytest.raises(CredentialsInvalid, match=f"db1.pem: .*{missing}"):

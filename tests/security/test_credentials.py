@@ -11,7 +11,7 @@ from structlog.testing import capture_logs
 
 from paxos.net.peer_identity import Identity, Role
 from paxos.security import credentials as module
-from paxos.security.credentials import ENDS_SOON_S, Credentials, warning
+from paxos.security.credentials import EXPIRY_WARNING_S, Credentials, expiry_warning
 from paxos.security.revocation import read_revoked
 from paxos.security.settings import CredentialsInvalid
 from paxos.security.token_credentials import TokenCredentials
@@ -20,11 +20,11 @@ from tests.security.certificates import Certificates
 
 @pytest.fixture
 def certificates(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Certificates:
-    monkeypatch.setattr(module, "LOOK_INTERVAL_S", 0)
+    monkeypatch.setattr(module, "RELOAD_INTERVAL_S", 0)
     return Certificates(tmp_path)
 
 
-def test_renewed_certificate_counts_without_a_restart(certificates: Certificates) -> None:
+def test_renewed_certificate_is_loaded_without_a_restart(certificates: Certificates) -> None:
     path = certificates.issue(Role.NODE, "1", days=2)
     credentials = Credentials(certificates.files(path))
     ends, context = credentials.own.ends, credentials.context(listening=True)
@@ -33,7 +33,7 @@ def test_renewed_certificate_counts_without_a_restart(certificates: Certificates
     assert credentials.own.ends > ends + 300 * 86_400
 
 
-def test_renewed_certificate_that_cannot_be_used_leaves_the_old_one(
+def test_invalid_renewal_keeps_the_old_certificate(
     certificates: Certificates,
 ) -> None:
     path = certificates.issue(Role.NODE, "1")
@@ -110,7 +110,7 @@ def test_token_client_reloads_authorities_and_revocations(
 def test_certificate_is_revoked_while_the_process_runs(certificates: Certificates) -> None:
     credentials = certificates.credentials(Role.CLIENT, "alice")
     assert str(credentials.own) == "client alice"
-    serial = credentials._tls.value.own["serialNumber"]
+    serial = credentials._tls.value.certificate["serialNumber"]
     certificates.revoked.write_text(f"# who left\n{serial} client alice\n")
     assert credentials.own.fault == "its certificate was revoked"
     # Deleting the list must not undo a revocation.
@@ -130,19 +130,21 @@ def test_certificate_is_revoked_while_the_process_runs(certificates: Certificate
     ],
     ids=["mark", "utf-16", "openssl", "tab", "colons", "spaces"],
 )
-def test_serial_number_as_people_write_it_is_revoked(line: bytes, tmp_path: Path) -> None:
+def test_revocation_list_accepts_common_serial_number_formats(line: bytes, tmp_path: Path) -> None:
     (tmp_path / "revoked").write_bytes(line)
     assert list(read_revoked(tmp_path / "revoked")) == ["a1b2c3d"]
 
 
 @pytest.mark.parametrize("line", ["client alice", "-----BEGIN X509 CRL-----", "0a1b,2c3d"])
-def test_line_that_revokes_nothing_is_refused_by_its_number(line: str, tmp_path: Path) -> None:
+def test_invalid_revocation_entry_is_rejected_with_its_line_number(
+    line: str, tmp_path: Path
+) -> None:
     (tmp_path / "revoked").write_text(f"# who left\n{line}\n")
     with pytest.raises(CredentialsInvalid, match="line 2 does not begin with a serial number"):
         read_revoked(tmp_path / "revoked")
 
 
-def test_credentials_that_nobody_would_take_are_refused_at_the_start(
+def test_expired_untrusted_or_unreadable_credentials_fail_at_startup(
     certificates: Certificates, tmp_path: Path
 ) -> None:
     ended = certificates.issue(Role.NODE, "1", days=-1)
@@ -160,7 +162,7 @@ def test_credentials_that_nobody_would_take_are_refused_at_the_start(
         assert path.name in str(caught.value)
 
 
-def test_key_with_a_password_is_refused_and_nobody_is_asked(
+def test_password_protected_key_is_rejected_without_a_prompt(
     certificates: Certificates, tmp_path: Path
 ) -> None:
     from cryptography.hazmat.primitives import serialization
@@ -178,8 +180,14 @@ def test_key_with_a_password_is_refused_and_nobody_is_asked(
         Credentials(certificates.files(path))
 
 
-def test_end_of_a_certificate_is_told_weeks_before() -> None:
+def test_expiry_warning_starts_before_the_certificate_expires() -> None:
     who = Identity(Role.NODE, "1", ends=1_900_000_000)
-    assert warning(who, who.ends - ENDS_SOON_S - 1) == ""
-    assert warning(who, who.ends - 1) == "the certificate of node 1 expires on 2030-03-17: renew it"
-    assert warning(who, who.ends + 1) == "the certificate of node 1 expired on 2030-03-17: renew it"
+    assert expiry_warning(who, who.ends - EXPIRY_WARNING_S - 1) == ""
+    assert (
+        expiry_warning(who, who.ends - 1)
+        == "the certificate of node 1 expires on 2030-03-17: renew it"
+    )
+    assert (
+        expiry_warning(who, who.ends + 1)
+        == "the certificate of node 1 expired on 2030-03-17: renew it"
+    )

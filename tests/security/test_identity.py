@@ -26,13 +26,13 @@ def certificate(*names: tuple[str, str], serial: str = "0A1B", common: str = "")
     return found
 
 
-def judged(*names: tuple[str, str], common: str = "") -> Identity:
+def identity_of(*names: tuple[str, str], common: str = "") -> Identity:
     return identify(certificate(*names, common=common), CLUSTER, NAMES)
 
 
-def test_certificate_of_the_own_authority_names_role_and_name() -> None:
+def test_cluster_uri_in_a_certificate_gives_role_and_name() -> None:
     for role, name in ((Role.NODE, "3"), (Role.WORKER, "press-7"), (Role.ADMINISTRATOR, "anna")):
-        who = judged(("URI", uri(CLUSTER, role, name)))
+        who = identity_of(("URI", uri(CLUSTER, role, name)))
         assert (who.role, who.name, who.fault) == (role, name, "")
         assert str(who) == f"{role.value} {name}"
         assert who.is_node(3) is (role is Role.NODE)
@@ -48,13 +48,11 @@ def test_certificate_of_the_own_authority_names_role_and_name() -> None:
         (("email", "anna@example.com"), "administrator anna"),
     ],
 )
-def test_name_that_another_authority_gave_means_what_the_cluster_file_says(
-    name: tuple[str, str], said: str
-) -> None:
-    assert str(judged(name)) == said
-    assert str(judged(common=name[1])) == said
+def test_external_ca_names_are_mapped_by_the_cluster_file(name: tuple[str, str], said: str) -> None:
+    assert str(identity_of(name)) == said
+    assert str(identity_of(common=name[1])) == said
     # The common name is used only if there is no alternative name.
-    assert judged(("DNS", "other.example.com"), common=name[1]).fault
+    assert identity_of(("DNS", "other.example.com"), common=name[1]).fault
 
 
 @pytest.mark.parametrize(
@@ -71,16 +69,16 @@ def test_name_that_another_authority_gave_means_what_the_cluster_file_says(
         ),
     ],
 )
-def test_certificate_that_names_nobody_or_two_does_not_count(
+def test_certificate_with_no_identity_or_two_is_rejected(
     names: tuple[tuple[str, str], ...], why: str
 ) -> None:
-    who = judged(*names)
+    who = identity_of(*names)
     assert why in who.fault
     assert who.role is None
     assert not who.is_node(1)
 
 
-def test_revoked_certificate_does_not_count_however_its_number_is_written() -> None:
+def test_revocation_check_normalizes_serial_numbers() -> None:
     shown = certificate(serial="0A1B")
     assert not is_revoked({"a1c": {frozenset()}}, shown, is_ca=False)
     assert is_revoked({"a1b": {frozenset()}}, shown, is_ca=False)
@@ -89,22 +87,22 @@ def test_revoked_certificate_does_not_count_however_its_number_is_written() -> N
 @pytest.mark.parametrize(
     "text", ["node", "node 0", "node one", "king", "client a/b", "", "client é"]
 )
-def test_identity_that_makes_no_sense_is_refused(text: str) -> None:
+def test_invalid_identity_string_is_rejected(text: str) -> None:
     with pytest.raises(ValueError, match='write "node 3"'):
         parse_identity(text)
 
 
 @pytest.mark.parametrize("name", ["", "a b", "a/b", "x" * 65])
-def test_name_that_no_certificate_can_have_is_refused(name: str) -> None:
+def test_invalid_certificate_name_is_rejected(name: str) -> None:
     with pytest.raises(ValueError, match="is not a valid name"):
         check_name(Role.CLIENT, name)
 
 
-def test_name_that_rights_are_granted_to_is_a_persons_or_a_nodes_and_never_a_groups() -> None:
-    assert judged(("URI", uri(CLUSTER, Role.ADMINISTRATOR, "anna"))).proved_name == "anna"
-    assert judged(("URI", uri(CLUSTER, Role.WORKER, "anna"))).proved_name == "anna"
-    assert judged(("URI", uri(CLUSTER, Role.NODE, "3"))).proved_name == "node 3"
-    assert judged(("DNS", "stranger.example.com")).proved_name == ""
+def test_acl_name_comes_from_the_certificate_and_cannot_be_reserved() -> None:
+    assert identity_of(("URI", uri(CLUSTER, Role.ADMINISTRATOR, "anna"))).proved_name == "anna"
+    assert identity_of(("URI", uri(CLUSTER, Role.WORKER, "anna"))).proved_name == "anna"
+    assert identity_of(("URI", uri(CLUSTER, Role.NODE, "3"))).proved_name == "node 3"
+    assert identity_of(("DNS", "stranger.example.com")).proved_name == ""
     everybody = {"*": "client"}
     for name in ("node 3", "group:admins", "everyone"):
         found = identify(certificate(common=name), CLUSTER, everybody)

@@ -10,7 +10,7 @@ import pytest
 import paxos
 from paxos import cluster
 from paxos.cluster import ClusterFile, ClusterFileInvalid
-from paxos.security.authority import FIRST_SETTINGS, joining
+from paxos.security.authority import INITIAL_SETTINGS, joining_node_settings
 from paxos.security.settings import KEYS, CredentialsInvalid, TlsSettings
 from tests.docs.pages import ROOT
 
@@ -35,8 +35,8 @@ def secured(settings: TlsSettings | None) -> ClusterFile:
     return ClusterFile(PATH, "ab" * 16, nodes, machines, tls=settings)
 
 
-@pytest.mark.parametrize("settings", [None, FIRST_SETTINGS, COMPANY])
-def test_settings_written_and_read_are_equal(settings: TlsSettings | None) -> None:
+@pytest.mark.parametrize("settings", [None, INITIAL_SETTINGS, COMPANY])
+def test_tls_settings_round_trip(settings: TlsSettings | None) -> None:
     written = secured(settings)
     assert cluster.parse(cluster.dump(written), PATH) == written
 
@@ -53,23 +53,23 @@ def test_settings_written_and_read_are_equal(settings: TlsSettings | None) -> No
         ('authority = "a"\n[tls.names]\n"*a*" = "client"', r"at most one \*, and needs other"),
     ],
 )
-def test_settings_that_make_no_sense_are_refused_by_name(text: str, why: str) -> None:
+def test_invalid_tls_setting_error_names_the_key(text: str, why: str) -> None:
     with pytest.raises(ClusterFileInvalid, match=why):
         cluster.parse(cluster.dump(secured(None)) + f"[tls]\n{text}\n", PATH)
 
 
-def test_files_are_found_beside_the_cluster_file_and_for_each_node() -> None:
-    node = FIRST_SETTINGS.files(PATH, "c", 3)
+def test_certificate_paths_resolve_per_node_relative_to_the_cluster_file() -> None:
+    node = INITIAL_SETTINGS.files(PATH, "c", 3)
     assert node.certificate == Path("somewhere/tls/node-3.pem")
-    assert FIRST_SETTINGS.files(PATH, "c", None).certificate.name == "administrator-admin.pem"
+    assert INITIAL_SETTINGS.files(PATH, "c", None).certificate.name == "administrator-admin.pem"
     assert COMPANY.files(PATH, "c", 2).key == Path("/etc/2.key")
-    joined = joining(FIRST_SETTINGS, 4).files(PATH, "c", None)
+    joined = joining_node_settings(INITIAL_SETTINGS, 4).files(PATH, "c", None)
     assert joined.certificate == Path("somewhere/tls/node-4.pem")
     with pytest.raises(CredentialsInvalid, match="key 'node_certificate' is missing"):
         TlsSettings("a").files(PATH, "c", 1)
 
 
-def test_configuration_page_has_every_key() -> None:
+def test_manual_documents_every_tls_key() -> None:
     page = (ROOT / "docs" / "configuration.md").read_text(encoding="utf-8")
     section = page.split("\n## `[tls]`\n")[1].split("\n## ")[0]
     assert set(KEYS) == {each.name for each in fields(TlsSettings)}

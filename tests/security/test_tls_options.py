@@ -76,7 +76,7 @@ async def nodes(tmp_path, urls, tls_of_node):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("scheme", ["tcp", "ws"])
-def test_nodes_with_one_bundle_form_and_heal_under_an_acl(tmp_path, ca, scheme):
+def test_nodes_sharing_a_bundle_bootstrap_and_rejoin_with_acls_enabled(tmp_path, ca, scheme):
     urls = peer_urls(scheme)
 
     async def main():
@@ -93,7 +93,7 @@ def test_nodes_with_one_bundle_form_and_heal_under_an_acl(tmp_path, ca, scheme):
             assert node._own_name() == "node any"
 
     trio.run(main)
-    assert not transports.shows()
+    assert not transports.has_default_credentials()
 
 
 @pytest.mark.slow
@@ -172,7 +172,7 @@ def test_existing_ca_is_not_overwritten(ca):
     assert (ca / "authority.key").read_bytes() == key
 
 
-def test_gateway_with_the_variables_requires_tls_although_its_urls_are_plaintext(ca, monkeypatch):
+def test_gateway_uses_tls_from_the_environment_despite_plaintext_urls(ca, monkeypatch):
     paxos_cert("issue", "gateway", "gw", ca.parent, "--shared", ca.parent)
     monkeypatch.setenv("PAXOS_TLS_CERT", str(ca / "gateway-gw.pem"))
     assert tls_of(["tcp://127.0.0.1:1"]).own.name == "gw"
@@ -193,7 +193,7 @@ def test_invalid_options_name_the_fix(options, error, message):
         read_options(options)
 
 
-def test_certificate_that_is_no_bundle_asks_for_the_ca(tmp_path):
+def test_certificate_without_a_bundled_ca_requires_tls_ca(tmp_path):
     path = issue("app", issue("Company CA", ca=True)).write(tmp_path / "app.pem")
     with pytest.raises(CredentialsInvalid, match="tls_ca"):
         paxos.blocking.open_client("tcp://127.0.0.1:1", tls_cert=path)

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from tests.simulator.stage import Stage
+from tests.simulator.stage import ScriptedCluster
 
 
 @pytest.fixture
-def stage() -> Stage:
+def stage() -> ScriptedCluster:
     """Return three nodes in their initial state."""
-    return Stage()
+    return ScriptedCluster()

@@ -41,7 +41,7 @@ ONE, TWO = Value(1, b"one"), Value(1, b"two")
 LOW, HIGH = Ballot(1, 1), Ballot(2, 2)
 
 
-class Stage:
+class ScriptedCluster:
     """Three nodes whose events are passed directly to the invariant checkers."""
 
     def __init__(self, limits: Limits = DEFAULT_LIMITS, alpha: int = 4) -> None:
@@ -64,10 +64,10 @@ class Stage:
         )
 
     def leaves(self, node: int, message: PeerMessage) -> None:
-        self.checks.leaves(self.facts[node], message, self.replica)
+        self.checks.on_send(self.facts[node], message, self.replica)
 
     def arrives(self, node: int, sender: Voter, message: PeerMessage) -> None:
-        self.checks.before(self.facts[node], Received(sender, message), self.replica)
+        self.checks.before_event(self.facts[node], Received(sender, message), self.replica)
 
     def confirms(self, answer: HeartbeatAnswer) -> None:
         """Let node 2 answer a heartbeat of node 1, which hears it."""
@@ -85,8 +85,8 @@ class Stage:
     def writes(self, node: int, *records: Record) -> None:
         if any(isinstance(record, IssuedRecord) for record in records):
             self.all_are_willing(node)
-        self.checks.staged(self.facts[node], records, self.replica)
-        self.checks.durable(self.facts[node], records)
+        self.checks.on_staged(self.facts[node], records, self.replica)
+        self.checks.on_durable(self.facts[node], records)
 
     def wins(self, ballot: Ballot, *reports: Report) -> None:
         """Let a ballot go through phase 1 properly."""
@@ -107,7 +107,7 @@ class Stage:
     def runs(self, node: int, slot: int, *words: bytes, result: bytes = b"") -> None:
         command = operation(*words)
         at = Stamp(slot, 0, 1)
-        self.checks.machines.runs(self.facts[node], REGISTERS, at, command, result, False)
+        self.checks.machines.on_apply(self.facts[node], REGISTERS, at, command, result, False)
 
 
 @contextmanager

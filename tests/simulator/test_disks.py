@@ -33,7 +33,7 @@ def records_of(*writes: Persist) -> list[Record]:
     return [record for write in writes for record in write.records]
 
 
-class Chooses(random.Random):
+class AlwaysHighest(random.Random):
     """A random generator that always picks the last choice and the highest number."""
 
     def choice(self, seq: Any) -> Any:
@@ -46,7 +46,7 @@ class Chooses(random.Random):
 def opened_log() -> LogDisk:
     disk = LogDisk(VOTER, REAL_LOG_LIMITS)
     disk.load()
-    disk.has_room()
+    disk.has_space()
     return disk
 
 
@@ -58,7 +58,7 @@ def write_durably(disk: NodeDisk, *writes: Persist) -> Sequence[Record]:
 
 
 @pytest.mark.parametrize("make", [SimDisk, opened_log])
-def test_disk_with_a_write_under_way_releases_nothing_before_it_is_durable(make: Any) -> None:
+def test_disk_releases_messages_only_after_the_write_is_durable(make: Any) -> None:
     disk: NodeDisk = make()
     disk.stage(promise(1))
     assert disk.write() == ([], True)
@@ -69,14 +69,14 @@ def test_disk_with_a_write_under_way_releases_nothing_before_it_is_durable(make:
 
 
 @pytest.mark.parametrize("make", [SimDisk, opened_log])
-def test_disk_with_a_barrier_alone_writes_nothing(make: Any) -> None:
+def test_persist_without_records_needs_no_write(make: Any) -> None:
     disk: NodeDisk = make()
     disk.stage(Persist((), (VOTE,)))
     assert disk.write() == ([VOTE], False)
 
 
 @pytest.mark.parametrize("make", [SimDisk, opened_log])
-def test_disk_that_is_told_to_fail_fails_the_next_sync(make: Any) -> None:
+def test_injected_failure_fails_the_next_sync(make: Any) -> None:
     disk: NodeDisk = make()
     disk.stage(promise(1))
     disk.write()
@@ -85,29 +85,29 @@ def test_disk_that_is_told_to_fail_fails_the_next_sync(make: Any) -> None:
         disk.complete()
 
 
-def test_list_of_records_after_a_power_cut_keeps_only_what_was_synced() -> None:
+def test_power_cut_keeps_only_synced_records() -> None:
     disk = SimDisk()
     write_durably(disk, promise(1))
     disk.stage(promise(2))
     disk.write()
     disk.stage(promise(3))
-    assert disk.crash(Chooses(), power_cut=True) == ([], 2)
+    assert disk.crash(AlwaysHighest(), power_cut=True) == ([], 2)
     assert disk.load().records == records_of(promise(1))
 
 
-def test_list_of_records_after_a_crash_may_keep_what_was_under_way_and_never_more() -> None:
+def test_crash_may_keep_in_flight_writes_but_not_staged_ones() -> None:
     disk = SimDisk()
     disk.stage(promise(1))
     disk.write()
     disk.stage(promise(2))
-    survived, lost = disk.crash(Chooses(), power_cut=False)
+    survived, lost = disk.crash(AlwaysHighest(), power_cut=False)
     assert (list(survived), lost) == (records_of(promise(1)), 1)
     assert list(disk.load().records) == list(survived)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("power_cut", [False, True])
-def test_log_after_crashes_in_the_middle_of_writes_finds_all_that_was_durable(
+def test_log_recovers_all_durable_records_after_crashes_during_writes(
     power_cut: bool,
 ) -> None:
     rng, disk = random.Random(1), opened_log()
@@ -120,7 +120,7 @@ def test_log_after_crashes_in_the_middle_of_writes_finds_all_that_was_durable(
         disk.write()
         disk.crash(rng, power_cut)
         found = disk.load()
-        disk.has_room()
+        disk.has_space()
         survivors += len(found.survived)
         torn += found.torn
         assert list(found.records) == durable + list(found.survived)
@@ -129,24 +129,24 @@ def test_log_after_crashes_in_the_middle_of_writes_finds_all_that_was_durable(
     assert torn > 0 or not power_cut
 
 
-def test_log_that_syncs_nothing_is_caught_at_the_next_start(
+def test_log_that_skips_writes_is_detected_at_restart(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     disk = opened_log()
     monkeypatch.setattr(SegmentStorage, "_write", lambda self, batch: None)
     write_durably(disk, promise(1))
-    disk.crash(Chooses(), power_cut=False)
+    disk.crash(AlwaysHighest(), power_cut=False)
     with pytest.raises(Violation, match="durable"):
         disk.load()
 
 
-def test_log_that_rots_is_refused_unless_what_rotted_is_never_read() -> None:
+def test_corrupt_log_is_rejected_or_recovers_its_promise() -> None:
     refused = 0
     for seed in range(20):
         disk = opened_log()
         write_durably(disk, promise(1))
-        disk.crash(Chooses(), power_cut=False)
-        assert disk.rot(random.Random(seed)) > 0
+        disk.crash(AlwaysHighest(), power_cut=False)
+        assert disk.flip_bits(random.Random(seed)) > 0
         try:
             assert replay(disk.load().records).promised == Ballot(1, 1)
         except DataDamaged:
@@ -154,20 +154,20 @@ def test_log_that_rots_is_refused_unless_what_rotted_is_never_read() -> None:
     assert refused > 10
 
 
-def test_record_lost_to_rot_that_a_later_write_says_again_needs_no_mention() -> None:
+def test_unreported_record_loss_is_a_violation_unless_the_record_was_rewritten() -> None:
     disk = opened_log()
     record = AcceptedRecord(Ballot(1, 1), 1, Value(1, b"x"))
     write_durably(disk, Persist((record,), ()))
-    disk._compare_damaged([], [record], 0, ())
+    disk._compare_corrupt([], [record], 0, ())
     with pytest.raises(Violation, match="does not report the loss"):
-        disk._compare_damaged([], [], 0, ())
+        disk._compare_corrupt([], [], 0, ())
 
 
-def test_log_on_a_full_disk_has_no_room_before_a_write_finds_none() -> None:
+def test_full_disk_is_reported_before_a_write_fails() -> None:
     disk = opened_log()
-    disk.fill(True)
+    disk.set_full(True)
     number = 0
-    while disk.has_room():
+    while disk.has_space():
         number += 1
         value = Value(1, bytes(4000))
         disk.stage(Persist((AcceptedRecord(Ballot(1, 1), number, value),), ()))
@@ -175,20 +175,20 @@ def test_log_on_a_full_disk_has_no_room_before_a_write_finds_none() -> None:
         disk.complete()
         disk.write()
     assert number > 0
-    disk.fill(False)
-    assert disk.has_room()
+    disk.set_full(False)
+    assert disk.has_space()
 
 
-def test_log_on_a_full_disk_cannot_start_and_starts_once_there_is_room() -> None:
+def test_log_on_a_full_disk_starts_only_after_space_is_freed() -> None:
     disk = opened_log()
     write_durably(disk, promise(1))
-    disk.crash(Chooses(), power_cut=False)
-    disk.fill(True)
+    disk.crash(AlwaysHighest(), power_cut=False)
+    disk.set_full(True)
     with pytest.raises(StorageFull):
         disk.load()
-    disk.fill(False)
+    disk.set_full(False)
     assert list(disk.load().records) == records_of(promise(1))
 
 
 def test_log_in_use_refuses_a_second_process() -> None:
-    assert opened_log().refuses_second()
+    assert opened_log().rejects_second_process()

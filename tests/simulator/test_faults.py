@@ -10,11 +10,18 @@ import pytest
 
 from jepsen_like.sim.cluster import Cluster
 from jepsen_like.sim.fault_budget import FaultBudget
-from jepsen_like.sim.frame_corruption import Garbler
+from jepsen_like.sim.frame_corruption import FrameCorruptor
 from jepsen_like.sim.invariants import Violation
 from jepsen_like.sim.nemesis import KINDS
 from jepsen_like.sim.node import SimNode
-from jepsen_like.sim.plan import BACKGROUND, CHURN, REAL_LOG_LIMITS, SPELLS, Plan, draw_plan
+from jepsen_like.sim.plan import (
+    BACKGROUND,
+    CHURN,
+    INTERVAL_FAULTS,
+    REAL_LOG_LIMITS,
+    Plan,
+    generate_plan,
+)
 from jepsen_like.sim.schedule import Schedule
 from jepsen_like.sim.setup import NodeSetup
 from jepsen_like.sim.simulation import Simulation, simulate
@@ -40,23 +47,23 @@ def small_plan(seed: int, **changes: Any) -> Plan:
     settings |= {"limits": REAL_LOG_LIMITS, "real_log": True, "permanent": False}
     settings |= {"beyond": False, "codec": False, "recorded": False, "calm_s": 0.3}
     settings |= {"churn": (), "feature": FEATURE}
-    return replace(draw_plan(seed), **settings | changes)
+    return replace(generate_plan(seed), **settings | changes)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("kind", SPELLS)
-def test_spell_alone_has_effect_and_breaks_nothing(kind: str) -> None:
+@pytest.mark.parametrize("kind", INTERVAL_FAULTS)
+def test_each_fault_takes_effect_and_violates_no_invariant(kind: str) -> None:
     for seed in range(6):
         outcome = simulate(seed, plan=small_plan(seed, faults=(kind,), outbox_bytes=500))
         assert outcome.number is None, outcome.text
-        if outcome.spells:
+        if outcome.effective_faults:
             return
     pytest.fail(f"{kind} did nothing in six runs")
 
 
-def test_kinds_of_spells_are_those_that_plans_draw() -> None:
-    assert set(KINDS) == {*SPELLS, *CHURN}
-    assert not set(SPELLS) & set(BACKGROUND)
+def test_nemesis_implements_every_fault_that_plans_generate() -> None:
+    assert set(KINDS) == {*INTERVAL_FAULTS, *CHURN}
+    assert not set(INTERVAL_FAULTS) & set(BACKGROUND)
 
 
 def fault_budget_of(count: int, beyond: bool = False) -> tuple[FaultBudget, list[SimNode]]:
@@ -64,94 +71,96 @@ def fault_budget_of(count: int, beyond: bool = False) -> tuple[FaultBudget, list
     majority = count // 2 + 1
     plan = small_plan(0, nodes=count, phase1=majority, phase2=majority, real_log=False)
     cluster = Cluster(World(0, plan, None), Replica, lambda: make_machines(False))
-    return FaultBudget(cluster.nodes, cluster.invariants.at_stake, beyond), cluster.nodes
+    return FaultBudget(
+        cluster.nodes, cluster.invariants.needed_configurations, beyond
+    ), cluster.nodes
 
 
-def test_atlas_spends_only_what_leaves_a_quorum() -> None:
+def test_fault_budget_preserves_a_quorum() -> None:
     fault_budget, nodes = fault_budget_of(5)
     spent = [fault_budget.spend(nodes[number - 1]) for number in (2, 2, 4, 5)]
     assert spent == [True, False, True, False]
-    assert [node.voter.node for node in fault_budget.sound] == [1, 3, 5]
+    assert [node.voter.node for node in fault_budget.intact_nodes] == [1, 3, 5]
 
 
-def test_atlas_beyond_what_the_rest_bears_spends_everything() -> None:
+def test_unlimited_fault_budget_allows_losing_every_node() -> None:
     fault_budget, nodes = fault_budget_of(3, beyond=True)
     assert all(fault_budget.spend(node) for node in nodes)
-    assert fault_budget.sound == []
+    assert fault_budget.intact_nodes == []
 
 
-def test_atlas_counts_a_node_as_sound_again_once_its_damage_is_mended() -> None:
+def test_fault_budget_is_replenished_once_a_node_is_repaired() -> None:
     fault_budget, nodes = fault_budget_of(3)
     assert fault_budget.spend(nodes[0])
     assert not fault_budget.spend(nodes[1])
     nodes[0].start()
-    nodes[0].facts.doubt[7] = None
-    assert nodes[0] not in fault_budget.sound
-    nodes[0].facts.doubt.clear()
-    assert nodes[0] in fault_budget.sound
+    nodes[0].facts.corrupt_slots[7] = None
+    assert nodes[0] not in fault_budget.intact_nodes
+    nodes[0].facts.corrupt_slots.clear()
+    assert nodes[0] in fault_budget.intact_nodes
     assert fault_budget.spend(nodes[1])
 
 
-def test_atlas_bears_no_configuration_whose_quorums_need_the_lost() -> None:
+def test_fault_budget_rejects_a_configuration_that_needs_a_lost_node() -> None:
     fault_budget, nodes = fault_budget_of(3)
     voters = frozenset(node.voter for node in nodes)
     everyone = Configuration(2, Quorums(voters, 3, 1))
-    assert fault_budget.bears(everyone)
+    assert fault_budget.allows(everyone)
     assert fault_budget.spend(nodes[2])
-    assert not fault_budget.bears(everyone)
+    assert not fault_budget.allows(everyone)
 
 
 @pytest.mark.slow
-def test_runs_that_lose_their_quorum_tell_clients_unknown_and_demand_no_progress() -> None:
+def test_quorum_loss_gives_unknown_outcomes_and_no_liveness_violation() -> None:
     unknown = 0
     for seed in range(1, 5):
         plan = small_plan(seed, beyond=True, faults=("wiped disk",), calm_s=0.2)
         outcome = simulate(seed, plan=plan)
         assert outcome.number is None, outcome.text
-        assert outcome.marks["no quorum was left"] == 1
-        unknown += outcome.marks["outcome was unknown"]
+        assert outcome.coverage["no quorum was left"] == 1
+        unknown += outcome.coverage["outcome was unknown"]
     assert unknown > 0
 
 
 @pytest.mark.slow
-def test_nodes_outside_the_healed_quorum_stay_broken_to_the_end() -> None:
+def test_permanent_faults_outside_the_quorum_violate_no_invariant() -> None:
     fates = set()
     for seed in range(8):
         trace: list[str] = []
         plan = small_plan(seed, permanent=True, faults=("partition", "kill"), real_log=False)
         world = World(seed, plan, trace.append)
-        assert Simulation(world, Replica, Schedule(())).carry_out().number is None
+        assert Simulation(world, Replica, Schedule(())).execute().number is None
         fates |= {line.rsplit("stays ", 1)[1] for line in trace if " stays " in line}
     assert len(fates) > 2
 
 
 @pytest.fixture
-def garbler() -> Garbler:
+def garbler() -> FrameCorruptor:
     founding = Configuration(1, Quorums.majority(VOTERS))
     setup = NodeSetup(founding, 4, Replica, lambda: make_machines(False), codec.unpack_batch)
-    return Garbler(World(1, small_plan(1), None), setup, VOTERS[0])
+    return FrameCorruptor(World(1, small_plan(1), None), setup, VOTERS[0])
 
 
-def test_garbled_frames_of_every_kind_raise_nothing_in_what_ships(garbler: Garbler) -> None:
+def test_corrupt_frames_do_not_crash_the_decoder_or_replica(garbler: FrameCorruptor) -> None:
     rng = random.Random(1)
     for number in range(300):
-        garbler.peer_frame(rng, VOTERS[1], Prepare(Ballot(number + 1, 2), 0))
-        garbler.peer_frame(rng, VOTERS[2], Accepted(Ballot(number + 1, 2), number, 0))
+        garbler.fuzz_peer_frame(rng, VOTERS[1], Prepare(Ballot(number + 1, 2), 0))
+        garbler.fuzz_peer_frame(rng, VOTERS[2], Accepted(Ballot(number + 1, 2), number, 0))
 
 
-def test_decoder_that_raises_at_a_garbled_frame_is_a_violation(
-    garbler: Garbler, monkeypatch: pytest.MonkeyPatch
+def test_decoder_crash_on_a_corrupt_frame_is_a_violation(
+    garbler: FrameCorruptor, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def careless(frame: bytes) -> None:
         raise IndexError(frame)
 
     monkeypatch.setattr(codec, "decode_peer", careless)
     with pytest.raises(Violation, match="the decoder raised IndexError"):
-        garbler.peer_frame(random.Random(1), VOTERS[1], Prepare(Ballot(1, 2), 0))
+        garbler.fuzz_peer_frame(random.Random(1), VOTERS[1], Prepare(Ballot(1, 2), 0))
 
 
-def test_replica_that_raises_at_a_garbled_message_is_a_violation(
-    garbler: Garbler, monkeypatch: pytest.MonkeyPatch
+def test_replica_crash_on_a_corrupt_message_is_a_violation(
+    garbler: FrameCorruptor, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def careless(*_: object) -> None:
         raise KeyError("a slot that is not there")
@@ -159,4 +168,4 @@ def test_replica_that_raises_at_a_garbled_message_is_a_violation(
     monkeypatch.setattr(Replica, "handle", careless)
     monkeypatch.setattr(codec, "decode_peer", lambda _: Prepare(Ballot(9, 2), 0))
     with pytest.raises(Violation, match="a replica raised KeyError"):
-        garbler.peer_frame(random.Random(1), VOTERS[1], Prepare(Ballot(1, 2), 0))
+        garbler.fuzz_peer_frame(random.Random(1), VOTERS[1], Prepare(Ballot(1, 2), 0))

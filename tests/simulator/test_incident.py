@@ -12,10 +12,16 @@ import pytest
 
 from jepsen_like.sim import incident, replay
 from jepsen_like.sim.faults.recorded import CUT, DOWN, PAUSE
-from jepsen_like.sim.incident import Fault, IncidentUnclear, find, has_elections, understand
+from jepsen_like.sim.incident import (
+    Fault,
+    InsufficientEvents,
+    has_elections,
+    reconstruct,
+    reproduce,
+)
 from paxos.core.limits import Timing
 from paxos.logging.flight_recorder import FlightRecorder, read_events
-from tests.cli.replicas import objects, paxos
+from tests.cli.replicas import json_lines, paxos
 
 TIMING = asdict(Timing())
 
@@ -34,22 +40,22 @@ def missed(at: float) -> tuple[float, str, dict[str, Any]]:
 
 
 ONE = leads(1.0, "1.6")
-STOOD_STILL = [
+PAUSED_LEADER = [
     events(1, ONE, missed(10.5), leads(11.0, "2.1")),
     events(2, ONE, missed(10.5), leads(11.0, "2.1")),
     events(6, ONE, (14.0, "stood still", {"for_s": 4.0}), leads(14.1, "2.1")),
 ]
-NOT_HEARD = [
+PARTITIONED_LEADER = [
     events(1, ONE, missed(10.5), leads(11.0, "2.1")),
     events(2, ONE, missed(10.6), leads(11.0, "2.1")),
     events(6, ONE, leads(13.0, "2.1")),
 ]
-HEARD_THE_NEXT_FIRST = [
+NEW_LEADER_SEEN_FIRST = [
     events(1, ONE, missed(10.5), leads(11.0, "2.1"), (12.0, "peer disconnected", {"peer": 6})),
     events(2, ONE, leads(10.6, "2.1")),
     events(6, ONE, missed(10.7), leads(13.0, "2.1")),
 ]
-HANDED_OVER = [
+LEADERSHIP_TRANSFER = [
     events(1, ONE, leads(11.0, "2.1"), (30.0, "snapshot", {})),
     events(2, ONE, leads(15.0, "2.1")),
     events(6, ONE, leads(11.1, "2.1")),
@@ -59,7 +65,7 @@ LOST_CONNECTION = [
     events(2, ONE),
     events(6, ONE, (30.0, "ready", {})),
 ]
-BEGAN_AGAIN = [
+RESTARTED_NODE = [
     events(1, ONE, (20.0, "peer disconnected", {"peer": 2}), (29.0, "peer connected", {"peer": 2})),
     [*events(2, ONE), *({**each, "at": 28.0} for each in events(2))],
     events(6, ONE, (20.0, "peer disconnected", {"peer": 2})),
@@ -69,24 +75,30 @@ BEGAN_AGAIN = [
 @pytest.mark.parametrize(
     ("files", "faults", "leaders"),
     [
-        (STOOD_STILL, [Fault(PAUSE, (6,), 10.0, 14.0)], (6, 1)),
-        (NOT_HEARD, [Fault(CUT, (1, 6), 10.0, 13.0), Fault(CUT, (2, 6), 10.1, 13.0)], (6, 1)),
-        (HEARD_THE_NEXT_FIRST, [Fault(CUT, (1, 6), 10, 13), Fault(CUT, (2, 6), 10.1, 13)], (6, 1)),
-        (HANDED_OVER, [], (6, 1)),
+        (PAUSED_LEADER, [Fault(PAUSE, (6,), 10.0, 14.0)], (6, 1)),
+        (
+            PARTITIONED_LEADER,
+            [Fault(CUT, (1, 6), 10.0, 13.0), Fault(CUT, (2, 6), 10.1, 13.0)],
+            (6, 1),
+        ),
+        (NEW_LEADER_SEEN_FIRST, [Fault(CUT, (1, 6), 10, 13), Fault(CUT, (2, 6), 10.1, 13)], (6, 1)),
+        (LEADERSHIP_TRANSFER, [], (6, 1)),
         (LOST_CONNECTION, [Fault(CUT, (1, 2), 19.5, 25.0)], (6,)),
-        (BEGAN_AGAIN, [Fault(DOWN, (2,), 20.0, 28.0)], (6,)),
+        (RESTARTED_NODE, [Fault(DOWN, (2,), 20.0, 28.0)], (6,)),
     ],
 )
-def test_events_tell_what_struck_the_nodes_and_who_led(
+def test_faults_and_leaders_are_inferred_from_events(
     files: list[list[dict[str, Any]]], faults: list[Fault], leaders: tuple[int, ...]
 ) -> None:
-    happened = understand(files, 600)
+    happened = reconstruct(files, 600)
     assert [str(fault) for fault in happened.faults] == [str(fault) for fault in faults]
     assert happened.leaders == leaders
 
 
-def test_only_the_time_asked_for_counts_and_begins_with_who_led_then() -> None:
-    happened = understand([*STOOD_STILL[:2], [*STOOD_STILL[2], {"at": 99.0, "event": "x"}]], 50)
+def test_analysis_covers_only_the_requested_time_window() -> None:
+    happened = reconstruct(
+        [*PAUSED_LEADER[:2], [*PAUSED_LEADER[2], {"at": 99.0, "event": "x"}]], 50
+    )
     assert (happened.faults, happened.leaders) == ((), (1,))
 
 
@@ -99,20 +111,20 @@ def test_only_the_time_asked_for_counts_and_begins_with_who_led_then() -> None:
         ([events(1), events(2)], "record no leader"),
     ],
 )
-def test_events_that_do_not_tell_enough_are_refused(files: list[Any], why: str) -> None:
-    with pytest.raises(IncidentUnclear, match=why):
-        understand(files, 600)
+def test_insufficient_events_are_rejected_with_the_reason(files: list[Any], why: str) -> None:
+    with pytest.raises(InsufficientEvents, match=why):
+        reconstruct(files, 600)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("files", [STOOD_STILL, NOT_HEARD], ids=["pause", "partition"])
-def test_incident_is_simulated_with_the_same_elections_and_no_fault_too_many(
+@pytest.mark.parametrize("files", [PAUSED_LEADER, PARTITIONED_LEADER], ids=["pause", "partition"])
+def test_incident_is_reproduced_with_the_same_elections_and_minimal_faults(
     files: list[list[dict[str, Any]]], tmp_path: Path
 ) -> None:
     idle = {"at": 40.0, "event": "stood still", "for_s": 0.3}  # it changed nothing
-    found = find(understand([[*files[0], idle], *files[1:]], 600), lambda *_: None)
+    found = reproduce(reconstruct([[*files[0], idle], *files[1:]], 600), lambda *_: None)
     assert found is not None
-    assert found.spells <= 2
+    assert found.fault_count <= 2
     replay.save(found.case, tmp_path / "case.json")
     again = replay.load(tmp_path / "case.json")
     assert again == found.case
@@ -120,8 +132,8 @@ def test_incident_is_simulated_with_the_same_elections_and_no_fault_too_many(
 
 
 @pytest.mark.slow
-def test_replay_command_tells_the_incident_and_saves_its_run(tmp_path: Path) -> None:
-    for number, each in enumerate(STOOD_STILL):
+def test_replay_command_describes_the_incident_and_saves_the_run(tmp_path: Path) -> None:
+    for number, each in enumerate(PAUSED_LEADER):
         (tmp_path / f"node-{number}").mkdir()
         text = "".join(f"{json.dumps(event)}\n" for event in each)
         (tmp_path / f"node-{number}" / "events.jsonl").write_text(text)
@@ -131,31 +143,31 @@ def test_replay_command_tells_the_incident_and_saves_its_run(tmp_path: Path) -> 
     assert "leaders: node 6, then 1" in told.stdout
     assert re.search(r"(?m)^\d{4}-\S+T\S+Z node 6 was paused for 4.0 s$", told.stdout)
     assert replay.load(tmp_path / "case.json").schedule.spells
-    (document,) = objects(paxos("replay", *directories, "--json"))
+    (document,) = json_lines(paxos("replay", *directories, "--json"))
     assert f"{document['fault_times'][0]} {document['faults'][0]}" in told.stdout
     assert (document["leaders"], document["found"], document["needed"]) == ([6, 1], True, 1)
 
 
-def test_replay_command_without_enough_events_or_seeds_says_so(
+def test_replay_command_fails_without_enough_events_or_a_matching_seed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert "no events" in paxos("replay", str(tmp_path)).stderr
-    text = "".join(f"{json.dumps(event)}\n" for each in STOOD_STILL[:1] for event in each)
+    text = "".join(f"{json.dumps(event)}\n" for each in PAUSED_LEADER[:1] for event in each)
     (tmp_path / "events.jsonl").write_text(text)
     refused = paxos("replay", str(tmp_path))
     assert (refused.exit_code, "most nodes are missing" in refused.stderr) == (2, True)
-    monkeypatch.setattr(incident, "find", lambda *_: None)
-    monkeypatch.setattr(incident, "understand", lambda *_: understand(STOOD_STILL, 600))
+    monkeypatch.setattr(incident, "reproduce", lambda *_: None)
+    monkeypatch.setattr(incident, "reconstruct", lambda *_: reconstruct(PAUSED_LEADER, 600))
     assert paxos("replay", str(tmp_path)).exit_code == 1
 
 
-def test_node_that_has_run_for_many_files_of_events_is_still_understood(tmp_path: Path) -> None:
+def test_events_can_be_analyzed_after_file_rotation(tmp_path: Path) -> None:
     recorder = FlightRecorder(tmp_path, bytes_max=1000)
-    recorder.note("began", node=1, voters=[1], timing=TIMING)
-    recorder.note("leader changed", leader=1, ballot="1.1")
+    recorder.record("began", node=1, voters=[1], timing=TIMING)
+    recorder.record("leader changed", leader=1, ballot="1.1")
     for slot in range(100):
-        recorder.note("snapshot", slot=slot)
+        recorder.record("snapshot", slot=slot)
         kept = read_events(tmp_path)
         assert [each["event"] for each in kept].count("began") == 1
-        assert understand([kept], 600).leaders == (1,)
+        assert reconstruct([kept], 600).leaders == (1,)
     assert len(kept) < 50

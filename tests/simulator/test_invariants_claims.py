@@ -18,7 +18,7 @@ from paxos.core.messages import (
 )
 from paxos.core.quorum import Quorums
 from paxos.core.value import Value
-from tests.simulator.stage import HIGH, LOW, VOTERS, Stage, violates
+from tests.simulator.stage import HIGH, LOW, VOTERS, ScriptedCluster, violates
 
 NEW = Voter(4, 44)
 
@@ -35,21 +35,21 @@ NEW = Voter(4, 44)
     ],
     ids=lambda message: type(message).__name__,
 )
-def test_message_that_claims_a_slot_its_sender_lacks_violates_five(
-    stage: Stage, message: PeerMessage
+def test_message_that_overstates_the_decided_slots_violates_i5(
+    stage: ScriptedCluster, message: PeerMessage
 ) -> None:
     assert stage.replica.learner.decided_through == 0
     with violates(5):
         stage.leaves(1, message)
 
 
-def propose_new_voter(stage: Stage, known: int, part: Part = Part.VOTER) -> None:
+def propose_new_voter(stage: ScriptedCluster, known: int, part: Part = Part.VOTER) -> None:
     """Let node 1 propose adding node 4, which has reported ``known`` decided slots."""
     facts, elections = stage.facts[1], stage.checks._elections
     for number in range(1, 9):  # the leader has known 20 slots for long
         facts.now = 0.1 * number
-        elections.heartbeat_leaves(facts, Heartbeat(number, LOW, True, 20), stage.replica)
-    elections.answer_arrives(facts, NEW, HeartbeatAnswer(8, LOW, LOW, True, known, 0))
+        elections.on_heartbeat_sent(facts, Heartbeat(number, LOW, True, 20), stage.replica)
+    elections.on_heartbeat_answer(facts, NEW, HeartbeatAnswer(8, LOW, LOW, True, known, 0))
     stage.wins(LOW)
     voters = (*VOTERS, NEW) if part is Part.VOTER else VOTERS
     members = (*(Member(*voter) for voter in VOTERS), Member(*NEW, part))
@@ -58,14 +58,14 @@ def propose_new_voter(stage: Stage, known: int, part: Part = Part.VOTER) -> None
 
 
 @pytest.mark.parametrize("known", [16, 20])
-def test_new_voter_within_the_window_is_let_pass(stage: Stage, known: int) -> None:
+def test_new_voter_lagging_within_the_window_passes(stage: ScriptedCluster, known: int) -> None:
     propose_new_voter(stage, known)
 
 
-def test_new_voter_further_behind_than_the_window_violates_thirteen(stage: Stage) -> None:
+def test_new_voter_lagging_beyond_the_window_violates_i13(stage: ScriptedCluster) -> None:
     with violates(13):
         propose_new_voter(stage, 15)
 
 
-def test_learner_far_behind_is_let_pass(stage: Stage) -> None:
+def test_lagging_new_learner_passes(stage: ScriptedCluster) -> None:
     propose_new_voter(stage, 0, Part.LEARNER)

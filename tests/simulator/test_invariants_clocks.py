@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from jepsen_like.sim.clock import EPOCH_US, Clock
-from jepsen_like.sim.invariants.clocks import Clocks
+from jepsen_like.sim.invariants.clocks import ClockChecker
 from jepsen_like.sim.invariants.violation import Violation
 from paxos.core.ballot import Ballot
 from paxos.core.config import Configuration
@@ -17,81 +17,83 @@ S = 1_000_000
 YEAR = 365 * 24 * 3600 * S
 
 
-class Stage:
+class ScriptedClocks:
     """Nodes with correct clocks and scripted timestamps."""
 
     def __init__(self, nodes: int = 3) -> None:
         self.clocks = {node: Clock(1.0, 0.0) for node in range(1, nodes + 1)}
         self.voting = Configuration(1, Quorums.majority([Voter(node, 1) for node in self.clocks]))
-        self.checker = Clocks()
+        self.checker = ClockChecker()
         for node, clock in self.clocks.items():
             self.checker.add(node, clock, 1.0)
 
     def stamp(self, at_s: float, time: int, calendar: int | None = None, node: int = 1) -> None:
         self.clocks[node].read(at_s)
         shown = EPOCH_US + int(at_s * S) if calendar is None else calendar
-        self.checker.proposed(Ballot(node, node), Value(time, b"x", None, shown), self.voting, True)
+        self.checker.on_proposal(
+            Ballot(node, node), Value(time, b"x", None, shown), self.voting, True
+        )
 
 
-def test_stamps_by_one_clock_and_the_truth_are_fine() -> None:
-    stage = Stage()
+def test_timestamps_that_track_real_time_pass() -> None:
+    stage = ScriptedClocks()
     for second in range(20):
         stage.stamp(second, second * S)
     stage.stamp(21, 21 * S - 1000, node=2)
 
 
 @pytest.mark.parametrize("time", [10 * S, 10 * S + YEAR])
-def test_time_that_stands_still_or_leaps_while_one_node_leads_is_found(time: int) -> None:
-    stage = Stage()
+def test_time_that_stalls_or_jumps_under_one_leader_violates_i17(time: int) -> None:
+    stage = ScriptedClocks()
     stage.stamp(10, 10 * S)
     with pytest.raises(Violation, match=r"I17.*the leader's clock by 1000000 us"):
         stage.stamp(11, time)
 
 
-def test_time_that_goes_on_from_an_earlier_leaders_proposal_is_fine() -> None:
-    stage = Stage()
+def test_time_may_continue_from_the_proposal_of_an_earlier_leader() -> None:
+    stage = ScriptedClocks()
     stage.stamp(1, 9 * S, node=2)
     stage.stamp(2, 2 * S)
     stage.stamp(3, 9 * S)
 
 
-def test_leader_measures_again_from_a_batch_that_a_late_promise_reports() -> None:
-    stage = Stage()
+def test_batch_recovered_from_a_late_promise_resets_the_time_baseline() -> None:
+    stage = ScriptedClocks()
     stage.stamp(1, S)
-    stage.checker.recovered(Ballot(1, 1))
+    stage.checker.on_recovered(Ballot(1, 1))
     stage.stamp(2, S + 2)
 
 
 def test_time_after_catching_up_advances_at_most_by_the_leaders_clock() -> None:
-    stage = Stage()
+    stage = ScriptedClocks()
     stage.stamp(1, 9 * S, node=2)
     stage.stamp(2, 2 * S)
     stage.stamp(3, 10 * S)
 
-    stage = Stage()
+    stage = ScriptedClocks()
     stage.stamp(1, 9 * S, node=2)
     stage.stamp(2, 2 * S)
     with pytest.raises(Violation, match=r"I17.*the leader's clock by 1000000 us"):
         stage.stamp(3, 10 * S + 1000)
 
 
-def test_time_that_a_new_leader_loses_is_found_once_the_clocks_are_right() -> None:
-    stage = Stage()
+def test_new_leader_that_loses_time_violates_i17() -> None:
+    stage = ScriptedClocks()
     stage.stamp(10, 10 * S)
     with pytest.raises(Violation, match=r"I17.*drifted by -8000000 us"):
         stage.stamp(20, 12 * S, node=2)
 
 
-def test_time_that_a_new_leader_gains_is_found_once_the_clocks_are_right() -> None:
-    stage = Stage()
+def test_new_leader_that_gains_time_violates_i17() -> None:
+    stage = ScriptedClocks()
     stage.stamp(1, 1 * S, node=3)
     stage.stamp(10, 10 * S)
     with pytest.raises(Violation, match=r"I17.*drifted by 8000000 us"):
         stage.stamp(20, 28 * S, node=2)
 
 
-def test_time_may_leap_to_where_wrong_clocks_had_put_it_and_no_further() -> None:
-    stage = Stage()
+def test_time_may_jump_only_to_a_previously_proposed_timestamp() -> None:
+    stage = ScriptedClocks()
     stage.stamp(1, 1 * S + YEAR, EPOCH_US + YEAR, node=3)  # nobody hears of it for a while
     stage.stamp(10, 10 * S)
     stage.stamp(11, 1 * S + YEAR)
@@ -99,8 +101,8 @@ def test_time_may_leap_to_where_wrong_clocks_had_put_it_and_no_further() -> None
         stage.stamp(20, 28 * S + YEAR, node=2)
 
 
-def test_calendar_is_asked_for_the_truth_only_some_time_after_the_clocks_are_right() -> None:
-    stage = Stage()
+def test_calendar_time_must_be_correct_only_after_a_grace_period() -> None:
+    stage = ScriptedClocks()
     for clock in stage.clocks.values():
         clock.set_wall(0, 10.0)
     stage.stamp(15, 15 * S, EPOCH_US + YEAR)
@@ -109,17 +111,15 @@ def test_calendar_is_asked_for_the_truth_only_some_time_after_the_clocks_are_rig
 
 
 @pytest.mark.parametrize(("nodes", "wrong"), [(3, 1), (5, 2)])
-def test_calendar_is_nobodys_fault_where_the_leader_may_have_heard_too_many_wrong_clocks(
-    nodes: int, wrong: int
-) -> None:
-    stage = Stage(nodes)
+def test_calendar_time_is_not_checked_if_too_many_clocks_are_wrong(nodes: int, wrong: int) -> None:
+    stage = ScriptedClocks(nodes)
     for node in range(2, 2 + wrong):
         stage.clocks[node].set_wall(-YEAR, 0.0)
     stage.stamp(17, 17 * S, EPOCH_US - YEAR)
 
 
-def test_calendar_that_follows_one_wrong_clock_of_five_is_found() -> None:
-    stage = Stage(5)
+def test_calendar_time_that_follows_one_wrong_clock_of_five_violates_i17() -> None:
+    stage = ScriptedClocks(5)
     stage.clocks[2].set_wall(-YEAR, 0.0)
     with pytest.raises(Violation, match=r"I17.*enough clocks are correct"):
         stage.stamp(17, 17 * S, EPOCH_US - YEAR)
@@ -127,11 +127,11 @@ def test_calendar_that_follows_one_wrong_clock_of_five_is_found() -> None:
 
 def test_new_leader_may_lose_only_the_time_before_it_saw_the_last_batch() -> None:
     def resume_at(time: int) -> None:
-        stage = Stage()
+        stage = ScriptedClocks()
         stage.stamp(10, 10 * S)
-        stage.checker.chosen(1, Value(10 * S, b"x", None, EPOCH_US + 10 * S), stage.voting)
+        stage.checker.on_chosen(1, Value(10 * S, b"x", None, EPOCH_US + 10 * S), stage.voting)
         stage.clocks[2].read(30)
-        stage.checker.learned(2)
+        stage.checker.on_learn(2)
         stage.stamp(40, time, node=2)
 
     resume_at(20 * S)
@@ -139,10 +139,10 @@ def test_new_leader_may_lose_only_the_time_before_it_saw_the_last_batch() -> Non
         resume_at(11 * S)
 
 
-def test_chosen_batch_that_adds_more_than_real_time_is_found() -> None:
-    stage = Stage()
+def test_chosen_timestamp_that_outruns_real_time_violates_i17() -> None:
+    stage = ScriptedClocks()
     stage.stamp(1, 1 * S, 0)
     stage.stamp(2, 3 * S, 0, node=2)
-    stage.checker.chosen(1, Value(1 * S, b"x", None, 0), stage.voting)
+    stage.checker.on_chosen(1, Value(1 * S, b"x", None, 0), stage.voting)
     with pytest.raises(Violation, match=r"I17.*at most 1000000 us have passed"):
-        stage.checker.chosen(2, Value(3 * S, b"x", None, 0), stage.voting)
+        stage.checker.on_chosen(2, Value(3 * S, b"x", None, 0), stage.voting)

@@ -4,18 +4,18 @@ from __future__ import annotations
 
 import pytest
 
-from jepsen_like.sim.invariants.edge_events import Meaning
-from jepsen_like.sim.invariants.machines import Ran
+from jepsen_like.sim.invariants.edge_events import CommandEffect
+from jepsen_like.sim.invariants.machines import AppliedCommand
 from jepsen_like.workload.registers import EDGE_CONFIG
 from paxos.core.state_machine import Stamp
 from statemachines.edge_config.client import Event, WatchBatch
-from tests.simulator.stage import Stage, violates
+from tests.simulator.stage import ScriptedCluster, violates
 
 MEANINGS = (
-    Meaning("", True, {"a": b"1"}, {}),
-    Meaning("a", False, {"a": b"no"}, {}),  # there is one: nothing is written
-    Meaning("a", True, {"a": None, "b": b"2"}, {"a": b"no"}),
-    Meaning("a", True, {"a": None, "b": b"no"}, {"a": b"3"}),
+    CommandEffect("", True, {"a": b"1"}, {}),
+    CommandEffect("a", False, {"a": b"no"}, {}),  # there is one: nothing is written
+    CommandEffect("a", True, {"a": None, "b": b"2"}, {"a": b"no"}),
+    CommandEffect("a", True, {"a": None, "b": b"no"}, {"a": b"3"}),
 )
 
 
@@ -27,27 +27,29 @@ EVENTS = (event(1, "a", b"1"), event(2, "a", None), event(2, "b", b"2"), event(3
 
 
 @pytest.fixture
-def written(stage: Stage) -> Stage:
+def written(stage: ScriptedCluster) -> ScriptedCluster:
     """Return three nodes whose configuration is at revision 3."""
     for slot, meaning in enumerate(MEANINGS, 1):
         command = b"%d" % slot
-        stage.checks.histories.means(command, meaning)
-        ran = Ran(EDGE_CONFIG, Stamp(slot, 0, 1), command, b"", False)
-        stage.checks.machines.ran.append(ran)
+        stage.checks.histories.declare(command, meaning)
+        ran = AppliedCommand(EDGE_CONFIG, Stamp(slot, 0, 1), command, b"", False)
+        stage.checks.machines.executed.append(ran)
     return stage
 
 
-def told(stage: Stage, after: int, revision: int, *events: Event, pattern: str = "") -> None:
-    stage.checks.histories.told_changes(pattern, after, WatchBatch(events, revision))
+def deliver(
+    stage: ScriptedCluster, after: int, revision: int, *events: Event, pattern: str = ""
+) -> None:
+    stage.checks.histories.check_config_watch(pattern, after, WatchBatch(events, revision))
 
 
-def test_watch_that_tells_all_in_whole_revisions_is_let_pass(written: Stage) -> None:
-    told(written, 0, 3, *EVENTS)
-    assert not written.checks.marks.counts["watch was told in parts"]
-    told(written, 0, 2, *EVENTS[:3])
-    told(written, 2, 3, EVENTS[3])
-    told(written, 1, 3, EVENTS[2], pattern="b")
-    assert written.checks.marks.counts["watch was told in parts"] == 1
+def test_watch_that_delivers_complete_revisions_passes(written: ScriptedCluster) -> None:
+    deliver(written, 0, 3, *EVENTS)
+    assert not written.checks.coverage.counts["watch was told in parts"]
+    deliver(written, 0, 2, *EVENTS[:3])
+    deliver(written, 2, 3, EVENTS[3])
+    deliver(written, 1, 3, EVENTS[2], pattern="b")
+    assert written.checks.coverage.counts["watch was told in parts"] == 1
 
 
 @pytest.mark.parametrize(
@@ -61,8 +63,8 @@ def test_watch_that_tells_all_in_whole_revisions_is_let_pass(written: Stage) -> 
         (2, 2, ()),  # no progress
     ],
 )
-def test_watch_that_tells_anything_else_violates_twelve(
-    written: Stage, after: int, revision: int, events: tuple[Event, ...]
+def test_missing_duplicate_or_reordered_watch_events_violate_i12(
+    written: ScriptedCluster, after: int, revision: int, events: tuple[Event, ...]
 ) -> None:
     with violates(12):
-        told(written, after, revision, *events)
+        deliver(written, after, revision, *events)

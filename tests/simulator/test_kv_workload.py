@@ -8,31 +8,33 @@ from itertools import count, islice
 
 import pytest
 
-from jepsen_like.sim.coverage import MARKS
-from jepsen_like.sim.plan import PROFILES, draw_plan, draw_plan_of
+from jepsen_like.sim.coverage import COVERAGE_POINTS
+from jepsen_like.sim.plan import PROFILES, generate_plan, generate_profile_plan
 from jepsen_like.sim.simulation import simulate
 from paxos.core.config import FEATURE, FEATURE_KV
 from statemachines.edge_config.leases import Leases
 
 
 def kv_plans():
-    return ((seed, plan) for seed in count() if (plan := draw_plan(seed)).kv)
+    return ((seed, plan) for seed in count() if (plan := generate_plan(seed)).kv)
 
 
 def test_only_the_default_profile_has_the_etcd_workload():
     plans = dict(islice(kv_plans(), 12))
     assert {plan.feature for plan in plans.values()} == {FEATURE_KV - 1, FEATURE}
-    assert not any(draw_plan_of(profile, seed).kv for profile in PROFILES[1:] for seed in plans)
+    assert not any(
+        generate_profile_plan(profile, seed).kv for profile in PROFILES[1:] for seed in plans
+    )
 
 
 @pytest.mark.slow
 def test_etcd_workload_reaches_upgrades_outages_and_compactions():
-    wanted = [mark.name for mark in MARKS if "etcd_workload" in mark.example]
+    wanted = [mark.name for mark in COVERAGE_POINTS if "etcd_workload" in mark.example]
     seen = Counter()
     for seed, plan in islice(kv_plans(), 40):
         outcome = simulate(seed, plan=plan)
         assert outcome.number is None, (seed, outcome.text)
-        seen.update(outcome.marks)
+        seen.update(outcome.coverage)
         if all(seen[name] for name in wanted):
             break
     assert wanted

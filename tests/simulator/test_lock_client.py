@@ -4,27 +4,27 @@ from __future__ import annotations
 
 import pytest
 
-from jepsen_like.checkers.fencing import Fence
-from jepsen_like.sim.plan import draw_plan_of
+from jepsen_like.checkers.fencing import FencingChecker
+from jepsen_like.sim.plan import generate_profile_plan
 from jepsen_like.sim.simulation import simulate
 from jepsen_like.workload import registers
 from jepsen_like.workload.registers import NumberedEdgeConfig
 from paxos.core.state_machine import Stamp
 
 
-def test_plans_of_profile_locks_ask_for_locks_and_nothing_else() -> None:
-    plans = [draw_plan_of("locks", seed) for seed in range(100)]
+def test_locks_profile_enables_only_the_lock_workload() -> None:
+    plans = [generate_profile_plan("locks", seed) for seed in range(100)]
     assert all(plan.locks and plan.feature >= 3 and not plan.edge_config for plan in plans)
-    assert not any(draw_plan_of("swarm", seed).locks for seed in range(20))
+    assert not any(generate_profile_plan("swarm", seed).locks for seed in range(20))
 
 
 @pytest.mark.slow
-def test_simulated_lock_is_never_written_behind_by_who_had_it_before() -> None:
+def test_writes_of_former_lock_holders_are_fenced() -> None:
     refused = 0
     for seed in range(6):
-        outcome = simulate(seed, plan=draw_plan_of("locks", seed))
+        outcome = simulate(seed, plan=generate_profile_plan("locks", seed))
         assert outcome.number is None, outcome.text
-        refused += outcome.marks["old token was refused"]
+        refused += outcome.coverage["old token was refused"]
     assert refused > 20
 
 
@@ -36,9 +36,9 @@ class Unfenced(NumberedEdgeConfig):
 
 
 @pytest.mark.slow
-def test_lock_whose_token_is_not_looked_at_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_broken_fencing_check_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(registers, "NumberedEdgeConfig", Unfenced)
-    outcomes = [simulate(seed, plan=draw_plan_of("locks", seed)) for seed in range(6)]
+    outcomes = [simulate(seed, plan=generate_profile_plan("locks", seed)) for seed in range(6)]
     found = [outcome for outcome in outcomes if outcome.number is not None]
     assert found
     # A stale token can now also delete the lock, which gives it a second holder (invariant 22).
@@ -47,22 +47,22 @@ def test_lock_whose_token_is_not_looked_at_is_found(monkeypatch: pytest.MonkeyPa
     assert all(outcome.number == 11 and "locks: " in outcome.text for outcome in fenced), found
 
 
-def test_fence_tells_a_write_behind_the_next_holder() -> None:
-    fence = Fence()
+def test_fencing_checker_detects_a_write_with_a_stale_token() -> None:
+    fence = FencingChecker()
     for token in (5, 20, 10):
-        fence.takes(token)
-    fence.writes(7, 5)
-    fence.writes(25, 20)
-    assert not fence.trouble()
-    fence.writes(12, 5)
+        fence.record_acquire(token)
+    fence.record_write(7, 5)
+    fence.record_write(25, 20)
+    assert not fence.find_violation()
+    fence.record_write(12, 5)
     assert (
         "the token 5 succeeded at revision 12, although the lock was acquired again at revision 10"
-        in (fence.trouble())
+        in (fence.find_violation())
     )
 
 
-def test_fence_tells_a_token_that_was_given_twice() -> None:
-    fence = Fence()
-    fence.takes(5)
-    fence.takes(5)
-    assert fence.trouble() == "two holders were given the token 5"
+def test_fencing_checker_detects_a_token_issued_twice() -> None:
+    fence = FencingChecker()
+    fence.record_acquire(5)
+    fence.record_acquire(5)
+    assert fence.find_violation() == "two holders were given the token 5"

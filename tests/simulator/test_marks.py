@@ -9,7 +9,14 @@ from pathlib import Path
 import pytest
 
 from benchmarks.simulator import main
-from jepsen_like.sim.coverage import AWAITED, EXPECTED, MARKS, Marks, never_hit, total
+from jepsen_like.sim.coverage import (
+    COVERAGE_POINTS,
+    EXPECTED,
+    REACHABLE,
+    CoverageCounters,
+    never_hit,
+    total,
+)
 from paxos.core.ballot import BALLOT_ZERO, Ballot
 from paxos.core.config import Configuration, Configurations
 from paxos.core.effects import Reply
@@ -51,31 +58,31 @@ from paxos.core.records import (
 )
 from paxos.core.replica import Replica
 from paxos.core.value import NOOP, Value
-from tests.simulator.stage import VOTERS, Stage
+from tests.simulator.stage import VOTERS, ScriptedCluster
 
 CONFIGURATIONS = Configurations(Configuration(1, Quorums.majority(VOTERS)), alpha=2)
-STRANGER = Voter(3, 99)
+NONMEMBER = Voter(3, 99)
 ONE, TWO = Value(5, b"one"), Value(4, b"two")
 LOW, MIDDLE, HIGH = Ballot(1, 1), Ballot(2, 2), Ballot(3, 1)
 READ = Read(7, Level.LINEARIZABLE, "m", b"", 0)
 
 
-class Scene(Stage):
+class CoverageCluster(ScriptedCluster):
     """Three nodes in their first incarnation, with a small window and a limit of one read."""
 
     def __init__(self) -> None:
         super().__init__(Limits(reads_max=1), alpha=2)
         for facts in self.facts.values():
-            facts.life, facts.up = 1, True
+            facts.start_count, facts.up = 1, True
 
     @property
     def hit(self) -> list[str]:
         """What was reached so far."""
-        return [name for name, count in self.checks.marks.counts.items() if count]
+        return [name for name, count in self.checks.coverage.counts.items() if count]
 
     def answers(self, event: object, message: object) -> None:
         reply = Reply(1, message)  # type: ignore[arg-type]
-        self.checks.answers(self.facts[1], event, reply)  # type: ignore[arg-type]
+        self.checks.on_reply(self.facts[1], event, reply)  # type: ignore[arg-type]
 
 
 def make_replica(recovered: Recovered) -> Replica:
@@ -85,44 +92,44 @@ def make_replica(recovered: Recovered) -> Replica:
 
 
 @pytest.fixture
-def scene() -> Scene:
+def scene() -> CoverageCluster:
     """Return three nodes to which nothing has happened."""
-    return Scene()
+    return CoverageCluster()
 
 
-def test_marks_of_another_name_are_refused() -> None:
-    marks = Marks()
+def test_unknown_coverage_point_is_rejected() -> None:
+    marks = CoverageCounters()
     with pytest.raises(KeyError):
         marks.hit("no such mark")
-    waiting = next(mark.name for mark in MARKS if mark.waits_for)
+    waiting = next(mark.name for mark in COVERAGE_POINTS if mark.requires)
     with pytest.raises(KeyError):
         marks.hit(waiting)
 
 
-def test_marks_are_told_apart_and_each_says_why() -> None:
-    names = [mark.name for mark in MARKS]
+def test_coverage_points_have_unique_names_and_descriptions() -> None:
+    names = [mark.name for mark in COVERAGE_POINTS]
     assert len(set(names)) == len(names)
-    assert all(mark.why for mark in MARKS)
-    assert len(AWAITED) < len(MARKS)
+    assert all(mark.rationale for mark in COVERAGE_POINTS)
+    assert len(REACHABLE) < len(COVERAGE_POINTS)
 
 
-def test_marks_of_many_runs_add_up_and_those_at_zero_are_named() -> None:
-    first, second = Marks(), Marks()
-    first.hit(AWAITED[0])
-    second.hit(AWAITED[0])
-    second.hit(AWAITED[2])
+def test_coverage_is_summed_across_runs_and_unreached_points_are_listed() -> None:
+    first, second = CoverageCounters(), CoverageCounters()
+    first.hit(REACHABLE[0])
+    second.hit(REACHABLE[0])
+    second.hit(REACHABLE[2])
     counts = total([first.counts, second.counts])
-    assert AWAITED[:3] == EXPECTED[:3]
-    assert (counts[AWAITED[0]], counts[AWAITED[1]], counts[AWAITED[2]]) == (2, 0, 1)
+    assert REACHABLE[:3] == EXPECTED[:3]
+    assert (counts[REACHABLE[0]], counts[REACHABLE[1]], counts[REACHABLE[2]]) == (2, 0, 1)
     assert never_hit(counts) == [EXPECTED[1], *EXPECTED[3:]]
 
 
-def test_promises_of_two_ballots_and_values_are_marked(scene: Scene) -> None:
+def test_coverage_counts_conflicting_partial_and_late_promises(scene: CoverageCluster) -> None:
     scene.wins(LOW)
     scene.arrives(1, VOTERS[0], Promise(LOW, 0, 3, 0, 0, 0, (Report(1, LOW, ONE),)))
     scene.arrives(1, VOTERS[1], Promise(LOW, 0, None, 0, 0, 0, (Report(1, None, TWO),)))
-    scene.arrives(1, STRANGER, Promise(LOW, 0, None, 0, 0, 0, ()))
-    scene.facts[1].life += 1
+    scene.arrives(1, NONMEMBER, Promise(LOW, 0, None, 0, 0, 0, ()))
+    scene.facts[1].start_count += 1
     scene.arrives(1, VOTERS[1], Promise(LOW, 0, None, 0, 0, 0, ()))
     assert scene.hit == [
         "two ballots for one slot",
@@ -134,7 +141,7 @@ def test_promises_of_two_ballots_and_values_are_marked(scene: Scene) -> None:
     ]
 
 
-def test_leaders_that_follow_one_another_are_marked(scene: Scene) -> None:
+def test_coverage_counts_leader_changes(scene: CoverageCluster) -> None:
     scene.wins(LOW)
     scene.chooses(LOW, 1, ONE)
     scene.proposes(LOW, 2, ONE)
@@ -153,7 +160,7 @@ def test_leaders_that_follow_one_another_are_marked(scene: Scene) -> None:
     ]
 
 
-def test_value_of_another_leader_proposed_again_is_marked(scene: Scene) -> None:
+def test_coverage_counts_a_value_proposed_again_by_another_leader(scene: CoverageCluster) -> None:
     scene.wins(LOW)
     scene.proposes(LOW, 1, ONE)
     scene.wins(MIDDLE, Report(1, LOW, ONE))
@@ -162,7 +169,7 @@ def test_value_of_another_leader_proposed_again_is_marked(scene: Scene) -> None:
     assert "chosen value proposed again" not in scene.hit
 
 
-def test_acceptor_that_replaces_a_value_is_marked(scene: Scene) -> None:
+def test_coverage_counts_an_overwritten_accepted_value(scene: CoverageCluster) -> None:
     scene.wins(LOW)
     scene.proposes(LOW, 1, ONE)
     scene.writes(3, AcceptedRecord(LOW, 1, ONE))
@@ -173,16 +180,16 @@ def test_acceptor_that_replaces_a_value_is_marked(scene: Scene) -> None:
     assert "accepted value overruled" in scene.hit
 
 
-def test_campaigns_that_refuse_one_another_before_either_led_are_marked(scene: Scene) -> None:
+def test_coverage_counts_dueling_candidates(scene: CoverageCluster) -> None:
     scene.leaves(3, Nack(LOW, MIDDLE, BALLOT_ZERO, 0))
     assert scene.hit == ["campaigns duelled"]
     scene.wins(MIDDLE)
     scene.proposes(MIDDLE, 1, ONE)
     scene.leaves(3, Nack(LOW, MIDDLE, BALLOT_ZERO, 0))
-    assert scene.checks.marks.counts["campaigns duelled"] == 1
+    assert scene.checks.coverage.counts["campaigns duelled"] == 1
 
 
-def test_slots_on_disks_are_marked(scene: Scene) -> None:
+def test_coverage_counts_log_gaps_and_decreasing_timestamps(scene: CoverageCluster) -> None:
     scene.wins(LOW)
     scene.chooses(LOW, 1, ONE)
     scene.chooses(LOW, 2, TWO)
@@ -193,38 +200,38 @@ def test_slots_on_disks_are_marked(scene: Scene) -> None:
     assert "decided above a hole" in scene.hit
 
 
-def test_lives_that_end_are_marked(scene: Scene) -> None:
+def test_coverage_counts_crashes(scene: CoverageCluster) -> None:
     record = PromisedRecord(LOW)
-    scene.checks.staged(scene.facts[1], (record,), scene.replica)
-    scene.checks.died(scene.facts[1], (record,))
+    scene.checks.on_staged(scene.facts[1], (record,), scene.replica)
+    scene.checks.on_crash(scene.facts[1], (record,))
     assert scene.hit == ["died between write and reply"]
-    scene.checks.died(scene.facts[2], ())
-    scene.checks.died(scene.facts[3], ())
+    scene.checks.on_crash(scene.facts[2], ())
+    scene.checks.on_crash(scene.facts[3], ())
     assert "everyone was down" in scene.hit
 
 
-def test_full_disk_that_gets_a_request_for_a_vote_is_marked(scene: Scene) -> None:
+def test_coverage_counts_a_vote_refused_on_a_full_disk(scene: CoverageCluster) -> None:
     facts = scene.facts[1]
-    scene.checks.before(facts, DiskFull(True), scene.replica)
-    scene.checks.handled(facts, Received(VOTERS[1], Prepare(MIDDLE, 0)), scene.replica)
+    scene.checks.before_event(facts, DiskFull(True), scene.replica)
+    scene.checks.after_event(facts, Received(VOTERS[1], Prepare(MIDDLE, 0)), scene.replica)
     assert scene.hit == ["full disk refused a vote"]
 
 
-def test_leader_that_stops_at_a_deadline_is_marked(scene: Scene) -> None:
+def test_coverage_counts_a_leader_that_steps_down(scene: CoverageCluster) -> None:
     facts = scene.facts[1]
-    facts.led = True
-    scene.checks.handled(facts, DeadlinePassed(), scene.replica)
+    facts.was_leader = True
+    scene.checks.after_event(facts, DeadlinePassed(), scene.replica)
     assert scene.hit == ["leader gave way by itself"]
 
 
-def test_decided_values_that_a_node_lacks_are_marked(scene: Scene) -> None:
+def test_coverage_counts_catch_up_from_the_log(scene: CoverageCluster) -> None:
     scene.arrives(1, VOTERS[1], Decided(2, (ONE,), 2))
     assert scene.hit == []
     scene.arrives(1, VOTERS[1], Decided(1, (ONE,), 1))
     assert scene.hit == ["caught up by decided values"]
 
 
-def test_answers_to_clients_are_marked(scene: Scene) -> None:
+def test_coverage_counts_retries_evictions_and_overload(scene: CoverageCluster) -> None:
     event = Submitted([])
     scene.facts[1].applied_through = 5
     results = (
@@ -243,33 +250,33 @@ def test_answers_to_clients_are_marked(scene: Scene) -> None:
     ]
 
 
-def test_reads_lost_with_a_ballot_are_marked(scene: Scene) -> None:
+def test_coverage_counts_reads_redirected_after_losing_leadership(scene: CoverageCluster) -> None:
     asked = ReadsRequested([(1, READ)])
-    scene.checks.before(scene.facts[1], asked, scene.replica)
+    scene.checks.before_event(scene.facts[1], asked, scene.replica)
     scene.answers(asked, Redirect(2))
     assert scene.hit == []
-    scene.checks.before(scene.facts[1], asked, scene.replica)
+    scene.checks.before_event(scene.facts[1], asked, scene.replica)
     scene.answers(PeerConnected(VOTERS[1]), Redirect(2))
     assert scene.hit == ["barrier round was lost"]
 
 
-def is_confirmed(scene: Scene, number: int) -> None:
+def is_confirmed(scene: CoverageCluster, number: int) -> None:
     scene.confirms(HeartbeatAnswer(number, BALLOT_ZERO, BALLOT_ZERO, True, 0, 0))
 
 
-def test_reads_answered_long_after_they_came_are_marked(scene: Scene) -> None:
+def test_coverage_counts_reads_that_waited_for_their_slot(scene: CoverageCluster) -> None:
     asked = ReadsRequested([(1, READ)])
-    scene.checks.before(scene.facts[1], asked, scene.replica)
+    scene.checks.before_event(scene.facts[1], asked, scene.replica)
     is_confirmed(scene, 1)
     scene.answers(asked, ReadAnswer(READ.number, Status.DONE, 1, b""))
     assert scene.hit == []
-    scene.checks.before(scene.facts[1], asked, scene.replica)
+    scene.checks.before_event(scene.facts[1], asked, scene.replica)
     is_confirmed(scene, 2)
     scene.answers(PeerConnected(VOTERS[1]), ReadAnswer(READ.number, Status.DONE, 1, b""))
     assert scene.hit == ["read waited for its slot"]
 
 
-def test_vote_that_comes_again_is_marked(scene: Scene) -> None:
+def test_coverage_counts_duplicate_votes(scene: CoverageCluster) -> None:
     scene.replica.proposer.ballot = LOW
     scene.replica.learner.count_at(LOW)
     scene.replica.learner.open(1, ONE)
@@ -281,34 +288,34 @@ def test_vote_that_comes_again_is_marked(scene: Scene) -> None:
     assert scene.hit == ["vote counted twice"]
 
 
-def test_answer_that_names_a_leader_to_a_node_that_would_campaign_is_marked(scene: Scene) -> None:
+def test_coverage_counts_refused_pre_votes(scene: CoverageCluster) -> None:
     answer = HeartbeatAnswer(1, MIDDLE, MIDDLE, True, 0, 0)
     scene.arrives(1, VOTERS[2], answer)
     assert scene.hit == []
-    scene.replica.elector.waiting = True
+    scene.replica.elector.is_campaign_due = True
     scene.arrives(1, VOTERS[2], answer)
     assert scene.hit == ["pre-vote refused"]
 
 
-def test_node_that_recovers_above_a_hole_is_marked(scene: Scene) -> None:
+def test_coverage_counts_recovery_with_a_log_gap(scene: CoverageCluster) -> None:
     held = {2: Held(LOW, ONE, False)}
-    scene.checks.started(scene.facts[1], make_replica(Recovered(LOW, LOW, held)))
+    scene.checks.on_start(scene.facts[1], make_replica(Recovered(LOW, LOW, held)))
     assert scene.hit == ["recovered above a hole"]
 
 
-def test_log_with_a_torn_tail_is_marked(scene: Scene) -> None:
-    scene.checks.found(scene.facts[1], (), True, Recovered())
+def test_coverage_counts_a_torn_log_tail(scene: CoverageCluster) -> None:
+    scene.checks.on_disk_loaded(scene.facts[1], (), True, Recovered())
     assert scene.hit == ["torn tail was cut"]
 
 
-def test_outcomes_of_clients_are_marked(scene: Scene) -> None:
-    scene.checks.histories.unknown()
-    scene.checks.histories.resumed()
+def test_coverage_counts_unknown_outcomes_and_resumed_watches(scene: CoverageCluster) -> None:
+    scene.checks.histories.record_unknown()
+    scene.checks.histories.record_resume()
     assert scene.hit == ["outcome was unknown", "watch resumed over a reconnect"]
 
 
 @pytest.mark.slow
-def test_benchmark_of_the_simulator_prints_and_writes_its_figures(
+def test_simulator_benchmark_prints_and_saves_its_results(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     file = tmp_path / "speed.json"

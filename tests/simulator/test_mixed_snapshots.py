@@ -6,9 +6,9 @@ from dataclasses import replace
 
 import pytest
 
-from jepsen_like.sim.plan import draw_plan
+from jepsen_like.sim.plan import generate_plan
 from jepsen_like.sim.replay import Case
-from jepsen_like.sim.schedule import draw_schedule
+from jepsen_like.sim.schedule import generate_schedule
 from jepsen_like.sim.shrink import run_case
 from paxos.core.config import FEATURE
 from paxos.core.replica import Replica
@@ -23,7 +23,7 @@ def mixing(seed: int) -> Case:
 
     With five nodes that lag in turn, one still has what another has compacted.
     """
-    plan = draw_plan(seed)
+    plan = generate_plan(seed)
     timeout = plan.timing.election_timeout_s
     limits = replace(
         plan.limits,
@@ -53,16 +53,16 @@ def mixing(seed: int) -> Case:
         permanent=False,
         beyond=False,
     )
-    return Case(seed, plan, draw_schedule(seed, plan))
+    return Case(seed, plan, generate_schedule(seed, plan))
 
 
 @pytest.mark.slow
-def test_pieces_of_two_snapshots_meet_and_are_kept_apart() -> None:
+def test_chunks_of_different_snapshots_are_not_mixed() -> None:
     outcomes = [run_case(mixing(seed), Replica) for seed in SEEDS]
     assert [outcome.text for outcome in outcomes if outcome.number is not None] == []
-    assert sum(outcome.marks[MARK] for outcome in outcomes) > 0
+    assert sum(outcome.coverage[MARK] for outcome in outcomes) > 0
 
 
-def test_node_that_mixes_pieces_of_two_snapshots_violates_six() -> None:
+def test_mixing_chunks_of_two_snapshots_violates_i6() -> None:
     outcomes = [run_case(mixing(seed), MixesSnapshots) for seed in SEEDS]
     assert 6 in [outcome.number for outcome in outcomes]

@@ -10,7 +10,7 @@ from pathlib import Path
 ROOT = Path(__file__).parents[2]
 
 
-def told(hash_seed: str) -> list[str]:
+def output_with_hash_seed(hash_seed: str) -> list[str]:
     """Run the state machines in a process of their own."""
     done = subprocess.run(
         [sys.executable, "-m", "tests.simulator.state_machines"],
@@ -23,7 +23,7 @@ def told(hash_seed: str) -> list[str]:
     return done.stdout.splitlines()
 
 
-def test_state_machines_where_texts_hash_otherwise_come_to_the_same() -> None:
-    one, other = told("1"), told("2")
+def test_state_machine_output_is_independent_of_the_hash_seed() -> None:
+    one, other = output_with_hash_seed("1"), output_with_hash_seed("2")
     assert len(one) > 60
     assert one == other

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from jepsen_like.sim.coverage import MARKS
-from jepsen_like.sim.plan import draw_plan_of
+from jepsen_like.sim.coverage import COVERAGE_POINTS
+from jepsen_like.sim.plan import generate_profile_plan
 from jepsen_like.sim.simulation import simulate
 
 SEEDS = (234, 237, 3761, 3763, 3768, 3772, 3782, 3897, 3972, 4912)
@@ -13,15 +13,15 @@ SEEDS = (234, 237, 3761, 3763, 3768, 3772, 3782, 3897, 3972, 4912)
 
 def rollouts(seeds):
     for seed in seeds:
-        outcome = simulate(seed, plan=draw_plan_of("versions", seed))
+        outcome = simulate(seed, plan=generate_profile_plan("versions", seed))
         assert outcome.number is None, f"seed {seed}: I{outcome.number}: {outcome.text}"
         yield outcome
 
 
 @pytest.mark.slow
 def test_rollouts_reach_every_situation_around_a_version_change(request):
-    wanted = {mark.name for mark in MARKS if mark.example == request.node.name}
-    reached = {name for each in rollouts(SEEDS) for name, count in each.marks.items() if count}
+    wanted = {mark.name for mark in COVERAGE_POINTS if mark.example == request.node.name}
+    reached = {name for each in rollouts(SEEDS) for name, count in each.coverage.items() if count}
     assert len(wanted) == 11
     assert wanted <= reached
 

@@ -14,11 +14,11 @@ from jepsen_like.sim.shrink import (
     RATES,
     RUNS_DEFAULT,
     NothingToShrink,
-    background,
-    length,
+    background_faults,
+    case_size,
+    generate_case,
     run_case,
     shrink,
-    whole_case,
 )
 from jepsen_like.sim.simulation import simulate
 from paxos.core.replica import Replica
@@ -44,14 +44,14 @@ def first_found(factory: ReplicaFactory) -> int:
 def test_shrunk_run_of_a_broken_replica_is_small_and_violates_the_same_invariant(
     factory: ReplicaFactory, number: int
 ) -> None:
-    case = whole_case(first_found(factory))
+    case = generate_case(first_found(factory))
     shrunk = shrink(case, factory)
     assert shrunk.outcome.number == number
     assert shrunk.steps <= STEPS
-    assert shrunk.steps <= length(case, run_case(case, factory))
+    assert shrunk.steps <= case_size(case, run_case(case, factory))
     assert f"VIOLATION I{number}" in shrunk.trace[-1]
-    assert shrunk.story[-1].wrong
-    assert 1 < len(shrunk.story) <= STEPS_MAX + 1
+    assert shrunk.explanation[-1].wrong
+    assert 1 < len(shrunk.explanation) <= STEPS_MAX + 1
     if shrunk.runs == RUNS_DEFAULT:
         return  # the budget ran out before a minimum was reached
     # Every remaining scheduled fault and background fault is necessary.
@@ -60,33 +60,33 @@ def test_shrunk_run_of_a_broken_replica_is_small_and_violates_the_same_invariant
         rest = tuple(each for each in least.schedule.spells if each is not spell)
         fewer = replace(least, schedule=replace(least.schedule, spells=rest))
         assert run_case(fewer, factory, until_s=shrunk.outcome.seconds).number != number
-    for fault in background(least.plan):
+    for fault in background_faults(least.plan):
         plan = replace(least.plan, **{RATES[fault]: 0.0})  # type: ignore[arg-type]
         calmer = run_case(replace(least, plan=plan), factory, until_s=shrunk.outcome.seconds)
         assert calmer.number != number
 
 
 @pytest.mark.slow
-def test_shrinking_a_replica_with_two_bugs_ends_at_the_one_it_began_with() -> None:
+def test_shrinking_a_replica_with_two_bugs_preserves_the_original_bug() -> None:
     """Both break I7, and the other one is easily met in a smaller run of the first."""
-    found = [run_case(whole_case(seed), HastyInTwoWays) for seed in range(14)]
+    found = [run_case(generate_case(seed), HastyInTwoWays) for seed in range(14)]
     late = [each for each in found if "sends Accepted(" in each.text]
     assert late
     for first in late:
-        shrunk = shrink(whole_case(first.seed), HastyInTwoWays, runs=40)
+        shrunk = shrink(generate_case(first.seed), HastyInTwoWays, runs=40)
         assert (shrunk.outcome.number, shrunk.outcome.rule) == (7, first.rule)
         assert "sends Accepted(" in shrunk.outcome.text
 
 
 @pytest.mark.slow
 def test_shrinking_twice_gives_the_same_run_and_the_same_trace() -> None:
-    case = whole_case(first_found(IgnoresReports))
+    case = generate_case(first_found(IgnoresReports))
     one, two = (shrink(case, IgnoresReports, runs=40) for _ in range(2))
     assert one == two
 
 
-def test_shrinking_with_no_runs_left_gives_back_the_run_up_to_its_violation() -> None:
-    case = whole_case(first_found(IgnoresReports))
+def test_shrinking_without_a_budget_returns_the_original_plan() -> None:
+    case = generate_case(first_found(IgnoresReports))
     shrunk = shrink(case, IgnoresReports, runs=1)
     assert shrunk.runs == 1
     assert shrunk.case.plan == case.plan
@@ -94,22 +94,22 @@ def test_shrinking_with_no_runs_left_gives_back_the_run_up_to_its_violation() ->
 
 
 def test_run_without_a_violation_cannot_be_shrunk() -> None:
-    plan = whole_case(0).plan
+    plan = generate_case(0).plan
     quick = replace(plan, deliveries=50, commands=1, faults_s=(0.1, 0.2))
-    case = whole_case(0)
+    case = generate_case(0)
     with pytest.raises(NothingToShrink):
         shrink(replace(case, plan=quick), Replica)
 
 
-def test_run_saved_as_a_file_is_read_back_equal(tmp_path: Path) -> None:
-    case = whole_case(3)
+def test_saved_run_round_trips(tmp_path: Path) -> None:
+    case = generate_case(3)
     skipped = replace(case.schedule, skip=frozenset({(1, 2), (2, 1)}), operations_max=4)
     case = Case(case.seed, case.plan, skipped)
     save(case, tmp_path / "run.json")
     assert load(tmp_path / "run.json") == case
 
 
-@pytest.mark.parametrize("text", ["", "[]", "{}", '{"format": 2}', to_json(whole_case(1))[:-40]])
+@pytest.mark.parametrize("text", ["", "[]", "{}", '{"format": 2}', to_json(generate_case(1))[:-40]])
 def test_file_that_holds_no_run_is_refused(text: str) -> None:
     with pytest.raises(CaseInvalid):
         from_json(text)

@@ -9,18 +9,18 @@ from pathlib import Path
 
 import pytest
 
-from jepsen_like.sim.plan import draw_plan
+from jepsen_like.sim.plan import generate_plan
 
 ROOT = Path(__file__).parents[2]
 MUTANT = "tests.simulator.variants:AcceptsBelowPromise"
 
-PROVING = "6:12"
+PASSING_SEEDS = "6:12"
 """A few seeds with sufficient coverage, and more than one worker takes at a time.
 
 test_simulation.py runs the production replica on many more.
 """
 
-BREAKING = "0:4"
+FAILING_SEEDS = "0:4"
 """At least one of these seeds detects the mutant."""
 
 
@@ -36,8 +36,8 @@ def run_simulate(*arguments: str) -> subprocess.CompletedProcess[str]:
 
 
 @pytest.mark.slow
-def test_simulate_good_seeds_exits_zero_and_sums_up_in_the_last_line() -> None:
-    done = run_simulate("--seeds", PROVING, "--jobs", "2")
+def test_passing_seeds_exit_0_with_a_summary_line() -> None:
+    done = run_simulate("--seeds", PASSING_SEEDS, "--jobs", "2")
     assert done.returncode == 0, done.stdout + done.stderr
     last = done.stdout.splitlines()[-1]
     assert "simulated seconds per second" in done.stdout
@@ -49,7 +49,7 @@ def test_simulate_good_seeds_exits_zero_and_sums_up_in_the_last_line() -> None:
 
 @pytest.mark.slow
 def test_simulate_as_json_prints_one_object_per_line() -> None:
-    done = run_simulate("--seeds", PROVING, "--json")
+    done = run_simulate("--seeds", PASSING_SEEDS, "--json")
     (summary,) = map(json.loads, done.stdout.splitlines())
     assert (summary["event"], summary["status"], summary["seeds"]) == ("summary", 0, 6)
     assert summary["effects"]["loss"] > 0
@@ -58,8 +58,8 @@ def test_simulate_as_json_prints_one_object_per_line() -> None:
 
 
 @pytest.mark.slow
-def test_simulate_broken_acceptor_exits_one_with_a_line_that_replays_it(tmp_path: Path) -> None:
-    done = run_simulate("--seeds", BREAKING, "--replica", MUTANT, "--no-shrink")
+def test_violation_exits_1_with_a_working_replay_command(tmp_path: Path) -> None:
+    done = run_simulate("--seeds", FAILING_SEEDS, "--replica", MUTANT, "--no-shrink")
     assert done.returncode == 1
     assert "violates I2: a promise never decreases" in done.stdout
     (line,) = (line for line in done.stdout.splitlines() if line.startswith("replay it: "))
@@ -80,7 +80,16 @@ def test_simulate_broken_acceptor_is_shrunk_saved_and_replayed_from_the_file(
 ) -> None:
     saved, page = tmp_path / "case.json", tmp_path / "report.html"
     done = run_simulate(
-        *("--seeds", BREAKING, "--replica", MUTANT, "--save", str(saved), "--report", str(page))
+        *(
+            "--seeds",
+            FAILING_SEEDS,
+            "--replica",
+            MUTANT,
+            "--save",
+            str(saved),
+            "--report",
+            str(page),
+        )
     )
     assert done.returncode == 1, done.stderr
     assert "shrunk to " in done.stdout
@@ -94,7 +103,7 @@ def test_simulate_broken_acceptor_is_shrunk_saved_and_replayed_from_the_file(
 
 
 @pytest.mark.slow
-def test_simulate_with_a_report_tells_a_quiet_seed_in_full(tmp_path: Path) -> None:
+def test_report_is_written_for_a_passing_seed(tmp_path: Path) -> None:
     page = tmp_path / "report.html"
     run_simulate("--seeds", "3:4", "--report", str(page))
     text = page.read_text(encoding="utf-8")
@@ -104,7 +113,7 @@ def test_simulate_with_a_report_tells_a_quiet_seed_in_full(tmp_path: Path) -> No
 
 @pytest.mark.slow
 def test_simulate_violation_as_json_names_seed_invariant_and_replay() -> None:
-    done = run_simulate("--seeds", BREAKING, "--replica", MUTANT, "--shrink", "5", "--json")
+    done = run_simulate("--seeds", FAILING_SEEDS, "--replica", MUTANT, "--shrink", "5", "--json")
     *violations, summary = map(json.loads, done.stdout.splitlines())
     assert summary["violations"] == len(violations) > 0
     assert violations[0]["invariant"] == 2
@@ -112,8 +121,8 @@ def test_simulate_violation_as_json_names_seed_invariant_and_replay() -> None:
     assert violations[0]["shrunk"]["story"]
 
 
-def test_simulate_one_node_alone_exits_two_because_it_proves_too_little() -> None:
-    alone = next(seed for seed in range(1000) if draw_plan(seed).nodes == 1)
+def test_insufficient_coverage_exits_2() -> None:
+    alone = next(seed for seed in range(1000) if generate_plan(seed).nodes == 1)
     done = run_simulate("--seeds", f"{alone}:{alone + 1}")
     assert done.returncode == 2, done.stdout + done.stderr
     assert "insufficient coverage: " in done.stdout
@@ -131,9 +140,7 @@ def test_simulate_one_node_alone_exits_two_because_it_proves_too_little() -> Non
         (["--seeds", "0:1", "--replica", "no.such.module:Replica"], "cannot load"),
     ],
 )
-def test_simulate_what_makes_no_sense_exits_three_and_says_why(
-    arguments: list[str], complaint: str
-) -> None:
+def test_invalid_arguments_exit_3_with_the_reason(arguments: list[str], complaint: str) -> None:
     done = run_simulate(*arguments)
     assert done.returncode == 3
     assert complaint in done.stderr
@@ -148,7 +155,7 @@ def test_simulate_broken_harness_exits_three_and_names_the_seed(last: int) -> No
 
 
 @pytest.mark.slow
-def test_simulate_profile_tasks_finds_nothing_and_is_told_in_the_sums() -> None:
+def test_tasks_profile_passes_and_reports_its_command_count() -> None:
     done = run_simulate("--profile", "tasks", "--seeds", "2:4", "--json")
     summary = json.loads(done.stdout.splitlines()[-1])
     assert summary["violations"] == 0, done.stdout
@@ -156,7 +163,7 @@ def test_simulate_profile_tasks_finds_nothing_and_is_told_in_the_sums() -> None:
 
 
 @pytest.mark.slow
-def test_simulate_profile_churn_changes_members_in_every_seed_and_says_so_in_the_replay() -> None:
+def test_churn_profile_changes_members_and_appears_in_the_replay_command() -> None:
     done = run_simulate("--profile", "churn", "--seeds", "0:4", "--json")
     summary = json.loads(done.stdout.splitlines()[-1])
     changes = ("member added", "member removed", "member replaced", "witness added")

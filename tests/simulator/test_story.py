@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from jepsen_like.sim.failure_text import tell
+from jepsen_like.sim.failure_text import explain_violation
 from jepsen_like.sim.invariants.differences import difference
-from jepsen_like.sim.invariants.requests import session_that_came_back
+from jepsen_like.sim.invariants.requests import find_evicted_session_use
 from jepsen_like.sim.invariants.violation import Violation
 from jepsen_like.workload.registers import REGISTERS, operation
 from paxos.codec import encode_submission, wrap_submission
@@ -14,15 +14,15 @@ from paxos.core.messages import OpenSession, Submit
 from paxos.core.snapshot import SESSIONS, Snapshot, SnapshotHead, SnapshotPart
 from paxos.core.state_machine import Stamp
 from paxos.core.value import Value
-from tests.simulator.stage import LOW, Stage
+from tests.simulator.stage import LOW, ScriptedCluster
 
 
-def told(*trace: str) -> list[str]:
-    return [f"{step.who} {step.text}" for step in tell(trace)]
+def report_lines(*trace: str) -> list[str]:
+    return [f"{step.who} {step.text}" for step in explain_violation(trace)]
 
 
-def test_story_of_a_watermark_names_the_message_that_told_it() -> None:
-    story = told(
+def test_report_of_a_log_gap_shows_the_message_with_the_watermark() -> None:
+    story = report_lines(
         "0.5 n2 . -> n3 Accept(1.2 4=noop decided=2)",
         "0.8735 n3 | n2 -> Heartbeat(#7 leads=1.2 decided=4)",
         "0.8735 n3 . -> n2 HeartbeatAnswer(#7 decided=4)",
@@ -34,16 +34,16 @@ def test_story_of_a_watermark_names_the_message_that_told_it() -> None:
     )
 
 
-def test_story_of_what_nobody_did_names_no_step() -> None:
-    (end,) = told(
+def test_report_of_a_liveness_violation_blames_no_step() -> None:
+    (end,) = report_lines(
         "0.5 n3 | deadline",
         "9.0 VIOLATION I13 (the cluster makes progress once faults end): no progress for 8.0 s",
     )
     assert "no progress" in end
 
 
-def test_story_of_a_command_tells_that_it_was_asked_again() -> None:
-    story = told(
+def test_report_distinguishes_a_retry_from_the_first_submission() -> None:
+    story = report_lines(
         "0.1 c1 . connect n1",
         "0.2 c1 . -> Submit(s1 1+1 registers)",
         "0.3 c1 . connect n2",
@@ -62,7 +62,7 @@ def batch(*submissions: Submit | OpenSession) -> Value:
     return Value(1, b"".join(wrap_submission(encode_submission(each)) for each in submissions))
 
 
-def test_command_that_runs_twice_is_named_as_the_request_it_is(stage: Stage) -> None:
+def test_report_of_a_command_applied_twice_identifies_the_request(stage: ScriptedCluster) -> None:
     command = operation(b"a", b"k", b"x")
     value = batch(Submit(5, 7, 0, REGISTERS, (b"other", command)))
     stage.wins(LOW)
@@ -70,12 +70,14 @@ def test_command_that_runs_twice_is_named_as_the_request_it_is(stage: Stage) -> 
         stage.chooses(LOW, slot, value)
     stage.runs(1, 1, b"a", b"k", b"x", result=b"1")
     with pytest.raises(Violation) as found:
-        stage.checks.machines.runs(stage.facts[1], REGISTERS, Stamp(2, 0, 1), command, b"2", False)
+        stage.checks.machines.on_apply(
+            stage.facts[1], REGISTERS, Stamp(2, 0, 1), command, b"2", False
+        )
     assert "applies in slot 2 a command already applied in slot 1" in found.value.text
     assert "request 8 of session 5, retried" in found.value.text
 
 
-def test_session_that_came_back_is_named_with_who_took_its_place() -> None:
+def test_report_of_a_reused_session_shows_when_it_was_evicted() -> None:
     use = Submit(1, 1, 0, REGISTERS, ())
     chosen = {
         1: batch(OpenSession(1), OpenSession(2)),
@@ -83,9 +85,9 @@ def test_session_that_came_back_is_named_with_who_took_its_place() -> None:
         3: batch(OpenSession(3)),  # session 2 was silent for longest
         4: batch(use),
     }
-    assert session_that_came_back(chosen, 2) == ""
+    assert find_evicted_session_use(chosen, 2) == ""
     chosen[5] = batch(Submit(2, 1, 0, REGISTERS, ()))
-    assert session_that_came_back(chosen, 2) == (
+    assert find_evicted_session_use(chosen, 2) == (
         "session 2 was evicted in slot 3, when session 3 was opened, but submits again in slot 5"
     )
 
@@ -108,7 +110,7 @@ PARTS = (SnapshotPart(SESSIONS, b"one"), SnapshotPart("m", b"a" * 90 + b"b"))
         (HEAD._replace(results_digest=b"x"), PARTS, "the states are equal"),
     ],
 )
-def test_snapshots_that_differ_are_told_apart_by_what_differs(
+def test_report_describes_how_two_snapshots_differ(
     head: SnapshotHead, parts: tuple[SnapshotPart, ...], text: str
 ) -> None:
     assert text in difference(Snapshot(HEAD, lambda: PARTS), Snapshot(head, lambda: parts))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from jepsen_like.sim.plan import draw_plan_of
+from jepsen_like.sim.plan import generate_profile_plan
 from jepsen_like.sim.simulation import simulate
 from jepsen_like.workload import registers
 from jepsen_like.workload.registers import NumberedTaskLog
@@ -15,24 +15,24 @@ from statemachines.task_log import requests
 from statemachines.task_log.format import FORMAT
 
 
-def test_plans_of_profile_tasks_ask_a_task_log_and_nothing_else() -> None:
-    plans = [draw_plan_of("tasks", seed) for seed in range(100)]
+def test_tasks_profile_enables_only_the_task_workload() -> None:
+    plans = [generate_profile_plan("tasks", seed) for seed in range(100)]
     assert all(plan.task_log and not plan.edge_config and not plan.beyond for plan in plans)
-    assert not any(draw_plan_of("swarm", seed).task_log for seed in range(20))
+    assert not any(generate_profile_plan("swarm", seed).task_log for seed in range(20))
 
 
 @pytest.mark.slow
-def test_simulated_task_log_under_faults_violates_nothing_and_is_done_with_every_task() -> None:
-    outcome = simulate(3, plan=draw_plan_of("tasks", 3))
+def test_task_workload_under_faults_violates_no_invariant() -> None:
+    outcome = simulate(3, plan=generate_profile_plan("tasks", 3))
     assert outcome.number is None, outcome.text
     assert outcome.commands >= 200
 
 
 @pytest.mark.slow
-def test_simulated_task_log_of_the_same_seed_leaves_the_same_trace() -> None:
+def test_task_workload_is_deterministic() -> None:
     traces: list[list[str]] = [[], []]
     for trace in traces:
-        simulate(2, sink=trace.append, plan=draw_plan_of("tasks", 2))
+        simulate(2, sink=trace.append, plan=generate_profile_plan("tasks", 2))
     assert traces[0] == traces[1]
     assert any(" tasks" in line for line in traces[0])
 
@@ -51,11 +51,11 @@ class Unfenced(NumberedTaskLog):
 
 
 @pytest.mark.slow
-def test_simulated_task_log_without_a_fence_is_found_by_its_history(
+def test_task_log_that_accepts_stale_tokens_is_detected(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(registers, "NumberedTaskLog", Unfenced)
-    outcomes = [simulate(seed, plan=draw_plan_of("tasks", seed)) for seed in range(2, 5)]
+    outcomes = [simulate(seed, plan=generate_profile_plan("tasks", seed)) for seed in range(2, 5)]
     found = [outcome for outcome in outcomes if outcome.number is not None]
     assert found
     assert all(outcome.number == 11 and "tasks: " in outcome.text for outcome in found), found

@@ -34,7 +34,7 @@ class AcceptsBelowPromise(Replica):
         self.acceptor.__class__ = _LaxAcceptor
 
 
-def hastily(effects: list[Effect]) -> list[Effect]:
+def send_before_sync(effects: list[Effect]) -> list[Effect]:
     """Send messages without waiting for their durable write."""
     hasty: list[Effect] = []
     for effect in effects:
@@ -49,7 +49,7 @@ class _HastyPromiser(Acceptor):
     def handle_prepare(
         self, prepare: Prepare, decided_through: Slot, leader: Ballot, clock: int
     ) -> list[Effect]:
-        return hastily(super().handle_prepare(prepare, decided_through, leader, clock))
+        return send_before_sync(super().handle_prepare(prepare, decided_through, leader, clock))
 
 
 class PromisesBeforeSync(Replica):
@@ -65,13 +65,13 @@ class _TwiceHasty(Acceptor):
         self, accept: Accept, decided_through: Slot, leader: Ballot
     ) -> list[Effect] | None:
         effects = super().handle_accept(accept, decided_through, leader)
-        return hastily(effects) if effects and accept.slot > 20 else effects
+        return send_before_sync(effects) if effects and accept.slot > 20 else effects
 
     def handle_prepare(
         self, prepare: Prepare, decided_through: Slot, leader: Ballot, clock: int
     ) -> list[Effect]:
         effects = super().handle_prepare(prepare, decided_through, leader, clock)
-        return hastily(effects) if prepare.ballot.round > 1 else effects
+        return send_before_sync(effects) if prepare.ballot.round > 1 else effects
 
 
 class HastyInTwoWays(Replica):

@@ -34,7 +34,7 @@ class AclCluster:
     def attempt(self, name: str, machine: str, command: bytes):
         session = self._apply(Proved(name), OpenSession(1)).opened[0][1]
         applied = self._apply(Proved(name), Submit(session, 1, 0, machine, (command,)))
-        return applied.of_names[session, name][0]
+        return applied.results_by_sender[session, name][0]
 
     def run(self, name: str, machine: str, command: bytes) -> bytes:
         result = self.attempt(name, machine, command)

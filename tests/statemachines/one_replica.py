@@ -34,7 +34,7 @@ class Unreachable(PaxosError):
     """The request timed out, and may or may not have been applied."""
 
 
-class OneReplica:
+class FakeReplica:
     """The task log and the slot of its last command. With ``dated``, it has a wall clock."""
 
     def __init__(self, limits: TaskLogLimits = DEFAULT_LIMITS, *, dated: bool = True) -> None:
@@ -56,7 +56,7 @@ class OneReplica:
             self.changed = trio.Event()
 
 
-class Link:
+class FakeConnection:
     """A ``MachineClient`` connected to the replica.
 
     Args:
@@ -69,7 +69,7 @@ class Link:
         before: Called with every command before it is applied.
     """
 
-    def __init__(self, replica: OneReplica, rng: Random | None = None, lost: int = 0) -> None:
+    def __init__(self, replica: FakeReplica, rng: Random | None = None, lost: int = 0) -> None:
         self._replica = replica
         self._rng = rng
         self._lost = lost

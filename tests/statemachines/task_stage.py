@@ -17,7 +17,7 @@ from statemachines.worker.outbox import Outbox
 from statemachines.worker.worker import (
     TaskWorker,
 )
-from tests.statemachines.one_replica import Link, OneReplica, pass_time
+from tests.statemachines.one_replica import FakeConnection, FakeReplica, pass_time
 
 LEASE_S = 3
 
@@ -31,12 +31,12 @@ def on_virtual_time(scenario: Callable[[], Awaitable[None]]) -> None:
     trio.run(scenario, clock=trio.testing.MockClock(autojump_threshold=0.002))
 
 
-class Stage:
+class WorkerTestbed:
     """A task log, a client that is never disconnected, and workers."""
 
     def __init__(self, limits: TaskLogLimits = DEFAULT_LIMITS) -> None:
-        self.replica = OneReplica(limits)
-        self.log = TaskLogClient(Link(self.replica))
+        self.replica = FakeReplica(limits)
+        self.log = TaskLogClient(FakeConnection(self.replica))
         self.events: list[WorkerEvent] = []
         self._told = trio.Event()
 
@@ -45,12 +45,12 @@ class Stage:
         handlers: dict[str, Handler],
         *,
         name: str = "edge-1",
-        link: Link | None = None,
+        link: FakeConnection | None = None,
         outbox: Outbox | None = None,
         slots: int = 8,
     ) -> TaskWorker:
         return TaskWorker(
-            TaskLogClient(link or Link(self.replica)),
+            TaskLogClient(link or FakeConnection(self.replica)),
             node(name),
             handlers,
             outbox=outbox,
@@ -89,7 +89,7 @@ async def echo(work: Work) -> bytes:
     return work.job.payload + b"!"
 
 
-async def work_until_finished(stage: Stage, worker: TaskWorker, *names: str) -> list[Task]:
+async def work_until_finished(stage: WorkerTestbed, worker: TaskWorker, *names: str) -> list[Task]:
     """Run a worker until tasks are finished and it has stopped; return the tasks."""
     async with trio.open_nursery() as nursery:
         nursery.start_soon(worker.run)
@@ -108,7 +108,7 @@ def sleeper(seconds: float, ran: list[str] | None = None) -> Handler:
     return sleep
 
 
-async def keep_time(stage: Stage) -> None:
+async def tick_forever(stage: WorkerTestbed) -> None:
     """Advance the replicated clock, as other clients' commands would."""
     while True:
         await pass_time(LEASE_S / 10)

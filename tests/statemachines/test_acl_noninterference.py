@@ -150,11 +150,16 @@ class World:
         """Return the state that eve must not be able to change."""
         store, table = self.store._store, self.store._leases
         found: dict[object, object] = {
-            "settings": (store.keep, store.oldest, self.store._quota, self.log._store.quota),
+            "settings": (
+                store.keep_revisions,
+                store.oldest,
+                self.store._quota,
+                self.log._store.quota,
+            ),
             "retention": (self.log._store.keep_finished, self.log._store.keep_age),
         }
         for key in filter(store.live, store.latest):
-            lease = table.lease_of.get(key, 0)
+            lease = table.lease_by_key.get(key, 0)
             # An administrator who attaches a key to eve's lease lets her delete it.
             if not covers(self.profile, ("write",), key) and table.owner(lease) != "eve":
                 found["key", key] = store.live(key), lease
@@ -371,7 +376,7 @@ def test_user_neither_sees_nor_changes_state_outside_their_grants(profile, featu
 def test_requests_cover_every_command_and_query() -> None:
     store, log, rng = EdgeConfig(), TaskLog(), Random(0)
     commands, queries = (set(map(kind_of, part)) for part in config_requests(rng, 0))
-    assert commands == {*store._commands, *store._later_commands}
+    assert commands == {*store._commands, *store._gated_commands}
     assert queries == {*store._queries, config_form.WATCH}
     every_command, every_query = (set(map(kind_of, part)) for part in kv_requests(rng, 0))
     assert every_command == {*commands, *kv_form.COMMANDS}

@@ -58,7 +58,7 @@ def test_workers_are_shown_only_with_claim_or_read_on_the_whole_log(right, path,
 
 
 @pytest.mark.parametrize(("feature", "is_named"), [(5, True), (6, False)])
-def test_refused_submission_names_workers_only_while_replicas_compare_texts(feature, is_named):
+def test_rejected_submission_names_workers_only_below_feature_level_6(feature, is_named):
     cluster = AclCluster(Grant("bob", "submit"), feature=feature)
     node = tasks.node_spec("payroll-1", "cloud", lease=60_000_000)
     cluster.run("admin", "jobs", tasks.register_command(node))
@@ -126,7 +126,7 @@ def test_barrier_can_release_the_waiter_of_another_user_from_feature_level_6():
     both = [config.Put(key, b"", lease=1) for key in ("lock/waiter", "lock/new")]
     assert "lease 1" in cluster.refusal("carol", "config", config.transaction_command([], both))
     cluster.run("carol", "config", attach("lock/waiter"))
-    assert leases.decode_given_up(cluster.run("bob", "config", END)).deleted == 1
+    assert leases.decode_revoked(cluster.run("bob", "config", END)).deleted == 1
 
 
 def test_log_below_feature_level_6_replays_with_the_old_refusals():
@@ -154,7 +154,7 @@ def test_owner_cannot_renew_once_the_permission_for_its_key_is_revoked():
     assert "may not lease lock/payroll" in cluster.refusal("bob", "config", RENEW)
 
 
-def test_lease_belongs_to_the_name_whichever_token_proves_it():
+def test_lease_owner_is_the_user_regardless_of_the_token():
     cluster = with_lease_of_bob()
     cluster.run("admin", ACCESS, change("grant", [Grant("bob", "token", "", "a" * 64)]))
     cluster.run("bob\t" + "a" * 64, "config", RENEW)

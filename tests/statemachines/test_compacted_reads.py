@@ -44,7 +44,7 @@ def assert_compacted(node, prefix):
         events(node, prefix)
 
 
-def test_watcher_behind_the_quota_loses_nothing_and_replicas_stay_equal():
+def test_watcher_lagging_past_history_quota_loses_nothing_and_replicas_stay_equal():
     watched, other = started(), started()
     assert events(watched, "big") == []
     burst(watched)
@@ -54,7 +54,7 @@ def test_watcher_behind_the_quota_loses_nothing_and_replicas_stay_equal():
     assert list(watched.machine.snapshot()) == list(other.machine.snapshot())
 
 
-def test_reader_beyond_the_limit_is_canceled_alone():
+def test_only_the_reader_that_exceeds_the_retention_limit_is_canceled():
     node = started()
     assert events(node, "big") == events(node, "small") == []
     write(node, Put(b"small"), Put(b"small"))
@@ -76,7 +76,7 @@ def test_history_is_kept_while_it_is_read_and_freed_afterward():
     assert_compacted(node, "big")
 
 
-def test_number_of_pins_is_limited(monkeypatch):
+def test_number_of_ranges_that_pin_history_is_limited(monkeypatch):
     monkeypatch.setattr(reader_history, "PINS_MAX", 2)
     node = started()
     for prefix in ("big", "x", "y"):

@@ -11,18 +11,18 @@ from paxos.core.state_machine import CommandFailed, Stamp, StateMachine, Watchab
 from statemachines.common.snapshot_records import SnapshotDamaged
 from statemachines.config_copy.machine import REPAIR, REPLACE, UPDATE, ConfigCopy
 from statemachines.config_copy.requests import (
-    About,
-    Name,
-    about_query,
-    decode_about,
+    CopyPosition,
+    KeyInfo,
+    apply_changes_command,
     decode_digest,
     decode_names,
     decode_since,
+    decode_status,
     digest_query,
     names_query,
     since_query,
+    status_query,
     switch_commands,
-    take_command,
 )
 from statemachines.edge_config import client
 from statemachines.edge_config.client import Delete, KeyValue, Put
@@ -43,14 +43,14 @@ def items_of(machine: EdgeConfig, prefix: str) -> tuple[KeyValue, ...]:
 
 def follow(source: EdgeConfig, copy: ConfigCopy, life: str = "one") -> bool:
     """Update a copy as an edge does. Return whether incremental changes were enough."""
-    present = decode_about(copy.query(about_query())).about
-    known = (present.life, present.scope) == (life, SCOPE)
+    present = decode_status(copy.query(status_query())).position
+    known = (present.cluster_id, present.scope) == (life, SCOPE)
     if known:
         try:
             query = since_query(SCOPE, present.revision)
             while True:
                 through, items = decode_since(source.query(query))
-                copy.apply(take_command(present, through, items), at())
+                copy.apply(apply_changes_command(present, through, items), at())
                 if not items:
                     return True
                 present = present._replace(revision=through)
@@ -67,7 +67,7 @@ def follow(source: EdgeConfig, copy: ConfigCopy, life: str = "one") -> bool:
     ]
     gone = [(key, None, "", 0, 0, 0, 0) for key in before if key not in there]
     how = UPDATE if known else REPLACE
-    for command in switch_commands(About(life, SCOPE, revision), [*changed, *gone], how):
+    for command in switch_commands(CopyPosition(life, SCOPE, revision), [*changed, *gone], how):
         copy.apply(command, at())
     return False
 
@@ -83,7 +83,7 @@ def test_copy_is_a_watchable_state_machine() -> None:
     assert isinstance(ConfigCopy(), Watchable)
 
 
-def test_copy_that_has_nothing_yet_says_so_instead_of_absent() -> None:
+def test_read_before_the_first_sync_fails_instead_of_reporting_absent() -> None:
     with pytest.raises(CommandFailed, match="has not reached the cluster"):
         ConfigCopy().query(client.get_query("a/1"))
     with pytest.raises(CommandFailed, match="has not reached the cluster"):
@@ -99,7 +99,7 @@ def test_copy_that_has_nothing_yet_says_so_instead_of_absent() -> None:
         since_query(("a/", "b/"), 0),
     ],
 )
-def test_keys_out_of_scope_are_refused_and_not_called_absent(query: bytes) -> None:
+def test_read_outside_the_scope_fails_instead_of_reporting_absent(query: bytes) -> None:
     copy = copy_of(EdgeConfig())
     with pytest.raises(CommandFailed, match="is not in the scope of this edge, which is a/, g/"):
         copy.query(query)
@@ -107,22 +107,26 @@ def test_keys_out_of_scope_are_refused_and_not_called_absent(query: bytes) -> No
         copy.watch(client.watch_query("b/", 0))
 
 
-def test_question_for_all_keys_is_told_which_there_are() -> None:
+def test_listing_all_keys_fails_and_names_the_available_prefixes() -> None:
     with pytest.raises(CommandFailed, match="a part only: name a prefix, such as a/, g/"):
         copy_of(EdgeConfig()).query(client.range_query(""))
 
 
 def test_changes_with_a_gap_before_them_are_refused() -> None:
     copy = copy_of(EdgeConfig())
-    for of in (About("one", SCOPE, 5), About("two", SCOPE, 0), About("one", ("a/",), 0)):
+    for of in (
+        CopyPosition("one", SCOPE, 5),
+        CopyPosition("two", SCOPE, 0),
+        CopyPosition("one", ("a/",), 0),
+    ):
         with pytest.raises(CommandFailed, match="not where these changes begin"):
-            copy.apply(take_command(of, 9, []), at())
+            copy.apply(apply_changes_command(of, 9, []), at())
 
 
-def test_state_of_which_a_part_was_lost_is_refused() -> None:
+def test_resync_with_a_missing_or_misordered_chunk_is_rejected() -> None:
     copy = copy_of(EdgeConfig())
     item = ("a/1", b"v", client.BYTES, 1, 1, 1, 5)
-    first, last = switch_commands(About("one", SCOPE, 7), [item], UPDATE)
+    first, last = switch_commands(CopyPosition("one", SCOPE, 7), [item], UPDATE)
     with pytest.raises(CommandFailed, match="parts are missing"):
         copy.apply(last, at())
     copy.apply(first, at())
@@ -132,18 +136,18 @@ def test_state_of_which_a_part_was_lost_is_refused() -> None:
     assert [each.key for each in items_of(copy, "a/")] == ["a/1"]
 
 
-def test_copy_never_goes_back_in_the_same_life() -> None:
+def test_copy_rejects_an_older_revision_of_the_same_cluster() -> None:
     source = EdgeConfig()
     for _ in range(5):
         source.apply(client.put_command("a/1", b""), at())
     copy = copy_of(source)
-    commands = list(switch_commands(About("one", SCOPE, 3), [], REPLACE))
+    commands = list(switch_commands(CopyPosition("one", SCOPE, 3), [], REPLACE))
     copy.apply(commands[0], at())
     with pytest.raises(CommandFailed, match="has a later revision"):
         copy.apply(commands[1], at())
 
 
-def test_digest_is_equal_where_all_keys_in_a_range_are() -> None:
+def test_range_digests_match_exactly_when_the_replicated_keys_do() -> None:
     source = EdgeConfig(EdgeConfigLimits(answer_items_max=2))
     for key in ("a/1", "a/2", "a/3", "b/1"):
         source.apply(client.put_command(key, b"v"), at())
@@ -157,7 +161,7 @@ def test_digest_is_equal_where_all_keys_in_a_range_are() -> None:
     assert decode_digest(source.query(digest_query("a/", "", stop, 4)))[1] == digest
 
 
-def test_names_at_an_edge_are_of_what_is_agreed() -> None:
+def test_names_query_at_an_edge_excludes_pending_writes() -> None:
     source = EdgeConfig()
     source.apply(client.put_command("a/1", b"v"), at())
     copy = copy_of(source)
@@ -165,16 +169,16 @@ def test_names_at_an_edge_are_of_what_is_agreed() -> None:
     copy.apply(client.put_command("a/2", b"waits"), at())
     query = names_query("a/", "", 9, None)
     assert decode_names(copy.query(query)) == decode_names(source.query(query))
-    assert decode_names(copy.query(query)) == (1, [Name("a/1", 1, 1)], None)
+    assert decode_names(copy.query(query)) == (1, [KeyInfo("a/1", 1, 1)], None)
 
 
-def test_copy_of_what_never_was_goes_back_and_tells_who_watched_it() -> None:
+def test_repair_rolls_the_copy_back_and_cancels_watches_ahead_of_it() -> None:
     source = EdgeConfig()
     for _ in range(5):
         source.apply(client.put_command("a/1", b""), at())
     copy = copy_of(source)
     item = ("a/1", b"v", client.BYTES, 1, 3, 3, 5)
-    for command in switch_commands(About("one", SCOPE, 3), [item], REPAIR):
+    for command in switch_commands(CopyPosition("one", SCOPE, 3), [item], REPAIR):
         copy.apply(command, at())
     assert [each.value for each in items_of(copy, "a/")] == [b"v"]
     with pytest.raises(CommandFailed, match="compacted"):
@@ -182,7 +186,7 @@ def test_copy_of_what_never_was_goes_back_and_tells_who_watched_it() -> None:
     assert copy.watch(client.watch_query("a/", 3)) is None
 
 
-def test_another_life_begins_from_nothing() -> None:
+def test_new_cluster_id_replaces_the_whole_copy() -> None:
     source, other = EdgeConfig(), EdgeConfig()
     source.apply(client.put_command("a/1", b""), at())
     source.apply(client.put_command("a/1", b""), at())
@@ -192,12 +196,12 @@ def test_another_life_begins_from_nothing() -> None:
     assert items_of(copy, "a/") == items_of(other, "a/")
 
 
-def test_snapshot_of_something_else_is_refused() -> None:
+def test_snapshot_of_another_state_machine_is_rejected() -> None:
     with pytest.raises(SnapshotDamaged):
         ConfigCopy().restore(EdgeConfig().snapshot())
 
 
-class AnyHistory(RuleBasedStateMachine):
+class CopyMatchesSource(RuleBasedStateMachine):
     """Writes, compactions, restarts and catching up, in any order."""
 
     def __init__(self) -> None:
@@ -272,16 +276,16 @@ class AnyHistory(RuleBasedStateMachine):
 
     @invariant()
     def copy_is_never_ahead(self) -> None:
-        about = decode_about(self.copy.query(about_query())).about
+        about = decode_status(self.copy.query(status_query())).position
         assert (
             about.revision <= client.decode_stats(self.source.query(client.stats_query())).revision
         )
 
 
-TestAnyHistory = AnyHistory.TestCase
+TestCopyMatchesSource = CopyMatchesSource.TestCase
 
 
-def test_watch_of_a_whole_scope_tells_every_change_in_it_and_no_other() -> None:
+def test_scope_watch_reports_exactly_the_changes_in_scope() -> None:
     cluster = EdgeConfig()
     cluster.apply(client.put_command("a/1", b"0"), at())
     told = []
@@ -299,15 +303,15 @@ def test_watch_of_a_whole_scope_tells_every_change_in_it_and_no_other() -> None:
     assert told == ["a/1", "b/1", "a/2"]
 
 
-def test_copy_passes_over_any_number_of_quiet_revisions_at_the_same_cost() -> None:
+def test_skipping_revisions_without_changes_has_constant_cost() -> None:
     def calls(through: int) -> int:
         copy = ConfigCopy(EdgeConfigLimits(keep_revisions=100))
-        for command in switch_commands(About("one", SCOPE, 1), [], REPLACE):
+        for command in switch_commands(CopyPosition("one", SCOPE, 1), [], REPLACE):
             copy.apply(command, at())
         assert copy.watch(since_query(SCOPE, 1)) is None
         item = ("a/1", b"new", "t", through, through, 1, 0)
         with CallCounter() as counter:
-            copy.apply(take_command(About("one", SCOPE, 1), through, [item]), at())
+            copy.apply(apply_changes_command(CopyPosition("one", SCOPE, 1), through, [item]), at())
             told = copy.watch(since_query(SCOPE, 1))
         assert told is not None
         assert decode_since(told) == (through, [item])

@@ -80,7 +80,7 @@ def test_put_of_new_key_makes_revision_one() -> None:
     assert item == KeyValue("site-7/cam-3/fps", b"25", form.BYTES, 1, 1, 1, TIME)
 
 
-def test_put_of_known_key_keeps_its_creation_and_counts_versions() -> None:
+def test_overwrite_keeps_the_create_revision_and_increments_the_version() -> None:
     machine = EdgeConfig()
     put(machine, "a")
     put(machine, "b")
@@ -90,7 +90,7 @@ def test_put_of_known_key_keeps_its_creation_and_counts_versions() -> None:
     assert (item.create_revision, item.mod_revision, item.version) == (1, 3, 2)
 
 
-def test_delete_then_put_begins_a_new_life() -> None:
+def test_put_after_delete_resets_the_create_revision_and_version() -> None:
     machine = EdgeConfig()
     put(machine, "a")
     assert delete(machine, "a") == client.DeleteResult(2, True)
@@ -107,7 +107,7 @@ def test_delete_of_absent_key_makes_no_revision() -> None:
     assert stats(machine).revision == 1
 
 
-def test_get_at_old_revision_reads_what_was_then() -> None:
+def test_get_at_an_old_revision_returns_the_historical_value() -> None:
     machine = EdgeConfig()
     put(machine, "a", b"1")
     put(machine, "a", b"2")
@@ -118,7 +118,7 @@ def test_get_at_old_revision_reads_what_was_then() -> None:
     ]  # fmt: skip
 
 
-def test_get_at_revision_to_come_is_refused_with_the_present_one() -> None:
+def test_get_at_a_future_revision_fails_with_the_current_revision() -> None:
     machine = EdgeConfig()
     put(machine, "a")
     with pytest.raises(CommandFailed, match=r"future revision: 2 .* present revision is 1") as e:
@@ -164,7 +164,7 @@ def test_compare_and_set_of_absent_key_creates_only_if_expected_absent(
 # --- transactions ---------------------------------------------------------------------------------
 
 
-def test_transaction_with_true_conditions_runs_then_at_one_revision() -> None:
+def test_transaction_with_true_conditions_runs_then_branch_in_one_revision() -> None:
     machine = EdgeConfig()
     put(machine, "a", b"1")
     put(machine, "gone", b"x")
@@ -180,7 +180,7 @@ def test_transaction_with_true_conditions_runs_then_at_one_revision() -> None:
     assert stats(machine).revision == 3
 
 
-def test_transaction_with_a_false_condition_runs_otherwise() -> None:
+def test_transaction_with_a_false_condition_runs_the_else_branch() -> None:
     machine = EdgeConfig()
     put(machine, "a", b"1")
     conditions = [Condition("a", "value", "==", b"1"), Condition("a", "revision", ">", 1)]
@@ -190,7 +190,7 @@ def test_transaction_with_a_false_condition_runs_otherwise() -> None:
     assert result.results == (KeyValue("a", b"1", form.BYTES, 1, 1, 1, TIME), None)
 
 
-def test_transaction_get_before_change_reads_what_was_before() -> None:
+def test_transaction_read_sees_only_the_writes_before_it() -> None:
     machine = EdgeConfig()
     put(machine, "a", b"1")
     before, done, after = transact(machine, [], [Get("a"), Delete("a"), Get("a")]).results
@@ -270,7 +270,7 @@ def test_range_with_keys_only_returns_sizes_instead_of_values() -> None:
     assert page.items == (client.KeySummary("a", 5, form.BYTES, 1, 1, 1, TIME),)
 
 
-def test_range_over_pages_at_one_revision_sees_no_later_change() -> None:
+def test_paged_range_at_a_fixed_revision_ignores_later_writes() -> None:
     machine = EdgeConfig()
     for number in range(10):
         put(machine, f"k{number}")
@@ -288,7 +288,7 @@ def test_range_over_pages_at_one_revision_sees_no_later_change() -> None:
     assert seen == [f"k{number}" for number in range(10)]
 
 
-def test_range_page_ends_before_it_exceeds_its_bytes_but_holds_one_item() -> None:
+def test_range_page_respects_the_byte_limit_but_returns_at_least_one_item() -> None:
     machine = EdgeConfig(EdgeConfigLimits(answer_bytes_max=100))
     for key in ("a", "b", "c"):
         put(machine, key, b"x" * 60)
@@ -299,7 +299,7 @@ def test_range_page_ends_before_it_exceeds_its_bytes_but_holds_one_item() -> Non
     assert ([item.key for item in page.items], page.next_key) == (["d"], None)
 
 
-def test_range_over_many_deleted_keys_answers_in_bounded_steps() -> None:
+def test_range_over_many_tombstones_limits_the_scan_per_page() -> None:
     machine = EdgeConfig(EdgeConfigLimits(scan_max=10))
     for number in range(25):
         put(machine, f"k{number:02}")
@@ -333,7 +333,7 @@ def test_history_lists_kept_changes_oldest_first_in_pages() -> None:
     assert history(machine, "unknown") == []
 
 
-def test_compact_forgets_older_states_and_keeps_the_one_at_its_revision() -> None:
+def test_compact_discards_older_revisions_and_keeps_the_given_one() -> None:
     machine = EdgeConfig()
     put(machine, "a", b"1")
     put(machine, "b", b"2")
@@ -350,7 +350,7 @@ def test_compact_forgets_older_states_and_keeps_the_one_at_its_revision() -> Non
     assert (failure.revision, failure.oldest) == (2, 3)
 
 
-def test_skipped_numbers_begin_history_anew_and_keep_what_keys_say() -> None:
+def test_revision_skip_after_a_restore_drops_history_but_keeps_values() -> None:
     machine = EdgeConfig(EdgeConfigLimits(keep_revisions=2))
     put(machine, "a", b"1")
     put(machine, "gone")
@@ -392,7 +392,7 @@ def test_compact_of_deleted_key_leaves_nothing() -> None:
     assert keys_of(machine) == ["keep"]
 
 
-def test_compact_of_deleted_and_recreated_key_keeps_only_its_new_life() -> None:
+def test_compaction_keeps_only_the_versions_since_a_key_was_recreated() -> None:
     machine = EdgeConfig()
     put(machine, "a", b"1")
     delete(machine, "a")
@@ -403,14 +403,14 @@ def test_compact_of_deleted_and_recreated_key_keeps_only_its_new_life() -> None:
     assert stats(machine).versions == 1
 
 
-def test_compact_twice_is_no_error_and_never_goes_back() -> None:
+def test_repeated_or_older_compaction_is_a_no_op() -> None:
     machine = EdgeConfig()
     for _ in range(5):
         put(machine, "a")
     assert [compact(machine, revision) for revision in (4, 2, 4)] == [4, 4, 4]
 
 
-def test_compact_beyond_the_present_is_refused() -> None:
+def test_compact_at_a_future_revision_is_rejected() -> None:
     machine = EdgeConfig()
     put(machine, "a")
     with pytest.raises(CommandFailed, match="future revision: 2 "):
@@ -430,7 +430,7 @@ def test_retention_by_default_keeps_the_last_ten_thousand_revisions() -> None:
     assert stats(machine).versions == 10_002
 
 
-def test_retain_forgets_at_once_and_from_then_on() -> None:
+def test_retain_compacts_immediately_and_after_each_later_write() -> None:
     machine = EdgeConfig()
     for _ in range(10):
         put(machine, "a")
@@ -480,7 +480,7 @@ def test_watch_of_exact_key_ignores_keys_that_begin_with_it() -> None:
     ]
 
 
-def test_watch_from_zero_tells_everything_kept_in_order() -> None:
+def test_watch_from_zero_returns_all_retained_events_in_order() -> None:
     machine = EdgeConfig()
     put(machine, "a")
     transact(machine, [], [Put("b", b"1"), Put("a", b"2"), Delete("c")])
@@ -492,7 +492,7 @@ def test_watch_from_zero_tells_everything_kept_in_order() -> None:
     ]  # fmt: skip
 
 
-def test_watch_batch_ends_between_revisions_and_goes_on_after_them() -> None:
+def test_watch_batches_split_only_at_revision_boundaries() -> None:
     machine = EdgeConfig(EdgeConfigLimits(answer_items_max=4))
     for number in range(4):
         transact(machine, [], [Put(f"{number}/{name}", b"") for name in "abc"])
@@ -504,7 +504,7 @@ def test_watch_batch_ends_between_revisions_and_goes_on_after_them() -> None:
     assert batches == [[1, 1, 1], [2, 2, 2], [3, 3, 3], [4, 4, 4]]
 
 
-def test_watch_batch_of_one_huge_revision_is_whole() -> None:
+def test_watch_never_splits_an_oversized_revision() -> None:
     machine = EdgeConfig(EdgeConfigLimits(answer_items_max=2, answer_bytes_max=10))
     transact(machine, [], [Put(name, b"x" * 50) for name in "abcde"])
     batch = watch(machine, "", 0)
@@ -512,7 +512,7 @@ def test_watch_batch_of_one_huge_revision_is_whole() -> None:
     assert len(batch.events) == 5
 
 
-def test_watch_of_compacted_revision_is_refused_with_the_oldest() -> None:
+def test_watch_at_a_compacted_revision_fails_with_the_oldest_revision() -> None:
     machine = EdgeConfig()
     for _ in range(5):
         put(machine, "a")
@@ -524,7 +524,7 @@ def test_watch_of_compacted_revision_is_refused_with_the_oldest() -> None:
     assert [event.revision for event in batch.events] == [4, 5]
 
 
-def test_watch_of_quiet_prefix_is_moved_on_before_compaction_reaches_it() -> None:
+def test_idle_watch_gets_progress_before_its_revision_is_compacted() -> None:
     machine = EdgeConfig(EdgeConfigLimits(keep_revisions=10))
     after = 0
     moves = 0
@@ -542,7 +542,7 @@ def test_watch_of_quiet_prefix_is_moved_on_before_compaction_reaches_it() -> Non
     assert [event.key for event in batch.events] == ["quiet/now"]
 
 
-def test_watch_that_waits_survives_compaction_of_what_did_not_concern_it() -> None:
+def test_pending_watch_survives_compaction_of_unrelated_keys() -> None:
     machine = EdgeConfig()
     put(machine, "a")
     assert watch(machine, "quiet/", 1) is None
@@ -552,7 +552,7 @@ def test_watch_that_waits_survives_compaction_of_what_did_not_concern_it() -> No
     assert watch(machine, "quiet/", 1) == client.WatchBatch((), 6)
 
 
-def test_watch_that_waits_is_refused_when_its_own_event_was_compacted() -> None:
+def test_pending_watch_fails_if_its_event_was_compacted() -> None:
     machine = EdgeConfig()
     put(machine, "a")
     assert watch(machine, "quiet/", 1) is None
@@ -576,7 +576,7 @@ def test_watch_ahead_of_a_lagging_replica_waits() -> None:
     assert [event.revision for event in batch.events] == [4]
 
 
-def test_watch_over_a_long_log_without_match_moves_on_in_bounded_steps() -> None:
+def test_watch_without_matches_limits_the_scan_per_response() -> None:
     machine = EdgeConfig(EdgeConfigLimits(scan_max=10))
     for _ in range(25):
         put(machine, "a")
@@ -602,7 +602,7 @@ def test_watch_after_restore_answers_as_before() -> None:
     assert [event.key for event in batch.events] == ["a/3"]
 
 
-def test_watch_that_waits_is_told_what_a_restored_state_holds() -> None:
+def test_pending_watch_receives_events_from_a_restored_snapshot() -> None:
     machine, copy = EdgeConfig(), EdgeConfig()
     put(machine, "b/1")
     put(copy, "a")
@@ -613,7 +613,7 @@ def test_watch_that_waits_is_told_what_a_restored_state_holds() -> None:
     assert [event.key for event in batch.events] == ["b/1"]
 
 
-def test_watch_that_waits_is_refused_when_a_restored_state_begins_later() -> None:
+def test_pending_watch_fails_if_a_restored_snapshot_is_compacted_past_it() -> None:
     machine, copy = EdgeConfig(), EdgeConfig()
     for _ in range(9):
         put(machine, "a")
@@ -631,7 +631,7 @@ def test_watch_that_waits_is_refused_when_a_restored_state_begins_later() -> Non
     "key",
     ["", "/", "/a", "a/", "a//b", "a\x00b", "a/\n", "a\x7f", "a\x85", "x" * 1025, "é" * 513],
 )
-def test_key_that_is_no_path_is_never_sent_or_accepted_in_format_1(key: str) -> None:
+def test_non_path_key_is_never_sent_or_accepted_in_format_1(key: str) -> None:
     if key == "/a":
         assert client.put_command(key, b"") == packb((2, form.PUT, key, b"", form.BYTES))
     else:
@@ -646,7 +646,7 @@ def test_key_that_is_no_path_is_never_sent_or_accepted_in_format_1(key: str) -> 
 @pytest.mark.parametrize(
     "key", ["a", "a/b", "Ünïcode/ключ/鍵", "with space/and.dots/..", "é" * 512]
 )
-def test_key_that_is_a_path_is_taken(key: str) -> None:
+def test_path_key_is_accepted(key: str) -> None:
     machine = EdgeConfig()
     put(machine, key)
     assert value_of(machine, key) == b"v"
@@ -740,7 +740,7 @@ def test_watch_that_is_malformed_is_refused(query: tuple[object, ...], text: str
         EdgeConfig().watch(packb(query))
 
 
-def test_value_and_transaction_at_their_limits_are_taken() -> None:
+def test_value_and_transaction_at_their_size_limits_are_accepted() -> None:
     machine = EdgeConfig()
     put(machine, "k", b"x" * 1024 * 1024)
     assert transact(machine, [], [Get("k")]).succeeded
@@ -785,7 +785,7 @@ def test_snapshot_chunks_are_bounded_even_for_large_values() -> None:
     assert value_of(copy, "large-3") == b"\x03" * 1024 * 1024
 
 
-def test_snapshot_of_equal_states_is_equal_whatever_way_they_came_about() -> None:
+def test_equal_states_have_identical_snapshots_regardless_of_history() -> None:
     one, other = EdgeConfig(), EdgeConfig()
     transact(one, [], [Put("b", b"1"), Put("a", b"1")])
     put(one, "a", b"2")
@@ -813,7 +813,7 @@ def test_snapshot_of_equal_states_is_equal_whatever_way_they_came_about() -> Non
         lambda _: [b"nonsense"],
     ],
 )
-def test_restore_of_damaged_snapshot_is_refused_and_changes_nothing(
+def test_corrupt_snapshot_is_rejected_and_changes_nothing(
     damage: Callable[[list[bytes]], list[bytes]],
 ) -> None:
     source = EdgeConfig()
@@ -845,7 +845,7 @@ def test_restore_of_snapshot_of_another_machine_is_refused() -> None:
             EdgeConfig().restore(cut_records(records))
 
 
-def test_formats_of_commands_queries_and_snapshots_are_golden() -> None:
+def test_command_query_and_snapshot_encodings_match_golden_bytes() -> None:
     assert client.put_command("a/b", b"\x01", form.JSON.replace("json", "x")) == bytes.fromhex(
         "950101a3612f62c401" + "01" + "ad" + b"application/x".hex()
     )

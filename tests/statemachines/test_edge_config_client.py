@@ -92,7 +92,7 @@ def test_client_requests_return_typed_answers_with_their_slot() -> None:
     trio.run(scenario)
 
 
-def test_client_failures_of_revisions_are_typed() -> None:
+def test_compacted_and_future_revisions_raise_typed_errors() -> None:
     async def scenario() -> None:
         config = EdgeConfigClient(OneNode())
         for number in range(3):
@@ -229,7 +229,7 @@ def test_import_commands_with_large_values_stay_below_half_a_batch() -> None:
     "value",
     [b"", b"{", b"{'a': 1}", b"[1,]", b"NaN", b"[-Infinity]", b"\xff", b"1 2", b"[" * 100_000],
 )
-def test_put_of_json_that_is_none_is_refused_by_the_builder(value: bytes) -> None:
+def test_command_builders_reject_invalid_json_values(value: bytes) -> None:
     with pytest.raises(RequestInvalid, match="not JSON"):
         client.put_command("k", value, JSON)
     with pytest.raises(RequestInvalid, match="not JSON"):
@@ -240,12 +240,12 @@ def test_put_of_json_that_is_none_is_refused_by_the_builder(value: bytes) -> Non
 
 
 @pytest.mark.parametrize("document", [float("nan"), {1, 2}, object(), {"a": "\ud800"}])
-def test_json_value_of_what_is_no_json_is_refused(document: object) -> None:
+def test_json_value_rejects_unserializable_objects(document: object) -> None:
     with pytest.raises(RequestInvalid, match="not JSON"):
         client.json_value(document)
 
 
-REFUSED: list[tuple[Callable[[], object], str]] = [
+INVALID_REQUESTS: list[tuple[Callable[[], object], str]] = [
     (lambda: client.put_command("k", "text"), "not bytes"),  # type: ignore[arg-type]
     (lambda: client.put_command("k", b"x" * (1024 * 1024 + 1)), "value too long"),
     (lambda: client.put_command("k", b"", "text/\n"), "bad content type"),
@@ -270,20 +270,18 @@ REFUSED: list[tuple[Callable[[], object], str]] = [
 ]
 
 
-@pytest.mark.parametrize(("build", "text"), REFUSED)
-def test_builder_given_what_no_state_could_take_refuses(
-    build: Callable[[], object], text: str
-) -> None:
+@pytest.mark.parametrize(("build", "text"), INVALID_REQUESTS)
+def test_request_builders_reject_invalid_arguments(build: Callable[[], object], text: str) -> None:
     with pytest.raises(RequestInvalid, match=text):
         build()
 
 
-def test_failure_of_another_kind_is_handed_on_as_it_is() -> None:
+def test_decode_failure_passes_unrecognized_errors_through() -> None:
     failure = CommandFailed("the transaction reads too much")
     assert client.decode_failure(failure) is failure
 
 
-def test_key_value_of_no_json_raises_value_error() -> None:
+def test_decoding_a_non_json_value_raises_json_decode_error() -> None:
     item = client.KeyValue("k", b"{", BYTES, 1, 1, 1, 0)
     with pytest.raises(json.JSONDecodeError):
         item.json()

@@ -41,7 +41,7 @@ def test_put_with_retention_costs_the_same_at_any_number_of_keys() -> None:
     assert few < WRITES * 30
 
 
-def test_delete_and_its_forgetting_cost_the_same_at_any_number_of_keys() -> None:
+def test_delete_and_compaction_cost_is_independent_of_the_key_count() -> None:
     def calls(machine: EdgeConfig) -> int:
         commands = [client.delete_command(f"site-{n:06}/fps") for n in range(WRITES)]
         with CallCounter() as counter:
@@ -52,7 +52,7 @@ def test_delete_and_its_forgetting_cost_the_same_at_any_number_of_keys() -> None
     assert calls(filled(1000)) == calls(filled(30_000))
 
 
-def test_snapshot_is_asked_for_at_the_same_cost_at_any_number_of_keys() -> None:
+def test_starting_a_snapshot_costs_the_same_at_any_key_count() -> None:
     def calls(machine: EdgeConfig) -> int:
         with CallCounter() as counter:
             machine.snapshot()
@@ -64,7 +64,7 @@ def test_snapshot_is_asked_for_at_the_same_cost_at_any_number_of_keys() -> None:
 
 
 @pytest.mark.slow
-def test_put_while_snapshots_are_read_costs_a_few_calls_more() -> None:
+def test_put_during_a_snapshot_has_bounded_overhead() -> None:
     machine = filled(30_000)
     calls_of_puts(machine)  # from here on, history holds overwrites, which cost more to discard
     calm = calls_of_puts(machine)
@@ -75,7 +75,7 @@ def test_put_while_snapshots_are_read_costs_a_few_calls_more() -> None:
     assert calls_of_puts(machine) == calm
 
 
-def test_quiet_watches_cost_a_few_calls_each_however_long_the_log() -> None:
+def test_idle_watch_cost_is_independent_of_the_log_length() -> None:
     machine = EdgeConfig()
     queries = [client.watch_query(f"quiet-{number}/", 0) for number in range(1000)]
     for query in queries:
@@ -89,7 +89,7 @@ def test_quiet_watches_cost_a_few_calls_each_however_long_the_log() -> None:
     assert counter.calls < 1000 * 15
 
 
-def test_watch_that_was_touched_late_does_not_read_the_log_before() -> None:
+def test_watch_does_not_scan_the_log_before_its_first_match() -> None:
     machine = EdgeConfig()
     query = client.watch_query("quiet/", 0)
     assert machine.watch(query) is None
@@ -102,7 +102,7 @@ def test_watch_that_was_touched_late_does_not_read_the_log_before() -> None:
     assert counter.calls < 60
 
 
-def test_question_what_changed_costs_the_same_after_any_number_of_other_changes() -> None:
+def test_since_query_cost_is_independent_of_unrelated_changes() -> None:
     def calls(writes: int) -> int:
         machine = EdgeConfig()
         query = since_query(("site-1/", "global/"), 0)
@@ -117,7 +117,7 @@ def test_question_what_changed_costs_the_same_after_any_number_of_other_changes(
     assert calls(10) == calls(1000)
 
 
-def test_quiet_watch_that_comes_back_with_a_later_revision_reads_no_changes_of_others() -> None:
+def test_idle_watch_resumed_at_a_later_revision_scans_no_unrelated_changes() -> None:
     def calls(writes: int) -> int:
         machine, scope = EdgeConfig(), ("site-1/", "global/")
         machine.apply(client.put_command("global/fps", b"1"), AT)
@@ -132,7 +132,7 @@ def test_quiet_watch_that_comes_back_with_a_later_revision_reads_no_changes_of_o
     assert calls(10) == calls(1000)
 
 
-def test_watches_are_asked_only_when_one_of_them_may_have_news() -> None:
+def test_watches_are_polled_only_when_one_may_have_events() -> None:
     machine = EdgeConfig(EdgeConfigLimits(keep_revisions=1000))
     queries = [client.watch_query(f"site-{number}/", 0) for number in range(10)]
     asked, answered = 0, 0

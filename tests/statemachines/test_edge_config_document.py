@@ -42,7 +42,7 @@ def test_flatten_of_literals_keeps_objects_text_and_bytes() -> None:
     ]
 
 
-def test_flatten_of_settings_of_other_programs_loses_nothing() -> None:
+def test_flatten_preserves_docker_and_azure_settings() -> None:
     daemon = {"edge": {"log-driver": "json-file", "labels": {}, "exec-opts": []}}
     assert flatten(daemon) == [
         Put("edge/exec-opts", b"[]", JSON),
@@ -77,7 +77,7 @@ def test_flatten_of_settings_of_other_programs_loses_nothing() -> None:
         ('{"a": {"$text": "x", "$content_type": 1}}', "a: .content_type is not text"),
     ],
 )
-def test_parse_document_of_bad_document_names_the_culprit(text: str, culprit: str) -> None:
+def test_invalid_document_error_names_the_offending_part(text: str, culprit: str) -> None:
     with pytest.raises(RequestInvalid, match=culprit):
         parse_document(text)
 
@@ -94,7 +94,7 @@ contents = st.one_of(
 
 
 @given(entries=st.dictionaries(paths, contents, max_size=6))
-def test_export_imported_again_gives_the_same_entries(
+def test_export_and_import_round_trip(
     entries: dict[str, tuple[bytes, str]],
 ) -> None:
     items = [KeyValue(key, *entries[key], 1, 1, 1, 0) for key in sorted(entries)]

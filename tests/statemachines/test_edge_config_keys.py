@@ -10,10 +10,10 @@ from hypothesis import strategies as st
 
 from statemachines.edge_config.format import DEFAULT_LIMITS
 from statemachines.edge_config.keys import (
-    key_fault,
+    key_problem,
     parse_key,
-    path_fault,
-    prefix_fault,
+    path_problem,
+    prefix_problem,
     printable_key,
 )
 from statemachines.edge_config.kv.keys import key_to_text
@@ -22,9 +22,9 @@ from statemachines.edge_config.kv.keys import key_to_text
 @pytest.mark.parametrize(
     "key", ["site-7/fps", "$edgeAgent", "a b/ü", "-5", "x" * 1024, "/a", "/a/b"]
 )
-def test_key_as_it_should_be_has_no_fault(key: str) -> None:
-    assert key_fault(key, DEFAULT_LIMITS) is None
-    assert prefix_fault(key, DEFAULT_LIMITS) is None
+def test_valid_key_passes_validation(key: str) -> None:
+    assert key_problem(key, DEFAULT_LIMITS) is None
+    assert prefix_problem(key, DEFAULT_LIMITS) is None
 
 
 @pytest.mark.parametrize(
@@ -43,12 +43,12 @@ def test_key_as_it_should_be_has_no_fault(key: str) -> None:
         ("ü" * 1000, "the limit is 1024 bytes"),
     ],
 )
-def test_key_that_cannot_exist_is_told_with_the_one_that_was_meant(key: str, fault: str) -> None:
-    assert fault in str(key_fault(key, DEFAULT_LIMITS))
+def test_invalid_key_error_gives_the_reason_or_a_correction(key: str, fault: str) -> None:
+    assert fault in str(key_problem(key, DEFAULT_LIMITS))
 
 
 def test_path_has_no_leading_slash() -> None:
-    assert "it begins with a slash; write 'a/b'" in str(path_fault("/a/b", DEFAULT_LIMITS))
+    assert "it begins with a slash; write 'a/b'" in str(path_problem("/a/b", DEFAULT_LIMITS))
 
 
 @given(st.binary(min_size=1) | st.text("a/%\n\x85ü", min_size=1).map(str.encode), st.booleans())
@@ -59,8 +59,8 @@ def test_printable_key_has_no_control_character_and_parses_back(key: bytes, esca
 
 
 @pytest.mark.parametrize("prefix", ["", "site-7", "site-7/", "-", " ", "/", "/site-7/"])
-def test_prefix_with_which_a_key_can_begin_has_no_fault(prefix: str) -> None:
-    assert prefix_fault(prefix, DEFAULT_LIMITS) is None
+def test_valid_prefix_passes_validation(prefix: str) -> None:
+    assert prefix_problem(prefix, DEFAULT_LIMITS) is None
 
 
 @pytest.mark.parametrize(
@@ -70,7 +70,5 @@ def test_prefix_with_which_a_key_can_begin_has_no_fault(prefix: str) -> None:
         ("a\n", "control character"),
     ],
 )
-def test_prefix_with_which_no_key_can_begin_is_told_with_the_way_out(
-    prefix: str, fault: str
-) -> None:
-    assert re.search(fault, str(prefix_fault(prefix, DEFAULT_LIMITS)))
+def test_invalid_prefix_error_gives_the_reason_or_a_correction(prefix: str, fault: str) -> None:
+    assert re.search(fault, str(prefix_problem(prefix, DEFAULT_LIMITS)))

@@ -18,7 +18,7 @@ from statemachines.edge_config.machine import EdgeConfig
 from statemachines.recipes.counter import add_command
 
 SECOND = 1_000_000
-BEFORE = Stamp(1, 0, 5)
+OLD_RELEASE_STAMP = Stamp(1, 0, 5)
 """A stamp of a log in which replicas of earlier releases may take part."""
 
 
@@ -48,7 +48,7 @@ class Store:
         leases.decode_renewed(self.run(leases.renew_command(lease)))
 
     def end(self, lease: int) -> int:
-        return leases.decode_given_up(self.run(leases.end_command(lease))).deleted
+        return leases.decode_revoked(self.run(leases.end_command(lease))).deleted
 
     def write(self, *operations: Put | Delete) -> int:
         return client.decode_transaction(
@@ -72,7 +72,7 @@ def test_edge_config_is_a_timed_state_machine() -> None:
     assert isinstance(EdgeConfig(), Timed)
 
 
-def test_keys_of_a_lease_go_together_when_nobody_renews_it() -> None:
+def test_lease_expiry_deletes_its_keys_in_one_revision() -> None:
     store = Store()
     lease = store.grant(10)
     revision = store.write(Put("b", b"", lease=lease), Put("a", b"", lease=lease), Put("c", b""))
@@ -83,7 +83,7 @@ def test_keys_of_a_lease_go_together_when_nobody_renews_it() -> None:
     assert store.events(revision) == [("delete", "a", revision + 1), ("delete", "b", revision + 1)]
 
 
-def test_renewed_lease_lives_for_its_length_from_then() -> None:
+def test_renewal_restarts_the_full_ttl() -> None:
     store = Store()
     lease = store.grant(10)
     store.write(Put("a", b"", lease=lease))
@@ -97,7 +97,7 @@ def test_renewed_lease_lives_for_its_length_from_then() -> None:
     assert store.look(lease) == LeaseState(None, (), 2)
 
 
-def test_each_lease_ends_at_a_revision_of_its_own_the_earliest_first() -> None:
+def test_leases_expire_in_deadline_order_with_one_revision_each() -> None:
     store = Store()
     late, early = store.grant(10), store.grant(5)
     revision = store.write(Put("a", b"", lease=late), Put("b", b"", lease=early))
@@ -105,7 +105,7 @@ def test_each_lease_ends_at_a_revision_of_its_own_the_earliest_first() -> None:
     assert store.events(revision) == [("delete", "b", revision + 1), ("delete", "a", revision + 2)]
 
 
-def test_lease_that_is_over_is_refused_by_name_and_changes_nothing() -> None:
+def test_using_an_expired_lease_raises_lease_ended_and_changes_nothing() -> None:
     store = Store()
     lease = store.grant(1)
     store.wait(1)
@@ -122,7 +122,7 @@ def test_lease_that_is_over_is_refused_by_name_and_changes_nothing() -> None:
     assert store.end(lease) == 0  # revoking it is not an error
 
 
-def test_lease_that_is_ended_takes_its_keys_along_at_once() -> None:
+def test_revoking_a_lease_deletes_its_keys_immediately() -> None:
     store = Store()
     lease = store.grant(1000)
     store.write(Put("a", b"", lease=lease), Put("b", b"", lease=lease))
@@ -139,7 +139,7 @@ def test_lease_that_is_ended_takes_its_keys_along_at_once() -> None:
         client.transaction_command([Condition("b", "version", "==", 0)], [Put("a", b"new")]),
     ],
 )
-def test_key_that_is_written_without_the_lease_stays(command: bytes) -> None:
+def test_overwriting_a_key_without_a_lease_detaches_it(command: bytes) -> None:
     store = Store()
     lease = store.grant(1)
     store.write(Put("a", b"old", lease=lease))
@@ -151,7 +151,7 @@ def test_key_that_is_written_without_the_lease_stays(command: bytes) -> None:
 @pytest.mark.parametrize(
     "delete", [client.delete_command("a"), client.transaction_command((), [Delete("a")])]
 )
-def test_deleted_key_that_came_back_has_nothing_to_do_with_the_lease(delete: bytes) -> None:
+def test_recreated_key_is_not_attached_to_its_old_lease(delete: bytes) -> None:
     store = Store()
     lease = store.grant(1)
     store.write(Put("a", b"", lease=lease))
@@ -172,7 +172,7 @@ def test_key_moves_from_one_lease_to_another() -> None:
     assert store.keys() == []
 
 
-def test_leases_and_their_keys_have_bounds_that_are_told() -> None:
+def test_limits_on_ttl_lease_count_and_attached_keys_are_enforced() -> None:
     store = Store(EdgeConfigLimits(leases_max=2, lease_keys_max=2, lease_length_max=10 * SECOND))
     with pytest.raises(CommandFailed, match="lease too long: the limit is 10 seconds"):
         store.run(leases.grant_command(11))
@@ -189,12 +189,12 @@ def test_leases_and_their_keys_have_bounds_that_are_told() -> None:
 
 
 @pytest.mark.parametrize("seconds", [0, -1, 1e-7, float("nan"), float("inf"), 367 * 86_400])
-def test_length_that_no_lease_can_have_is_refused_before_it_is_sent(seconds: float) -> None:
+def test_invalid_ttl_is_rejected_by_the_client(seconds: float) -> None:
     with pytest.raises(client.RequestInvalid, match=r"a lease must last 0\.000001 to"):
         leases.grant_command(seconds)
 
 
-def test_numbers_of_leases_are_not_given_again_after_a_restore() -> None:
+def test_lease_ids_are_not_reused_after_a_restore() -> None:
     store = Store()
     store.grant(1)
     store.machine.skip_numbers(1000)
@@ -214,22 +214,22 @@ def test_numbers_of_leases_are_not_given_again_after_a_restore() -> None:
         ),
     ],
 )
-def test_leases_are_refused_as_by_earlier_releases_while_one_may_take_part(
+def test_lease_commands_are_rejected_while_older_replicas_may_be_members(
     command: bytes, text: str
 ) -> None:
     with pytest.raises(CommandFailed) as refused:
-        EdgeConfig().apply(command, BEFORE)
+        EdgeConfig().apply(command, OLD_RELEASE_STAMP)
     assert str(refused.value) == text
 
 
 @pytest.mark.parametrize("records", [[(1,), ("a", 1)], [(1,), (1, 5, 5), ("a", 1)]])
-def test_damaged_leases_of_a_snapshot_are_refused(records: list[tuple[object, ...]]) -> None:
+def test_snapshot_with_corrupt_lease_records_is_rejected(records: list[tuple[object, ...]]) -> None:
     head = next(read_records(EdgeConfig().snapshot()))
     with pytest.raises(SnapshotDamaged):
         EdgeConfig().restore(cut_records([head, *records]))
 
 
-def test_snapshot_of_a_store_without_leases_is_what_it_ever_was() -> None:
+def test_snapshot_format_without_leases_is_unchanged() -> None:
     store = Store()
     store.write(Put("a", b""))
     records = list(read_records(store.machine.snapshot()))
@@ -239,7 +239,7 @@ def test_snapshot_of_a_store_without_leases_is_what_it_ever_was() -> None:
 KEYS = st.sampled_from(["a", "b", "c", "d"])
 
 
-class AnyHistory(RuleBasedStateMachine):
+class LeasesMatchModel(RuleBasedStateMachine):
     """Grants, renewals, writes and time in any order, checked against a simple model."""
 
     granted = Bundle("granted")
@@ -324,9 +324,9 @@ class AnyHistory(RuleBasedStateMachine):
         assert list(self.store.machine.snapshot()) == list(self.twin.machine.snapshot())
 
 
-TestAnyHistory = AnyHistory.TestCase
+TestLeasesMatchModel = LeasesMatchModel.TestCase
 
 
-def test_command_with_a_lease_that_is_no_number_is_malformed() -> None:
+def test_non_numeric_lease_id_is_rejected() -> None:
     with pytest.raises(CommandFailed, match="malformed: the lease is not a number from 1"):
         Store().run(packb((1, 13, "1")))

@@ -69,7 +69,7 @@ conditions = st.lists(
 
 
 @dataclass
-class Twin:
+class ReferenceModel:
     """The simplest possible implementation of the configuration store."""
 
     keep: int = LIMITS.keep_revisions
@@ -171,13 +171,13 @@ class Watcher:
     is_waiting: bool = False
 
 
-class EdgeConfigAgainstTwin(RuleBasedStateMachine):
+class StoreAgainstModel(RuleBasedStateMachine):
     """Random commands, restores and watchers."""
 
     def __init__(self) -> None:
         super().__init__()
         self.machine = EdgeConfig(LIMITS)
-        self.twin = Twin()
+        self.twin = ReferenceModel()
         self.watchers: list[Watcher] = []
         self.submission: object = OpenSession(1)
         self.executor = Executor({"config": self.machine}, lambda _: [self.submission], 10, 10_000)
@@ -232,7 +232,7 @@ class EdgeConfigAgainstTwin(RuleBasedStateMachine):
 
     @rule(lease=leases)
     def end(self, lease: int) -> None:
-        ended = lease_requests.decode_given_up(self.apply(lease_requests.end_command(lease)))
+        ended = lease_requests.decode_revoked(self.apply(lease_requests.end_command(lease)))
         assert ended.deleted == self.twin.end(lease, self.slot * 10)
 
     @precondition(lambda self: self.twin.leases)
@@ -463,7 +463,7 @@ class EdgeConfigAgainstTwin(RuleBasedStateMachine):
 
 
 def test_store_agrees_with_its_model() -> None:
-    run_state_machine_as_test(EdgeConfigAgainstTwin, settings=settings(stateful_step_count=60))
+    run_state_machine_as_test(StoreAgainstModel, settings=settings(stateful_step_count=60))
 
 
 @given(
@@ -471,7 +471,7 @@ def test_store_agrees_with_its_model() -> None:
     pattern=st.sampled_from(PATTERNS),
     batch=st.integers(1, 7),
 )
-def test_watch_by_a_loop_of_long_polls_sees_every_event_once_or_is_told(
+def test_long_poll_loop_sees_every_event_once_across_compactions(
     writes: list[tuple[str, int]], pattern: str, batch: int
 ) -> None:
     machine = EdgeConfig(LIMITS)

@@ -26,7 +26,7 @@ def tiny_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(key_index, "_BLOCK_KEYS_MAX", 4)
 
 
-def change_something(machine: EdgeConfig, rng: Random, number: int) -> None:
+def apply_random_command(machine: EdgeConfig, rng: Random, number: int) -> None:
     """Write or delete some of 40 keys, compact, or change the retention."""
     key, other = (f"k{each:02}" for each in rng.sample(range(40), 2))
     commands: list[Callable[[], bytes]] = [
@@ -44,13 +44,13 @@ def change_something(machine: EdgeConfig, rng: Random, number: int) -> None:
 
 @pytest.mark.usefixtures("tiny_pieces")
 @pytest.mark.parametrize("seed", range(60))
-def test_snapshot_read_between_changes_equals_the_one_read_at_once(seed: int) -> None:
+def test_streamed_snapshot_is_unaffected_by_concurrent_writes(seed: int) -> None:
     rng = Random(seed)
     machine = EdgeConfig(LIMITS)
     reading: list[tuple[Iterator[bytes], list[bytes], list[bytes]]] = []
     whole = 0
     for number in range(400):
-        change_something(machine, rng, number)
+        apply_random_command(machine, rng, number)
         if len(reading) < 3 and rng.random() < 0.05:
             reading.append((machine.snapshot(), [], list(machine.snapshot())))
         for chunks, taken, right in list(reading):
@@ -71,7 +71,7 @@ def test_snapshot_read_between_changes_equals_the_one_read_at_once(seed: int) ->
 
 
 @pytest.mark.usefixtures("tiny_pieces")
-def test_snapshot_keeps_what_is_forgotten_only_while_it_is_read(
+def test_snapshot_capture_is_freed_once_read_or_abandoned(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     captures: list[weakref.ref[mvcc.Capture]] = []
@@ -86,7 +86,7 @@ def test_snapshot_keeps_what_is_forgotten_only_while_it_is_read(
     machine = EdgeConfig(LIMITS)
     rng = Random(1)
     for number in range(100):
-        change_something(machine, rng, number)
+        apply_random_command(machine, rng, number)
     never_read, half_read, read = (machine.snapshot() for _ in range(3))
     next(half_read)
     assert [each() is None for each in captures] == [False, False, False]
@@ -96,7 +96,7 @@ def test_snapshot_keeps_what_is_forgotten_only_while_it_is_read(
     assert [each() is None for each in captures] == [True, True, True]
 
 
-def test_snapshot_of_large_retention_settles_at_once_and_shows_no_later_retention() -> None:
+def test_started_snapshot_is_unaffected_by_later_compaction_and_retention() -> None:
     machine = EdgeConfig(EdgeConfigLimits(keep_revisions=5000))
     for number in range(3000):
         machine.apply(client.put_command(f"k{number % 7}", b"%d" % number), Stamp(1, number, 0))
@@ -109,7 +109,7 @@ def test_snapshot_of_large_retention_settles_at_once_and_shows_no_later_retentio
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_put_leaves_what_a_transaction_of_that_put_leaves(seed: int) -> None:
+def test_put_and_single_put_transaction_produce_the_same_state(seed: int) -> None:
     rng = Random(seed)
     alone, together = EdgeConfig(LIMITS), EdgeConfig(LIMITS)
     for number in range(200):

@@ -25,7 +25,7 @@ def test_key_index_of_given_keys_scans_them_in_order() -> None:
     before=st.sets(st.integers(0, 40)),
     moves=st.lists(st.tuples(st.booleans(), st.integers(0, 40)), max_size=100),
 )
-def test_key_index_captured_keeps_the_keys_of_that_moment(
+def test_key_index_capture_is_unaffected_by_later_changes(
     before: set[int], moves: list[tuple[bool, int]]
 ) -> None:
     with pytest.MonkeyPatch.context() as patch:
@@ -48,7 +48,7 @@ def test_key_index_captured_keeps_the_keys_of_that_moment(
             assert [key for block in blocks for key in block] == keys
 
 
-def test_key_index_emptied_holds_nothing_and_fills_again() -> None:
+def test_emptied_key_index_can_be_refilled() -> None:
     index = KeyIndex(["a", "b"])
     for key in ("b", "a"):
         index.remove(key)
@@ -57,7 +57,7 @@ def test_key_index_emptied_holds_nothing_and_fills_again() -> None:
     assert list(index.scan()) == ["c"]
 
 
-def test_key_index_of_rising_keys_fills_block_after_block() -> None:
+def test_ascending_inserts_fill_each_block_completely() -> None:
     index: KeyIndex[tuple[int, int]] = KeyIndex()
     for number in range(2500):
         index.add((number // 7, number))
@@ -77,7 +77,7 @@ def test_key_index_orders_by_code_points_as_utf8_does() -> None:
     moves=st.lists(st.tuples(st.booleans(), st.integers(0, 40)), max_size=200),
     start=st.integers(0, 40),
 )
-def test_key_index_after_any_moves_equals_a_sorted_list(
+def test_key_index_matches_a_sorted_list_after_random_operations(
     moves: list[tuple[bool, int]], start: int
 ) -> None:
     with pytest.MonkeyPatch.context() as patch:
@@ -112,4 +112,4 @@ def test_key_index_counts_the_smaller_keys_across_blocks() -> None:
     index = KeyIndex(list(range(0, 3000, 2)))
     for key in range(3002):
         count = min((key + 1) // 2, 1500)
-        assert index.below(key) == (count, 2 * count - 2 if count else None)
+        assert index.rank_and_predecessor(key) == (count, 2 * count - 2 if count else None)

@@ -42,7 +42,7 @@ def test_grant_enforces_the_limits_of_the_ttl_and_unique_ids():
     node.fails(types.QuotaExceeded, "grant", 5)
 
 
-def test_counter_skips_chosen_ids():
+def test_generated_lease_ids_skip_client_chosen_ids():
     node = KvNode()
     node.call("grant", 5, 1)
     node.call("revoke", 1)
@@ -66,11 +66,11 @@ def test_native_holder_of_an_ended_lease_cannot_use_a_new_lease_with_its_id():
         with pytest.raises(CommandFailed, match="has ended"):
             node.command(1, *fields)
     assert node.command(1, form.END, lease) == [2, 0]
-    assert node.ask(1, form.LEASE, lease) == [2, None, []]
+    assert node.enqueue(1, form.LEASE, lease) == [2, None, []]
     assert node.keys() == [b"a"]
 
 
-def test_outage_restarts_the_ttl_but_not_that_of_a_native_lease():
+def test_outage_restarts_the_ttl_of_etcd_leases_but_not_native_leases():
     node = leased()
     node.command(1, form.GRANT, 10 * SECOND)
     node.wait(9)
@@ -92,7 +92,7 @@ def test_lease_survives_repeated_outages_but_ends_even_if_every_tick_is_late():
     assert node.keys() == []
 
 
-def test_key_limit_of_a_lease_counts_what_the_transaction_leaves():
+def test_lease_key_limit_applies_to_the_result_of_a_transaction():
     node = KvNode(lease_keys_max=2)
     node.call("grant", 5, 1)
     for key in (b"a", b"b", b"b"):
@@ -104,13 +104,13 @@ def test_key_limit_of_a_lease_counts_what_the_transaction_leaves():
     assert node.call("time_to_live", 1, keys=True)[3] == (b"c", b"d")
 
 
-def test_native_lease_shows_on_current_keys_and_is_recorded_after_the_first_kv_command():
+def test_native_lease_appears_in_key_history_only_after_the_first_etcd_command():
     node = KvNode()
     node.command(1, form.GRANT, SECOND)
     put = (1, form.TRANSACTION, [], [(form.PUT, "a", b"", form.TEXT, 1)], [])
     node.command(*put)
     assert node.call("range", Range(b"a")).kvs[0].lease == 1
-    assert len(node.ask(3, form.GET, "a", None)[1]) == 7
+    assert len(node.enqueue(3, form.GET, "a", None)[1]) == 7
     node.call("keep_alive", 1)
     node.command(*put)
     node.wait(1)

@@ -14,12 +14,12 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, rule, run_state_machine_as_test
 
-from jepsen_like.checkers.kv_commands import Grant, Native, OnLease, encode
+from jepsen_like.checkers.kv_commands import Grant, LeaseCommand, NativeCommand, encode
 from jepsen_like.checkers.kv_leases import SECOND
 from jepsen_like.checkers.kv_model import Rejected
 from jepsen_like.checkers.kv_oracle import KvOracle, check_read
-from jepsen_like.sim.kv_requests import ENDS, KEYS, Requests
-from paxos.client.sync.wrappers import finished
+from jepsen_like.sim.kv_requests import ENDS, KEYS, RequestGenerator
+from paxos.client.sync.wrappers import run_sync
 from paxos.core.config import FEATURE_KV
 from paxos.core.state_machine import CommandFailed, Stamp
 from statemachines.common.requests import request
@@ -34,8 +34,8 @@ from statemachines.edge_config.machine import EdgeConfig
 LIMITS = EdgeConfigLimits(answer_items_max=2, answer_bytes_max=150, scan_max=3)
 PREFIXES = ("", "a", "a/", "/", "é")
 
-# ``Requests`` makes dozens of choices per request. One seed for all of them keeps Hypothesis fast,
-# and a failure still shrinks to the few steps that matter.
+# ``RequestGenerator`` makes dozens of choices per request. One seed for all of them keeps
+# Hypothesis fast, and a failure still shrinks to the few steps that matter.
 randoms = st.integers(0, 2**32).map(Random)
 
 
@@ -95,7 +95,7 @@ class StoreAgainstModel(RuleBasedStateMachine):
             if (due := each.due()) is not None and due <= now:
                 each.pass_time(at)
                 assert each.due() is None or each.due() > now
-        self.oracle.pass_time(now, self.plain)
+        self.oracle.advance_time(now, self.plain)
         return at
 
     def apply(self, commands, at=None):
@@ -104,7 +104,7 @@ class StoreAgainstModel(RuleBasedStateMachine):
         for position, command in enumerate(commands):
             before = list(self.plain.snapshot())
             response = attempt(self.plain.apply, encode(command), at.moved_to(position))
-            self.oracle.applied(command, at, response)
+            self.oracle.check_command(command, at, response)
             if isinstance(response, CommandFailed):
                 assert list(self.plain.snapshot()) == before
             responses.append(response)
@@ -123,7 +123,7 @@ class StoreAgainstModel(RuleBasedStateMachine):
 
     @rule(rng=randoms, count=st.integers(1, 8))
     def commands(self, rng, count):
-        self.apply([Requests(rng, self.model).command() for _ in range(count)])
+        self.apply([RequestGenerator(rng, self.model).command() for _ in range(count)])
 
     @rule(rng=randoms)
     def attach(self, rng):
@@ -135,22 +135,24 @@ class StoreAgainstModel(RuleBasedStateMachine):
     def pass_time(self, gap, count):
         for _ in range(count):
             at = self.next_slot(int(gap * SECOND))
-        self.apply([OnLease(requests.TIME_TO_LIVE, each) for each in self.oracle.terms], at)
+        self.apply([LeaseCommand(requests.TIME_TO_LIVE, each) for each in self.oracle.terms], at)
 
     # --- etcd's queries ---
 
     @rule(rng=randoms)
     def read(self, rng):
         for _ in range(5):
-            txn = Requests(rng, self.model).read()
+            txn = RequestGenerator(rng, self.model).read()
             check_read(self.model, txn, attempt(self.store.query, calls.read_query(txn)))
-            self.check_range(Requests(rng, self.model).range())
-        self.check_range(kv.Range(b"\0", b"\0", revision=Requests(rng, self.model).revision()))
-        status = finished(self.client.status())
+            self.check_range(RequestGenerator(rng, self.model).range())
+        self.check_range(
+            kv.Range(b"\0", b"\0", revision=RequestGenerator(rng, self.model).revision())
+        )
+        status = run_sync(self.client.status())
         assert (status.revision, status.oldest) == (self.model.revision, self.model.oldest)
 
     def check_range(self, read):
-        found = attempt(finished, self.client.range(read))
+        found = attempt(run_sync, self.client.range(read))
         try:
             assert found == self.model.run(read)
         except Rejected as rejected:
@@ -171,7 +173,7 @@ class StoreAgainstModel(RuleBasedStateMachine):
         """Fetch the next events of a watcher, and return whether it made progress."""
         key, end, after = watcher
         try:
-            found = finished(self.client.changes(key, end, after, wait=wait))
+            found = run_sync(self.client.changes(key, end, after, wait=wait))
         except BlockingIOError:
             assert not self.model.events(key, end, after, self.model.revision)
             return False
@@ -211,7 +213,7 @@ class StoreAgainstModel(RuleBasedStateMachine):
             names += items
         assert names == [[key, changed, len(value)] for key, value, _, changed, _ in expected]
         for lease in self.oracle.terms.keys() - self.oracle._reused - {-1}:
-            keys = [key for key in self.model.attached(lease) if version == 2 or nameable(key)]
+            keys = [key for key in self.model.attached_keys(lease) if version == 2 or nameable(key)]
             assert self.native(version, form.LEASE, lease)[2] == list(map(key_to_text, keys))
 
     @rule(version=st.sampled_from([1, 2]), prefix=st.sampled_from(PREFIXES))
@@ -283,14 +285,14 @@ def test_key_of_a_native_client_is_its_utf8_encoding(text):
     assert (key_to_text(text.encode()), text_to_key(text)) == (text, text.encode())
 
 
-def test_oracle_follows_leases_that_expire_together_in_a_store_that_was_never_written():
+def test_oracle_handles_simultaneous_lease_expiry_in_an_empty_store():
     store, oracle = EdgeConfig(), KvOracle()
     for position in range(2):
-        command, at = Native(form.GRANT, SECOND), Stamp(1, position, 0, 0)
+        command, at = NativeCommand(form.GRANT, SECOND), Stamp(1, position, 0, 0)
         at.feature = FEATURE_KV - 1
-        oracle.applied(command, at, store.apply(encode(command), at))
+        oracle.check_command(command, at, store.apply(encode(command), at))
     ended = []
     while (due := store.due()) is not None:
         store.pass_time(Stamp(2, 0, due, due))
-        ended += oracle.pass_time(due, store)
+        ended += oracle.advance_time(due, store)
     assert len(ended) == 2

@@ -37,7 +37,7 @@ def is_denied(cluster, name, command):
         (b"/a\xff", b"", False),
     ],
 )
-def test_range_needs_the_right_on_a_path_that_contains_all_its_keys(key, end, allowed):
+def test_range_requires_permission_on_a_path_that_contains_all_its_keys(key, end, allowed):
     cluster = users()
     for query in (
         calls.changes_query(key, end, 0),
@@ -49,7 +49,7 @@ def test_range_needs_the_right_on_a_path_that_contains_all_its_keys(key, end, al
 
 
 @pytest.mark.parametrize("kind", [Put, DeleteRange])
-def test_previous_value_needs_the_right_to_read(kind):
+def test_prev_kv_requires_read_permission(kind):
     cluster = users()
     cluster.run("bob", "config", calls.write_command(kind(b"/b")))
     assert is_denied(cluster, "bob", calls.write_command(kind(b"/b", prev_kv=True)))

@@ -80,7 +80,7 @@ def test_range_is_the_same_in_pages_and_in_a_transaction(limits, options, keys, 
 
 
 @pytest.mark.parametrize("fails_over", [False, True])
-def test_range_that_is_compacted_between_pages_starts_again_only_at_another_node(fails_over):
+def test_range_compacted_between_pages_restarts_only_after_a_failover(fails_over):
     node = filled(scan_max=2, keep_revisions=1)
     query = node.query
 
@@ -166,7 +166,7 @@ def test_nested_deletion_after_a_nested_put_gives_two_events_but_one_native_chan
     node.restart()
     events = node.call("changes", b"a", b"", 7, wait=False).events
     assert [(e.deleted, e.prev_kv.value) for e in events] == [(False, b"3"), (True, b"3")]
-    assert [item[:2] for item in node.ask(1, form.SINCE, [""], 7)[1]] == [["a", None]]
+    assert [item[:2] for item in node.enqueue(1, form.SINCE, [""], 7)[1]] == [["a", None]]
     assert node.keys(revision=7) == [b"a", b"b", b"c", b"d"]
 
 
@@ -275,7 +275,7 @@ def test_restore_from_backup_compacts_history_and_continues_above_it():
 
 
 @pytest.mark.parametrize("gone", [range(3000), range(100, 2900), range(0, 3000, 97), range(0)])
-def test_index_after_a_bulk_removal_has_the_other_keys_and_its_capture_has_all(gone):
+def test_bulk_removal_updates_the_key_index_but_not_an_earlier_capture(gone):
     index = KeyIndex(range(3000))
     capture = index.capture()
     index.remove_all(gone)

@@ -10,8 +10,8 @@ from paxos.core.state_machine import (
     FROM_FEATURE_EXACT,
     CommandFailed,
     Guarded,
-    Need,
     Ownership,
+    RequiredPermission,
     Stamp,
     WorkerNeed,
 )
@@ -26,7 +26,7 @@ from statemachines.task_log import requests as tasks
 from statemachines.task_log.machine import TaskLog
 
 FPS, CODEC = "site-7/cam-3/fps", "site-7/codec"
-READ, WRITE = Need("read", FPS), Need("write", FPS)
+READ, WRITE = RequiredPermission("read", FPS), RequiredPermission("write", FPS)
 
 
 def at(slot: int) -> Stamp:
@@ -57,22 +57,25 @@ BRANCHES = config.transaction_command(
         (
             BRANCHES,
             [
-                *(Need("read", CODEC), WRITE, Need("lease", FPS)),
-                *(Need("read", "a"), Need("write", "b")),
-                Ownership("", "lease 1", (Need("lease", FPS),)),
+                *(RequiredPermission("read", CODEC), WRITE, RequiredPermission("lease", FPS)),
+                *(RequiredPermission("read", "a"), RequiredPermission("write", "b")),
+                Ownership("", "lease 1", (RequiredPermission("lease", FPS),)),
             ],
         ),
-        (request(1, config_form.COMPACT, 1), [Need("administer")]),
-        (request(1, config_form.RETAIN, 1), [Need("administer")]),
-        (leases.grant_command(1.0), [Need("lease", None)]),
-        (add_command(FPS, 1), [Need("read", FPS), Need("write", FPS)]),
-        (leases.renew_command(1), [Need("lease", None), Need("lease", FPS)]),
-        (leases.end_command(1), [Need("lease", None), WRITE]),
-        (leases.end_command(2), [Need("lease", None)]),
+        (request(1, config_form.COMPACT, 1), [RequiredPermission("administer")]),
+        (request(1, config_form.RETAIN, 1), [RequiredPermission("administer")]),
+        (leases.grant_command(1.0), [RequiredPermission("lease", None)]),
+        (add_command(FPS, 1), [RequiredPermission("read", FPS), RequiredPermission("write", FPS)]),
+        (
+            leases.renew_command(1),
+            [RequiredPermission("lease", None), RequiredPermission("lease", FPS)],
+        ),
+        (leases.end_command(1), [RequiredPermission("lease", None), WRITE]),
+        (leases.end_command(2), [RequiredPermission("lease", None)]),
     ],
 )
-def test_command_to_the_configuration_touches_conditions_and_all_branches(
-    command: bytes, needs: list[Need]
+def test_config_command_requires_permissions_for_conditions_and_both_branches(
+    command: bytes, needs: list[RequiredPermission]
 ) -> None:
     assert list(store().command_needs(command)) == needs
 
@@ -82,31 +85,37 @@ def test_command_to_the_configuration_touches_conditions_and_all_branches(
     [
         (request(1, config_form.GET, FPS, None), [READ]),
         (request(1, config_form.HISTORY, FPS, 0, 1), [READ]),
-        (request(1, config_form.STATS), [Need("read", None)]),
-        (leases.lease_query(1), [Need("lease", None), READ]),
+        (request(1, config_form.STATS), [RequiredPermission("read", None)]),
+        (leases.lease_query(1), [RequiredPermission("lease", None), READ]),
         (
             request(1, config_form.NAMES, "site-7/", "", 9, None),
-            [Need("read", "site-7")],
+            [RequiredPermission("read", "site-7")],
         ),
         (
             request(1, config_form.DIGEST, "site-7/", "", None, None),
-            [Need("read", "site-7")],
+            [RequiredPermission("read", "site-7")],
         ),
         (
             request(1, config_form.SINCE, ["site-7/", "b/"], 0),
-            [Need("read", "site-7"), Need("read", "b")],
+            [RequiredPermission("read", "site-7"), RequiredPermission("read", "b")],
         ),
         (
             request(1, config_form.RANGE, "site-7/cam", "", None, 1, None, False),
-            [Need("read", "site-7")],
+            [RequiredPermission("read", "site-7")],
         ),
-        (request(1, config_form.RANGE, "site-7", "", None, 1, None, False), [Need("read", "")]),
-        (request(1, config_form.WATCH, "site-7/", False, 0), [Need("read", "site-7")]),
+        (
+            request(1, config_form.RANGE, "site-7", "", None, 1, None, False),
+            [RequiredPermission("read", "")],
+        ),
+        (
+            request(1, config_form.WATCH, "site-7/", False, 0),
+            [RequiredPermission("read", "site-7")],
+        ),
         (request(1, config_form.WATCH, FPS, True, 0), [READ]),
     ],
 )
-def test_query_of_the_configuration_touches_all_that_a_prefix_begins(
-    query: bytes, needs: list[Need]
+def test_config_query_requires_read_permission_on_the_enclosing_path(
+    query: bytes, needs: list[RequiredPermission]
 ) -> None:
     assert list(store().query_needs(query)) == needs
 
@@ -122,16 +131,23 @@ def log() -> TaskLog:
     return made
 
 
-CLAIM, ADMINISTER, ANYWHERE = Need("claim"), Need("administer"), Need("read", None)
-RESIZE = Need("read", "resize")
+CLAIM, ADMINISTER, ANYWHERE = (
+    RequiredPermission("claim"),
+    RequiredPermission("administer"),
+    RequiredPermission("read", None),
+)
+RESIZE = RequiredPermission("read", "resize")
 
 
 @pytest.mark.parametrize(
     ("command", "needs"),
     [
-        (tasks.submit_command([spec("t2", "print", "t1")]), [Need("submit", "print"), RESIZE]),
-        (request(1, task_form.CANCEL, "t1"), [Need("submit", "resize")]),
-        (request(1, task_form.RETRY, "none"), [Need("submit", None)]),
+        (
+            tasks.submit_command([spec("t2", "print", "t1")]),
+            [RequiredPermission("submit", "print"), RESIZE],
+        ),
+        (request(1, task_form.CANCEL, "t1"), [RequiredPermission("submit", "resize")]),
+        (request(1, task_form.RETRY, "none"), [RequiredPermission("submit", None)]),
         (request(1, task_form.CLAIM, "n", 1, 1, 1), [CLAIM]),
         (request(1, task_form.COMPLETE, "t1", 1, b""), [CLAIM]),
         (request(1, task_form.TICK), [ANYWHERE]),
@@ -139,7 +155,9 @@ RESIZE = Need("read", "resize")
         (request(1, task_form.RETAIN, 1, 1), [ADMINISTER]),
     ],
 )
-def test_command_to_the_task_log_touches_kinds_of_tasks(command: bytes, needs: list[Need]) -> None:
+def test_task_log_command_requires_permissions_by_task_kind(
+    command: bytes, needs: list[RequiredPermission]
+) -> None:
     assert list(log().command_needs(command)) == needs
 
 
@@ -149,16 +167,18 @@ def test_command_to_the_task_log_touches_kinds_of_tasks(command: bytes, needs: l
         (request(1, task_form.GET, "t1"), [RESIZE]),
         (request(1, task_form.EXPLAIN, "none"), [WorkerNeed("read")]),
         (request(1, task_form.LIST, 0, "resize", "", 0, 1), [RESIZE]),
-        (request(1, task_form.LIST, 0, "", "", 0, 1), [Need("read")]),
+        (request(1, task_form.LIST, 0, "", "", 0, 1), [RequiredPermission("read")]),
         (request(1, task_form.NODES), [WorkerNeed("read")]),
         (request(1, task_form.STATS), [ANYWHERE]),
         (request(1, task_form.WATCH, task_form.ONE_TASK, "t1", 0), [RESIZE]),
         (request(1, task_form.WATCH, task_form.WORK, "n", 1), [CLAIM]),
-        (request(1, task_form.WATCH, task_form.ONE_NODE, "n", 1), [Need("read")]),
-        (request(1, task_form.WATCH, task_form.EVERYTHING, "", 1), [Need("read")]),
+        (request(1, task_form.WATCH, task_form.ONE_NODE, "n", 1), [RequiredPermission("read")]),
+        (request(1, task_form.WATCH, task_form.EVERYTHING, "", 1), [RequiredPermission("read")]),
     ],
 )
-def test_query_of_the_task_log_touches_kinds_of_tasks(query: bytes, needs: list[Need]) -> None:
+def test_task_log_query_requires_permissions_by_task_kind(
+    query: bytes, needs: list[RequiredPermission]
+) -> None:
     assert list(log().query_needs(query)) == needs
 
 
@@ -171,7 +191,7 @@ fields = st.recursive(
 
 @pytest.mark.parametrize("machine", [store(), log()], ids=["edge configuration", "task log"])
 @given(kind=st.integers(0, 40), rest=st.lists(fields, max_size=6))
-def test_nonsense_is_refused_as_that_or_names_what_it_touches(
+def test_arbitrary_request_is_rejected_or_declares_its_permissions(
     machine: Guarded, kind: int, rest: list[object]
 ) -> None:
     for ask in (machine.command_needs, machine.query_needs):

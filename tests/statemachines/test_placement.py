@@ -102,7 +102,7 @@ def exact_terms(job: Job, node: Node, nodes: dict[str, Node]) -> tuple[Fraction,
 
 
 @given(job=jobs, nodes=nodes_of)
-def test_terms_of_a_node_are_the_exact_ones_rounded_up(job: Job, nodes: Iterable[Node]) -> None:
+def test_cost_terms_equal_the_exact_values_rounded_up(job: Job, nodes: Iterable[Node]) -> None:
     by_id = fleet(*nodes)
     for node in nodes:
         if not obstacle(job, node):
@@ -145,7 +145,7 @@ def naive_choice(job: Job, nodes: dict[str, Node], now: int, weights: Weights) -
 
 
 @given(job=jobs, nodes=nodes_of, now=st.integers(0, SECOND), weights=weights_of)
-def test_place_one_given_any_nodes_chooses_as_the_naive_twin(
+def test_place_one_matches_the_reference_implementation(
     job: Job, nodes: Iterable[Node], now: int, weights: Weights
 ) -> None:
     by_id = fleet(*nodes)
@@ -153,7 +153,7 @@ def test_place_one_given_any_nodes_chooses_as_the_naive_twin(
 
 
 @given(job=jobs, nodes=nodes_of, now=st.integers(0, SECOND), weights=weights_of)
-def test_explain_given_any_nodes_tells_of_each_once_and_begins_with_the_chosen(
+def test_explain_lists_each_node_once_with_the_chosen_node_first(
     job: Job, nodes: tuple[Node, ...], now: int, weights: Weights
 ) -> None:
     by_id = fleet(*nodes)
@@ -168,19 +168,17 @@ def test_explain_given_any_nodes_tells_of_each_once_and_begins_with_the_chosen(
 
 
 @given(job=jobs, nodes=nodes_of)
-def test_place_one_given_nodes_in_another_order_chooses_the_same(
-    job: Job, nodes: tuple[Node, ...]
-) -> None:
+def test_place_one_is_independent_of_node_order(job: Job, nodes: tuple[Node, ...]) -> None:
     assert place_one(job, fleet(*nodes), 0) == place_one(job, fleet(*reversed(nodes)), 0)
 
 
 @pytest.mark.parametrize("policy", POLICIES)
-def test_place_one_among_equals_takes_the_lexicographically_first(policy: Policy) -> None:
+def test_place_one_breaks_ties_by_node_name(policy: Policy) -> None:
     nodes = fleet(Node("b", "cloud"), Node("a10", "cloud"), Node("a9", "cloud"))
     assert place_one(Job(policy=policy), nodes, 0) == "a10"
 
 
-def test_place_one_under_latency_takes_a_deadline_to_its_data_and_the_rest_to_the_cloud() -> None:
+def test_latency_policy_runs_deadline_tasks_at_their_data_and_others_in_the_cloud() -> None:
     nodes = fleet(
         Node("cloud", "cloud", speed=10 * UNIT, delay=50_000),
         Node("edge-a", "edge", speed=UNIT, delay=1_000),
@@ -200,7 +198,7 @@ def test_place_one_under_latency_takes_a_deadline_to_its_data_and_the_rest_to_th
     assert place_one(replace(bound, deadline=0, data=""), only_edges, 0) == "edge-b"
 
 
-def test_place_one_under_cost_fills_the_cheapest_first_and_then_queues_there() -> None:
+def test_cost_policy_fills_nodes_by_price_and_then_queues_on_the_cheapest() -> None:
     nodes = fleet(
         Node("dear", "cloud", price=2 * UNIT, capacity=2 * UNIT),
         Node("cheap", "cloud", price=UNIT, capacity=UNIT),
@@ -214,21 +212,21 @@ def test_place_one_under_cost_fills_the_cheapest_first_and_then_queues_there() -
     assert went == ["cheap", "dear", "dear", "cheap"]
 
 
-def test_place_one_under_balanced_weighs_waiting_against_a_dearer_node() -> None:
+def test_balanced_policy_trades_waiting_time_against_price() -> None:
     busy = Node("a", "cloud", placed=UNIT, backlog=3 * UNIT)
     dear = Node("b", "cloud", price=2 * UNIT)
     assert place_one(Job(), fleet(busy, dear), 0) == "b"
     assert place_one(Job(), fleet(busy, dear), 0, Weights(price_weight=2 * UNIT)) == "a"
 
 
-def test_place_one_past_every_estimate_takes_who_finishes_first() -> None:
+def test_place_one_picks_the_earliest_finish_if_no_node_meets_the_deadline() -> None:
     slow = Node("a", "cloud", speed=UNIT)
     fast = Node("b", "cloud", speed=2 * UNIT, price=100 * UNIT)
     assert place_one(Job(deadline=1, policy="cost"), fleet(slow, fast), 0) == "b"
 
 
 @pytest.mark.parametrize(("deadline", "chosen"), [(2 * SECOND, "cheap"), (2 * SECOND - 1, "fast")])
-def test_place_one_just_in_time_for_the_deadline_is_not_late(deadline: int, chosen: str) -> None:
+def test_finishing_exactly_at_the_deadline_counts_as_on_time(deadline: int, chosen: str) -> None:
     nodes = fleet(Node("cheap", "cloud"), Node("fast", "cloud", speed=2 * UNIT, price=9 * UNIT))
     assert place_one(Job(deadline=deadline, policy="cost"), nodes, SECOND) == chosen
 
@@ -236,9 +234,7 @@ def test_place_one_just_in_time_for_the_deadline_is_not_late(deadline: int, chos
 @pytest.mark.parametrize(
     ("policy", "chosen"), [("cost", "b"), ("energy", "b"), ("balanced", "a"), ("latency", "b")]
 )
-def test_place_one_among_equal_costs_takes_who_finishes_first_or_the_first(
-    policy: Policy, chosen: str
-) -> None:
+def test_place_one_breaks_cost_ties_by_finish_time_or_name(policy: Policy, chosen: str) -> None:
     # The slower node's lower price exactly offsets its extra time, at 1.0 per second.
     slow = Node("a", "cloud", speed=UNIT, price=UNIT)
     fast = Node("b", "cloud", speed=2 * UNIT, price=3 * UNIT)
@@ -253,9 +249,7 @@ def test_place_one_among_equal_costs_takes_who_finishes_first_or_the_first(
     ),
     count=st.integers(0, 5),
 )
-def test_place_one_under_energy_one_by_one_reaches_the_optimum_of_all(
-    curves: list[Curve], count: int
-) -> None:
+def test_greedy_energy_policy_reaches_the_global_optimum(curves: list[Curve], count: int) -> None:
     # Whole units avoid rounding. With convex curves, the greedy choice is optimal.
     nodes = fleet(
         *(
@@ -276,7 +270,7 @@ def test_place_one_under_energy_one_by_one_reaches_the_optimum_of_all(
     assert energy(node.placed // UNIT for node in nodes.values()) == best
 
 
-def test_place_one_without_an_open_node_that_fits_finds_none() -> None:
+def test_place_one_returns_none_without_an_eligible_node() -> None:
     assert place_one(Job(), {}, 0) is None
     nodes = fleet(Node("a", "edge", closed="draining"), Node("b", "edge", capacity=UNIT // 2))
     assert place_one(Job(), nodes, 0) is None
@@ -286,7 +280,7 @@ def test_place_one_without_an_open_node_that_fits_finds_none() -> None:
     )
 
 
-def test_impossible_requirement_is_told_with_each_nodes_reason() -> None:
+def test_unsatisfiable_requirement_is_reported_with_a_reason_per_node() -> None:
     nodes = fleet(
         Node("e", "edge"),
         Node("c1", "cloud", capacity=UNIT // 4),
@@ -304,12 +298,12 @@ def test_impossible_requirement_is_told_with_each_nodes_reason() -> None:
     assert impossible(job, {}) == "", "a node that could may still come"
 
 
-def test_impossible_requirement_is_not_one_that_a_closed_or_busy_node_could_meet() -> None:
+def test_requirement_is_satisfiable_if_a_draining_or_busy_node_could_meet_it() -> None:
     assert impossible(Job(), fleet(Node("a", "edge", closed="draining", placed=9 * UNIT))) == ""
 
 
 @given(held=st.lists(st.tuples(amounts, positive)))
-def test_node_that_released_all_it_took_is_as_before(held: list[tuple[int, int]]) -> None:
+def test_releasing_all_tasks_restores_the_node_state(held: list[tuple[int, int]]) -> None:
     node = Node("a", "edge")
     for size, demand in held:
         node.take(Job(size=size, demand=demand))
@@ -319,7 +313,7 @@ def test_node_that_released_all_it_took_is_as_before(held: list[tuple[int, int]]
     assert node == Node("a", "edge")
 
 
-def test_terms_of_a_full_node_count_its_backlog_and_what_it_reports_besides() -> None:
+def test_wait_on_a_full_node_includes_its_backlog_and_reported_load() -> None:
     node = Node("a", "edge", capacity=2 * UNIT, placed=2 * UNIT, backlog=6 * UNIT)
     assert terms(Job(), node, None) == Terms(3 * SECOND, 0, SECOND, 0, 0)
     node.reported = 4 * UNIT
@@ -330,5 +324,5 @@ def test_terms_of_a_full_node_count_its_backlog_and_what_it_reports_besides() ->
     ("number", "text"),
     [(0, "0"), (1_500_000, "1.5"), (-1, "-0.000001"), (20 * UNIT, "20"), (100 * UNIT, "100")],
 )
-def test_decimal_of_micro_units_is_as_people_write_them(number: int, text: str) -> None:
+def test_decimal_formats_micro_units_without_trailing_zeros(number: int, text: str) -> None:
     assert decimal(number) == text

@@ -33,7 +33,7 @@ UNIT_COSTS = [
 Costs = Sequence[Sequence[int | None]]
 
 
-def best_of_all(costs: Costs, demands: Sequence[int], capacities: Sequence[int]) -> Assignment:
+def brute_force(costs: Costs, demands: Sequence[int], capacities: Sequence[int]) -> Assignment:
     """Try every assignment. Prefer the fewest unassigned, then the lowest cost, then the first."""
     outside = len(capacities)
     best: tuple[int, int, tuple[int, ...]] | None = None
@@ -70,40 +70,40 @@ def problems(
     return costs, demands, draw(st.lists(st.integers(0, 9), min_size=nodes, max_size=nodes))
 
 
-def test_assign_of_the_worked_example_is_as_told_and_the_best_of_all() -> None:
+def test_worked_example_gives_the_documented_optimal_assignment() -> None:
     costs = weighted_costs(SIZES, UNIT_COSTS)
     found = assign(costs, SIZES, CAPACITIES)
     assert [NODES[at] for at in found.choice if at is not None] == ["c1", "c2", "c2", "e1", "c3"]
     assert found.total == 49_500_000
-    assert found == best_of_all(costs, SIZES, CAPACITIES)
+    assert found == brute_force(costs, SIZES, CAPACITIES)
 
 
 @given(problem=problems(equal=False))
-def test_assign_of_a_small_problem_is_the_first_of_the_best_of_all(
+def test_assign_matches_brute_force_on_small_problems(
     problem: tuple[Costs, list[int], list[int]],
 ) -> None:
-    assert assign(*problem) == best_of_all(*problem)
+    assert assign(*problem) == brute_force(*problem)
 
 
 @given(problem=problems(equal=True))
-def test_assign_of_equal_demands_is_the_first_of_the_best_of_all(
+def test_assign_matches_brute_force_with_equal_demands(
     problem: tuple[Costs, list[int], list[int]],
 ) -> None:
-    assert assign(*problem) == best_of_all(*problem)
+    assert assign(*problem) == brute_force(*problem)
 
 
 @given(problem=problems(equal=False), steps=st.integers(0, 60))
-def test_assign_cut_short_keeps_the_capacities_and_is_exact_only_if_it_says_so(
+def test_truncated_search_respects_capacities_and_is_optimal_if_marked_exact(
     problem: tuple[Costs, list[int], list[int]], steps: int
 ) -> None:
     costs, demands, capacities = problem
     found = assign(costs, demands, capacities, steps_max=steps)
-    assert_sound(found, costs, demands, capacities)
+    assert_feasible(found, costs, demands, capacities)
     if found.exact:
-        assert found == best_of_all(costs, demands, capacities)
+        assert found == brute_force(costs, demands, capacities)
 
 
-def assert_sound(
+def assert_feasible(
     found: Assignment, costs: Costs, demands: Sequence[int], capacities: Sequence[int]
 ) -> None:
     room = list(capacities)
@@ -130,11 +130,11 @@ def random_problem(
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_assign_of_many_tasks_comes_near_the_cheapest_node_of_each(seed: int) -> None:
+def test_large_assignment_is_within_25_percent_of_the_lower_bound(seed: int) -> None:
     costs, demands, capacities = random_problem(seed, 120, 10, 5)
     found = assign(costs, demands, capacities)
     assert not found.exact
-    assert_sound(found, costs, demands, capacities)
+    assert_feasible(found, costs, demands, capacities)
     assert None not in found.choice
     # A lower bound, which an assignment that respects the capacities rarely reaches.
     least = sum(min(cost for cost in row if cost is not None) for row in costs)
@@ -142,22 +142,22 @@ def test_assign_of_many_tasks_comes_near_the_cheapest_node_of_each(seed: int) ->
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_assign_by_search_comes_near_the_exact_flow(seed: int) -> None:
+def test_heuristic_search_is_within_10_percent_of_the_min_cost_flow(seed: int) -> None:
     costs, demands, capacities = random_problem(seed, 60, 8, 1)
     flow = assign(costs, demands, capacities)
     assert flow.exact
-    assert_sound(flow, costs, demands, capacities)
+    assert_feasible(flow, costs, demands, capacities)
     search = assign(costs, demands, capacities, steps_max=10_000)
     assert not search.exact
     assert flow.total <= search.total <= flow.total * 11 // 10
 
 
 @pytest.mark.parametrize("steps", [0, 1_000])
-def test_assign_from_a_start_is_not_worse_and_keeps_it_without_steps(steps: int) -> None:
+def test_assign_improves_an_initial_solution_or_keeps_it_with_zero_steps(steps: int) -> None:
     costs, demands, capacities = random_problem(4, 40, 5, 3)
     start = assign(costs, demands, capacities, steps_max=200)
     found = assign(costs, demands, capacities, steps, start.choice)
-    assert_sound(found, costs, demands, capacities)
+    assert_feasible(found, costs, demands, capacities)
     assert None not in found.choice
     if steps:
         assert found.total < start.total
@@ -165,7 +165,7 @@ def test_assign_from_a_start_is_not_worse_and_keeps_it_without_steps(steps: int)
         assert found == start
 
 
-def test_assign_with_nothing_to_choose_is_empty_or_leaves_out() -> None:
+def test_assign_handles_empty_and_unassignable_inputs() -> None:
     assert assign([], [], [UNIT]) == Assignment((), 0, exact=True)
     assert assign([[]], [1], []) == Assignment((None,), 0, exact=True)
     assert assign([[None], [3]], [1, 1], [5]) == Assignment((None, 0), 3, exact=True)
@@ -173,7 +173,7 @@ def test_assign_with_nothing_to_choose_is_empty_or_leaves_out() -> None:
         assign([[1]], [0], [1])
 
 
-def test_assign_never_starts_a_search_that_could_not_end() -> None:
+def test_assign_skips_the_exact_search_above_the_task_limit() -> None:
     tasks = EXACT_TASKS_MAX + 1
     costs, demands, capacities = random_problem(1, tasks, 2, 3)
     assert not assign(costs, demands, capacities, steps_max=10**9).exact

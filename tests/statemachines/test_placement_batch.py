@@ -102,7 +102,7 @@ def test_place_many_of_one_task_chooses_as_well_as_place_one(
 
 
 @given(jobs=st.lists(jobs_of, max_size=8), nodes=fleets())
-def test_place_many_chooses_open_nodes_that_can_run_the_task_wherever_there_are_any(
+def test_place_many_picks_an_eligible_node_whenever_one_exists(
     jobs: list[Job], nodes: dict[str, Node]
 ) -> None:
     before = deepcopy(nodes)
@@ -140,7 +140,7 @@ def price_of(jobs: Sequence[Job], nodes: dict[str, Node], chosen: Sequence[str |
     seats=st.integers(1, 5),
     labelled=st.integers(0, 31),
 )
-def test_place_many_with_room_for_all_costs_as_little_as_the_best_of_all(
+def test_place_many_with_enough_capacity_matches_the_brute_force_cost(
     sizes: list[int], prices: list[int], seats: int, labelled: int
 ) -> None:
     # Whole units avoid rounding. Under `cost`, no task waits while there is free capacity.
@@ -168,7 +168,7 @@ def test_place_many_with_room_for_all_costs_as_little_as_the_best_of_all(
         assert price_of(jobs, nodes, place_many(jobs, nodes, 0)) == min(totals)
 
 
-def test_place_many_gives_the_only_cheap_node_to_whom_it_spares_most() -> None:
+def test_place_many_gives_the_cheap_node_to_the_task_that_saves_most() -> None:
     nodes = {
         "cheap": Node("cheap", "cloud", price=UNIT),
         "dear": Node("dear", "cloud", price=3 * UNIT),
@@ -178,12 +178,12 @@ def test_place_many_gives_the_only_cheap_node_to_whom_it_spares_most() -> None:
     assert place_many(jobs, nodes, 0) == ["dear", "cheap"]
 
 
-def test_place_many_beyond_the_room_waits_rather_than_goes_where_it_costs_more() -> None:
+def test_place_many_queues_tasks_when_waiting_is_cheaper_than_another_node() -> None:
     nodes = {"far": Node("far", "cloud", delay=1000 * SECOND), "near": Node("near", "edge")}
     assert place_many([Job(), Job(), Job()], nodes, 0) == ["near"] * 3
 
 
-def test_place_many_keeps_from_others_the_room_of_a_task_that_is_late_everywhere() -> None:
+def test_place_many_reserves_capacity_for_a_task_that_is_late_on_every_node() -> None:
     nodes = {
         "fast": Node("fast", "cloud", speed=2 * UNIT),
         "slow": Node("slow", "cloud", speed=UNIT * 5 // 4),
@@ -193,7 +193,7 @@ def test_place_many_keeps_from_others_the_room_of_a_task_that_is_late_everywhere
 
 
 @pytest.mark.parametrize("policy", POLICIES)
-def test_place_many_with_a_deadline_takes_a_dearer_node_that_is_in_time(
+def test_place_many_picks_a_costlier_node_to_meet_a_deadline(
     policy: Policy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(placement_batch, "_ASSIGN_CELLS_MAX", -1)
@@ -212,7 +212,7 @@ def test_place_many_with_a_deadline_takes_a_dearer_node_that_is_in_time(
 @pytest.mark.parametrize(
     ("policy", "chosen"), [("cost", "b"), ("energy", "b"), ("balanced", "a"), ("latency", "b")]
 )
-def test_place_many_among_equal_costs_takes_who_finishes_first_or_the_first(
+def test_place_many_breaks_cost_ties_by_finish_time_or_name(
     policy: Policy, chosen: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(placement_batch, "_ASSIGN_CELLS_MAX", -1)
@@ -264,7 +264,7 @@ def random_jobs(rng: random.Random, count: int, policy: Policy) -> list[Job]:
     ),
     drawn=st.lists(st.tuples(st.integers(0, 6), st.integers(1, 3)), max_size=8),
 )
-def test_place_many_of_any_tasks_never_costs_more_than_one_by_one(
+def test_place_many_never_costs_more_than_sequential_placement(
     nodes: list[tuple[int, int, int]], drawn: list[tuple[int, int]]
 ) -> None:
     # Use units that are exact in both methods, or only one of them might see a tie.
@@ -281,7 +281,7 @@ def test_place_many_of_any_tasks_never_costs_more_than_one_by_one(
 
 
 @pytest.mark.parametrize("policy", ["balanced", "latency", "cost"])
-def test_place_many_with_room_for_all_costs_less_than_one_by_one(policy: Policy) -> None:
+def test_place_many_with_enough_capacity_beats_sequential_placement(policy: Policy) -> None:
     together = alone = 0
     for seed in range(5):
         rng = random.Random(seed)
@@ -293,7 +293,7 @@ def test_place_many_with_room_for_all_costs_less_than_one_by_one(policy: Policy)
 
 
 @pytest.mark.parametrize("policy", POLICIES)
-def test_place_many_where_tasks_must_wait_chooses_as_one_by_one(policy: Policy) -> None:
+def test_place_many_under_overload_matches_sequential_placement(policy: Policy) -> None:
     rng = random.Random(3)
     nodes = random_fleet(rng, 5)
     jobs = random_jobs(rng, 60, policy)
@@ -328,7 +328,7 @@ def calls_of(run: Callable[[], object]) -> int:
 
 
 @pytest.mark.parametrize("policy", POLICIES)
-def test_place_many_of_more_tasks_or_nodes_does_no_more_calls_for_each(policy: Policy) -> None:
+def test_place_many_call_count_is_linear_in_the_tasks(policy: Policy) -> None:
     rng = random.Random(1)
     jobs = random_jobs(rng, 1000, policy)
     nodes = random_fleet(rng, 100)
@@ -338,7 +338,7 @@ def test_place_many_of_more_tasks_or_nodes_does_no_more_calls_for_each(policy: P
     assert few < 500 * 60
 
 
-def test_place_many_of_few_tasks_asks_for_the_optimum_and_of_many_does_not(
+def test_place_many_uses_the_optimizer_only_for_small_batches(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     asked: list[int] = []

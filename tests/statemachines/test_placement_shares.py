@@ -42,7 +42,7 @@ def energy(nodes: Sequence[Node], shares: Sequence[int], *, idle_is_free: bool) 
     return total
 
 
-def best_of_all(
+def brute_force_minimum(
     load: int, nodes: Sequence[Node], cost: Callable[[Sequence[int]], Fraction]
 ) -> Fraction:
     splits = product(*(range(node.capacity + 1) for node in nodes))
@@ -58,7 +58,7 @@ def valid(load: int, nodes: Sequence[Node], shares: dict[str, int]) -> bool:
     ("capacities", "shares", "total"),
     [((10, 20), (10, 10), 3_000_000), ((30, 20), (20, 0), 2_000_000)],
 )
-def test_split_by_cost_of_the_worked_example_is_as_told(
+def test_split_by_cost_matches_the_worked_example(
     capacities: tuple[int, int], shares: tuple[int, int], total: int
 ) -> None:
     nodes = [
@@ -70,7 +70,7 @@ def test_split_by_cost_of_the_worked_example_is_as_told(
     assert split.total == total
 
 
-def test_split_at_equal_prices_or_curves_gives_the_first_nodes_more() -> None:
+def test_split_breaks_ties_by_node_name() -> None:
     nodes = [
         Node(id_, "cloud", capacity=capacity * UNIT, price=UNIT, curve=Curve(0, UNIT, 0))
         for id_, capacity in [("b", 1), ("a", 2), ("c", 1)]
@@ -80,7 +80,7 @@ def test_split_at_equal_prices_or_curves_gives_the_first_nodes_more() -> None:
     assert split_by_energy(3 * UNIT, nodes).shares == expected
 
 
-def test_split_by_energy_of_the_worked_example_is_as_told() -> None:
+def test_split_by_energy_matches_the_worked_example() -> None:
     curve = Curve(10_000, 100_000, 10_000)
     nodes = [Node(f"n{number}", "edge", capacity=2 * UNIT, curve=curve) for number in (1, 2, 3)]
     split = split_by_energy(1_600_000, nodes)
@@ -93,9 +93,7 @@ def test_split_by_energy_of_the_worked_example_is_as_told() -> None:
 
 
 @given(load=shares_of_load, nodes=tiny_nodes)
-def test_split_by_cost_costs_as_little_as_the_best_of_all_splits(
-    load: int, nodes: list[Node]
-) -> None:
+def test_split_by_cost_matches_brute_force(load: int, nodes: list[Node]) -> None:
     assume(load <= sum(node.capacity for node in nodes))
 
     def price(shares: Sequence[int]) -> Fraction:
@@ -104,11 +102,13 @@ def test_split_by_cost_costs_as_little_as_the_best_of_all_splits(
 
     split = split_by_cost(load, nodes)
     assert valid(load, nodes, split.shares)
-    assert price([split.shares[node.id] for node in nodes]) == best_of_all(load, nodes, price)
+    assert price([split.shares[node.id] for node in nodes]) == brute_force_minimum(
+        load, nodes, price
+    )
 
 
 @given(load=shares_of_load, nodes=tiny_nodes, idle_is_free=st.booleans())
-def test_split_by_energy_takes_as_little_as_the_best_of_all_splits(
+def test_split_by_energy_matches_brute_force(
     load: int, nodes: list[Node], idle_is_free: bool
 ) -> None:
     assume(load <= sum(node.capacity for node in nodes))
@@ -120,7 +120,7 @@ def test_split_by_energy_takes_as_little_as_the_best_of_all_splits(
     assert split.exact
     assert valid(load, nodes, split.shares)
     exact = taken([split.shares[node.id] for node in nodes])
-    assert exact == best_of_all(load, nodes, taken)
+    assert exact == brute_force_minimum(load, nodes, taken)
     assert 0 <= split.total - exact < 1
 
 
@@ -130,7 +130,7 @@ def test_split_by_energy_takes_as_little_as_the_best_of_all_splits(
 )
 @example(drawn=[(7, 14), (5, 6), (9, 8), (4, 5)], part=Fraction(5, 25))
 @example(drawn=[(3, 12), (4, 2), (1, 3), (2, 0), (6, 15), (3, 14)], part=Fraction(8, 19))
-def test_split_by_energy_with_idle_alone_switches_on_the_cheapest_that_suffice(
+def test_split_with_only_idle_power_picks_the_cheapest_sufficient_nodes(
     drawn: list[tuple[int, int]], part: Fraction
 ) -> None:
     # This is a knapsack problem, which no heuristic solves, so it tests the search.
@@ -166,7 +166,7 @@ real_nodes = st.lists(
 
 
 @given(nodes=real_nodes, part=st.fractions(0, 1))
-def test_split_by_energy_at_real_sizes_gains_nothing_by_moving_a_micro_unit(
+def test_split_by_energy_is_locally_optimal_at_realistic_sizes(
     nodes: list[Node], part: Fraction
 ) -> None:
     # The energy is convex, so a split that no pairwise exchange improves is optimal.
@@ -194,7 +194,7 @@ def test_split_by_energy_at_real_sizes_gains_nothing_by_moving_a_micro_unit(
 
 
 @pytest.mark.parametrize("idle_is_free", [False, True])
-def test_split_by_energy_of_nodes_in_another_order_is_the_same(idle_is_free: bool) -> None:
+def test_split_by_energy_is_independent_of_node_order(idle_is_free: bool) -> None:
     nodes = [
         Node(f"n{number}", "edge", capacity=UNIT, curve=Curve(number % 3, 5 - number % 2, number))
         for number in range(6)
@@ -204,7 +204,7 @@ def test_split_by_energy_of_nodes_in_another_order_is_the_same(idle_is_free: boo
 
 
 @pytest.mark.costly
-def test_split_by_energy_of_many_alike_nodes_is_exact_within_its_steps() -> None:
+def test_split_across_many_identical_nodes_is_exact_within_the_step_limit() -> None:
     curve = Curve(10_000, 100_000, 10_000)
     nodes = [Node(f"n{number:02}", "edge", capacity=2 * UNIT, curve=curve) for number in range(40)]
     split = split_by_energy(10 * UNIT, nodes, idle_is_free=True)
@@ -214,7 +214,7 @@ def test_split_by_energy_of_many_alike_nodes_is_exact_within_its_steps() -> None
     assert list(split.shares.values()).count(UNIT) == 10
 
 
-def test_split_by_energy_cut_short_says_so_and_is_still_a_split() -> None:
+def test_truncated_energy_search_returns_a_valid_split_marked_inexact() -> None:
     nodes = [
         Node(
             f"n{number}", "edge", capacity=(3 + number) * UNIT, curve=Curve(number, 7, 91 * number)
@@ -228,7 +228,9 @@ def test_split_by_energy_cut_short_says_so_and_is_still_a_split() -> None:
 
 
 @pytest.mark.parametrize("split", [split_by_cost, split_by_energy])
-def test_split_of_what_no_split_can_be_is_refused(split: Callable[..., object]) -> None:
+def test_split_rejects_excess_load_negative_load_and_duplicate_nodes(
+    split: Callable[..., object],
+) -> None:
     node = Node("a", "edge", capacity=UNIT)
     with pytest.raises(LoadTooLarge, match=r"the load 1\.5 is above the capacity of all nodes, 1$"):
         split(1_500_000, [node])

@@ -54,7 +54,7 @@ def test_history_of_one_large_key_is_limited_in_bytes_by_default():
         store.query(config.get_query("model", 1))
 
 
-def test_history_is_not_trimmed_below_feature_level_5_and_is_by_the_first_write_after():
+def test_history_quota_applies_from_the_first_write_at_feature_level_5():
     store, put = limited(EdgeConfig, history=10_000), config.put_command("k", bytes(1000))
     for _ in range(50):
         store.apply(put, at(4))
@@ -100,7 +100,7 @@ def full_store():
 
 
 @pytest.mark.parametrize("command", GROWING)
-def test_full_store_refuses_growth_unchanged_until_data_is_deleted(command):
+def test_full_store_rejects_growth_until_data_is_deleted(command):
     store = full_store()
     before = list(store.snapshot())
     with pytest.raises(CommandFailed, match=r"quota exceeded.*2000 bytes.*paxos quota"):

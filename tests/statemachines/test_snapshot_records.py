@@ -24,16 +24,14 @@ def cut_small(source: list[tuple[Any, ...]], size: int) -> list[bytes]:
 
 
 @given(source=records, size=st.integers(5, 60))
-def test_records_cut_into_chunks_of_any_size_come_back(
-    source: list[tuple[Any, ...]], size: int
-) -> None:
+def test_records_round_trip_at_any_chunk_size(source: list[tuple[Any, ...]], size: int) -> None:
     chunks = cut_small(source, size)
     assert max(map(len, chunks)) <= size
     assert list(read_records(chunks)) == source
 
 
 @given(source=records, size=st.integers(5, 60), data=st.data())
-def test_records_without_their_last_chunks_are_refused(
+def test_truncated_snapshot_is_rejected(
     source: list[tuple[Any, ...]], size: int, data: st.DataObject
 ) -> None:
     chunks = cut_small(source, size)
@@ -43,7 +41,7 @@ def test_records_without_their_last_chunks_are_refused(
 
 
 @given(source=records, size=st.integers(5, 60), data=st.data())
-def test_records_with_a_chunk_too_many_or_out_of_place_are_refused(
+def test_duplicated_chunk_is_rejected_at_any_position(
     source: list[tuple[Any, ...]], size: int, data: st.DataObject
 ) -> None:
     chunks = cut_small(source, size)
@@ -53,7 +51,7 @@ def test_records_with_a_chunk_too_many_or_out_of_place_are_refused(
         list(read_records([*chunks[:put], chunks[taken], *chunks[put:]]))
 
 
-def test_records_that_are_sound_chunks_but_no_records_are_refused() -> None:
+def test_malformed_records_with_a_valid_checksum_are_rejected() -> None:
     for body in (b"\xc1", b"\x01\x00", b"\xa1k\x00", b"\x90", b"\x90\x01\x90"):
         chunk = zlib.crc32(body).to_bytes(4, "big") + body
         with pytest.raises(SnapshotDamaged):

@@ -55,7 +55,7 @@ def edge_config_exercise() -> Exercise:
 
 
 @pytest.mark.slow
-def test_edge_config_keeps_the_state_machine_contract() -> None:
+def test_edge_config_passes_the_conformance_suite() -> None:
     check_state_machine("statemachines.edge_config:EdgeConfig", edge_config_exercise())
 
 
@@ -206,7 +206,7 @@ class ClearsOnRestore(Words):
         super().restore(chunks)
 
 
-class CutsByHistory(Register):
+class RechunksAfterRestore(Register):
     """After a restore, its snapshot has the same bytes but other chunk boundaries."""
 
     pieces: tuple[bytes, ...] = (b"0",)
@@ -275,16 +275,16 @@ class AnswersDifferently(Register):
         return b"%d" % self.asked
 
 
-def test_sound_register_passes_every_check() -> None:
+def test_correct_register_passes_every_check() -> None:
     check_state_machine(f"{__name__}:Register", Exercise(COMMANDS, [b"get", b"nonsense"]))
 
 
-def test_results_that_differ_between_instances_are_found() -> None:
+def test_suite_detects_results_that_differ_between_instances() -> None:
     with pytest.raises(StateMachineBroken, match="command 0 gave"):
         check_results_equal(CountsInstances, COMMANDS)
 
 
-class Together(Register):
+class Batching(Register):
     """Applies a batch with the same results as individual commands."""
 
     def apply(self, command: bytes, at: Stamp) -> bytes:
@@ -300,50 +300,50 @@ class Together(Register):
         return given
 
 
-class TogetherOtherwise(Together):
-    apply = Together.apply  # both methods must be defined in the same class
+class BatchesInReverse(Batching):
+    apply = Batching.apply  # both methods must be defined in the same class
 
     def apply_all(self, commands: Sequence[bytes], at: Stamp) -> list[bytes | Exception]:
         return super().apply_all(commands[::-1], at)[::-1]
 
 
-def test_commands_that_do_otherwise_together_are_found() -> None:
-    check_batches_alike(Together, COMMANDS)
+def test_suite_detects_batch_results_that_differ_from_sequential_results() -> None:
+    check_batches_alike(Batching, COMMANDS)
     with pytest.raises(StateMachineBroken, match="but one by one"):
-        check_batches_alike(TogetherOtherwise, COMMANDS)
+        check_batches_alike(BatchesInReverse, COMMANDS)
 
 
-def test_machine_with_an_apply_of_its_own_is_given_one_command_at_a_time() -> None:
-    class Louder(Together):
+def test_overriding_apply_disables_inherited_batching() -> None:
+    class Louder(Batching):
         def apply(self, command: bytes, at: Stamp) -> bytes:
             return super().apply(command, at).upper()
 
-    assert batched(Together()) is not None
+    assert batched(Batching()) is not None
     assert batched(Louder()) is None
 
 
-def test_results_that_depend_on_the_hash_seed_are_found() -> None:
+def test_suite_detects_results_that_depend_on_the_hash_seed() -> None:
     with pytest.raises(StateMachineBroken, match="command 0 differs under another hash seed"):
         check_environment_ignored(f"{__name__}:ShowsHashes", COMMANDS)
 
 
-def test_machine_that_cannot_run_on_its_own_is_reported_with_its_error() -> None:
+def test_suite_reports_a_machine_that_cannot_be_imported() -> None:
     with pytest.raises(StateMachineBroken, match="ModuleNotFoundError"):
         check_environment_ignored("no_such_module:Machine", COMMANDS)
 
 
 @pytest.mark.parametrize("machine", [KeepsOldState, ForgetsCount])
-def test_snapshot_that_is_not_the_whole_state_is_found(machine: type[Register]) -> None:
+def test_suite_detects_a_snapshot_that_does_not_round_trip(machine: type[Register]) -> None:
     with pytest.raises(StateMachineBroken, match="restore"):
         check_snapshot_round_trip(machine, COMMANDS)
 
 
-def test_snapshot_that_moves_with_later_commands_is_found() -> None:
+def test_suite_detects_a_snapshot_that_includes_later_commands() -> None:
     with pytest.raises(StateMachineBroken, match="includes commands applied after"):
         check_snapshot_stands_still(SnapshotsLate, COMMANDS)
 
 
-def test_snapshot_that_copies_and_encodes_later_stands_still() -> None:
+def test_suite_accepts_a_snapshot_that_copies_eagerly_and_encodes_lazily() -> None:
     check_snapshot_stands_still(Words, WORDS)
 
 
@@ -358,42 +358,46 @@ def test_snapshot_that_copies_and_encodes_later_stands_still() -> None:
         (ClearsOnRestore, "changes with a restore"),
     ],
 )
-def test_snapshot_that_is_copied_wrongly_is_found(machine: type[Words], found: str) -> None:
+def test_suite_detects_a_snapshot_that_shares_mutable_state(
+    machine: type[Words], found: str
+) -> None:
     with pytest.raises(StateMachineBroken, match=found):
         check_snapshot_stands_still(machine, WORDS)
 
 
-def test_snapshot_cut_at_other_places_after_a_restore_is_found() -> None:
+def test_suite_detects_chunk_boundaries_that_change_after_a_restore() -> None:
     with pytest.raises(StateMachineBroken, match="a restored machine has a different snapshot"):
-        check_snapshot_round_trip(CutsByHistory, COMMANDS)
+        check_snapshot_round_trip(RechunksAfterRestore, COMMANDS)
 
 
 @pytest.mark.parametrize("machine", [EmptiesChunks, HoldsChunks])
-def test_restore_that_changes_or_keeps_its_argument_is_found(machine: type[Register]) -> None:
+def test_suite_detects_a_restore_that_mutates_or_retains_its_argument(
+    machine: type[Register],
+) -> None:
     with pytest.raises(StateMachineBroken, match="list of chunks"):
         check_arguments_untouched(machine, COMMANDS)
 
 
-def test_failed_command_that_changed_the_state_is_found() -> None:
+def test_suite_detects_a_failed_command_that_changes_the_state() -> None:
     with pytest.raises(StateMachineBroken, match="command 1 failed and changed the state"):
         check_failures_change_nothing(ChangesAndFails, COMMANDS)
 
 
-def test_malformed_command_that_raises_another_error_is_found() -> None:
+def test_suite_detects_a_wrong_exception_for_a_malformed_command() -> None:
     with pytest.raises(StateMachineBroken, match="raised UnicodeDecodeError"):
         check_malformed_refused(RaisesOthers, COMMANDS, [b"\xff"])
 
 
-def test_malformed_query_that_is_answered_is_found() -> None:
+def test_suite_detects_a_malformed_query_that_is_accepted() -> None:
     with pytest.raises(StateMachineBroken, match="was accepted"):
         check_malformed_refused(TakesAnything, COMMANDS, [b"\xff"])
 
 
-def test_query_that_changes_the_state_is_found() -> None:
+def test_suite_detects_a_query_that_changes_the_state() -> None:
     with pytest.raises(StateMachineBroken, match="query 0 changed the state"):
         check_queries_change_nothing(CountsQueries, COMMANDS, [b"get"])
 
 
-def test_query_that_answers_differently_the_second_time_is_found() -> None:
+def test_suite_detects_a_nondeterministic_query() -> None:
     with pytest.raises(StateMachineBroken, match="query 0 gave"):
         check_queries_change_nothing(AnswersDifferently, COMMANDS, [b"get"])

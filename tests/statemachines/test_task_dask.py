@@ -16,7 +16,7 @@ from statemachines.task_log.format import MICRO, Task
 from statemachines.task_log.requests import node_spec, task_spec
 from statemachines.worker.handlers import Job, in_executor
 from statemachines.worker.worker import TaskWorker, WorkerBroken
-from tests.statemachines.one_replica import Link, OneReplica
+from tests.statemachines.one_replica import FakeConnection, FakeReplica
 
 # Dask's own warnings differ between its releases.
 pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.filterwarnings("default")]
@@ -24,7 +24,7 @@ pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.filterwarning
 TASKS = 12
 
 
-def work_elsewhere(job: Job) -> bytes:
+def square_in_dask(job: Job) -> bytes:
     if job.payload == b"raise":
         raise ValueError(f"attempt {job.attempt} of {job.id}")
     return b"%d %d %s" % (os.getpid(), int(job.payload) ** 2, b"".join(job.inputs.values()))
@@ -61,12 +61,12 @@ async def finished(log: TaskLogClient, *names: str) -> list[Task]:
     return tasks
 
 
-def test_tasks_of_a_dask_cluster_run_in_its_processes_and_report_each_result(
+def test_tasks_run_in_dask_processes_and_report_their_results(
     dask: Executor,
 ) -> None:
     async def scenario() -> None:
-        replica = OneReplica()
-        log = TaskLogClient(Link(replica))
+        replica = FakeReplica()
+        log = TaskLogClient(FakeConnection(replica))
         names = [f"t{number}" for number in range(TASKS)]
         await log.submit(
             [
@@ -76,8 +76,8 @@ def test_tasks_of_a_dask_cluster_run_in_its_processes_and_report_each_result(
             ]
         )
         node = node_spec("dask-1", "cloud", lease=30 * MICRO, capacity=4 * MICRO)
-        handlers = {"square": in_executor(dask, work_elsewhere)}
-        worker = TaskWorker(TaskLogClient(Link(replica)), node, handlers)
+        handlers = {"square": in_executor(dask, square_in_dask)}
+        worker = TaskWorker(TaskLogClient(FakeConnection(replica)), node, handlers)
         with trio.fail_after(60):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(worker.run)
@@ -93,12 +93,12 @@ def test_tasks_of_a_dask_cluster_run_in_its_processes_and_report_each_result(
     trio.run(scenario)
 
 
-def test_dask_cluster_that_is_gone_costs_no_task_an_attempt(distributed: Any) -> None:
+def test_closed_dask_cluster_consumes_no_task_attempts(distributed: Any) -> None:
     def work(_job: Job) -> bytes:
         return b"done"
 
     async def scenario(client, cluster) -> None:
-        log = TaskLogClient(Link(OneReplica()))
+        log = TaskLogClient(FakeConnection(FakeReplica()))
         node = node_spec("dask-1", "cloud", lease=30 * MICRO, capacity=4 * MICRO)
         with client.get_executor() as executor:
             worker = TaskWorker(log, node, {"work": in_executor(executor, work)})

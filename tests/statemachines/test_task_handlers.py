@@ -25,12 +25,12 @@ def job(payload: bytes = b"7") -> Job:
     return Job("t", "square", payload, attempt=1, token=5, inputs={"before": b"input"}, node="n")
 
 
-async def told_nobody(_data: bytes) -> bool:
+async def drop_progress(_data: bytes) -> bool:
     await trio.lowlevel.checkpoint()
     return False
 
 
-def work(tell: Callable[[bytes], Awaitable[bool]] = told_nobody) -> Work:
+def work(tell: Callable[[bytes], Awaitable[bool]] = drop_progress) -> Work:
     return Work(job(), tell)
 
 
@@ -52,19 +52,19 @@ def test_job_run_in_another_process_returns_its_result() -> None:
     assert int(process) != os.getpid()
 
 
-def test_job_that_an_executor_fails_raises_what_it_raised() -> None:
+def test_executor_handler_propagates_the_exception_of_the_job() -> None:
     with ThreadPoolExecutor(1) as executor, pytest.raises(TaskFailed, match="not t"):
         trio.run(in_executor(executor, refuse), work())
 
 
-def test_job_given_to_an_executor_that_was_shut_down_finds_it_broken() -> None:
+def test_shut_down_executor_raises_broken_executor() -> None:
     executor = ThreadPoolExecutor(1)
     executor.shutdown()
     with pytest.raises(BrokenExecutor, match="after shutdown"):
         trio.run(in_executor(executor, square), work())
 
 
-class Held(Executor):
+class ManualExecutor(Executor):
     """An executor whose futures the test completes."""
 
     def __init__(self) -> None:
@@ -76,20 +76,20 @@ class Held(Executor):
         return future
 
 
-class CutOff(Executor):
+class DisconnectedExecutor(Executor):
     """An executor that has lost its scheduler, and raises its own error type."""
 
     def submit(self, *_arguments: object, **_named: object) -> Future[bytes]:  # type: ignore[override]
         raise Exception("Tried to submit to a closed client")
 
 
-def test_job_given_to_an_executor_that_is_cut_off_finds_it_broken() -> None:
+def test_disconnected_executor_raises_broken_executor() -> None:
     with pytest.raises(BrokenExecutor, match="closed client"):
-        trio.run(in_executor(CutOff(), square), work())
+        trio.run(in_executor(DisconnectedExecutor(), square), work())
 
 
-def test_job_that_an_executor_gives_up_finds_it_broken() -> None:
-    held = Held()
+def test_job_canceled_by_the_executor_raises_broken_executor() -> None:
+    held = ManualExecutor()
 
     async def act() -> None:
         async with trio.open_nursery() as nursery:
@@ -109,14 +109,14 @@ async def cancelled(handle: Handler, begun: Callable[[], Awaitable[None]]) -> No
         nursery.cancel_scope.cancel()
 
 
-def test_job_cancelled_before_the_executor_began_it_is_taken_back() -> None:
-    held = Held()
+def test_canceling_a_queued_job_cancels_its_future() -> None:
+    held = ManualExecutor()
     trio.run(cancelled, in_executor(held, square), trio.testing.wait_all_tasks_blocked)
     assert [future.cancelled() for future in held.futures] == [True]
 
 
-def test_job_cancelled_after_the_executor_began_it_is_waited_for_by_nobody() -> None:
-    held = Held()
+def test_canceling_a_running_job_does_not_wait_for_it() -> None:
+    held = ManualExecutor()
 
     async def begun() -> None:
         await trio.testing.wait_all_tasks_blocked()
@@ -126,7 +126,7 @@ def test_job_cancelled_after_the_executor_began_it_is_waited_for_by_nobody() -> 
     held.futures[0].set_result(b"late")  # its callback has no loop to wake, and must not fail
 
 
-def test_function_in_a_thread_tells_progress_and_returns() -> None:
+def test_thread_handler_reports_progress_and_returns_its_result() -> None:
     told: list[bytes] = []
 
     async def tell(data: bytes) -> bool:
@@ -143,7 +143,7 @@ def test_function_in_a_thread_tells_progress_and_returns() -> None:
     assert int(result) != threading.get_ident()
 
 
-def test_functions_in_threads_beyond_their_bound_wait_for_one() -> None:
+def test_thread_handler_respects_its_thread_limit() -> None:
     running: list[int] = []
     most = 0
     lock = threading.Lock()
@@ -169,7 +169,7 @@ def test_functions_in_threads_beyond_their_bound_wait_for_one() -> None:
     assert most == 2
 
 
-def test_function_in_a_thread_whose_claim_is_lost_can_see_it() -> None:
+def test_thread_handler_can_observe_cancellation() -> None:
     begun, seen = threading.Event(), threading.Event()
 
     def function(_given: Work) -> bytes:

@@ -33,7 +33,7 @@ def test_task_log_is_a_watchable_state_machine_without_inheriting() -> None:
     assert TaskLog.__mro__ == (TaskLog, object)
 
 
-def test_task_log_with_more_dependencies_than_a_snapshot_holds_is_refused() -> None:
+def test_dependency_limit_above_the_snapshot_format_maximum_is_rejected() -> None:
     with pytest.raises(ValueError, match="at most 64"):
         TaskLog(TaskLogLimits(depends_on_max=65))
 
@@ -57,7 +57,7 @@ def test_submission_with_a_node_is_placed_on_it() -> None:
     assert (task.state, task.node, task.registration) == (READY, "n1", registration)
 
 
-def test_submission_repeated_with_equal_content_gives_the_same_answer_and_no_other_task() -> None:
+def test_identical_resubmission_is_idempotent() -> None:
     log = Driver()
     specs = [task_spec("a", "k"), task_spec("b", "k", depends_on=["a"])]
     first = log.submit(*specs)
@@ -73,7 +73,7 @@ def test_submission_repeated_after_its_deadline_gives_the_same_answer() -> None:
     assert log.submit(spec).created == first.created
 
 
-def test_submission_of_some_that_exist_adds_the_others() -> None:
+def test_submission_with_existing_tasks_adds_only_the_new_ones() -> None:
     log = Driver()
     log.task("a", "k")
     result = log.submit(task_spec("b", "k"), task_spec("a", "k"))
@@ -87,14 +87,16 @@ def test_submission_of_some_that_exist_adds_the_others() -> None:
         ({"priority": 1}, "task a exists with other content"),
     ],
 )
-def test_submission_with_other_content_is_refused(fields: dict[str, Any], reason: str) -> None:
+def test_resubmission_with_different_content_is_rejected(
+    fields: dict[str, Any], reason: str
+) -> None:
     log = Driver()
     log.task("a")
     with pytest.raises(CommandFailed, match=f"^{reason}$"):
         log.task("a", **fields)
 
 
-def test_submission_refused_for_one_task_adds_none() -> None:
+def test_submission_with_one_invalid_task_adds_none() -> None:
     log = Driver()
     with pytest.raises(CommandFailed, match="task b depends on x, which does not exist"):
         log.submit(task_spec("a", "k"), task_spec("b", "k", depends_on=["x"]))
@@ -120,7 +122,7 @@ def test_submission_that_no_registered_node_could_run_is_refused_with_reasons() 
     )
 
 
-def test_submission_that_only_a_lapsed_or_drained_node_could_run_waits_for_it() -> None:
+def test_task_that_only_an_offline_node_can_run_waits_for_that_node() -> None:
     log = Driver()
     registration = log.node("n1", labels={"gpu": "yes"})
     log.leave("n1", registration)
@@ -149,7 +151,7 @@ def test_claim_takes_higher_priorities_first_and_then_the_order_of_submission() 
     assert log.claimed("n1", registration) == ["c", "e", "a", "d", "b"]
 
 
-def test_claim_gives_tokens_that_only_rise_and_the_whole_task() -> None:
+def test_claim_returns_the_task_spec_and_increasing_tokens() -> None:
     log = Driver()
     registration = log.node("n1")
     log.task("a", payload=b"in")
@@ -175,7 +177,7 @@ def test_claim_stops_where_the_capacity_of_the_node_is_used_up() -> None:
     assert log.claimed("n1", registration) == ["b", "c"]
 
 
-def test_claim_ends_before_its_payloads_exceed_an_answer() -> None:
+def test_claim_respects_the_response_size_limit() -> None:
     log = Driver(TaskLogLimits(answer_bytes_max=100))
     registration = log.node("n1")
     for name in "abc":
@@ -183,7 +185,7 @@ def test_claim_ends_before_its_payloads_exceed_an_answer() -> None:
     assert log.claimed("n1", registration) == ["a"]
 
 
-def test_claim_of_nothing_says_so_and_how_many_are_queued_otherwise() -> None:
+def test_claim_returns_nothing_when_idle_and_leaves_surplus_tasks_queued() -> None:
     log = Driver()
     registration = log.node("n1")
     assert log.claim("n1", registration, 5) == ()
@@ -194,7 +196,7 @@ def test_claim_of_nothing_says_so_and_how_many_are_queued_otherwise() -> None:
     assert log.nodes()["n1"].queued == 1
 
 
-def test_claim_with_another_registration_is_refused() -> None:
+def test_claim_with_a_stale_or_unknown_registration_is_rejected() -> None:
     log = Driver()
     old = log.node("n1")
     new = log.node("n1")
@@ -214,7 +216,7 @@ def test_claim_with_a_lease_that_is_not_positive_or_too_long_is_refused(lease: i
         log.claim("n1", 1, lease=lease)
 
 
-def test_claim_meets_only_tasks_whose_deadline_has_not_passed() -> None:
+def test_claim_skips_tasks_past_their_deadline() -> None:
     log = Driver()
     registration = log.node("n1")
     log.task("a", deadline=log.time + 5)
@@ -236,7 +238,7 @@ def test_completion_makes_the_task_done_with_its_result() -> None:
     assert (task.state, task.result, task.node, task.registration) == (DONE, b"out", "n1", 0)
 
 
-def test_completion_repeated_with_the_same_result_is_answered_as_the_first_time() -> None:
+def test_repeated_completion_with_the_same_result_is_idempotent() -> None:
     log = Driver()
     registration = log.node("n1")
     log.task("a")
@@ -280,7 +282,7 @@ def test_completion_with_an_old_token_is_refused_and_changes_nothing() -> None:
         log.complete("a", old, b"in time")
 
 
-def test_completion_at_the_end_of_the_lease_is_refused_before_anybody_noticed_the_end() -> None:
+def test_completion_after_claim_expiry_is_rejected_even_before_a_tick() -> None:
     log = Driver()
     registration = log.node("n1")
     log.task("a")
@@ -292,7 +294,7 @@ def test_completion_at_the_end_of_the_lease_is_refused_before_anybody_noticed_th
         log.complete("a", token)
 
 
-def test_completion_after_the_node_lapsed_is_refused_before_anybody_noticed_it() -> None:
+def test_completion_after_node_expiry_is_rejected_even_before_a_tick() -> None:
     log = Driver()
     registration = log.node("n1", lease=LEASE)
     log.task("a")
@@ -319,7 +321,7 @@ def test_completion_of_an_unknown_task_is_refused() -> None:
         Driver().complete("a", 1)
 
 
-def test_extension_keeps_the_claim_and_the_revision() -> None:
+def test_extend_renews_valid_claims_without_a_new_revision() -> None:
     log = Driver()
     registration = log.node("n1")
     log.task("a")
@@ -339,7 +341,7 @@ def test_extension_keeps_the_claim_and_the_revision() -> None:
     assert log.get("b").token == b.token
 
 
-def test_progress_is_kept_until_the_next_attempt_and_told() -> None:
+def test_progress_is_sent_to_watchers_and_cleared_for_the_next_attempt() -> None:
     log = Driver()
     registration = log.node("n1")
     log.task("a")

@@ -21,7 +21,7 @@ from statemachines.task_log.responses import (
     TaskUnknown,
     TokenInvalid,
 )
-from tests.statemachines.one_replica import EPOCH, Link, OneReplica, pass_time
+from tests.statemachines.one_replica import EPOCH, FakeConnection, FakeReplica, pass_time
 
 LEASE = 10 * MICRO
 EDGE = node_spec("edge-1", "edge", lease=LEASE, capacity=3 * MICRO)
@@ -33,7 +33,7 @@ def run(scenario: Callable[[], Awaitable[None]]) -> None:
 
 def test_client_follows_a_task_from_submission_to_its_result() -> None:
     async def scenario() -> None:
-        log = TaskLogClient(Link(OneReplica()))
+        log = TaskLogClient(FakeConnection(FakeReplica()))
         submitted = await log.submit([task_spec("a", "k", b"payload"), task_spec("b", "k")])
         assert [name for name, _ in submitted.created] == ["a", "b"]
         assert submitted.slot == 1
@@ -68,9 +68,9 @@ def test_client_follows_a_task_from_submission_to_its_result() -> None:
     run(scenario)
 
 
-def test_client_explains_and_plans_anew_where_tasks_go() -> None:
+def test_client_explains_and_replans_task_placement() -> None:
     async def scenario() -> None:
-        log = TaskLogClient(Link(OneReplica()))
+        log = TaskLogClient(FakeConnection(FakeReplica()))
         await log.register(EDGE)
         await log.submit([task_spec(f"t{number}", "k", node_kind="edge") for number in range(4)])
         await log.register(node_spec("edge-2", "edge", lease=LEASE, capacity=3 * MICRO))
@@ -87,9 +87,9 @@ def test_client_explains_and_plans_anew_where_tasks_go() -> None:
     run(scenario)
 
 
-def test_client_refusals_that_callers_tell_apart_are_typed() -> None:
+def test_client_raises_typed_errors() -> None:
     async def scenario() -> None:
-        log = TaskLogClient(Link(OneReplica(TaskLogLimits(keep_changes=2))))
+        log = TaskLogClient(FakeConnection(FakeReplica(TaskLogLimits(keep_changes=2))))
         for _ in range(3):
             registration = (await log.register(EDGE)).registration
         await log.submit([task_spec("a", "k")])
@@ -111,9 +111,9 @@ def test_client_refusals_that_callers_tell_apart_are_typed() -> None:
     run(scenario)
 
 
-def test_client_gives_dates_in_place_of_durations_where_an_older_release_may_run() -> None:
+def test_client_converts_durations_to_timestamps_for_older_clusters() -> None:
     async def scenario() -> None:
-        link = Link(OneReplica(dated=False))
+        link = FakeConnection(FakeReplica(dated=False))
         spec = task_spec("a", "k", not_before_in=MICRO, deadline_in=60 * MICRO)
         with pytest.raises(CommandFailed, match="not_before is not from 0"):
             await TaskLogClient(link).submit([spec])
@@ -129,10 +129,10 @@ def test_client_gives_dates_in_place_of_durations_where_an_older_release_may_run
     run(scenario)
 
 
-def test_client_asked_for_what_no_state_could_take_sends_nothing() -> None:
+def test_client_rejects_invalid_arguments_without_sending() -> None:
     async def scenario() -> None:
-        replica = OneReplica()
-        log = TaskLogClient(Link(replica), limits=TaskLogLimits(claim_tasks_max=2))
+        replica = FakeReplica()
+        log = TaskLogClient(FakeConnection(replica), limits=TaskLogLimits(claim_tasks_max=2))
         requests: list[Callable[[], Awaitable[object]]] = [
             lambda: log.submit([]),
             lambda: log.claim("edge-1", 1, 3, LEASE),
@@ -152,10 +152,10 @@ def test_client_asked_for_what_no_state_could_take_sends_nothing() -> None:
     run(scenario)
 
 
-def test_client_tasks_come_in_order_from_every_page() -> None:
+def test_client_lists_tasks_in_order_across_pages() -> None:
     async def scenario() -> None:
         limits = TaskLogLimits(answer_items_max=3)
-        log = TaskLogClient(Link(OneReplica(limits)), limits=limits)
+        log = TaskLogClient(FakeConnection(FakeReplica(limits)), limits=limits)
         await log.submit(
             [task_spec(f"t{9 - number}", "odd" if number % 2 else "even") for number in range(10)]
         )
@@ -167,9 +167,9 @@ def test_client_tasks_come_in_order_from_every_page() -> None:
     run(scenario)
 
 
-def test_client_watch_tells_every_change_once_and_resumes() -> None:
+def test_client_watch_yields_every_change_once_and_resumes() -> None:
     async def scenario() -> None:
-        log = TaskLogClient(Link(OneReplica()))
+        log = TaskLogClient(FakeConnection(FakeReplica()))
         seen: list[tuple[int, str]] = []
 
         async def follow(until: int, after: int | None) -> None:
@@ -193,9 +193,9 @@ def test_client_watch_tells_every_change_once_and_resumes() -> None:
     run(scenario)
 
 
-def test_client_waits_for_work_until_a_claim_would_bring_some() -> None:
+def test_wait_work_blocks_until_a_task_can_be_claimed() -> None:
     async def scenario() -> None:
-        log = TaskLogClient(Link(OneReplica()))
+        log = TaskLogClient(FakeConnection(FakeReplica()))
         registration = (await log.register(EDGE)).registration
         with trio.move_on_after(5) as waited:
             await log.wait_work("edge-1", registration)
@@ -209,9 +209,9 @@ def test_client_waits_for_work_until_a_claim_would_bring_some() -> None:
     run(scenario)
 
 
-def test_client_waiting_for_work_hears_that_its_node_was_forgotten() -> None:
+def test_wait_work_returns_when_its_node_was_evicted() -> None:
     async def scenario() -> None:
-        log = TaskLogClient(Link(OneReplica(TaskLogLimits(nodes_max=1))))
+        log = TaskLogClient(FakeConnection(FakeReplica(TaskLogLimits(nodes_max=1))))
         registration = (await log.register(EDGE)).registration
         await log.leave("edge-1", registration)
         await log.register(node_spec("edge-2", "edge", lease=LEASE))
@@ -226,7 +226,7 @@ def test_client_waiting_for_work_hears_that_its_node_was_forgotten() -> None:
     run(scenario)
 
 
-class Odd(Link):
+class InvalidResponder(FakeConnection):
     """Returns responses that no task log would."""
 
     answer = packb((form.FORMAT, 5, ()))
@@ -240,9 +240,9 @@ class Odd(Link):
         return 1, self.answer
 
 
-def test_client_answered_without_progress_or_for_other_claims_says_so() -> None:
+def test_client_rejects_a_stalled_watch_and_a_mismatched_extend_response() -> None:
     async def scenario() -> None:
-        log = TaskLogClient(Odd(OneReplica()))
+        log = TaskLogClient(InvalidResponder(FakeReplica()))
         with pytest.raises(AnswerInvalid, match="after revision 5 returned revision 5"):
             await anext(log.watch(after=5))
         with pytest.raises(AnswerInvalid, match="got 2 results for 1 claims"):

@@ -13,7 +13,7 @@ HOUR = 3600 * MICRO
 YEAR = 365 * 24 * HOUR
 
 
-def ahead() -> Driver:
+def log_after_clock_correction() -> Driver:
     """Return a log that was created with clocks a year ahead, which were then corrected."""
     log = Driver(lead=0)
     log.node("n1", lease=24 * HOUR)
@@ -26,8 +26,8 @@ def ahead() -> Driver:
 # --- dates ----------------------------------------------------------------------------------------
 
 
-def test_deadline_after_the_clocks_were_put_right_is_not_in_the_past() -> None:
-    log = ahead()
+def test_deadline_set_after_a_clock_correction_expires_on_time() -> None:
+    log = log_after_clock_correction()
     assert log.today is not None
     log.task("date", deadline=log.today + HOUR)
     log.task("duration", deadline_in=HOUR)
@@ -37,8 +37,8 @@ def test_deadline_after_the_clocks_were_put_right_is_not_in_the_past() -> None:
     assert (log.state("date"), log.state("duration")) == ("dead", "dead")
 
 
-def test_not_before_after_the_clocks_were_put_right_is_not_met_early() -> None:
-    log = ahead()
+def test_not_before_set_after_a_clock_correction_starts_on_time() -> None:
+    log = log_after_clock_correction()
     assert log.today is not None
     log.task("date", not_before=log.today + HOUR)
     log.task("duration", not_before_in=HOUR)
@@ -48,8 +48,10 @@ def test_not_before_after_the_clocks_were_put_right_is_not_met_early() -> None:
     assert (log.state("date"), log.state("duration")) == ("ready", "ready")
 
 
-def test_date_stays_a_date_over_a_correction() -> None:
-    log = ahead()  # "before" waits for a date that is a year and an hour away by now
+def test_absolute_start_time_follows_the_corrected_wall_clock() -> None:
+    log = (
+        log_after_clock_correction()
+    )  # "before" waits for a date that is a year and an hour away by now
     log.wait(2 * HOUR)
     assert log.state("before") == "waiting"
     log.lead = HOUR
@@ -57,7 +59,7 @@ def test_date_stays_a_date_over_a_correction() -> None:
     assert log.state("before") == "ready"
 
 
-def test_date_that_was_reached_stays_reached_when_the_calendar_goes_back() -> None:
+def test_ready_task_stays_ready_when_the_wall_clock_jumps_back() -> None:
     log = Driver(lead=0)
     registration = log.node("n1")
     log.task("a", not_before=START + HOUR, backoff=0)
@@ -71,7 +73,7 @@ def test_date_that_was_reached_stays_reached_when_the_calendar_goes_back() -> No
     assert log.fail("a", log.token("n1", registration)) == "ready"
 
 
-def test_deadline_that_a_wrong_calendar_ended_can_be_tried_again_once_that_is_right() -> None:
+def test_task_expired_by_a_wrong_clock_can_be_retried_after_the_correction() -> None:
     log = Driver(lead=0)
     log.task("a", deadline=START + HOUR)
     log.lead = YEAR
@@ -88,7 +90,7 @@ def test_deadline_that_a_wrong_calendar_ended_can_be_tried_again_once_that_is_ri
 
 
 @pytest.mark.parametrize("jump", [-YEAR, YEAR])
-def test_no_duration_ends_early_or_late_when_the_calendar_jumps(jump: int) -> None:
+def test_durations_are_unaffected_by_wall_clock_jumps(jump: int) -> None:
     log = Driver(lead=0)
     registration = log.node("n1", lease=2 * LEASE)
     log.task("held")
@@ -106,7 +108,7 @@ def test_no_duration_ends_early_or_late_when_the_calendar_jumps(jump: int) -> No
     assert log.state("later") == "dead"
 
 
-def test_finished_task_is_kept_for_its_age_whatever_the_calendar_shows() -> None:
+def test_retention_age_is_unaffected_by_wall_clock_jumps() -> None:
     log = Driver(lead=0)
     log.task("a")
     log.cancel("a")
@@ -118,7 +120,7 @@ def test_finished_task_is_kept_for_its_age_whatever_the_calendar_shows() -> None
     assert log.find("a") is None
 
 
-def test_task_with_durations_is_equal_when_it_is_submitted_again() -> None:
+def test_resubmission_with_relative_times_is_idempotent() -> None:
     log = Driver(lead=0)
     spec = task_spec("a", "work", not_before_in=HOUR, deadline_in=2 * HOUR)
     first = log.submit(spec)
@@ -129,7 +131,7 @@ def test_task_with_durations_is_equal_when_it_is_submitted_again() -> None:
         log.submit(task_spec("a", "work", not_before_in=HOUR, deadline_in=3 * HOUR))
 
 
-def test_durations_and_dates_are_compared_when_a_task_has_one_of_each() -> None:
+def test_relative_start_is_validated_against_an_absolute_deadline() -> None:
     log = Driver(lead=-YEAR)
     assert log.today is not None
     with pytest.raises(CommandFailed, match="must not begin before its deadline has passed"):
@@ -137,7 +139,7 @@ def test_durations_and_dates_are_compared_when_a_task_has_one_of_each() -> None:
     log.task("a", not_before_in=HOUR, deadline=log.today + 2 * HOUR)
 
 
-def test_durations_are_refused_where_they_make_no_sense() -> None:
+def test_conflicting_or_negative_durations_are_rejected() -> None:
     with pytest.raises(RequestInvalid, match="twice"):
         task_spec("a", "work", deadline=START, deadline_in=HOUR)
     with pytest.raises(RequestInvalid, match="not from 0"):
@@ -146,7 +148,7 @@ def test_durations_are_refused_where_they_make_no_sense() -> None:
         task_spec("a", "work", deadline_in=HOUR, not_before_in=HOUR)
 
 
-def test_log_without_a_calendar_takes_dates_only_and_says_it_as_ever() -> None:
+def test_log_without_a_wall_clock_rejects_durations_with_the_original_error() -> None:
     log = Driver()
     with pytest.raises(CommandFailed, match=r"^the deadline is not from 0 to 9223372036854775807$"):
         log.task("a", deadline_in=HOUR)
@@ -155,8 +157,8 @@ def test_log_without_a_calendar_takes_dates_only_and_says_it_as_ever() -> None:
 # --- reported times -------------------------------------------------------------------------------
 
 
-def test_what_happened_is_told_with_the_date_it_happened_at() -> None:
-    log = ahead()
+def test_events_report_the_wall_clock_time_at_which_they_happened() -> None:
+    log = log_after_clock_correction()
     log.task("after", deadline_in=HOUR, not_before_in=MICRO)
     today = log.today
     assert today is not None
@@ -171,8 +173,8 @@ def test_what_happened_is_told_with_the_date_it_happened_at() -> None:
     assert log.nodes()["n1"].until == START + 24 * HOUR - YEAR
 
 
-def test_lease_and_estimates_are_told_by_the_calendar() -> None:
-    log = ahead()
+def test_lease_expiry_and_estimates_are_reported_in_wall_clock_time() -> None:
+    log = log_after_clock_correction()
     registration = log.update(node_spec("n2", speed=MICRO), 0)
     log.drain("n1")
     log.task("a", size=MICRO, deadline_in=HOUR)
@@ -186,15 +188,15 @@ def test_lease_and_estimates_are_told_by_the_calendar() -> None:
     assert claim.until == log.time + LEASE
 
 
-def test_command_that_fails_moves_no_clock() -> None:
-    log = ahead()
+def test_failed_command_does_not_advance_the_clock() -> None:
+    log = log_after_clock_correction()
     before = list(log.log.snapshot())
     with pytest.raises(CommandFailed):
         log.cancel("missing")
     assert list(log.log.snapshot()) == before
 
 
-def test_follow_ups_of_one_command_are_bounded_however_far_the_calendar_jumps() -> None:
+def test_work_per_command_is_bounded_after_a_large_clock_jump() -> None:
     log = Driver(TaskLogLimits(steps_max=8), lead=0)
     for number in range(40):
         log.task(f"t{number}", deadline=START + HOUR)
@@ -205,7 +207,7 @@ def test_follow_ups_of_one_command_are_bounded_however_far_the_calendar_jumps() 
     assert len(log.ids(state="dead")) == 40
 
 
-def test_jumps_are_kept_over_a_snapshot_and_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_most_recent_clock_jumps_survive_a_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("statemachines.task_log.clock.JUMPS_MAX", 3)
     log = Driver(lead=0)
     dates = []

@@ -21,7 +21,7 @@ pytestmark = pytest.mark.costly
 FEW, MANY = 1000, 20_000
 
 
-class Filled:
+class FilledLog:
     """A log with ``tasks`` queued tasks on two nodes, and a short change history."""
 
     def __init__(self, tasks: int) -> None:
@@ -38,13 +38,13 @@ class Filled:
 
 
 @pytest.fixture(scope="module")
-def few() -> Filled:
-    return Filled(FEW)
+def few() -> FilledLog:
+    return FilledLog(FEW)
 
 
 @pytest.fixture(scope="module")
-def many() -> Filled:
-    return Filled(MANY)
+def many() -> FilledLog:
+    return FilledLog(MANY)
 
 
 def calls(act: Callable[[], object]) -> int:
@@ -53,7 +53,7 @@ def calls(act: Callable[[], object]) -> int:
     return counter.calls
 
 
-def run_some(filled: Filled) -> None:
+def run_some(filled: FilledLog) -> None:
     """Claim, extend and complete 100 tasks."""
     driver, registration = filled.driver, filled.registration
     for _ in range(10):
@@ -67,7 +67,7 @@ def run_some(filled: Filled) -> None:
 
 @pytest.mark.slow
 def test_claims_and_completions_cost_the_same_at_any_number_of_queued_tasks(
-    few: Filled, many: Filled
+    few: FilledLog, many: FilledLog
 ) -> None:
     small, large = (calls(partial(run_some, filled)) for filled in (few, many))
     assert abs(large - small) < small * 0.02
@@ -91,13 +91,15 @@ def test_claim_from_the_pool_costs_the_same_for_any_number_of_tasks_and_kinds(ha
     assert costs[1] < costs[0] * 1.05
 
 
-def test_submissions_cost_the_same_at_any_number_of_queued_tasks(few: Filled, many: Filled) -> None:
+def test_submissions_cost_the_same_at_any_number_of_queued_tasks(
+    few: FilledLog, many: FilledLog
+) -> None:
     specs = [requests.task_spec(f"new{number}", "k") for number in range(50)]
     small, large = (calls(partial(filled.driver.submit, *specs)) for filled in (few, many))
     assert abs(large - small) < small * 0.02
 
 
-def test_submissions_that_one_node_can_run_look_at_all_nodes_once() -> None:
+def test_batch_submission_scans_for_an_eligible_node_only_once() -> None:
     costs = []
     for tasks in (1, 31):
         driver = Driver()
@@ -112,7 +114,7 @@ def test_submissions_that_one_node_can_run_look_at_all_nodes_once() -> None:
     assert each < 200
 
 
-def test_submissions_for_named_nodes_cost_the_same_in_any_fleet() -> None:
+def test_cost_of_submitting_to_a_labeled_node_is_independent_of_fleet_size() -> None:
     costs = []
     for nodes in (10, 200):
         driver = Driver()
@@ -128,20 +130,22 @@ def test_submissions_for_named_nodes_cost_the_same_in_any_fleet() -> None:
 
 
 @pytest.mark.slow
-def test_lapse_of_a_node_costs_the_same_at_any_number_of_tasks_on_it() -> None:
+def test_cost_of_removing_a_node_is_independent_of_its_task_count() -> None:
     costs = []
-    for filled in (Filled(FEW), Filled(MANY)):
+    for filled in (FilledLog(FEW), FilledLog(MANY)):
         command = requests.leave_command("n1", filled.registration)
         costs.append(calls(partial(filled.driver.apply, command)))
     assert abs(costs[1] - costs[0]) < costs[0] * 0.02
 
 
-def test_snapshot_is_asked_for_at_a_reference_per_block_of_tasks(few: Filled, many: Filled) -> None:
+def test_starting_a_snapshot_costs_the_same_at_any_task_count(
+    few: FilledLog, many: FilledLog
+) -> None:
     small, large = (calls(filled.driver.log.snapshot) for filled in (few, many))
     assert large == small < 30
 
 
-def test_one_command_never_does_more_than_its_share_of_what_is_due() -> None:
+def test_each_command_processes_a_bounded_number_of_due_timers() -> None:
     limits = TaskLogLimits(steps_max=16)
     driver = Driver(limits)
     driver.node("n1", lease=1000 * MICRO, capacity=10**9)

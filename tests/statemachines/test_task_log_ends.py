@@ -62,7 +62,7 @@ def test_failure_without_retry_makes_the_task_dead_at_once() -> None:
     assert log.get("a").reason == "bad input"
 
 
-def test_lapsed_leases_count_attempts_and_wait_for_no_backoff() -> None:
+def test_expired_claim_uses_an_attempt_and_skips_the_backoff() -> None:
     log = Driver()
     registration = log.node("n1", lease=HOUR)
     log.task("a", attempts=2)
@@ -101,7 +101,7 @@ def test_task_is_blocked_until_all_that_it_depends_on_are_done() -> None:
     assert log.claimed("n1", registration) == ["c"]
 
 
-def test_task_that_depends_on_what_is_done_is_ready_at_once() -> None:
+def test_task_with_completed_dependencies_is_ready_immediately() -> None:
     log = Driver()
     registration = log.node("n1")
     log.task("a")
@@ -110,7 +110,7 @@ def test_task_that_depends_on_what_is_done_is_ready_at_once() -> None:
     assert log.state("b") == "ready"
 
 
-def test_task_whose_dependency_dies_is_dead_and_so_are_those_that_wait_for_it() -> None:
+def test_dependency_failure_propagates_transitively() -> None:
     log = Driver()
     registration = log.node("n1")
     log.task("a")
@@ -123,7 +123,7 @@ def test_task_whose_dependency_dies_is_dead_and_so_are_those_that_wait_for_it() 
         log.task("d", depends_on=["c"])
 
 
-def test_fan_out_of_many_is_followed_up_a_bounded_number_at_a_time() -> None:
+def test_large_fan_out_is_unblocked_in_bounded_steps() -> None:
     log = Driver(TaskLogLimits(steps_max=8))
     registration = log.node("n1", capacity=1000 * MICRO)
     log.task("a")
@@ -136,7 +136,7 @@ def test_fan_out_of_many_is_followed_up_a_bounded_number_at_a_time() -> None:
     assert len(log.ids(state="ready")) == 50
 
 
-def test_finished_task_is_kept_while_one_that_is_not_finished_depends_on_it() -> None:
+def test_finished_task_is_retained_while_it_has_unfinished_dependents() -> None:
     log = Driver()
     registration = log.node("n1")
     log.retain(0)
@@ -177,7 +177,7 @@ def test_cancel_of_a_finished_task_is_refused() -> None:
         log.cancel("b")
 
 
-def test_retried_task_has_all_its_attempts_before_it_and_a_newer_token() -> None:
+def test_retry_resets_the_attempts_and_invalidates_the_old_token() -> None:
     log = Driver()
     registration = log.node("n1")
     log.task("a", attempts=1)
@@ -193,14 +193,14 @@ def test_retried_task_has_all_its_attempts_before_it_and_a_newer_token() -> None
     assert claim.token > old
 
 
-def test_retry_of_what_is_not_dead_or_cancelled_is_refused() -> None:
+def test_retry_of_an_unfinished_task_is_rejected() -> None:
     log = Driver()
     log.task("a")
     with pytest.raises(CommandFailed, match="task a is ready: only dead and cancelled tasks can"):
         log.retry("a")
 
 
-def test_retry_of_one_whose_dependency_is_dead_is_refused_until_that_is_retried() -> None:
+def test_retry_is_rejected_until_the_canceled_dependency_is_retried() -> None:
     log = Driver()
     log.task("a")
     log.task("b", depends_on=["a"])
@@ -222,7 +222,7 @@ def test_retry_after_the_deadline_is_refused() -> None:
         log.retry("a")
 
 
-def test_retry_of_one_whose_dependency_is_forgotten_is_refused() -> None:
+def test_retry_is_rejected_if_a_dependency_is_no_longer_retained() -> None:
     log = Driver()
     registration = log.node("n1")
     log.task("a")
@@ -235,7 +235,7 @@ def test_retry_of_one_whose_dependency_is_forgotten_is_refused() -> None:
         log.retry("b")
 
 
-def test_retention_keeps_the_last_finished_by_number_and_by_age() -> None:
+def test_retention_limits_finished_tasks_by_count_and_age() -> None:
     log = Driver()
     for name in "abcd":
         log.task(name)

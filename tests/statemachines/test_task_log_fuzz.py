@@ -53,7 +53,7 @@ specs = st.tuples(
     st.integers(0, 3),
 )
 node_fields = st.just(tuple(node_spec("n1")))
-right = st.one_of(
+valid_requests = st.one_of(
     st.tuples(st.just(form.SUBMIT), st.lists(specs, max_size=3)),
     st.tuples(st.just(form.REGISTER), node_fields, st.integers(0, 3)),
     st.tuples(st.just(form.REPORT), st.just("n1"), st.integers(1, 3), st.integers(0, 9)),
@@ -96,9 +96,9 @@ right = st.one_of(
 
 
 @st.composite
-def spoilt(draw: st.DrawFn) -> bytes:
+def mutated_requests(draw: st.DrawFn) -> bytes:
     """Return a valid command or query with at most one field replaced by an arbitrary value."""
-    fields: list[object] = list(draw(right))
+    fields: list[object] = list(draw(valid_requests))
     path = fields
     while draw(st.booleans()):
         at = draw(st.integers(0, len(path) - 1))
@@ -125,7 +125,7 @@ def small_log() -> Driver:
 
 @given(
     data=st.binary(max_size=64)
-    | spoilt()
+    | mutated_requests()
     | st.lists(trees, max_size=7).map(lambda fields: bytes(packb((1, *fields)))),
     late=st.sampled_from([0, 5, 10_000_000_000]),
 )
@@ -202,7 +202,7 @@ def test_task_log_given_absurd_lengths_refuses_without_reserving_memory(bomb: by
     assert peak < 16 * 1024 * 1024
 
 
-def test_micro_takes_decimals_exactly_and_nothing_else() -> None:
+def test_micro_converts_exact_decimals_and_rejects_other_values() -> None:
     assert requests.micro("0.1") == 100_000
     assert requests.micro(3) == 3_000_000
     assert requests.micro("-1.5000000000") == -1_500_000

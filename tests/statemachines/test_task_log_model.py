@@ -32,7 +32,7 @@ rarely = st.sampled_from([False, False, False, True])
 
 
 @dataclass
-class TwinTask:
+class ModelTask:
     """A task in the reference model."""
 
     spec: TaskSpec
@@ -50,7 +50,7 @@ class TwinTask:
 
 
 @dataclass
-class TwinNode:
+class ModelNode:
     """A node in the reference model."""
 
     registration: int
@@ -60,12 +60,12 @@ class TwinNode:
     drained: bool = False
 
 
-class Twin:
+class ReferenceModel:
     """The task log's rules, without optimizations."""
 
     def __init__(self) -> None:
-        self.tasks: dict[str, TwinTask] = {}
-        self.nodes: dict[str, TwinNode] = {}
+        self.tasks: dict[str, ModelTask] = {}
+        self.nodes: dict[str, ModelNode] = {}
         self.now = 0
 
     def is_open(self, name: str) -> bool:
@@ -82,10 +82,10 @@ class Twin:
             and node.registration == registration
         )
 
-    def is_late(self, task: TwinTask) -> bool:
+    def is_late(self, task: ModelTask) -> bool:
         return task.state in UNFINISHED and 0 < task.spec.deadline <= self.now
 
-    def is_held(self, task: TwinTask, token: int) -> bool:
+    def is_held(self, task: ModelTask, token: int) -> bool:
         return (
             task.state == "claimed"
             and task.token == token
@@ -94,7 +94,7 @@ class Twin:
             and not self.is_late(task)
         )
 
-    def queue(self, name: str) -> list[TwinTask]:
+    def queue(self, name: str) -> list[ModelTask]:
         waiting = [
             task
             for task in self.tasks.values()
@@ -109,7 +109,7 @@ class Twin:
             if task.state == "claimed" and (task.home, task.registration) == (name, registration)
         )
 
-    def try_again(self, task: TwinTask, backoff: int) -> None:
+    def try_again(self, task: ModelTask, backoff: int) -> None:
         task.until = max(self.now + backoff, task.spec.not_before)
         task.state = "dead" if task.attempt >= task.spec.attempts else "waiting"
 
@@ -122,7 +122,7 @@ class Twin:
             for task in self.tasks.values():
                 self.look_at(task)
 
-    def look_at(self, task: TwinTask) -> None:
+    def look_at(self, task: ModelTask) -> None:
         if self.is_late(task):
             task.state = "dead"
         elif task.state == "claimed":
@@ -138,13 +138,13 @@ class Twin:
             task.state = "ready"
 
 
-class TaskLogAgainstTwin(RuleBasedStateMachine):
+class TaskLogAgainstModel(RuleBasedStateMachine):
     """Random commands at random times."""
 
     def __init__(self) -> None:
         super().__init__()
         self.log = Driver()
-        self.twin = Twin()
+        self.twin = ReferenceModel()
         self.twin.now = self.log.time
         self.tokens = 0
 
@@ -215,7 +215,7 @@ class TaskLogAgainstTwin(RuleBasedStateMachine):
             return
         else:
             ((_, number),) = self.log.submit(spec).created
-            known[task_id] = TwinTask(spec, number)
+            known[task_id] = ModelTask(spec, number)
         self.twin.let_time_pass()
 
     @rule(name=nodes, lease=st.sampled_from([8, 100]))
@@ -223,7 +223,7 @@ class TaskLogAgainstTwin(RuleBasedStateMachine):
         registration = self.log.node(name, lease=lease, capacity=CAPACITY, labels={"home": name})
         self.rises(registration)
         before = self.twin.nodes.get(name)
-        self.twin.nodes[name] = TwinNode(
+        self.twin.nodes[name] = ModelNode(
             registration,
             lease,
             self.twin.now + lease,
@@ -339,7 +339,7 @@ class TaskLogAgainstTwin(RuleBasedStateMachine):
             self.twin.try_again(task, min(task.spec.backoff * 2 ** (task.attempt - 1), BACKOFF_MAX))
         self.twin.let_time_pass()
 
-    def is_refused(self, task: TwinTask | None, token: int, again: bool, act: object) -> bool:
+    def is_refused(self, task: ModelTask | None, token: int, again: bool, act: object) -> bool:
         if task is None:
             self.refused(act, TaskUnknown)
         elif not again and not self.twin.is_held(task, token):
@@ -408,5 +408,5 @@ class TaskLogAgainstTwin(RuleBasedStateMachine):
                 assert row.committed == self.twin.used(name, node.registration)
 
 
-TestTaskLogAgainstTwin = TaskLogAgainstTwin.TestCase
-TestTaskLogAgainstTwin.settings = settings(stateful_step_count=60)
+TestTaskLogAgainstModel = TaskLogAgainstModel.TestCase
+TestTaskLogAgainstModel.settings = settings(stateful_step_count=60)

@@ -26,7 +26,7 @@ HOUR = 3600 * MICRO
 # --- nodes ----------------------------------------------------------------------------------------
 
 
-def test_node_that_lapses_loses_claims_and_placements_to_others() -> None:
+def test_expired_node_loses_its_claimed_and_queued_tasks_to_other_nodes() -> None:
     log = Driver()
     first = log.node("n1", lease=LEASE)
     log.submit(task_spec("a", "k"), task_spec("b", "k"))
@@ -43,7 +43,7 @@ def test_node_that_lapses_loses_claims_and_placements_to_others() -> None:
         log.report("n1", first)
 
 
-def test_node_that_reports_stays_and_says_its_load() -> None:
+def test_node_report_renews_its_lease_and_records_its_load() -> None:
     log = Driver()
     registration = log.node("n1", lease=LEASE)
     log.time += LEASE - 1
@@ -53,7 +53,7 @@ def test_node_that_reports_stays_and_says_its_load() -> None:
     assert (row.state, row.load) == (LIVE, 500_000)
 
 
-def test_report_says_when_something_is_due_next() -> None:
+def test_node_report_returns_the_next_timer_deadline() -> None:
     log = Driver()
     registration = log.node("n1", lease=LEASE)
     log.task("a", not_before=log.time + 5)
@@ -63,7 +63,7 @@ def test_report_says_when_something_is_due_next() -> None:
     assert log.state("a") == "ready"
 
 
-def test_report_asks_for_another_one_at_once_as_long_as_something_is_left_to_do() -> None:
+def test_next_report_is_due_immediately_while_deferred_work_remains() -> None:
     log = Driver(TaskLogLimits(steps_max=8))
     lost = log.node("n1")
     names = [log.get(f"t{number}").spec.id for number in range(40) if log.task(f"t{number}")]
@@ -143,7 +143,7 @@ def test_drain_of_an_unknown_node_is_refused() -> None:
         Driver().drain("n1")
 
 
-def test_node_over_the_limit_takes_the_place_of_the_one_lapsed_for_longest() -> None:
+def test_registration_at_the_node_limit_evicts_an_expired_node() -> None:
     log = Driver(TaskLogLimits(nodes_max=2))
     log.node("n1", lease=LEASE)
     log.node("n2", lease=HOUR)
@@ -154,7 +154,7 @@ def test_node_over_the_limit_takes_the_place_of_the_one_lapsed_for_longest() -> 
     assert sorted(log.nodes()) == ["n2", "n3"]
 
 
-def test_node_with_many_tasks_that_lapses_is_lost_at_once_and_emptied_in_steps() -> None:
+def test_expired_node_is_fenced_immediately_and_its_tasks_are_freed_in_steps() -> None:
     log = Driver(TaskLogLimits(steps_max=8))
     first = log.node("n1", lease=LEASE, capacity=100 * MICRO)
     for number in range(40):
@@ -171,7 +171,7 @@ def test_node_with_many_tasks_that_lapses_is_lost_at_once_and_emptied_in_steps()
     assert len(log.ids(state="ready")) == 41
 
 
-def test_tasks_for_which_no_node_was_looked_at_are_all_placed_by_and_by() -> None:
+def test_tasks_over_the_placement_budget_are_placed_by_later_ticks() -> None:
     log = Driver(TaskLogLimits(evaluations_max=1))
     log.node("n1")
     log.submit(*(task_spec(name, "k") for name in "abc"))
@@ -181,7 +181,7 @@ def test_tasks_for_which_no_node_was_looked_at_are_all_placed_by_and_by() -> Non
     assert log.stats().unplaced == 0
 
 
-def test_tasks_that_no_node_takes_do_not_keep_others_from_being_placed() -> None:
+def test_unplaceable_tasks_do_not_block_placement_of_others() -> None:
     log = Driver(TaskLogLimits(steps_max=4))
     registration = log.node("n2", labels={"gpu": "yes"})
     log.leave("n2", registration)
@@ -207,7 +207,7 @@ def test_replan_moves_waiting_tasks_to_a_node_that_came_later() -> None:
     assert log.replan(limit=3).looked_at == 3
 
 
-def test_explain_names_the_candidates_their_terms_and_who_is_refused() -> None:
+def test_explain_lists_candidates_with_costs_and_ineligible_nodes() -> None:
     log = Driver()
     log.node("n1", price=MICRO)
     log.node("n2", price=2 * MICRO)
@@ -224,7 +224,7 @@ def test_explain_names_the_candidates_their_terms_and_who_is_refused() -> None:
 
 
 @pytest.mark.parametrize("policy", ["balanced", "cost", "latency", "energy"])
-def test_task_with_estimates_above_any_field_is_placed_told_and_kept(policy: Policy) -> None:
+def test_overflowing_estimates_saturate_and_survive_a_snapshot(policy: Policy) -> None:
     log = Driver()
     most = NUMBER_MAX
     spec = node_spec(

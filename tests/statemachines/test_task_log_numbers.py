@@ -18,39 +18,39 @@ from statemachines.task_log.responses import (
 from tests.statemachines.task_log_driver import Driver
 
 
-def give_back(log: Driver, task: str, token: int) -> str:
+def release_claim(log: Driver, task: str, token: int) -> str:
     return decode_fail(log.apply(requests.give_back_command(task, token, "no program"))).state
 
 
-def test_claim_that_is_given_back_uses_no_attempt_and_goes_to_another_node() -> None:
+def test_released_claim_uses_no_attempt_and_moves_to_another_node() -> None:
     log = Driver(lead=0)
     first = log.node("n1", capacity=4 * MICRO)
     log.submit(task_spec("t", "work", attempts=1))
     token = log.token("n1", first)
-    assert give_back(log, "t", token) == "ready"
+    assert release_claim(log, "t", token) == "ready"
     task = log.get("t")
     assert (task.attempt, task.node, task.reason) == (0, "n1", "no program")  # there is no other
     second = log.node("n2")
     token = log.token("n1", first)
-    assert give_back(log, "t", token) == "ready"
+    assert release_claim(log, "t", token) == "ready"
     assert log.get("t").node == "n2"
     with pytest.raises(TokenInvalid):
-        give_back(log, "t", token)
+        release_claim(log, "t", token)
     assert log.complete("t", log.token("n2", second), b"done")
 
 
-def test_claim_is_given_back_only_once_every_replica_knows_how() -> None:
+def test_releasing_a_claim_is_rejected_until_every_replica_supports_it() -> None:
     """A replica of the previous release rejects the command, so all its peers must too."""
     log = Driver()
     registration = log.node("n1", capacity=4 * MICRO)
     log.submit(task_spec("t", "work"))
     token = log.token("n1", registration)
     with pytest.raises(CommandFailed, match=r"^malformed: unknown command$"):
-        give_back(log, "t", token)
+        release_claim(log, "t", token)
 
 
 @pytest.mark.parametrize("lead", [None, 5])
-def test_tokens_of_a_restored_task_log_are_above_all_that_the_old_one_gave(lead) -> None:
+def test_tokens_after_a_restore_exceed_all_earlier_tokens(lead) -> None:
     log = Driver(lead=lead)
     registration = log.node("n1", capacity=4 * MICRO)
     log.submit(task_spec("held", "work"), task_spec("next", "work"))

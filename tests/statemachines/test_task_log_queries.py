@@ -23,7 +23,7 @@ HOUR = 3600 * MICRO
 # --- queries and watches --------------------------------------------------------------------------
 
 
-def test_list_by_state_kind_and_node_gives_what_matches_in_order() -> None:
+def test_list_filters_by_state_kind_and_node_in_submission_order() -> None:
     log = Driver(TaskLogLimits(answer_items_max=3, scan_max=4))
     registration = log.node("n1", labels={"n": "1"})
     log.node("n2", labels={"n": "2"})
@@ -39,7 +39,7 @@ def test_list_by_state_kind_and_node_gives_what_matches_in_order() -> None:
     assert summary.spec.payload == 0  # type: ignore[comparison-overlap]
 
 
-def test_list_and_watch_end_before_their_texts_exceed_an_answer() -> None:
+def test_list_and_watch_respect_the_response_size_limit() -> None:
     log = Driver(TaskLogLimits(answer_bytes_max=100))
     registration = log.node("n1")
     for name in "abc":
@@ -68,7 +68,7 @@ def test_stats_count_states_and_nodes() -> None:
     assert (log.stats().live_nodes, log.stats().lapsed_nodes) == (1, 0)
 
 
-def test_watch_of_everything_tells_each_revision_once() -> None:
+def test_unfiltered_watch_returns_each_revision_once() -> None:
     log = Driver()
     registration = log.node("n1", lease=HOUR)
     log.task("a")
@@ -84,7 +84,7 @@ def test_watch_of_everything_tells_each_revision_once() -> None:
     assert [change.revision for change in batch.changes] == [6]
 
 
-def test_watch_of_one_task_or_node_is_quiet_about_others() -> None:
+def test_watch_of_one_task_or_node_ignores_the_others() -> None:
     log = Driver()
     registration = log.node("n1")
     after = log.stats().revision
@@ -101,7 +101,7 @@ def test_watch_of_one_task_or_node_is_quiet_about_others() -> None:
     assert log.claimed("n1", registration) == ["a"]
 
 
-def test_watch_of_forgotten_changes_says_from_where_to_go_on() -> None:
+def test_watch_at_a_compacted_revision_fails_with_the_oldest_revision() -> None:
     log = Driver(TaskLogLimits(keep_changes=4))
     for number in range(10):
         log.task(f"t{number}")
@@ -111,7 +111,7 @@ def test_watch_of_forgotten_changes_says_from_where_to_go_on() -> None:
     assert [change.revision for change in log.changes(6)] == [7, 8, 9, 10]
 
 
-def test_watch_that_waits_on_something_quiet_is_moved_on_before_changes_are_forgotten() -> None:
+def test_idle_watch_gets_progress_before_its_revision_is_compacted() -> None:
     log = Driver(TaskLogLimits(keep_changes=6))
     log.task("a")
     assert log.watch(1, "task", "x") is None
@@ -125,9 +125,7 @@ def test_watch_that_waits_on_something_quiet_is_moved_on_before_changes_are_forg
     assert after > 25
 
 
-def test_watch_that_was_not_asked_while_changes_were_forgotten_tells_nothing_from_something() -> (
-    None
-):
+def test_pending_watch_survives_compaction_but_not_a_restore() -> None:
     log = Driver(TaskLogLimits(keep_changes=6))
     log.submit(task_spec("quiet", "k"), task_spec("busy", "k"))
     for name in ("quiet", "busy"):
@@ -143,7 +141,7 @@ def test_watch_that_was_not_asked_while_changes_were_forgotten_tells_nothing_fro
         log.restored().watch(2, "task", "busy")
 
 
-def test_watch_for_work_is_answered_when_the_registration_is_over() -> None:
+def test_work_watch_fires_when_the_registration_ends() -> None:
     log = Driver()
     registration = log.node("n1")
     assert not log.has_work("n1", registration)

@@ -18,9 +18,9 @@ from tests.statemachines.task_log_driver import START, Driver, node_spec
 TASK = task_spec("a", "k")
 
 
-def task_fields(**fields: Any) -> bytes:
+def unvalidated_submission(**fields: Any) -> bytes:
     """Return a submission that bypasses the client's validation."""
-    return bytes(requests._bytes(form.SUBMIT, [TASK._replace(**fields)]))
+    return bytes(requests._encode(form.SUBMIT, [TASK._replace(**fields)]))
 
 
 BAD_TASKS: list[tuple[dict[str, Any], str]] = [
@@ -58,12 +58,12 @@ BAD_TASKS: list[tuple[dict[str, Any], str]] = [
 
 
 @pytest.mark.parametrize(("fields", "reason"), BAD_TASKS, ids=[each for _, each in BAD_TASKS])
-def test_task_that_is_not_allowed_is_refused_by_the_log_and_by_the_builder(
+def test_invalid_task_is_rejected_identically_by_the_log_and_the_client(
     fields: dict[str, Any], reason: str
 ) -> None:
     log = TaskLog()
     with pytest.raises(CommandFailed) as by_log:
-        log.apply(task_fields(**fields), Stamp(1, 0, START))
+        log.apply(unvalidated_submission(**fields), Stamp(1, 0, START))
     assert str(by_log.value).startswith(reason)
     with pytest.raises(RequestInvalid) as by_builder:
         requests.submit_command([TASK._replace(**fields)])
@@ -98,14 +98,14 @@ def chain(*pairs: str) -> list[TaskSpec]:
         ),
     ],
 )
-def test_submission_whose_tasks_do_not_go_together_is_refused(
+def test_invalid_task_batch_is_rejected_identically_by_the_log_and_the_client(
     tasks: list[TaskSpec], reason: str
 ) -> None:
     with pytest.raises(RequestInvalid) as by_builder:
         requests.submit_command(tasks)
     assert str(by_builder.value).startswith(reason)
     with pytest.raises(CommandFailed) as by_log:
-        TaskLog().apply(requests._bytes(form.SUBMIT, tasks), Stamp(1, 0, START))
+        TaskLog().apply(requests._encode(form.SUBMIT, tasks), Stamp(1, 0, START))
     assert str(by_log.value) == str(by_builder.value)
 
 
@@ -134,7 +134,7 @@ def test_submission_whose_tasks_do_not_go_together_is_refused(
         (lambda: requests.watch_query("task", "", 0), "the task id is empty"),
     ],
 )
-def test_request_that_is_not_allowed_is_refused_before_it_is_sent(
+def test_invalid_request_is_rejected_before_it_is_sent(
     build: Callable[[], object], reason: str
 ) -> None:
     with pytest.raises(RequestInvalid) as refused:
@@ -142,7 +142,7 @@ def test_request_that_is_not_allowed_is_refused_before_it_is_sent(
     assert str(refused.value).startswith(reason)
 
 
-def test_limits_of_a_log_are_those_that_it_was_given() -> None:
+def test_custom_limits_are_enforced() -> None:
     limits = TaskLogLimits(payload_bytes_max=3, claim_tasks_max=1)
     log = Driver(limits)
     with pytest.raises(CommandFailed, match="the payload is too long: 4 bytes, the limit is 3"):
@@ -161,7 +161,7 @@ def test_limits_of_a_log_are_those_that_it_was_given() -> None:
     ],
     ids=lambda each: type(each).__name__,
 )
-def test_failure_by_its_text_is_read_as_its_type_with_all_that_it_says(
+def test_typed_errors_round_trip_through_their_message(
     failure: CommandFailed,
 ) -> None:
     found = responses.decode_failure(CommandFailed(str(failure)))
@@ -169,7 +169,7 @@ def test_failure_by_its_text_is_read_as_its_type_with_all_that_it_says(
     assert vars(found) == vars(failure)
 
 
-def test_failure_of_another_text_stays_as_it_is() -> None:
+def test_decode_failure_passes_unrecognized_errors_through() -> None:
     failure = CommandFailed("task a exists with other content")
     assert responses.decode_failure(failure) is failure
 
@@ -202,7 +202,7 @@ GOLDEN = {
 }
 
 
-def test_bytes_of_format_one_are_what_they_were() -> None:
+def test_format_1_requests_match_golden_bytes() -> None:
     spec = task_spec(
         "a",
         "k",
@@ -260,7 +260,7 @@ def test_bytes_of_format_one_are_what_they_were() -> None:
     assert {name: data.hex() for name, data in found.items()} == GOLDEN
 
 
-def test_snapshot_of_format_one_is_what_it_was() -> None:
+def test_format_1_snapshot_matches_golden_bytes() -> None:
     log = Driver()
     registration = log.node("n1", lease=60 * MICRO, labels={"x": "y"}, energy=(1, 2, 3))
     log.task("a", payload=b"in", deadline=START + 9, data_node="n1")

@@ -53,7 +53,7 @@ def step(driver: Driver, commands: RandomCommands) -> bytes | None:
 
 @pytest.mark.usefixtures("tiny_pieces")
 @pytest.mark.parametrize("seed", SEEDS)
-def test_snapshot_read_between_changes_equals_the_one_read_at_once(seed: int) -> None:
+def test_streamed_snapshot_is_unaffected_by_concurrent_commands(seed: int) -> None:
     rng = Random(seed)
     driver = Driver(LIMITS)
     commands = RandomCommands(rng, driver)
@@ -80,7 +80,7 @@ def test_snapshot_read_between_changes_equals_the_one_read_at_once(seed: int) ->
 @pytest.mark.slow
 @pytest.mark.parametrize("lead", [None, 0])
 @pytest.mark.parametrize("seed", SEEDS)
-def test_copy_holds_the_same_indexes_and_goes_the_same_way(seed: int, lead: int | None) -> None:
+def test_restored_log_has_the_same_indexes_and_behavior(seed: int, lead: int | None) -> None:
     rng = Random(seed)
     driver = Driver(LIMITS, lead)
     commands = RandomCommands(rng, driver)
@@ -109,10 +109,10 @@ def result(driver: Driver, command: bytes) -> bytes:
 @pytest.mark.slow
 @pytest.mark.parametrize("lead", [None, 0])
 @pytest.mark.parametrize("seed", SEEDS[:12])
-def test_random_life_keeps_what_is_promised(seed: int, lead: int | None) -> None:
+def test_random_commands_preserve_the_invariants(seed: int, lead: int | None) -> None:
     driver = Driver(TaskLogLimits(keep_finished=10, steps_max=6, evaluations_max=9), lead)
     commands = RandomCommands(Random(seed), driver)
-    watcher = Promises()
+    watcher = ChangeChecker()
     after = 0
     for _ in range(300):
         before = list(driver.log.snapshot())
@@ -128,7 +128,7 @@ def test_random_life_keeps_what_is_promised(seed: int, lead: int | None) -> None
         assert watcher.seen[state] > 0
 
 
-class Promises:
+class ChangeChecker:
     """Checks the changes that an unfiltered watch returns."""
 
     def __init__(self) -> None:
@@ -195,7 +195,7 @@ def check_state(driver: Driver) -> None:
 
 
 @pytest.mark.usefixtures("tiny_pieces")
-def test_snapshot_keeps_what_is_replaced_only_while_it_is_read(
+def test_snapshot_capture_is_freed_once_read_or_abandoned(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     captures: list[weakref.ref[task_store.Capture]] = []
@@ -220,7 +220,7 @@ def test_snapshot_keeps_what_is_replaced_only_while_it_is_read(
     assert [each() is None for each in captures] == [True, True, True]
 
 
-def test_restore_over_another_state_leaves_nothing_of_it() -> None:
+def test_restore_replaces_all_previous_state() -> None:
     driver = Driver(LIMITS)
     commands = RandomCommands(Random(2), driver)
     for _ in range(200):
@@ -229,7 +229,7 @@ def test_restore_over_another_state_leaves_nothing_of_it() -> None:
     assert indexes(driver.log) == indexes(TaskLog(LIMITS))
 
 
-def test_restore_of_a_damaged_snapshot_leaves_the_state() -> None:
+def test_corrupt_snapshot_is_rejected_and_changes_nothing() -> None:
     driver = Driver(LIMITS)
     driver.task("a")
     before = indexes(driver.log)

@@ -48,5 +48,5 @@ def task_log_exercise() -> Exercise:
 
 
 @pytest.mark.slow
-def test_task_log_keeps_the_state_machine_contract() -> None:
+def test_task_log_passes_the_conformance_suite() -> None:
     check_state_machine("statemachines.task_log:TaskLog", task_log_exercise())

@@ -20,13 +20,13 @@ from statemachines.worker.outbox import (
     Report,
 )
 
-WHERE = Path("/outbox")
-FILE = WHERE / task_outbox.FILE_NAME
+OUTBOX_DIRECTORY = Path("/outbox")
+FILE = OUTBOX_DIRECTORY / task_outbox.FILE_NAME
 OWNER = "cluster/edge-1"
 
 
 def opened(disk: ModelDisk, owner: str = OWNER) -> FileOutbox:
-    return FileOutbox(WHERE, owner, disk)
+    return FileOutbox(OUTBOX_DIRECTORY, owner, disk)
 
 
 def done(token: int, size: int = 3) -> Done:
@@ -34,7 +34,7 @@ def done(token: int, size: int = 3) -> Done:
 
 
 @pytest.mark.parametrize("kind", [FileOutbox, MemoryOutbox])
-def test_outbox_written_and_settled_holds_the_rest_in_order(kind: type) -> None:
+def test_outbox_keeps_unacknowledged_reports_in_order(kind: type) -> None:
     outbox = opened(ModelDisk()) if kind is FileOutbox else MemoryOutbox()
     failure = Failed("b", 2, "no camera: é", retry=True)
     outbox.write([done(3), failure, done(1)])
@@ -58,7 +58,7 @@ def test_outbox_reopened_after_a_kill_or_power_cut_holds_what_was_written() -> N
     assert opened(disk).pending == (reports[1], done(7, 70_000))
 
 
-def test_outbox_on_a_real_disk_survives_and_is_held_by_one(tmp_path: Path) -> None:
+def test_outbox_on_a_real_disk_persists_and_is_locked_exclusively(tmp_path: Path) -> None:
     first = FileOutbox(tmp_path / "deep" / "box", OWNER)
     first.write([done(1)])
     with pytest.raises(DirectoryInUse):
@@ -110,7 +110,7 @@ def subsets(unsynced: list[Unsynced]) -> list[tuple[Unsynced, ...]]:
 
 
 @pytest.mark.parametrize("rewrite_bytes", [1, 1024 * 1024])
-def test_outbox_cut_at_every_step_of_the_disk_loses_nothing_written(
+def test_power_loss_at_any_disk_operation_loses_no_completed_write(
     monkeypatch: pytest.MonkeyPatch, rewrite_bytes: int
 ) -> None:
     monkeypatch.setattr(task_outbox, "REWRITE_BYTES", rewrite_bytes)
@@ -131,7 +131,9 @@ def test_outbox_cut_at_every_step_of_the_disk_loses_nothing_written(
     assert cuts > 2 * whole.steps
 
 
-def test_outbox_written_for_long_keeps_its_file_short(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_outbox_file_is_compacted_as_reports_are_acknowledged(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(task_outbox, "REWRITE_BYTES", 4096)
     disk = ModelDisk()
     box = opened(disk)
@@ -140,13 +142,13 @@ def test_outbox_written_for_long_keeps_its_file_short(monkeypatch: pytest.Monkey
         box.write([done(token, 200)], settled=[token - 2])
         longest = max(longest, disk.size(FILE))
     assert longest < 4096 + 512
-    assert disk.names(WHERE) == [task_outbox.FILE_NAME]
+    assert disk.names(OUTBOX_DIRECTORY) == [task_outbox.FILE_NAME]
     disk.power_cut()
     assert opened(disk).pending == (done(298, 200), done(299, 200))
 
 
 @pytest.mark.parametrize("short", [1, 19, 20, 30])
-def test_outbox_whose_write_comes_up_short_completes_it(short: int) -> None:
+def test_outbox_completes_a_short_write(short: int) -> None:
     disk = ModelDisk()
     box = opened(disk)
     disk.script_writes([short])
@@ -155,7 +157,7 @@ def test_outbox_whose_write_comes_up_short_completes_it(short: int) -> None:
     assert opened(disk).pending == (done(1, 100),)
 
 
-def test_outbox_whose_disk_failed_once_takes_nothing_more() -> None:
+def test_outbox_rejects_writes_after_a_failed_fsync() -> None:
     disk = ModelDisk()
     box = opened(disk)
     box.write([done(1)])
@@ -168,7 +170,7 @@ def test_outbox_whose_disk_failed_once_takes_nothing_more() -> None:
     assert opened(disk).pending == (done(1),)
 
 
-def test_outbox_damaged_before_its_last_batch_is_refused() -> None:
+def test_outbox_corrupted_before_its_last_batch_is_rejected() -> None:
     fresh = ModelDisk()
     box = opened(fresh)
     ends = [fresh.size(FILE)]
@@ -185,7 +187,7 @@ def test_outbox_damaged_before_its_last_batch_is_refused() -> None:
             assert opened(disk).pending == (done(1, 40),)
 
 
-def test_outbox_cut_short_anywhere_keeps_the_whole_batches() -> None:
+def test_truncated_outbox_drops_its_incomplete_batch() -> None:
     fresh = ModelDisk()
     box = opened(fresh)
     first = fresh.size(FILE)
@@ -214,9 +216,9 @@ def test_outbox_of_another_owner_or_format_is_refused(monkeypatch: pytest.Monkey
 def test_outbox_format_1_reads_its_golden_bytes() -> None:
     golden = bytes.fromhex(GOLDEN)
     disk = ModelDisk()
-    disk.make_directory(WHERE)
+    disk.make_directory(OUTBOX_DIRECTORY)
     disk.create(FILE).write_durably([golden], 0)
-    disk.sync_directory(WHERE)
+    disk.sync_directory(OUTBOX_DIRECTORY)
     assert opened(disk).pending == (Failed("b", 2, "why", retry=True), done(3))
 
 

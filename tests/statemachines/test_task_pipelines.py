@@ -29,30 +29,30 @@ from statemachines.worker.pipelines import (
     wait_result,
 )
 from statemachines.worker.worker import TaskWorker
-from tests.statemachines.one_replica import Link, OneReplica, pass_time
+from tests.statemachines.one_replica import FakeConnection, FakeReplica, pass_time
 
 
-class Stage:
+class PipelineTestbed:
     """A task log, and workers that run in the background until the scenario ends."""
 
     def __init__(self, nursery: trio.Nursery, limits: TaskLogLimits) -> None:
-        self.replica = OneReplica(limits)
-        self.log = TaskLogClient(Link(self.replica))
+        self.replica = FakeReplica(limits)
+        self.log = TaskLogClient(FakeConnection(self.replica))
         self._nursery = nursery
 
     def work(self, name: str, handlers: dict[str, Handler]) -> None:
         kind: Literal["cloud", "edge"] = "cloud" if name.startswith("cloud") else "edge"
         node = node_spec(name, kind, lease=5 * MICRO, capacity=4 * MICRO)
-        log = TaskLogClient(Link(self.replica))
+        log = TaskLogClient(FakeConnection(self.replica))
         self._nursery.start_soon(TaskWorker(log, node, handlers).run)
 
 
 def on_virtual_time(
-    scenario: Callable[[Stage], Awaitable[None]], limits: TaskLogLimits = DEFAULT_LIMITS
+    scenario: Callable[[PipelineTestbed], Awaitable[None]], limits: TaskLogLimits = DEFAULT_LIMITS
 ) -> None:
     async def run() -> None:
         async with trio.open_nursery() as nursery:
-            await scenario(Stage(nursery, limits))
+            await scenario(PipelineTestbed(nursery, limits))
             nursery.cancel_scope.cancel()
 
     trio.run(run, clock=trio.testing.MockClock(autojump_threshold=0.002))
@@ -64,10 +64,10 @@ async def count_up(work: Work) -> bytes:
     return b"counted"
 
 
-def test_call_with_progress_streams_it_and_returns_the_result() -> None:
+def test_execute_streams_progress_and_returns_the_result() -> None:
     told: list[tuple[str, bytes]] = []
 
-    async def scenario(stage: Stage) -> None:
+    async def scenario(stage: PipelineTestbed) -> None:
         stage.work("edge-1", {"count": count_up})
         result = await execute(
             stage.log,
@@ -87,7 +87,7 @@ def test_call_with_progress_streams_it_and_returns_the_result() -> None:
     on_virtual_time(scenario)
 
 
-def test_call_made_again_finds_the_result_and_does_nothing_twice() -> None:
+def test_execute_with_the_same_task_id_is_idempotent() -> None:
     runs: list[str] = []
 
     async def note(work: Work) -> bytes:
@@ -95,7 +95,7 @@ def test_call_made_again_finds_the_result_and_does_nothing_twice() -> None:
         await pass_time(1)
         return b"once"
 
-    async def scenario(stage: Stage) -> None:
+    async def scenario(stage: PipelineTestbed) -> None:
         stage.work("edge-1", {"note": note})
         with trio.move_on_after(0.5):  # a caller that dies while it waits
             await execute(stage.log, "note", b"x", task_id="call")
@@ -108,12 +108,12 @@ def test_call_made_again_finds_the_result_and_does_nothing_twice() -> None:
     on_virtual_time(scenario)
 
 
-def test_call_whose_task_ends_without_a_result_says_why() -> None:
+def test_waiting_for_a_dead_canceled_or_unknown_task_raises_with_the_reason() -> None:
     async def refuse(_work: Work) -> bytes:
         await trio.lowlevel.checkpoint()
         raise TaskFailed("no such camera", retry=False)
 
-    async def scenario(stage: Stage) -> None:
+    async def scenario(stage: PipelineTestbed) -> None:
         stage.work("edge-1", {"refuse": refuse})
         with pytest.raises(TaskNotDone, match="task call is dead: no such camera") as dead:
             await execute(stage.log, "refuse", task_id="call")
@@ -134,10 +134,10 @@ def test_call_whose_task_ends_without_a_result_says_why() -> None:
     on_virtual_time(scenario)
 
 
-def test_call_too_slow_for_the_changes_kept_still_gets_the_result() -> None:
+def test_wait_result_survives_compaction_of_its_watch() -> None:
     failures: list[CommandFailed] = []
 
-    class Slow(Link):
+    class Slow(FakeConnection):
         async def watch_once(self, machine: str, query: bytes) -> tuple[int, bytes]:
             await pass_time(0.02)
             try:
@@ -146,7 +146,7 @@ def test_call_too_slow_for_the_changes_kept_still_gets_the_result() -> None:
                 failures.append(decode_failure(failure))
                 raise
 
-    async def scenario(stage: Stage) -> None:
+    async def scenario(stage: PipelineTestbed) -> None:
         stage.work("edge-1", {"count": count_up})
         log = TaskLogClient(Slow(stage.replica))
         told: list[bytes] = []
@@ -163,7 +163,7 @@ def test_call_too_slow_for_the_changes_kept_still_gets_the_result() -> None:
 # --- pipelines ------------------------------------------------------------------------------------
 
 
-def test_pipeline_from_edge_to_cloud_hands_on_references_and_no_data() -> None:
+def test_edge_to_cloud_pipeline_passes_references_instead_of_data() -> None:
     stores: dict[str, dict[str, bytes]] = {"edge-1": {"frame": bytes(range(256)) * 40}}
 
     def handlers(name: str) -> dict[str, Handler]:
@@ -190,7 +190,7 @@ def test_pipeline_from_edge_to_cloud_hands_on_references_and_no_data() -> None:
 
         return {"shrink": shrink, "fetch": fetch, "total": total}
 
-    async def scenario(stage: Stage) -> None:
+    async def scenario(stage: PipelineTestbed) -> None:
         for name in ("cloud-1", "cloud-2", "edge-1", "edge-2"):
             stage.work(name, handlers(name))
         await pass_time(1)
@@ -225,7 +225,7 @@ def test_pipeline_whose_first_step_dies_ends_with_the_reason() -> None:
         await trio.lowlevel.checkpoint()
         raise TaskFailed("no such camera", retry=False)
 
-    async def scenario(stage: Stage) -> None:
+    async def scenario(stage: PipelineTestbed) -> None:
         stage.work("edge-1", {"refuse": refuse})
         with pytest.raises(TaskNotDone, match="it depends on p/b, which is dead"):
             await execute_pipeline(
@@ -235,24 +235,26 @@ def test_pipeline_whose_first_step_dies_ends_with_the_reason() -> None:
     on_virtual_time(scenario)
 
 
-def test_pipeline_steps_without_after_follow_the_one_before() -> None:
-    log = TaskLogClient(Link(OneReplica()))
+def test_pipeline_step_depends_on_the_previous_step_by_default() -> None:
+    log = TaskLogClient(FakeConnection(FakeReplica()))
     steps = [Step("a", "k"), Step("b", "k"), Step("c", "k", after=["a"]), Step("d", "k", after=[])]
     assert [spec.depends_on for spec in pipeline(log, "p", steps)] == [(), ("p/a",), ("p/a",), ()]
     with pytest.raises(RequestInvalid, match="step x depends on y, which is not an earlier step"):
         pipeline(log, "p", [Step("x", "k", after=["y"]), Step("y", "k")])
 
 
-def test_one_name_in_place_of_a_list_is_one_task_and_not_its_letters() -> None:
+def test_single_string_is_accepted_as_one_dependency() -> None:
     assert task_spec("t", "k", depends_on="fetch").depends_on == ("fetch",)
     steps = [Step("fetch", "k"), Step("keep", "k", after="fetch")]
-    assert pipeline(TaskLogClient(Link(OneReplica())), "p", steps)[1].depends_on == ("p/fetch",)
+    assert pipeline(TaskLogClient(FakeConnection(FakeReplica())), "p", steps)[1].depends_on == (
+        "p/fetch",
+    )
 
 
 # --- references -----------------------------------------------------------------------------------
 
 
-def test_reference_of_data_names_it_and_knows_it_again() -> None:
+def test_data_reference_round_trips_and_verifies_its_data() -> None:
     reference = DataReference.of("edge-1", "/frames/1", b"data")
     assert DataReference.decode(reference.encode()) == reference
     reference.check(b"data")
@@ -265,6 +267,6 @@ def test_reference_of_data_names_it_and_knows_it_again() -> None:
     "data",
     [b"", b"text", packb((2, "n", "x", 1, b"")), packb((1, "n", "x", "1", b"")), packb([1] * 4)],
 )
-def test_reference_read_from_other_bytes_is_refused(data: bytes) -> None:
+def test_malformed_data_reference_is_rejected(data: bytes) -> None:
     with pytest.raises(ReferenceInvalid, match="not a data reference of format 1"):
         DataReference.decode(data)

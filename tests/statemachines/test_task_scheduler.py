@@ -8,13 +8,13 @@ from typing import Any
 
 import pytest
 
-from jepsen_like.sim.invariants import Ran
+from jepsen_like.sim.invariants import AppliedCommand
 from jepsen_like.sim.invariants.scheduler import SchedulerChecker
-from jepsen_like.sim.scheduler_client import draw_command
+from jepsen_like.sim.scheduler_client import generate_command
 from jepsen_like.workload.registers import SCHEDULER_LIMITS, numbered
 from paxos.core.state_machine import CommandFailed, pass_time
 from statemachines.task_log import requests, responses
-from statemachines.task_log.format import MICRO, UNKNOWN_COMMAND, TaskLogLimits, no_handler
+from statemachines.task_log.format import MICRO, UNKNOWN_COMMAND, TaskLogLimits, no_handler_reason
 from tests.statemachines.task_log_commands import RandomCommands
 from tests.statemachines.task_log_driver import START, Driver, indexes, node_spec
 
@@ -41,10 +41,10 @@ def test_task_without_a_handler_waits_for_a_worker_that_has_it(log: Driver) -> N
     assert log.claimed(*worker(log, "new", ["thumbnail"])) == ["t"]
 
 
-def test_undeclared_worker_without_the_handler_uses_no_attempt(log: Driver) -> None:
+def test_missing_handler_on_a_worker_without_declared_kinds_uses_no_attempt(log: Driver) -> None:
     old = "old", log.node("old")
     log.task("t", attempts=1)
-    assert log.fail("t", log.token(*old), no_handler("old", "work")) == "ready"
+    assert log.fail("t", log.token(*old), no_handler_reason("old", "work")) == "ready"
     assert log.restored().claimed(*old) == []
 
 
@@ -57,7 +57,7 @@ def test_free_worker_takes_the_most_urgent_task_and_releases_its_reserved_one(lo
     assert log.claimed(*second) == ["low"]
 
 
-def test_policy_chooses_among_free_nodes_whichever_claims_first(log: Driver) -> None:
+def test_policy_chooses_among_free_nodes_regardless_of_claim_order(log: Driver) -> None:
     log.task("t1", policy="cost")
     log.task("t2", policy="cost")
     costly, cheap = worker(log, "a", price=MICRO), worker(log, "b")
@@ -65,7 +65,7 @@ def test_policy_chooses_among_free_nodes_whichever_claims_first(log: Driver) -> 
     assert log.claimed(*cheap) == ["t1"]
 
 
-def test_silent_workers_hold_a_task_once_and_get_tasks_again_after_a_claim(log: Driver) -> None:
+def test_unresponsive_worker_loses_its_reservation_until_it_claims_again(log: Driver) -> None:
     silent, _, live = (worker(log, name) for name in "abc")
     log.task("t")
     assert not log.has_work(*live)
@@ -108,7 +108,7 @@ def test_task_waits_for_its_data_only_while_the_estimate_holds(log: Driver) -> N
     assert log.claimed(*far) == ["t"]
 
 
-def test_large_task_stops_one_node_at_first_and_does_not_starve_behind_it(log: Driver) -> None:
+def test_large_task_is_not_starved_by_a_stuck_node_or_by_small_tasks(log: Driver) -> None:
     stuck = worker(log, "a", room=2)
     log.task("endless")
     log.claim(*stuck, lease=900 * MICRO)
@@ -141,7 +141,7 @@ def test_task_may_wait_for_a_node_that_does_not_exist_and_shows_in_the_backlog(l
     assert log.claimed(*worker(log, "gpu", labels={"gpu": "yes", "zone": "a"})) == ["t"]
 
 
-def test_upgrade_frees_queued_tasks_at_one_slot() -> None:
+def test_upgrade_to_feature_level_8_unbinds_queued_tasks_atomically() -> None:
     log = Driver(lead=0, feature=7)
     log.node("a")
     log.task("t")
@@ -167,10 +167,12 @@ def test_random_fleet_keeps_the_invariants_through_snapshots(seed: int) -> None:
         at = log.stamp()
         if (due := log.log.due()) is not None and due <= at.time:
             pass_time(log.log, at)
-            checker.ticked(at)
-        command = draw_command(rng, checker, number, seed % 2 == 0)
+            checker.on_timers(at)
+        command = generate_command(rng, checker, number, seed % 2 == 0)
         with suppress(CommandFailed):
-            checker.ran(Ran("", at, numbered(0, command), log.log.apply(command, at), False))
+            checker.executed(
+                AppliedCommand("", at, numbered(0, command), log.log.apply(command, at), False)
+            )
         if number % 100 == 99:
             twin = log.restored()
             assert indexes(twin.log._store) == indexes(log.log._store)

@@ -11,7 +11,7 @@ import pytest
 from cronsim import CronSim
 from msgpack import packb
 
-from paxos.core.state_machine import FROM_FEATURE_EXACT, CommandFailed, Need
+from paxos.core.state_machine import FROM_FEATURE_EXACT, CommandFailed, RequiredPermission
 from paxos.tasks.schedule import Schedule, recurrence_of
 from statemachines.task_log import requests
 from statemachines.task_log.format import MICRO, SCHEDULE, ScheduleSpec, TaskLogLimits
@@ -81,7 +81,7 @@ def test_occurrences_in_an_outage_follow_the_missed_rule(missed: str, expected: 
 @pytest.mark.parametrize(
     ("overlap", "during", "after"), [("allow", 2, 2), ("skip", 1, 1), ("wait", 1, 2)]
 )
-def test_occurrence_beside_an_unfinished_task_follows_the_overlap_rule(
+def test_occurrence_during_an_unfinished_task_follows_the_overlap_rule(
     overlap: str, during: int, after: int
 ) -> None:
     log = scheduled(every=60, overlap=overlap)
@@ -93,7 +93,7 @@ def test_occurrence_beside_an_unfinished_task_follows_the_overlap_rule(
     assert len(log.ids()) == after
 
 
-def test_calendar_that_jumps_back_repeats_no_occurrence() -> None:
+def test_wall_clock_jumping_back_repeats_no_occurrence() -> None:
     log = scheduled(every=60)
     log.idle(MINUTE)
     log.retain(0)
@@ -115,7 +115,11 @@ def test_full_log_postpones_an_occurrence() -> None:
 
 def test_replacing_a_schedule_needs_permission_for_both_kinds() -> None:
     needs = scheduled(every=60).log.command_needs(command("other", every=1))
-    assert list(needs) == [FROM_FEATURE_EXACT, Need("submit", "other"), Need("submit", "work")]
+    assert list(needs) == [
+        FROM_FEATURE_EXACT,
+        RequiredPermission("submit", "other"),
+        RequiredPermission("submit", "work"),
+    ]
 
 
 @pytest.mark.parametrize("field", ["minutes", "days", "offsets"])

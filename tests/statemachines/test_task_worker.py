@@ -25,10 +25,10 @@ from statemachines.worker.handlers import (
     in_thread,
 )
 from statemachines.worker.worker import ANY_KIND, TaskWorker, WorkerBroken
-from tests.statemachines.one_replica import EPOCH, Link, pass_time
+from tests.statemachines.one_replica import EPOCH, FakeConnection, pass_time
 from tests.statemachines.task_stage import (
     LEASE_S,
-    Stage,
+    WorkerTestbed,
     echo,
     on_virtual_time,
     sleeper,
@@ -43,7 +43,7 @@ def test_worker_with_every_sort_of_handler_reports_each_result() -> None:
         return b"%d" % int(job.payload) ** 2
 
     async def scenario() -> None:
-        stage = Stage()
+        stage = WorkerTestbed()
         with ThreadPoolExecutor(2) as executor:
             handlers = {
                 "echo": echo,
@@ -67,7 +67,7 @@ def test_worker_with_every_sort_of_handler_reports_each_result() -> None:
     on_virtual_time(scenario)
 
 
-def test_worker_given_a_dependent_task_hands_it_the_results_before() -> None:
+def test_worker_passes_dependency_results_as_inputs() -> None:
     seen: list[dict[str, bytes]] = []
 
     async def join(work: Work) -> bytes:
@@ -75,7 +75,7 @@ def test_worker_given_a_dependent_task_hands_it_the_results_before() -> None:
         return b"+".join(work.job.inputs.values())
 
     async def scenario() -> None:
-        stage = Stage()
+        stage = WorkerTestbed()
         await stage.log.submit(
             [
                 task_spec("z", "echo", b"1"),
@@ -92,13 +92,13 @@ def test_worker_given_a_dependent_task_hands_it_the_results_before() -> None:
     on_virtual_time(scenario)
 
 
-def test_worker_with_a_handler_for_any_kind_runs_what_has_none_of_its_own() -> None:
+def test_wildcard_handler_runs_kinds_without_their_own_handler() -> None:
     async def tell_kind(work: Work) -> bytes:
         await trio.lowlevel.checkpoint()
         return f"{work.job.kind} on {work.job.node}".encode()
 
     async def scenario() -> None:
-        stage = Stage()
+        stage = WorkerTestbed()
         await stage.log.submit([task_spec("a", "echo", b"x"), task_spec("b", "other")])
         worker = stage.worker({ANY_KIND: tell_kind, "echo": echo})
         own, other = await work_until_finished(stage, worker, "a", "b")
@@ -117,7 +117,7 @@ def test_worker_with_one_slot_runs_one_task_at_a_time_in_order() -> None:
         return b""
 
     async def scenario() -> None:
-        stage = Stage()
+        stage = WorkerTestbed()
         await stage.log.submit(
             [
                 task_spec("a", "note", b"a"),
@@ -132,9 +132,9 @@ def test_worker_with_one_slot_runs_one_task_at_a_time_in_order() -> None:
     on_virtual_time(scenario)
 
 
-def test_worker_that_waits_makes_no_commands_but_its_reports() -> None:
+def test_idle_worker_sends_only_heartbeat_reports() -> None:
     async def scenario() -> None:
-        stage = Stage()
+        stage = WorkerTestbed()
         worker = stage.worker({"echo": echo})
         async with trio.open_nursery() as nursery:
             nursery.start_soon(worker.run)
@@ -148,9 +148,9 @@ def test_worker_that_waits_makes_no_commands_but_its_reports() -> None:
 
 
 @pytest.mark.slow
-def test_worker_that_comes_late_is_given_what_waits_for_the_others() -> None:
+def test_late_worker_takes_over_tasks_queued_on_other_nodes() -> None:
     async def scenario() -> None:
-        stage = Stage()
+        stage = WorkerTestbed()
         names = [f"t{number}" for number in range(20)]
         async with trio.open_nursery() as nursery:
             nursery.start_soon(stage.worker({"sleep": sleeper(5)}, slots=1).run)
@@ -167,11 +167,11 @@ def test_worker_that_comes_late_is_given_what_waits_for_the_others() -> None:
     on_virtual_time(scenario)
 
 
-def test_worker_that_is_drained_leaves_others_their_work() -> None:
+def test_drained_worker_does_not_request_replanning() -> None:
     async def scenario() -> None:
-        stage = Stage()
+        stage = WorkerTestbed()
         kinds: list[int] = []
-        link = Link(stage.replica)
+        link = FakeConnection(stage.replica)
         link.before = lambda command: kinds.append(unpack_fields(command, form.FORMAT)[1])
         async with trio.open_nursery() as nursery:
             nursery.start_soon(stage.worker({"sleep": sleeper(50)}, slots=1).run)
@@ -188,11 +188,11 @@ def test_worker_that_is_drained_leaves_others_their_work() -> None:
 
 
 @pytest.mark.slow
-def test_worker_that_others_need_not_share_with_asks_less_and_less() -> None:
+def test_idle_worker_backs_off_when_replanning_moves_nothing() -> None:
     async def scenario() -> None:
-        stage = Stage()
+        stage = WorkerTestbed()
         replans: list[float] = []
-        link = Link(stage.replica)
+        link = FakeConnection(stage.replica)
 
         def note(command: bytes) -> None:
             if unpack_fields(command, form.FORMAT)[1] == form.REPLAN:
@@ -220,7 +220,7 @@ def test_worker_that_others_need_not_share_with_asks_less_and_less() -> None:
 @pytest.mark.parametrize(
     ("failures", "backoff", "not_before", "begun"), [(0, 0, 20, 20), (1, 7 * MICRO, 0, 8)]
 )
-def test_worker_with_a_long_lease_lets_happen_in_time_what_is_due(
+def test_worker_with_a_long_lease_starts_delayed_tasks_on_time(
     failures: int, backoff: int, not_before: int, begun: float
 ) -> None:
     last: list[float] = []
@@ -233,11 +233,11 @@ def test_worker_with_a_long_lease_lets_happen_in_time_what_is_due(
         return b""
 
     async def scenario() -> None:
-        stage = Stage()
+        stage = WorkerTestbed()
         earliest = EPOCH + not_before * MICRO if not_before else 0
         await stage.log.submit([task_spec("a", "k", backoff=backoff, not_before=earliest)])
         spec = node_spec("edge-1", "edge", lease=3600 * MICRO)
-        link = Link(stage.replica)
+        link = FakeConnection(stage.replica)
         kinds: list[int] = []
         link.before = lambda command: kinds.append(unpack_fields(command, form.FORMAT)[1])
         worker = TaskWorker(TaskLogClient(link), spec, {"k": fail_first})
@@ -256,28 +256,28 @@ async def fail_always(work: Work) -> bytes:
     raise OSError(f"no camera, attempt {work.job.attempt}")
 
 
-async def fail_for_good(_work: Work) -> bytes:
+async def fail_permanently(_work: Work) -> bytes:
     await trio.lowlevel.checkpoint()
     raise TaskFailed("bad payload \ud800", retry=False)
 
 
 async def fail_in_a_nursery(work: Work) -> bytes:
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(fail_for_good, work)
+        nursery.start_soon(fail_permanently, work)
     return b""
 
 
-async def say_text(_work: Work) -> bytes:
+async def return_text(_work: Work) -> bytes:
     await trio.lowlevel.checkpoint()
     return "text"  # type: ignore[return-value]
 
 
-async def say_much(_work: Work) -> bytes:
+async def return_oversized_result(_work: Work) -> bytes:
     await trio.lowlevel.checkpoint()
     return bytes(64 * 1024 + 1)
 
 
-async def complain_long(_work: Work) -> bytes:
+async def fail_with_long_reason(_work: Work) -> bytes:
     await trio.lowlevel.checkpoint()
     raise TaskFailed("x" * 5000, retry=False)
 
@@ -286,11 +286,11 @@ async def complain_long(_work: Work) -> bytes:
     ("handler", "attempts", "reason"),
     [
         (fail_always, 3, "all 3 attempts are used up: OSError: no camera, attempt 3"),
-        (fail_for_good, 1, "bad payload ?"),
+        (fail_permanently, 1, "bad payload ?"),
         (fail_in_a_nursery, 1, "bad payload ?"),
-        (say_text, 1, "the result is not bytes but str"),
-        (say_much, 1, "the result is too long: 65537 bytes, the limit is 65536"),
-        (complain_long, 1, "x" * 1023 + "…"),
+        (return_text, 1, "the result is not bytes but str"),
+        (return_oversized_result, 1, "the result is too long: 65537 bytes, the limit is 65536"),
+        (fail_with_long_reason, 1, "x" * 1023 + "…"),
         (None, 3, "all 3 attempts are used up: node edge-1 has no handler for kind work"),
     ],
 )
@@ -298,7 +298,7 @@ def test_worker_whose_handler_fails_reports_the_reason(
     handler: Handler | None, attempts: int, reason: str
 ) -> None:
     async def scenario() -> None:
-        stage = Stage()
+        stage = WorkerTestbed()
         await stage.log.submit([task_spec("a", "work"), task_spec("b", "echo", b"still here")])
         handlers = {"echo": echo} | ({"work": handler} if handler else {})
         dead, done = await work_until_finished(stage, stage.worker(handlers), "a", "b")
@@ -344,7 +344,7 @@ def test_worker_whose_handler_raises_anything_fails_the_attempt_and_continues(
         return b""
 
     async def scenario() -> None:
-        stage = Stage()
+        stage = WorkerTestbed()
         await stage.log.submit([task_spec("a", "work", attempts=1), task_spec("b", "echo", b"up")])
         with ThreadPoolExecutor(1) as executor:
             handler = {
@@ -367,13 +367,13 @@ def test_worker_whose_handler_raises_anything_fails_the_attempt_and_continues(
         on_virtual_time(scenario)
 
 
-def test_worker_whose_executor_breaks_stops_and_says_so() -> None:
+def test_broken_executor_stops_the_worker_and_releases_its_tasks() -> None:
     async def broken(_work: Work) -> bytes:
         await trio.lowlevel.checkpoint()
         raise BrokenExecutor("a child died")
 
     async def scenario() -> None:
-        stage = Stage()
+        stage = WorkerTestbed()
         await stage.log.submit([task_spec(f"t{number}", "work", attempts=5) for number in range(9)])
         with pytest.raises(WorkerBroken, match="a child died"):
             await stage.worker({"work": broken}, slots=1).run()
@@ -384,7 +384,7 @@ def test_worker_whose_executor_breaks_stops_and_says_so() -> None:
     on_virtual_time(scenario)
 
 
-def test_node_that_can_run_nothing_uses_up_no_attempt_and_takes_less_and_less() -> None:
+def test_unhealthy_node_consumes_no_attempts_and_backs_off() -> None:
     able = trio.Event()
 
     async def unable(work: Work) -> bytes:
@@ -398,7 +398,7 @@ def test_node_that_can_run_nothing_uses_up_no_attempt_and_takes_less_and_less() 
         return b"well"
 
     async def scenario() -> None:
-        stage = Stage()
+        stage = WorkerTestbed()
         async with trio.open_nursery() as nursery:
             sick = stage.worker({"work": unable})
             nursery.start_soon(sick.run)
@@ -423,7 +423,7 @@ def test_node_that_can_run_nothing_uses_up_no_attempt_and_takes_less_and_less() 
 
 
 @pytest.mark.slow
-def test_node_on_which_everything_fails_is_preferred_less() -> None:
+def test_node_that_fails_every_task_is_deprioritized() -> None:
     async def failing(_work: Work) -> bytes:
         await trio.lowlevel.checkpoint()
         raise TaskFailed("command not found")
@@ -433,7 +433,7 @@ def test_node_on_which_everything_fails_is_preferred_less() -> None:
         return b""
 
     async def scenario() -> None:
-        stage = Stage()
+        stage = WorkerTestbed()
         async with trio.open_nursery() as nursery:
             workers = [
                 stage.worker({"work": failing}, slots=1),
@@ -457,7 +457,7 @@ def test_node_on_which_everything_fails_is_preferred_less() -> None:
 # --- progress -------------------------------------------------------------------------------------
 
 
-def test_worker_progress_is_told_in_order_to_whoever_watches() -> None:
+def test_progress_reaches_watchers_in_order() -> None:
     async def steps(work: Work) -> bytes:
         for number in range(5):
             assert await work.progress(b"%d" % number)
@@ -467,7 +467,7 @@ def test_worker_progress_is_told_in_order_to_whoever_watches() -> None:
         return b"told" if work.progress_from_thread(b"half") else b"not told"
 
     async def scenario() -> None:
-        stage = Stage()
+        stage = WorkerTestbed()
         await stage.log.submit([task_spec("a", "steps"), task_spec("b", "thread")])
         worker = stage.worker({"steps": steps, "thread": in_thread(thread)})
         _, threaded = await work_until_finished(stage, worker, "a", "b")
@@ -483,9 +483,9 @@ def test_worker_progress_is_told_in_order_to_whoever_watches() -> None:
     on_virtual_time(scenario)
 
 
-def test_worker_progress_of_a_lost_claim_ends_the_work_at_once() -> None:
+def test_progress_report_on_a_lost_claim_cancels_the_handler_immediately() -> None:
     async def scenario() -> None:
-        stage = Stage()
+        stage = WorkerTestbed()
         ended: list[float] = []
 
         async def steps(work: Work) -> bytes:
@@ -511,12 +511,12 @@ def test_worker_progress_of_a_lost_claim_ends_the_work_at_once() -> None:
     on_virtual_time(scenario)
 
 
-def test_worker_progress_while_cut_off_does_not_hold_up_the_work() -> None:
+def test_progress_report_while_disconnected_does_not_block_the_handler() -> None:
     told: list[bool] = []
 
     async def scenario() -> None:
-        stage = Stage()
-        link = Link(stage.replica)
+        stage = WorkerTestbed()
+        link = FakeConnection(stage.replica)
 
         async def steps(work: Work) -> bytes:
             told.append(await work.progress(b"before"))
@@ -540,7 +540,7 @@ def test_worker_progress_over_the_limit_fails_the_task() -> None:
         return b""
 
     async def scenario() -> None:
-        stage = Stage()
+        stage = WorkerTestbed()
         await stage.log.submit([task_spec("a", "much")])
         (task,) = await work_until_finished(stage, stage.worker({"much": much}), "a")
         assert task.reason == "the progress is too long: 1025 bytes, the limit is 1024"

@@ -18,15 +18,15 @@ from statemachines.worker.events import WorkerEvent
 from statemachines.worker.handlers import TaskFailed, Work
 from statemachines.worker.outbox import FileOutbox
 from statemachines.worker.worker import TaskWorker
-from tests.statemachines.one_replica import Link, OneReplica, pass_time
+from tests.statemachines.one_replica import FakeConnection, FakeReplica, pass_time
 
 pytestmark = pytest.mark.costly
 
 LEASE_S = 3
 TASKS = 40
 FAULTS = 12
-LOST = 8  # of all requests
-WHERE = Path("/outbox")
+LOSS_PERCENT = 8  # of all requests
+OUTBOX_DIRECTORY = Path("/outbox")
 
 
 class Fleet:
@@ -34,11 +34,11 @@ class Fleet:
 
     def __init__(self, rng: Random) -> None:
         self.rng = rng
-        self.replica = OneReplica()
+        self.replica = FakeReplica()
         self.events: list[WorkerEvent] = []
         self.begun: list[tuple[str, int]] = []
         self.names = ["cloud-1", "edge-1", "edge-2"]
-        self.links = {name: Link(self.replica, rng, LOST) for name in self.names}
+        self.links = {name: FakeConnection(self.replica, rng, LOSS_PERCENT) for name in self.names}
         self.disks = {name: ModelDisk() for name in self.names}
         self.lives: dict[str, trio.CancelScope] = {}
 
@@ -55,7 +55,7 @@ class Fleet:
         """Run a worker, and another one whenever one was killed, until it is stopped."""
         while True:
             with trio.CancelScope() as self.lives[name]:
-                outbox = FileOutbox(WHERE, name, self.disks[name])
+                outbox = FileOutbox(OUTBOX_DIRECTORY, name, self.disks[name])
                 node = node_spec(name, "edge", lease=LEASE_S * MICRO, capacity=4 * MICRO)
                 log = TaskLogClient(self.links[name])
                 worker = TaskWorker(
@@ -82,7 +82,7 @@ class Fleet:
 
 async def outcome(fleet: Fleet) -> list[TaskChange]:
     """Run the fleet until everything is finished; return every change of a task."""
-    log = TaskLogClient(Link(fleet.replica))
+    log = TaskLogClient(FakeConnection(fleet.replica))
     specs = [
         task_spec(
             f"t{number}",
@@ -117,7 +117,7 @@ def test_tasks_of_a_fleet_under_faults_have_one_result_each(seed: int) -> None:
     async def scenario() -> None:
         fleet = Fleet(Random(seed))
         changes = await outcome(fleet)
-        log = TaskLogClient(Link(fleet.replica))
+        log = TaskLogClient(FakeConnection(fleet.replica))
         accepted = {(event.task, event.token) for event in fleet.events if event.what == "done"}
         for number in range(TASKS):
             name = f"t{number}"

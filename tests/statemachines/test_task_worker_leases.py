@@ -17,15 +17,15 @@ from statemachines.task_log.requests import task_spec
 from statemachines.worker.handlers import Work
 from statemachines.worker.outbox import Done, FileOutbox, MemoryOutbox, OutboxFailed
 from statemachines.worker.worker import TaskWorker, WorkerReplaced
-from tests.statemachines.one_replica import Link, Unreachable, pass_time
+from tests.statemachines.one_replica import FakeConnection, Unreachable, pass_time
 from tests.statemachines.task_stage import (
     LEASE_S,
-    Stage,
+    WorkerTestbed,
     echo,
-    keep_time,
     node,
     on_virtual_time,
     sleeper,
+    tick_forever,
     work_until_finished,
 )
 
@@ -34,10 +34,10 @@ from tests.statemachines.task_stage import (
 
 def test_worker_whose_work_outlasts_many_leases_keeps_its_claim() -> None:
     async def scenario() -> None:
-        stage = Stage()
+        stage = WorkerTestbed()
         await stage.log.submit([task_spec(f"t{n}", "sleep") for n in range(3)])
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(keep_time, stage)
+            nursery.start_soon(tick_forever, stage)
             worker = stage.worker({"sleep": sleeper(6 * LEASE_S)})
             tasks = await work_until_finished(stage, worker, "t0", "t1", "t2")
             nursery.cancel_scope.cancel()
@@ -49,7 +49,7 @@ def test_worker_whose_work_outlasts_many_leases_keeps_its_claim() -> None:
 
 def test_worker_whose_task_is_cancelled_cancels_the_work_and_reports_nothing() -> None:
     async def scenario() -> None:
-        stage = Stage()
+        stage = WorkerTestbed()
         await stage.log.submit([task_spec("a", "sleep"), task_spec("b", "sleep")])
         worker = stage.worker({"sleep": sleeper(2 * LEASE_S)})
         async with trio.open_nursery() as nursery:
@@ -69,8 +69,8 @@ def test_worker_whose_task_is_cancelled_cancels_the_work_and_reports_nothing() -
 
 def test_worker_whose_report_is_held_up_for_many_leases_keeps_its_claim() -> None:
     async def scenario() -> None:
-        stage = Stage()
-        link = Link(stage.replica)
+        stage = WorkerTestbed()
+        link = FakeConnection(stage.replica)
 
         def hold_up(command: bytes) -> None:
             if (
@@ -82,7 +82,7 @@ def test_worker_whose_report_is_held_up_for_many_leases_keeps_its_claim() -> Non
         link.before = hold_up
         await stage.log.submit([task_spec("a", "echo")])
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(keep_time, stage)
+            nursery.start_soon(tick_forever, stage)
             worker = stage.worker({"echo": echo}, link=link)
             (task,) = await work_until_finished(stage, worker, "a")
             nursery.cancel_scope.cancel()
@@ -92,15 +92,15 @@ def test_worker_whose_report_is_held_up_for_many_leases_keeps_its_claim() -> Non
     on_virtual_time(scenario)
 
 
-def test_worker_cut_off_for_less_than_its_lease_reports_what_it_did_meanwhile() -> None:
+def test_worker_disconnected_within_its_lease_reports_results_after_reconnect() -> None:
     async def scenario() -> None:
-        stage = Stage()
-        link = Link(stage.replica)
+        stage = WorkerTestbed()
+        link = FakeConnection(stage.replica)
         ran: list[str] = []
         await stage.log.submit([task_spec("a", "sleep")])
         worker = stage.worker({"sleep": sleeper(1, ran)}, link=link)
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(keep_time, stage)
+            nursery.start_soon(tick_forever, stage)
             nursery.start_soon(worker.run)
             await pass_time(0.9)
             link.cut = True
@@ -120,15 +120,15 @@ def test_worker_cut_off_for_less_than_its_lease_reports_what_it_did_meanwhile() 
     on_virtual_time(scenario)
 
 
-def test_worker_cut_off_for_longer_than_its_lease_loses_and_works_again() -> None:
+def test_worker_disconnected_past_its_lease_loses_its_tasks_and_registers_again() -> None:
     async def scenario() -> None:
-        stage = Stage()
-        link = Link(stage.replica)
+        stage = WorkerTestbed()
+        link = FakeConnection(stage.replica)
         ran: list[str] = []
         names = ["finished", "running"]
         await stage.log.submit([task_spec("finished", "short"), task_spec("running", "long")])
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(keep_time, stage)
+            nursery.start_soon(tick_forever, stage)
             handlers = {"short": sleeper(1, ran), "long": sleeper(20 * LEASE_S, ran)}
             nursery.start_soon(stage.worker(handlers, link=link).run)
             await pass_time(0.5)
@@ -151,14 +151,14 @@ def test_worker_cut_off_for_longer_than_its_lease_loses_and_works_again() -> Non
     on_virtual_time(scenario)
 
 
-def test_worker_without_room_whose_registration_lapsed_gives_up_its_work() -> None:
+def test_fully_busy_worker_cancels_its_tasks_when_its_registration_expires() -> None:
     async def scenario() -> None:
-        stage = Stage()
-        link = Link(stage.replica)
+        stage = WorkerTestbed()
+        link = FakeConnection(stage.replica)
         await stage.log.submit([task_spec("a", "sleep", attempts=1), task_spec("b", "echo")])
         handlers = {"sleep": sleeper(100 * LEASE_S), "echo": echo}
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(keep_time, stage)
+            nursery.start_soon(tick_forever, stage)
             nursery.start_soon(stage.worker(handlers, link=link, slots=1).run)
             await pass_time(1)
             link.cut = True
@@ -173,12 +173,12 @@ def test_worker_without_room_whose_registration_lapsed_gives_up_its_work() -> No
 
 
 @pytest.mark.parametrize("work_s", [1.5, 100 * LEASE_S])
-def test_worker_alone_cut_off_for_longer_than_its_lease_registers_again(work_s: float) -> None:
+def test_only_worker_registers_again_after_a_disconnect_past_its_lease(work_s: float) -> None:
     """No command from another client makes the task log notice that the lease has expired."""
 
     async def scenario() -> None:
-        stage = Stage()
-        link = Link(stage.replica)
+        stage = WorkerTestbed()
+        link = FakeConnection(stage.replica)
         seconds = [work_s, 1.0]
 
         async def sleep(_work: Work) -> bytes:
@@ -201,7 +201,7 @@ def test_worker_alone_cut_off_for_longer_than_its_lease_registers_again(work_s: 
     on_virtual_time(scenario)
 
 
-def test_worker_whose_cancelled_handler_fails_in_its_own_nursery_works_on() -> None:
+def test_worker_survives_a_handler_that_raises_during_cancellation() -> None:
     async def close_badly() -> None:
         try:
             await trio.sleep_forever()
@@ -215,7 +215,7 @@ def test_worker_whose_cancelled_handler_fails_in_its_own_nursery_works_on() -> N
         raise AssertionError("unreachable")
 
     async def scenario() -> None:
-        stage = Stage()
+        stage = WorkerTestbed()
         await stage.log.submit([task_spec("a", "film")])
         worker = stage.worker({"film": film, "echo": echo})
         async with trio.open_nursery() as nursery:
@@ -230,9 +230,9 @@ def test_worker_whose_cancelled_handler_fails_in_its_own_nursery_works_on() -> N
     on_virtual_time(scenario)
 
 
-def test_worker_whose_node_another_registers_ends_and_lets_it_be() -> None:
+def test_worker_stops_when_another_worker_registers_its_node_name() -> None:
     async def scenario() -> None:
-        stage = Stage()
+        stage = WorkerTestbed()
         await stage.log.submit([task_spec("a", "sleep")])
         first = stage.worker({"sleep": sleeper(50 * LEASE_S)})
         second = stage.worker({"sleep": sleeper(1)})
@@ -255,7 +255,7 @@ def test_worker_whose_node_another_registers_ends_and_lets_it_be() -> None:
 def test_worker_whose_own_lost_registration_arrives_late_registers_again() -> None:
     late: list[bytes] = []
 
-    class Slow(Link):
+    class Slow(FakeConnection):
         async def execute(self, machine: str, command: bytes) -> tuple[int, bytes]:
             if unpack_fields(command, form.FORMAT)[1] == form.REGISTER and not late:
                 late.append(command)
@@ -263,7 +263,7 @@ def test_worker_whose_own_lost_registration_arrives_late_registers_again() -> No
             return await super().execute(machine, command)
 
     async def scenario() -> None:
-        stage = Stage()
+        stage = WorkerTestbed()
         worker = stage.worker({"echo": echo}, link=Slow(stage.replica))
         async with trio.open_nursery() as nursery:
             nursery.start_soon(worker.run)
@@ -280,9 +280,9 @@ def test_worker_whose_own_lost_registration_arrives_late_registers_again() -> No
 # --- shutdown -------------------------------------------------------------------------------------
 
 
-def test_worker_that_is_stopped_finishes_its_work_and_leaves_the_rest() -> None:
+def test_stopped_worker_finishes_running_tasks_and_releases_queued_ones() -> None:
     async def scenario() -> None:
-        stage = Stage()
+        stage = WorkerTestbed()
         await stage.log.submit([task_spec(f"t{number}", "sleep") for number in range(4)])
         worker = stage.worker({"sleep": sleeper(5 * LEASE_S)}, slots=1)
         async with trio.open_nursery() as nursery:
@@ -304,10 +304,10 @@ def test_worker_that_is_stopped_finishes_its_work_and_leaves_the_rest() -> None:
 
 
 @pytest.mark.parametrize("when", ["before it runs", "while it cannot register"])
-def test_worker_that_is_stopped_early_ends(when: str) -> None:
+def test_worker_stopped_before_registering_exits(when: str) -> None:
     async def scenario() -> None:
-        stage = Stage()
-        link = Link(stage.replica)
+        stage = WorkerTestbed()
+        link = FakeConnection(stage.replica)
         link.cut = True
         worker = stage.worker({"echo": echo}, link=link)
         if when == "before it runs":
@@ -321,17 +321,17 @@ def test_worker_that_is_stopped_early_ends(when: str) -> None:
     on_virtual_time(scenario)
 
 
-WHERE = Path("/outbox")
+OUTBOX_DIRECTORY = Path("/outbox")
 
 
-def test_worker_killed_with_results_in_its_outbox_has_them_reported_by_the_next() -> None:
+def test_restarted_worker_reports_the_results_in_its_outbox() -> None:
     async def scenario() -> None:
-        stage = Stage()
+        stage = WorkerTestbed()
         disk = ModelDisk()
-        link = Link(stage.replica)
+        link = FakeConnection(stage.replica)
         ran: list[str] = []
         await stage.log.submit([task_spec(f"t{number}", "sleep") for number in range(3)])
-        outbox = FileOutbox(WHERE, "edge-1", disk)
+        outbox = FileOutbox(OUTBOX_DIRECTORY, "edge-1", disk)
         with trio.CancelScope() as life:
             async with trio.open_nursery() as nursery:
                 worker = stage.worker({"sleep": sleeper(1, ran)}, link=link, outbox=outbox)
@@ -341,7 +341,7 @@ def test_worker_killed_with_results_in_its_outbox_has_them_reported_by_the_next(
                 await pass_time(1)
                 life.cancel()
         disk.power_cut()
-        again = FileOutbox(WHERE, "edge-1", disk)
+        again = FileOutbox(OUTBOX_DIRECTORY, "edge-1", disk)
         assert len(again.pending) == 3
         worker = stage.worker({"sleep": sleeper(1, ran)}, outbox=again)
         tasks = await work_until_finished(stage, worker, "t0", "t1", "t2")
@@ -352,10 +352,10 @@ def test_worker_killed_with_results_in_its_outbox_has_them_reported_by_the_next(
     on_virtual_time(scenario)
 
 
-def test_worker_whose_outbox_holds_what_is_over_drops_it() -> None:
+def test_worker_drops_stale_results_from_its_outbox() -> None:
     async def scenario() -> None:
-        stage = Stage()
-        outbox = FileOutbox(WHERE, "edge-1", ModelDisk())
+        stage = WorkerTestbed()
+        outbox = FileOutbox(OUTBOX_DIRECTORY, "edge-1", ModelDisk())
         await stage.log.submit([task_spec("a", "echo", b"hello")])
         outbox.write([Done("a", 7, b"never claimed"), Done("gone", 8, b"never submitted")])
         (task,) = await work_until_finished(stage, stage.worker({"echo": echo}, outbox=outbox), "a")
@@ -373,13 +373,15 @@ def test_worker_whose_result_is_over_the_limits_of_the_cluster_fails_the_task(
     """The worker's limits differ from the cluster's, now or before its last restart."""
 
     async def scenario() -> None:
-        stage = Stage(TaskLogLimits(payload_bytes_max=cluster))
+        stage = WorkerTestbed(TaskLogLimits(payload_bytes_max=cluster))
         outbox = MemoryOutbox()
         await stage.log.submit([task_spec("a", "echo", b"right")])
         registration = (await stage.log.register(node())).registration
         (claim,) = (await stage.log.claim("edge-1", registration, 1, LEASE_S * MICRO)).claims
         outbox.write([Done("a", claim.token, b"six by")])
-        log = TaskLogClient(Link(stage.replica), limits=TaskLogLimits(payload_bytes_max=client))
+        log = TaskLogClient(
+            FakeConnection(stage.replica), limits=TaskLogLimits(payload_bytes_max=client)
+        )
         worker = TaskWorker(log, node(), {"echo": echo}, outbox=outbox, observe=stage.observe)
         (task,) = await work_until_finished(stage, worker, "a")
         assert task.state == form.DEAD
@@ -394,10 +396,10 @@ def test_worker_whose_result_is_over_the_limits_of_the_cluster_fails_the_task(
 
 def test_worker_whose_outbox_fails_ends_with_its_error() -> None:
     async def scenario() -> None:
-        stage = Stage()
+        stage = WorkerTestbed()
         disk = ModelDisk()
         await stage.log.submit([task_spec("a", "echo")])
-        worker = stage.worker({"echo": echo}, outbox=FileOutbox(WHERE, "edge-1", disk))
+        worker = stage.worker({"echo": echo}, outbox=FileOutbox(OUTBOX_DIRECTORY, "edge-1", disk))
         disk.fail_sync()
         with pytest.raises(OutboxFailed, match="Input/output error"):
             await worker.run()
@@ -406,19 +408,19 @@ def test_worker_whose_outbox_fails_ends_with_its_error() -> None:
     on_virtual_time(scenario)
 
 
-def test_worker_result_is_in_the_outbox_before_the_log_hears_of_it() -> None:
+def test_result_is_durable_in_the_outbox_before_it_is_reported() -> None:
     async def scenario() -> None:
-        stage = Stage()
+        stage = WorkerTestbed()
         disk = ModelDisk()
-        outbox = FileOutbox(WHERE, "edge-1", disk)
-        link = Link(stage.replica)
+        outbox = FileOutbox(OUTBOX_DIRECTORY, "edge-1", disk)
+        link = FakeConnection(stage.replica)
         found: list[bool] = []
 
         def look(command: bytes) -> None:
             if unpack_fields(command, form.FORMAT)[1] == form.COMPLETE:
                 after = disk.copy()
                 after.power_cut()
-                found.append(bool(FileOutbox(WHERE, "edge-1", after).pending))
+                found.append(bool(FileOutbox(OUTBOX_DIRECTORY, "edge-1", after).pending))
 
         link.before = look
         await stage.log.submit([task_spec("a", "echo"), task_spec("b", "echo")])

@@ -36,14 +36,14 @@ def exercise() -> Exercise:
     return Exercise([typed.request_bytes(each) for each in commands], queries)
 
 
-def test_typed_machine_keeps_the_state_machine_contract() -> None:
+def test_typed_machine_passes_the_conformance_suite() -> None:
     check_state_machine("tests.statemachines.typed_stock:machine", exercise())
 
 
 names = st.sampled_from(["bolt", "nut"])
 items = st.builds(Item, st.integers(-1, 2**70), st.floats(), st.tuples(names))
 
-test_typed_machine_under_drawn_faults_keeps_every_promise = pytest.mark.slow(
+test_typed_machine_keeps_every_property_under_random_faults = pytest.mark.slow(
     cluster_test(
         machine,
         commands=st.one_of(
@@ -77,7 +77,7 @@ values = st.one_of(
 
 
 @given(values)
-def test_value_that_was_written_is_read_as_it_was_type_and_all(pair: tuple[Any, Any]) -> None:
+def test_value_round_trips_with_its_exact_type(pair: tuple[Any, Any]) -> None:
     annotation, value = pair
     form = form_of(annotation)
     read = form.unpack(from_bytes(to_bytes(form.pack(value))))
@@ -104,13 +104,13 @@ class Flag:
     count: int = 1
 
 
-def test_field_that_only_equals_its_default_is_written() -> None:
+def test_field_equal_to_its_default_but_of_another_type_is_serialized() -> None:
     form = form_of(Flag)
     assert form.pack(Flag(1)) == {}
     assert form.unpack(form.pack(Flag(True))).count is True
 
 
-def test_bytes_of_requests_are_golden() -> None:
+def test_requests_match_golden_bytes() -> None:
     assert typed.request_bytes(Add("nut", Item(2**64, tags=("m4",)))) == (
         b"\x92\xa3Add\x82\xa4name\xa3nut\xa4item\x82"
         b"\xa5count\xc7\x09\x01\x01\x00\x00\x00\x00\x00\x00\x00\x00\xa4tags\x91\xa2m4"
@@ -118,7 +118,7 @@ def test_bytes_of_requests_are_golden() -> None:
     assert typed.request_bytes(Place(3, True)) == b"\x92\xa5Place\x82\xa5shelf\x03\xa4high\xc3"
 
 
-def test_snapshots_are_golden() -> None:
+def test_snapshot_matches_golden_bytes() -> None:
     stocked = machine()
     stocked.apply(typed.request_bytes(Add("nut", Item(1))), AT)
     (chunk,) = stocked.snapshot()
@@ -133,7 +133,7 @@ def test_snapshots_are_golden() -> None:
 # --- releases -------------------------------------------------------------------------------------
 
 
-def later() -> typed.Machine[Any]:
+def next_release() -> typed.Machine[Any]:
     """Return the machine as its next release has it: more requests, and fields with defaults."""
 
     @dataclass(frozen=True)
@@ -179,7 +179,7 @@ def request(kind: str, /, **fields: object) -> bytes:
         b"",
     ],
 )
-def test_request_that_a_release_lacks_is_refused_with_one_text(command: bytes) -> None:
+def test_unknown_or_malformed_request_is_rejected_with_a_fixed_message(command: bytes) -> None:
     stocked = machine()
     with pytest.raises(paxos.CommandFailed) as caught:
         stocked.apply(command, AT)
@@ -188,7 +188,7 @@ def test_request_that_a_release_lacks_is_refused_with_one_text(command: bytes) -
 
 
 def test_later_release_reads_what_the_earlier_one_wrote() -> None:
-    old, new = machine(), later()
+    old, new = machine(), next_release()
     for command in exercise().commands[4:6]:
         assert new.apply(command, AT) == old.apply(command, AT)
     new.restore(old.snapshot())
@@ -197,7 +197,7 @@ def test_later_release_reads_what_the_earlier_one_wrote() -> None:
 
 
 def test_releases_have_equal_snapshots_until_the_new_fields_are_used() -> None:
-    old, new = machine(), later()
+    old, new = machine(), next_release()
     command = typed.request_bytes(Add("nut", Item(1)))
     assert old.apply(command, AT) == new.apply(command, AT)
     assert list(old.snapshot()) == list(new.snapshot())
@@ -207,7 +207,7 @@ def test_releases_have_equal_snapshots_until_the_new_fields_are_used() -> None:
     assert list(old.state.items) == ["nut"]
 
 
-def test_snapshot_that_is_no_snapshot_is_refused() -> None:
+def test_empty_snapshot_is_rejected() -> None:
     with pytest.raises(SnapshotDamaged):
         machine().restore([])
 
@@ -255,9 +255,7 @@ class Missing:
         (Drawn, "Drawn.tags: use a plain default"),
     ],
 )
-def test_annotation_that_cannot_be_replicated_is_refused_by_name(
-    annotation: Any, text: str
-) -> None:
+def test_unsupported_annotation_is_rejected_with_the_reason(annotation: Any, text: str) -> None:
     with pytest.raises(TypeError, match=text):
         form_of(annotation)
 
@@ -272,7 +270,7 @@ def test_annotation_that_cannot_be_replicated_is_refused_by_name(
         (Stock, (Item,), "each request must be a Command or a Query"),
     ],
 )
-def test_machine_of_what_cannot_be_replicated_is_refused(
+def test_machine_with_an_invalid_state_or_request_class_is_rejected(
     state: Any, requests: Any, text: str
 ) -> None:
     with pytest.raises(TypeError, match=text):
@@ -282,7 +280,7 @@ def test_machine_of_what_cannot_be_replicated_is_refused(
 # --- clients --------------------------------------------------------------------------------------
 
 
-def test_results_and_refusals_reach_the_client_as_they_were() -> None:
+def test_results_and_rejections_reach_the_client_unchanged() -> None:
     with paxos.blocking.open_local({"stock": machine}, replicas=1) as client:
         stock = typed.BlockingClient(client, "stock")
         assert stock.submit(Add("nut", Item(2**80))) == Item(2**80)
@@ -292,7 +290,7 @@ def test_results_and_refusals_reach_the_client_as_they_were() -> None:
         assert stock.read(Find("nut"), level="local") == (None, 2**80 + 1)
 
 
-def test_asyncio_client_refuses_other_types_before_it_sends() -> None:
+def test_asyncio_client_validates_field_types_before_sending() -> None:
     async def main() -> None:
         async with paxos.open_local({"stock": machine}, replicas=1) as client:
             stock = typed.Client(client, "stock")
@@ -307,7 +305,7 @@ def test_asyncio_client_refuses_other_types_before_it_sends() -> None:
     asyncio.run(main())
 
 
-def test_result_of_another_release_is_an_error_of_its_own() -> None:
+def test_undecodable_result_raises_answer_invalid() -> None:
     class Other:
         def execute(self, machine: str, command: bytes) -> tuple[int, bytes]:
             return 1, to_bytes("text")
@@ -324,6 +322,6 @@ def test_result_of_another_release_is_an_error_of_its_own() -> None:
         stock.read(Find("nut"))
 
 
-def test_mismatch_names_what_cannot_be_written() -> None:
+def test_serializing_an_unsupported_object_raises_mismatch() -> None:
     with pytest.raises(Mismatch, match="cannot be replicated"):
         to_bytes(object())

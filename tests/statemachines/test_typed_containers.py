@@ -140,7 +140,7 @@ def filled():
 
 
 @given(st.lists(st.tuples(steps, st.booleans()), max_size=6))
-def test_commands_see_plain_python_and_a_failed_one_restores_values_and_order(commands):
+def test_containers_behave_like_builtins_and_roll_back_when_a_command_fails(commands):
     model = filled()
     store = TransactionalStore(Layout(Shelves), model)
     for script, fails in commands:

@@ -207,7 +207,7 @@ def generator(self, *arguments):
         (typed.Query, {"answer": lambda s, t: 1, "needs": asynchronous}, "needs cannot be async"),
     ],
 )
-def test_request_that_the_replica_could_not_call_is_refused(kind, members, message):
+def test_request_with_a_missing_or_invalid_handler_method_is_rejected(kind, members, message):
     class Base(kind[Total, None]):
         pass
 
@@ -249,6 +249,6 @@ def due_as_datetime(self) -> datetime | None:
         ({"skip_numbers": lambda self: None}, r"must be skip_numbers\(self, least\)"),
     ],
 )
-def test_hook_of_a_state_that_cannot_work_is_refused(members, message):
+def test_invalid_state_hook_is_rejected(members, message):
     with pytest.raises(TypeError, match=message):
         typed.Machine(dataclass(type("Timers", (typed.State,), members)))

@@ -11,13 +11,13 @@ from hypothesis import given
 
 import paxos
 from jepsen_like.harness.typed_strategies import values_of
-from paxos import CommandFailed, Need, Stamp, typed
+from paxos import CommandFailed, RequiredPermission, Stamp, typed
 from paxos.core.authorizer import Authorizer
 from paxos.core.config import FEATURE
 from paxos.core.sessions import SessionTable
 from paxos.errors import RequestFailed, RequestForbidden
 from statemachines.typed.client import FALLBACK_CALLS
-from statemachines.typed.defaults import adder, resolver
+from statemachines.typed.defaults import make_default_adder, make_default_resolver
 from statemachines.typed.rejections import SEPARATOR
 from statemachines.typed.requests import Encoding, encode
 
@@ -27,7 +27,7 @@ class Empty(typed.State):
     pass
 
 
-class Direct:
+class DirectConnection:
     """A connection that calls one machine, at a feature level."""
 
     def __init__(self, machine, feature=FEATURE):
@@ -54,7 +54,7 @@ class Direct:
 
 
 def client_of(*requests, state=Empty, feature=FEATURE):
-    return typed.BlockingClient(Direct(typed.Machine(state, *requests), feature), "m")
+    return typed.BlockingClient(DirectConnection(typed.Machine(state, *requests), feature), "m")
 
 
 def record(name, **defaults):
@@ -132,9 +132,7 @@ def test_default_that_is_a_record_arrives_with_its_own_defaults():
 
 @KINDS
 @pytest.mark.parametrize("feature", [5, 7, FEATURE])
-def test_field_that_the_replica_lacks_is_ignored_at_its_default_and_refused_otherwise(
-    kind, feature
-):
+def test_field_unknown_to_the_replica_is_accepted_only_at_its_default(kind, feature):
     ours = record("Limit", seconds=60, tries=1)
     client = client_of(echo(kind, record("Limit", seconds=60)), feature=feature)
     assert call(client, echo(kind, ours)(ours(5))) == ours(5)
@@ -142,7 +140,7 @@ def test_field_that_the_replica_lacks_is_ignored_at_its_default_and_refused_othe
         call(client, echo(kind, ours)(ours(5, 2)))
 
 
-def test_changed_default_arrives_beside_a_field_that_the_replica_lacks():
+def test_changed_default_arrives_along_with_a_field_unknown_to_the_replica():
     ours = record("Limit", seconds=600, tries=1)
     client = client_of(echo(typed.Command, record("Limit", seconds=60)))
     assert client.submit(echo(typed.Command, ours)(ours())) == ours()
@@ -171,13 +169,13 @@ Nested = tuple[
 def test_resolving_the_added_defaults_gives_back_the_packed_value(value):
     form = typed.form_of(Nested)
     plain = form.pack(value)
-    assert resolver(form.schema)(adder(form.schema)(plain)) == plain
-    assert form.unpack(adder(form.schema, "")(plain)) == value
+    assert make_default_resolver(form.schema)(make_default_adder(form.schema)(plain)) == plain
+    assert form.unpack(make_default_adder(form.schema, "")(plain)) == value
 
 
 def test_client_falls_back_below_level_8_and_returns_to_format_2_after_the_upgrade():
     made = echo(typed.Command, int)
-    connection = Direct(typed.Machine(Empty, made), 7)
+    connection = DirectConnection(typed.Machine(Empty, made), 7)
     client = typed.BlockingClient(connection, "m")
     for number in range(FALLBACK_CALLS + 1):
         assert client.submit(made(number)) == number
@@ -191,7 +189,7 @@ def test_client_falls_back_below_level_8_and_returns_to_format_2_after_the_upgra
 
 def test_command_below_level_6_omits_its_defaults_so_that_mixed_replicas_agree():
     made = echo(typed.Command, int, default=1)
-    connection, sent = Direct(typed.Machine(Empty, made), 5), []
+    connection, sent = DirectConnection(typed.Machine(Empty, made), 5), []
     execute = connection.execute
     connection.execute = lambda name, command: sent.append(command) or execute(name, command)
     typed.BlockingClient(connection, "m").submit(made())
@@ -200,7 +198,7 @@ def test_command_below_level_6_omits_its_defaults_so_that_mixed_replicas_agree()
 
 def test_client_falls_back_if_an_old_replica_denies_what_it_cannot_decode():
     made = echo(typed.Command, int)
-    connection = Direct(typed.Machine(Empty, made), 7)
+    connection = DirectConnection(typed.Machine(Empty, made), 7)
     execute = connection.execute
 
     def deny_format_2(name, command):
@@ -215,11 +213,11 @@ def test_client_falls_back_if_an_old_replica_denies_what_it_cannot_decode():
         client.submit(made(2))
 
 
-def test_needs_of_a_command_in_format_2_does_not_run_below_level_8():
+def test_permission_hook_of_a_format_2_command_does_not_run_below_level_8():
     @dataclass(frozen=True)
     class Guarded(typed.Command[Empty, None]):
         def needs(self, state):
-            return Need("write", str(1 / 0))
+            return RequiredPermission("write", str(1 / 0))
 
         def apply(self, state, at):
             pass
@@ -228,7 +226,7 @@ def test_needs_of_a_command_in_format_2_does_not_run_below_level_8():
     command = encode(Guarded(), Encoding.EXACT)
     with pytest.raises(ZeroDivisionError):
         authorizer.check_command("ann", "m", command)
-    authorizer.rights.feature = 7
+    authorizer.acl.feature = 7
     authorizer.check_command("ann", "m", command)
 
 
@@ -321,7 +319,7 @@ def test_replica_validates_a_request_but_not_a_stored_value():
 @pytest.mark.parametrize(
     "value", [OwnInit(6), ScaledPair(6), Price(cents=60), Bill(cents=1, price=Price(cents=60))]
 )
-def test_stored_record_comes_back_as_it_was(base, value):
+def test_stored_record_is_unchanged_by_snapshot_and_restore(base, value):
     @dataclass
     class Shop(base):
         items: dict[type(value), type(value)] = field(default_factory=dict)
@@ -405,7 +403,7 @@ def test_rejection_keeps_its_arguments():
 def test_rejection_of_a_class_that_the_client_lacks_arrives_as_its_base():
     made = type("OnlyOnTheReplica", (Refusal,), {})
     request = raising(typed.Command, lambda: made("no"))
-    connection = Direct(typed.Machine(Empty, request))
+    connection = DirectConnection(typed.Machine(Empty, request))
     with pytest.raises(RequestFailed) as sent:
         connection.execute("m", encode(request(), Encoding.EXACT))
     made.__name__ = "Renamed"

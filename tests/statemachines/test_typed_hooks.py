@@ -15,7 +15,7 @@ import trio
 import paxos
 import statemachines.typed
 from paxos import typed
-from paxos.core.state_machine import Need, Ownership, pass_time
+from paxos.core.state_machine import Ownership, RequiredPermission, pass_time
 from statemachines.typed.serialization import to_bytes
 
 AT = paxos.Stamp(1, 0, 0)
@@ -46,7 +46,7 @@ class Hold(typed.Command[Seats, int]):
             raise ValueError("no seat")
 
     def needs(self, seats: Seats):
-        yield Need("write", self.seat)
+        yield RequiredPermission("write", self.seat)
         if self.seat in seats.held:
             yield Ownership("ann", self.seat)
 
@@ -69,7 +69,7 @@ class Free(typed.Watch[Seats, bool], name="Vacant"):
     seat: str
 
     def needs(self, seats: Seats):
-        return Need("read", self.seat)
+        return RequiredPermission("read", self.seat)
 
     def answer(self, seats: Seats) -> bool | None:
         return None if self.seat in seats.held else False
@@ -89,7 +89,7 @@ def test_timer_fires_when_due_and_ends_a_watch() -> None:
     assert (seats.due(), seats.watch(watch)) == (None, to_bytes(False))
 
 
-def test_skip_numbers_reaches_the_state() -> None:
+def test_skip_numbers_calls_the_hook_of_the_state() -> None:
     seats = machine()
     seats.skip_numbers(100)
     assert seats.apply(typed.request_bytes(Hold("a")), AT) == to_bytes(101)
@@ -97,19 +97,24 @@ def test_skip_numbers_reaches_the_state() -> None:
 
 def test_requests_declare_their_permissions() -> None:
     seats, hold = machine(), typed.request_bytes(Hold("a"))
-    assert list(seats.command_needs(hold)) == [Need("write", "a")]
+    assert list(seats.command_needs(hold)) == [RequiredPermission("write", "a")]
     seats.apply(hold, AT)
-    assert list(seats.command_needs(hold)) == [Need("write", "a"), Ownership("ann", "a")]
-    assert list(seats.query_needs(typed.request_bytes(Free("a")))) == [Need("read", "a")]
-    assert list(seats.query_needs(typed.request_bytes(Tickets()))) == [Need("read")]
+    assert list(seats.command_needs(hold)) == [
+        RequiredPermission("write", "a"),
+        Ownership("ann", "a"),
+    ]
+    assert list(seats.query_needs(typed.request_bytes(Free("a")))) == [
+        RequiredPermission("read", "a")
+    ]
+    assert list(seats.query_needs(typed.request_bytes(Tickets()))) == [RequiredPermission("read")]
 
 
 @pytest.mark.parametrize(
     "data", [b"", to_bytes(("Hold", {})), to_bytes(("Hold", {"seat": ""})), to_bytes(("New", {}))]
 )
-def test_undecodable_request_needs_the_whole_machine(data: bytes) -> None:
-    assert list(machine().command_needs(data)) == [Need("write")]
-    assert list(machine().query_needs(data)) == [Need("read")]
+def test_undecodable_request_requires_permission_on_the_whole_machine(data: bytes) -> None:
+    assert list(machine().command_needs(data)) == [RequiredPermission("write")]
+    assert list(machine().query_needs(data)) == [RequiredPermission("read")]
 
 
 def state_with(**members: Any) -> type:
@@ -145,7 +150,9 @@ def test_incomplete_hook_gives_a_warning(members: dict[str, Any]) -> None:
         ({"watch": lambda self, query: None}, "define a typed.Watch"),
     ],
 )
-def test_hand_written_method_is_rejected_with_the_typed_way(members: Any, text: str) -> None:
+def test_low_level_method_on_a_state_is_rejected_with_the_typed_alternative(
+    members: Any, text: str
+) -> None:
     with pytest.raises(TypeError, match=text):
         typed.Machine(state_with(**members))
 
@@ -191,7 +198,7 @@ def test_blocking_client_has_watches_and_names_an_unknown_request() -> None:
                 call(request)
 
 
-class Minimal:
+class MinimalConnection:
     """A third-party connection, with only the methods that release 0.3.0 required."""
 
     def execute(self, machine: str, command: bytes) -> tuple[int, bytes]:
@@ -203,7 +210,7 @@ class Minimal:
 
 def test_unknown_request_error_has_the_detail_and_the_causes() -> None:
     with pytest.raises(paxos.RequestFailed) as caught:
-        typed.BlockingClient(Minimal(), "seats").submit(Hold("a"))
+        typed.BlockingClient(MinimalConnection(), "seats").submit(Hold("a"))
     error = copy.copy(caught.value)
     assert (type(error), error.slot) == (typed.RequestNotKnown, 7)
     assert error.reason.startswith(typed.NOT_KNOWN)
@@ -215,7 +222,7 @@ def test_unknown_request_error_has_the_detail_and_the_causes() -> None:
 
 
 def test_minimal_connection_works_without_the_new_options() -> None:
-    seats = typed.BlockingClient(Minimal(), "seats")
+    seats = typed.BlockingClient(MinimalConnection(), "seats")
     assert seats.read(Tickets()) == 3
     with pytest.raises(TypeError, match=r"timeout requires read\(\)"):
         seats.read(Tickets(), timeout=1)
@@ -233,5 +240,5 @@ def test_minimal_connection_works_without_the_new_options() -> None:
 )
 def test_wrong_kind_of_request_is_rejected_before_it_is_sent(method, argument, text) -> None:
     with pytest.raises(TypeError) as caught:
-        getattr(typed.BlockingClient(Minimal(), "seats"), method)(argument)
+        getattr(typed.BlockingClient(MinimalConnection(), "seats"), method)(argument)
     assert str(caught.value) == text

@@ -11,7 +11,7 @@ from zoneinfo import ZoneInfo
 import pytest
 
 import paxos
-from paxos import CommandFailed, Need, Stamp, typed
+from paxos import CommandFailed, RequiredPermission, Stamp, typed
 from paxos.core.errors import ConfigurationInvalid
 from tests.core.deployments import Fleet
 
@@ -54,7 +54,7 @@ def ledger(action):
     @dataclass(frozen=True)
     class Do(typed.Command[Ledger, int | None]):
         def needs(self, state):
-            yield Need("write")
+            yield RequiredPermission("write")
             action(state)
 
         def apply(self, state, at):
@@ -245,7 +245,7 @@ ADOPTIONS = {
 
 
 @pytest.mark.parametrize("adopted", ADOPTIONS.values(), ids=ADOPTIONS)
-def test_adoption_takes_effect_at_the_switch_and_the_old_log_replays_without_rollback(adopted):
+def test_switch_to_typed_state_enables_rollback_only_from_the_new_version(adopted):
     fleet = Fleet(plain, plain, plain)
     assert last_after(fleet, 5) == {5}
     fleet.deploy(adopted, 1, 2)
@@ -259,7 +259,7 @@ def test_adoption_takes_effect_at_the_switch_and_the_old_log_replays_without_rol
     assert [m.state for m in fleet.machine.values()] == [Adopted({"last": 6}, 2)] * 3
 
 
-def test_adoption_waits_while_the_plain_state_holds_a_value_of_the_wrong_type():
+def test_switch_to_typed_state_waits_while_a_value_has_the_wrong_type():
     fleet = Fleet(plain, plain, plain)
     last_after(fleet, "text")
     fleet.deploy(ADOPTIONS["same classes"])

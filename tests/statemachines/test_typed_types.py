@@ -37,7 +37,7 @@ def wait(bank: typed.BlockingClient) -> None:
 
 
 @pytest.mark.slow
-def test_type_checker_knows_results_and_finds_wrong_calls(
+def test_mypy_infers_result_types_and_flags_invalid_calls(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(ROOT)

@@ -185,7 +185,7 @@ EAST = timezone(timedelta(hours=1))
         (dict[int, list[str]], {2: [], 1: ["a"]}, b"\x92\x92\x02\x90\x92\x01\x91\xa1a"),
     ],
 )
-def test_bytes_of_values_are_golden(annotation: Any, value: Any, data: bytes) -> None:
+def test_values_match_golden_bytes(annotation: Any, value: Any, data: bytes) -> None:
     assert encode(annotation, value) == data
     read = decode(annotation, data)
     assert (read, type(read), encode(annotation, read)) == (value, type(value), data)

@@ -11,7 +11,7 @@ import pytest
 from paxos import typed
 from paxos.core.config import FEATURE_VERSIONS
 from paxos.core.errors import MachineIncompatible
-from paxos.core.state_machine import CommandFailed, Need, Stamp
+from paxos.core.state_machine import CommandFailed, RequiredPermission, Stamp
 from statemachines.typed.encoding import from_bytes, to_bytes
 from tests.core.deployments import Fleet
 
@@ -159,7 +159,7 @@ def test_rollback_works_unless_the_log_uses_the_addition(release, edit, request_
 
 
 @pytest.mark.parametrize("junk", [b"", b"\xc1", to_bytes(((), ())), to_bytes(({}, {})), b"\x01"])
-def test_junk_is_refused_while_the_members_differ(release, junk):
+def test_malformed_command_is_rejected_during_a_rolling_upgrade(release, junk):
     fleet = running(release())
     fleet.deploy(release(WITH_CLEAR), 1)
     assert fleet.write(junk) == typed.NOT_KNOWN.encode()
@@ -238,11 +238,11 @@ def test_same_classes_serve_both_versions_and_their_additions_wait_for_the_switc
     fleet.snapshot_all()
     assert add(fleet) == {"count": 11, "version": 1}
     assert len({replica.snapshots.latest for replica in fleet.replicas.values()}) == 1
-    assert list(fleet.machine[1].command_needs(command())) == [Need("write")]
+    assert list(fleet.machine[1].command_needs(command())) == [RequiredPermission("write")]
     fleet.deploy(new, 3)
     assert add(fleet) == {"count": 12, "version": 2}
     assert states(fleet) == [{"stock": {"a": 12}, "sold": 2, "owner": "since version 2"}] * 3
-    assert list(fleet.machine[1].command_needs(command())) == [Need("write", "a")]
+    assert list(fleet.machine[1].command_needs(command())) == [RequiredPermission("write", "a")]
 
 
 def migrating(release, body):
@@ -310,7 +310,7 @@ def test_new_cluster_starts_at_the_newest_version_without_a_migration(release):
 def test_hooks_that_earlier_releases_ignore_wait_for_feature_level_6(release):
     fleet = running(release(WITH_TIMER, WITH_NEEDS), feature=FEATURE_VERSIONS - 1)
     assert states(fleet)[0]["sold"] == 0
-    assert list(fleet.machine[1].command_needs(command())) == [Need("write")]
+    assert list(fleet.machine[1].command_needs(command())) == [RequiredPermission("write")]
     fleet.raise_feature_level()
     assert [state["sold"] for state in states(fleet)] == [1, 1, 1]
 
@@ -329,7 +329,7 @@ def test_permissions_are_checked_as_on_members_that_lack_the_field(release):
     schema = new.common_schema(1, [old.describe(), new.describe()], b"", True)
     for machine in (old, new):
         machine.adopt(1, schema)
-        assert list(machine.command_needs(command(note="x"))) == [Need("write")]
+        assert list(machine.command_needs(command(note="x"))) == [RequiredPermission("write")]
         with pytest.raises(CommandFailed):
             machine.apply(command(note="x"), Stamp(1, 0, 0))
     old.adopt(1, new.common_schema(1, [new.describe()], b"", True))
@@ -361,6 +361,6 @@ def test_description_that_cannot_be_read_activates_nothing(release, described):
         ("version=2, previous=old()", [("count: int = 1", "count: int = 2")], "change meaning"),
     ],
 )
-def test_versions_that_do_not_fit_together_are_rejected(release, arguments, edits, why):
+def test_inconsistent_version_arguments_are_rejected(release, arguments, edits, why):
     with pytest.raises(TypeError, match=why):
         release(*edits, ("Shop, Add", f"Shop, Add, {arguments}"), old=release())()

@@ -24,7 +24,7 @@ class Changes:
         return [self._keys[revision - 1]]
 
 
-def test_watch_index_with_thousands_of_watches_looks_at_each_change_once() -> None:
+def test_each_change_is_read_once_with_thousands_of_watches() -> None:
     changes = Changes([f"site-{number}/fps" for number in range(500)])
     index = WatchIndex()
     for number in range(5000):
@@ -34,19 +34,19 @@ def test_watch_index_with_thousands_of_watches_looks_at_each_change_once() -> No
         for number in range(0, 5000, 100):
             waiting = index.find(b"query %d" % number)
             assert waiting is not None
-            assert waiting.touched_at == 0
+            assert waiting.matched_at == 0
     assert changes.looks == 500
 
 
-def test_watch_index_without_watches_looks_at_nothing() -> None:
+def test_no_change_is_read_without_watches() -> None:
     changes = Changes(["a"] * 10)
     index = WatchIndex()
     index.advance(changes.keys_at, 10)
     assert (changes.looks, index.through) == (0, 10)
 
 
-def test_watch_index_over_its_bound_forgets_the_one_not_asked_for_longest() -> None:
-    index = WatchIndex(waiting_max=2)
+def test_full_index_evicts_the_least_recently_used_watch() -> None:
+    index = WatchIndex(pending_max=2)
     index.wait(b"1", "a", False, 0)
     index.wait(b"2", "a", False, 0)
     assert index.find(b"1") is not None
@@ -56,10 +56,10 @@ def test_watch_index_over_its_bound_forgets_the_one_not_asked_for_longest() -> N
     index.wait(b"5", "d", False, 0)
     # Evicted watches leave no entries.
     assert set(index._prefixes) == {"c", "d"}
-    assert (index._keys, index._lengths, index._ascending) == ({}, {1: 2}, (1,))
+    assert (index._keys, index._lengths, index._sorted_lengths) == ({}, {1: 2}, (1,))
 
 
-def test_watch_index_touched_by_shared_interest_tells_all_of_them() -> None:
+def test_change_marks_every_watch_of_its_prefix() -> None:
     index = WatchIndex()
     index.wait(b"1", "a/", False, 0)
     index.wait(b"2", "a/", False, 0)
@@ -67,12 +67,12 @@ def test_watch_index_touched_by_shared_interest_tells_all_of_them() -> None:
     for query in (b"1", b"2"):
         waiting = index.find(query)
         assert waiting is not None
-        assert waiting.touched_at == 2
+        assert waiting.matched_at == 2
     # A later watch of the same prefix knows revision 3 and waits for what comes after it.
     index.wait(b"3", "a/", False, 3)
     waiting = index.find(b"3")
     assert waiting is not None
-    assert waiting.touched_at == 0
+    assert waiting.matched_at == 0
 
 
 @given(
@@ -85,7 +85,7 @@ def test_watch_index_touched_by_shared_interest_tells_all_of_them() -> None:
     ),
     waiting_max=st.sampled_from([2, 100]),
 )
-def test_watch_index_after_any_steps_knows_the_first_touch_of_each_watch(
+def test_index_records_the_first_matching_revision_of_each_watch(
     steps: list[str | tuple[str, bool]], waiting_max: int
 ) -> None:
     index = WatchIndex(waiting_max)
@@ -110,15 +110,15 @@ def test_watch_index_after_any_steps_knows_the_first_touch_of_each_watch(
             for revision, key in enumerate(log, 1)
             if revision > after and (key == pattern if exact else key.startswith(pattern))
         ]
-        assert waiting.touched_at == (touches[0] if touches else 0)
+        assert waiting.matched_at == (touches[0] if touches else 0)
     assert found == min(waiting_max, len(watches))
 
 
 @pytest.mark.parametrize("exact", [True, False])
-def test_watch_index_asked_again_with_the_same_bytes_waits_once(exact: bool) -> None:
+def test_identical_watch_queries_share_one_entry(exact: bool) -> None:
     index = WatchIndex()
     for _ in range(3):
         index.wait(b"1", "a", exact, 0)
     waiting = index.find(b"1")
     assert waiting is not None
-    assert waiting.interests[0].waiting == 1
+    assert waiting.interests[0].watch_count == 1

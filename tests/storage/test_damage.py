@@ -45,7 +45,7 @@ DIRECTORY = Path("/data")
 SEGMENT_BYTES = 6 * BLOCK
 
 
-class Place(NamedTuple):
+class BatchLocation(NamedTuple):
     """The location and records of a batch."""
 
     name: str
@@ -86,7 +86,7 @@ def batch(slot: Slot, rng: Random, size: int) -> list[Record]:
 
 
 @lru_cache
-def worn(seed: int, size: int) -> ModelDisk:
+def used_disk(seed: int, size: int) -> ModelDisk:
     """Return the directory of a node that has run three times, and was compacted in the second."""
     rng = Random(seed)
     disk = ModelDisk()
@@ -108,7 +108,7 @@ def worn(seed: int, size: int) -> ModelDisk:
 
 
 @lru_cache
-def places(disk: ModelDisk) -> list[Place]:
+def batch_locations(disk: ModelDisk) -> list[BatchLocation]:
     """Return all batches of an intact directory, in order, at the locations that recovery reads.
 
     Segments that the last batch marks as removable are excluded.
@@ -117,7 +117,7 @@ def places(disk: ModelDisk) -> list[Place]:
     names = [name for name in disk.names(DIRECTORY) if name.startswith("segment-")]
     contents = {name: disk.read(DIRECTORY / name) for name in names}
     headers = [decode_segment_header(contents[name]) for name in names]
-    found: list[Place] = []
+    found: list[BatchLocation] = []
     for index, name in enumerate(names):
         header, data = headers[index], contents[name]
         following = headers[index + 1] if index + 1 < len(names) else None
@@ -131,25 +131,27 @@ def places(disk: ModelDisk) -> list[Place]:
             stop = offset + SECTOR + batch_.length
             records, rest = read_records(data[offset + SECTOR : stop])
             assert not rest
-            found.append(Place(name, offset, stop, tuple(records)))
+            found.append(BatchLocation(name, offset, stop, tuple(records)))
             offset += batch_.span
             oldest = segment_name(batch_.oldest_segment)
     return [each for each in found if each.name >= oldest]
 
 
 @lru_cache
-def sound(disk: ModelDisk) -> Loaded:
+def load_intact(disk: ModelDisk) -> Loaded:
     copied = disk.copy()
     loaded = opened(copied)[1]
     assert loaded.damage is None
     return loaded
 
 
-def in_doubt(disk: ModelDisk, hit: Place, loaded: Loaded) -> tuple[tuple[Slot, Slot], ...]:
+def expected_corrupt_slots(
+    disk: ModelDisk, hit: BatchLocation, loaded: Loaded
+) -> tuple[tuple[Slot, Slot], ...]:
     """Return the slots whose contents become unknown when one batch is lost."""
     if not hit.slots:
         return ()
-    all_of_them = places(disk)
+    all_of_them = batch_locations(disk)
     later = {s for each in all_of_them[all_of_them.index(hit) + 1 :] for s in each.slots}
     snapshot = loaded.snapshot
     assert snapshot is not None
@@ -176,17 +178,17 @@ def offsets_of(disk: ModelDisk) -> list[tuple[str, int]]:
 @st.composite
 def bits(draw: st.DrawFn) -> tuple[int, str, int, int]:
     seed = draw(st.integers(0, 5))
-    name, size = draw(st.sampled_from(offsets_of(worn(seed, 900))))
+    name, size = draw(st.sampled_from(offsets_of(used_disk(seed, 900))))
     return seed, name, draw(st.integers(0, size - 1)), draw(st.integers(0, 7))
 
 
 @given(bits())
-def test_changed_bit_anywhere_is_told_with_exactly_the_slots_in_doubt(
+def test_any_bit_flip_is_reported_with_exactly_the_affected_slots(
     where: tuple[int, str, int, int],
 ) -> None:
     seed, name, offset, bit = where
-    before = worn(seed, 900)
-    whole = sound(before)
+    before = used_disk(seed, 900)
+    whole = load_intact(before)
     disk = before.copy()
     disk.flip(DIRECTORY / name, offset, bit)
     if name == "identity":
@@ -199,10 +201,10 @@ def test_changed_bit_anywhere_is_told_with_exactly_the_slots_in_doubt(
         assert loaded.damage is None
     if (spoilt := snapshot_name(name)) is not None:
         if offset < SECTOR or offset >= BLOCK:
-            assert spoilt in report.spoilt
-        check_spoilt_snapshot(whole, loaded, spoilt, offset)
+            assert spoilt in report.corrupt
+        check_corrupt_snapshot(whole, loaded, spoilt, offset)
         return
-    all_of_them = places(before)
+    all_of_them = batch_locations(before)
     hit = [each for each in all_of_them if each.name == name and each.start <= offset < each.stop]
     past = name == all_of_them[-1].name and offset >= all_of_them[-1].stop
     if hit == all_of_them[-1:] or (past and loaded.damage is not None):
@@ -212,7 +214,7 @@ def test_changed_bit_anywhere_is_told_with_exactly_the_slots_in_doubt(
     elif hit:
         assert loaded.damage is not None
         assert not loaded.damage.hides_promise
-        assert loaded.damage.unknown == in_doubt(before, hit[0], whole)
+        assert loaded.damage.unknown == expected_corrupt_slots(before, hit[0], whole)
     elif offset < SECTOR and name >= all_of_them[0].name:
         assert loaded.damage is not None
         assert (loaded.damage.unknown, loaded.damage.hides_promise) == ((), False)
@@ -221,7 +223,7 @@ def test_changed_bit_anywhere_is_told_with_exactly_the_slots_in_doubt(
         assert loaded == whole
 
 
-def check_spoilt_snapshot(whole: Loaded, found: Loaded, spoilt: SnapshotName, offset: int) -> None:
+def check_corrupt_snapshot(whole: Loaded, found: Loaded, spoilt: SnapshotName, offset: int) -> None:
     if offset in range(SECTOR, BLOCK):
         assert found == whole  # padding
         return
@@ -241,7 +243,7 @@ def check_spoilt_snapshot(whole: Loaded, found: Loaded, spoilt: SnapshotName, of
         assert found.compacted_through == whole.compacted_through
 
 
-def memory(loaded: Loaded) -> dict[Slot, Held]:
+def held_slots(loaded: Loaded) -> dict[Slot, Held]:
     """Return what is held in each slot."""
     return replay(loaded.records).held
 
@@ -270,19 +272,19 @@ overwrites = st.tuples(
 @pytest.mark.slow
 @given(overwrites)
 @example((0, 900, Random(0), 1))
-def test_overwritten_bytes_leave_every_slot_either_known_or_in_doubt(
+def test_overwritten_bytes_leave_each_slot_intact_or_reported_as_corrupt(
     drawn: tuple[int, int, Random, int],
 ) -> None:
     seed, size, rng, length = drawn
-    before = worn(seed, size)
-    whole = sound(before)
+    before = used_disk(seed, size)
+    whole = load_intact(before)
     disk = before.copy()
     names = [each for each in offsets_of(before) if each[0].startswith("segment-")]
     name, file_bytes = rng.choice(names)
     start = rng.randrange(file_bytes)
     noise = rng.randbytes(min(length, file_bytes - start))
     disk.overwrite(DIRECTORY / name, start, noise)
-    last = places(before)[-1]
+    last = batch_locations(before)[-1]
     loaded = opened(disk)[1]
     damage = loaded.damage
     if damage is None:
@@ -293,7 +295,7 @@ def test_overwritten_bytes_leave_every_slot_either_known_or_in_doubt(
         assert start + len(noise) > last.start or start < SECTOR
         return
     assert loaded.snapshot == whole.snapshot
-    known, told = memory(whole), memory(loaded)
+    known, told = held_slots(whole), held_slots(loaded)
     assert whole.snapshot is not None
     for slot in {*known, *told}:
         doubted = any(first <= slot <= end for first, end in damage.unknown)
@@ -302,10 +304,10 @@ def test_overwritten_bytes_leave_every_slot_either_known_or_in_doubt(
     found = replay(loaded.records)
     assert found.promised >= replay(whole.records).promised
     assert found.issued >= replay(whole.records).issued
-    check_log_goes_on_and_heals(disk, damage.unknown)
+    check_log_can_be_repaired(disk, damage.unknown)
 
 
-def check_log_goes_on_and_heals(disk: ModelDisk, unknown: tuple[tuple[Slot, Slot], ...]) -> None:
+def check_log_can_be_repaired(disk: ModelDisk, unknown: tuple[tuple[Slot, Slot], ...]) -> None:
     """Repair each slot with a decided value, compact, and assert that no corruption remains."""
     disk.kill()
     storage, _ = opened(disk)
@@ -321,7 +323,7 @@ def check_log_goes_on_and_heals(disk: ModelDisk, unknown: tuple[tuple[Slot, Slot
         assert loaded.damage.unknown == ()
     assert {*mended} <= {slot for slot, held in replay(loaded.records).held.items() if held.decided}
     check_compaction_keeps_what_is_above(disk.copy(), loaded)
-    highest = max([*memory(loaded), *mended])
+    highest = max([*held_slots(loaded), *mended])
     storage.append([AcceptedRecord(Ballot(99, 1), highest + 1, Value(1, b"on"))])
     storage.sync()
     save(storage, highest)
@@ -329,14 +331,14 @@ def check_log_goes_on_and_heals(disk: ModelDisk, unknown: tuple[tuple[Slot, Slot
     disk.power_cut()
     storage, loaded = opened(disk)
     assert loaded.damage is None
-    assert sorted(memory(loaded)) == [highest + 1]
+    assert sorted(held_slots(loaded)) == [highest + 1]
     storage.close()
 
 
-def test_lost_segment_in_the_middle_is_told_with_the_slots_that_stood_in_it() -> None:
-    before = worn(0, 900)
-    whole = sound(before)
-    all_of_them = places(before)
+def test_missing_middle_segment_is_reported_with_its_slots() -> None:
+    before = used_disk(0, 900)
+    whole = load_intact(before)
+    all_of_them = batch_locations(before)
     names = sorted({each.name for each in all_of_them})
     for name in names[:-1]:
         disk = before.copy()
@@ -352,23 +354,23 @@ def test_lost_segment_in_the_middle_is_told_with_the_slots_that_stood_in_it() ->
         for slot in lost - later:
             if slot > whole.snapshot.through:
                 assert any(first <= slot <= end for first, end in loaded.damage.unknown)
-        check_log_goes_on_and_heals(disk, loaded.damage.unknown)
+        check_log_can_be_repaired(disk, loaded.damage.unknown)
 
 
 def check_compaction_keeps_what_is_above(disk: ModelDisk, before: Loaded) -> None:
     """Compact step by step, and assert that no later slot is lost despite the corruption."""
     disk.kill()
     storage, _ = opened(disk)
-    known = memory(before)
+    known = held_slots(before)
     for through in range(before.compacted_through + 1, max(known), 3):
         save(storage, through, 10)
         compact(storage, through)
-        left = memory(read_directory(DIRECTORY, disk=disk).loaded)
+        left = held_slots(read_directory(DIRECTORY, disk=disk).loaded)
         assert left == {slot: held for slot, held in known.items() if slot > through}
 
 
 @pytest.mark.parametrize("size", [0, 3500, 6000])
-def test_missing_newest_segment_may_hide_a_promise(size: int) -> None:
+def test_missing_newest_segment_is_reported_as_a_possibly_lost_promise(size: int) -> None:
     disk = ModelDisk()
     create(DIRECTORY, IDENTITY, disk=disk)
     storage, _ = opened(disk)
@@ -388,9 +390,9 @@ def test_missing_newest_segment_may_hide_a_promise(size: int) -> None:
     assert names >= 8
 
 
-def test_truncated_snapshot_is_spoilt() -> None:
-    before = worn(1, 900)
-    latest = sound(before).snapshot
+def test_truncated_snapshot_is_corrupt() -> None:
+    before = used_disk(1, 900)
+    latest = load_intact(before).snapshot
     (name,) = [each for each in before.names(DIRECTORY) if snapshot_name(each) == latest]
     for size in (0, SECTOR, BLOCK, 66_000, before.size(DIRECTORY / name) - 1):
         disk = before.copy()

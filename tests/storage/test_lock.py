@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from paxos.storage.base import DirectoryInUse, StorageError
-from paxos.storage.lock import LOCK_NAME, hold, holder
+from paxos.storage.lock import LOCK_NAME, acquire_lock, holder
 
 real_fcntl, real_flock = fcntl.fcntl, fcntl.flock
 
@@ -33,36 +33,36 @@ def copies(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[int]]:
         os.close(descriptor)
 
 
-def test_directory_is_free_once_released_although_a_forked_child_has_the_descriptors(
+def test_release_unlocks_even_if_a_forked_child_has_the_descriptors(
     tmp_path: Path, copies: list[int]
 ) -> None:
-    lock = hold(tmp_path)
+    lock = acquire_lock(tmp_path)
     assert len(copies) == 2
     lock.release()
-    hold(tmp_path).release()
+    acquire_lock(tmp_path).release()
 
 
-def test_machine_that_keeps_the_directory_lock_to_itself_is_kept_out_by_the_file(
+def test_lock_file_excludes_others_if_directory_locks_are_not_shared(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """On a network file system, a directory lock is local to each machine."""
     monkeypatch.setattr(fcntl, "flock", lambda *_: None)
-    lock = hold(tmp_path)
+    lock = acquire_lock(tmp_path)
     assert holder(tmp_path) == os.getpid()
     with pytest.raises(DirectoryInUse, match=f"process {os.getpid()} is using"):
-        hold(tmp_path)
+        acquire_lock(tmp_path)
     (tmp_path / LOCK_NAME).read_bytes()  # closing another descriptor does not release the lock
     with pytest.raises(DirectoryInUse):
-        hold(tmp_path)
+        acquire_lock(tmp_path)
     (tmp_path / LOCK_NAME).write_text("")  # a process on another machine has no local PID
     with pytest.raises(DirectoryInUse, match="on this machine or another"):
-        hold(tmp_path)
+        acquire_lock(tmp_path)
     lock.release()
     assert list(tmp_path.iterdir()) == []
-    hold(tmp_path).release()
+    acquire_lock(tmp_path).release()
 
 
-def test_file_that_was_removed_before_it_was_locked_holds_nothing(
+def test_lock_is_retried_if_the_lock_file_is_removed_concurrently(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     path = tmp_path / LOCK_NAME
@@ -75,15 +75,15 @@ def test_file_that_was_removed_before_it_was_locked_holds_nothing(
 
     monkeypatch.setattr(fcntl, "fcntl", late)
     monkeypatch.setattr(fcntl, "flock", lambda *_: None)
-    lock = hold(tmp_path)
+    lock = acquire_lock(tmp_path)
     assert removals == []
     with pytest.raises(DirectoryInUse):
-        hold(tmp_path)
+        acquire_lock(tmp_path)
     lock.release()
 
 
 @pytest.mark.parametrize("error", [errno.ENOLCK, errno.EOPNOTSUPP])
-def test_file_system_without_locks_is_refused_with_the_way_out(
+def test_file_system_without_locks_is_rejected_with_a_hint(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, error: int
 ) -> None:
     def refuse(*_: object) -> None:
@@ -91,10 +91,10 @@ def test_file_system_without_locks_is_refused_with_the_way_out(
 
     monkeypatch.setattr(fcntl, "fcntl", refuse)
     with pytest.raises(StorageError, match=r"cannot be locked.*use a local disk"):
-        hold(tmp_path)
+        acquire_lock(tmp_path)
 
 
-def test_kernel_without_locks_of_open_files_locks_the_file_otherwise(
+def test_lock_falls_back_to_flock_without_ofd_locks(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def unknown(*_: object) -> None:
@@ -106,8 +106,8 @@ def test_kernel_without_locks_of_open_files_locks_the_file_otherwise(
 
     monkeypatch.setattr(fcntl, "fcntl", unknown)
     monkeypatch.setattr(fcntl, "flock", only_files)
-    lock = hold(tmp_path)
+    lock = acquire_lock(tmp_path)
     with pytest.raises(DirectoryInUse):
-        hold(tmp_path)
+        acquire_lock(tmp_path)
     lock.release()
-    hold(tmp_path).release()
+    acquire_lock(tmp_path).release()

@@ -83,7 +83,7 @@ def load(disk: ModelDisk) -> Loaded:
     return loaded
 
 
-def damage(disk: ModelDisk) -> Damage:
+def corruption_report(disk: ModelDisk) -> Damage:
     found = load(disk).damage
     assert found is not None
     assert found.findings
@@ -106,7 +106,7 @@ LOSSES = [lost for size in range(6) for lost in combinations(SECTORS, size)]
 
 
 @pytest.mark.parametrize("lost", LOSSES, ids=str)
-def test_last_batch_with_any_sectors_lost_is_cut_and_the_rest_is_kept(
+def test_torn_last_batch_is_discarded_and_earlier_batches_are_kept(
     lost: tuple[int, ...],
 ) -> None:
     disk = log(*THREE, LAST_BATCH)
@@ -118,7 +118,7 @@ def test_last_batch_with_any_sectors_lost_is_cut_and_the_rest_is_kept(
     assert load(disk) == Loaded(kept, None)
 
 
-def test_last_batch_with_zero_sectors_of_its_own_survives_without_them() -> None:
+def test_last_batch_with_all_zero_sectors_is_not_mistaken_for_torn() -> None:
     zeros: list[Record] = [AcceptedRecord(Ballot(2, 1), 9, Value(1, b"x" + bytes(2100) + b"y"))]
     disk = log(*THREE, zeros)
     for sector in (2, 3):  # all zero as written: nothing is lost with them
@@ -126,7 +126,7 @@ def test_last_batch_with_zero_sectors_of_its_own_survives_without_them() -> None
     assert load(disk) == Loaded([*chain(*THREE), *zeros], None)
 
 
-def test_torn_last_batch_is_named_in_what_was_cut() -> None:
+def test_torn_last_batch_is_reported() -> None:
     disk = log(*THREE, LAST_BATCH)
     zero(disk, LAST, at(3) + 2 * SECTOR)
     storage = open_segments(DIRECTORY, disk=disk, segment_bytes=16 * BLOCK)
@@ -138,41 +138,41 @@ def test_torn_last_batch_is_named_in_what_was_cut() -> None:
 
 
 @pytest.mark.parametrize("offset", range(0, SECTOR, 3))
-def test_last_batch_with_a_changed_bit_in_its_header_may_hide_a_promise(offset: int) -> None:
+def test_bit_flip_in_the_last_batch_header_means_a_possibly_lost_promise(offset: int) -> None:
     disk = log(*THREE, LAST_BATCH)
     disk.flip(LAST, at(3) + offset, offset % 8)
-    found = damage(disk)
+    found = corruption_report(disk)
     assert found.hides_promise
     assert found.unknown == ((1, SLOT_UNBOUNDED),)
     assert f"{LAST.name}: offset {at(3)}" in found.findings[0]
 
 
 @pytest.mark.parametrize("offset", range(SECTOR, SECTOR + 1600, 61))
-def test_last_batch_with_a_changed_bit_in_its_body_may_hide_a_promise(offset: int) -> None:
+def test_bit_flip_in_the_last_batch_body_means_a_possibly_lost_promise(offset: int) -> None:
     disk = log(*THREE, LAST_BATCH)
     disk.flip(LAST, at(3) + offset, offset % 8)
-    found = damage(disk)
+    found = corruption_report(disk)
     assert found.hides_promise
     assert found.unknown == ((1, 11),)
 
 
-def test_lost_sectors_of_an_earlier_batch_are_damage_not_a_torn_write() -> None:
+def test_lost_sectors_in_an_earlier_batch_are_corruption_not_a_torn_write() -> None:
     for sector in (0, 1):
         disk = log(*THREE)
         zero(disk, LAST, at(1) + sector * SECTOR)
-        assert damage(disk).unknown == ((2, 3),)
+        assert corruption_report(disk).unknown == ((2, 3),)
 
 
-def test_end_with_two_bad_batches_is_damage_although_the_last_could_be_torn() -> None:
+def test_two_bad_batches_at_the_end_are_corruption_not_a_torn_write() -> None:
     disk = log(*THREE, LAST_BATCH)
     zero(disk, LAST, at(3))
     disk.flip(LAST, at(2) + SECTOR)
-    found = damage(disk)
+    found = corruption_report(disk)
     assert found.hides_promise
     assert len(found.findings) == 2
 
 
-def test_first_batch_of_a_named_segment_is_never_torn() -> None:
+def test_bad_first_batch_of_a_segment_is_corruption_not_a_torn_write() -> None:
     disk = log()
     zero(disk, LAST, BLOCK)
     zero(disk, FIRST, BLOCK)
@@ -183,21 +183,21 @@ def test_first_batch_of_a_named_segment_is_never_torn() -> None:
     newest = DIRECTORY / "segment-0000000003.log"
     for size in (SECTOR, BLOCK):
         zero(disk, newest, BLOCK, size)
-        assert damage(disk).hides_promise
+        assert corruption_report(disk).hides_promise
 
 
-def test_segment_that_is_shorter_than_it_was_made_is_damage() -> None:
+def test_truncated_segment_is_corruption() -> None:
     disk = log(*THREE)
     disk.truncate(LAST, at(2))
-    found = damage(disk)
+    found = corruption_report(disk)
     assert found.hides_promise
     assert "ends here" in found.findings[0]
 
 
-def test_log_whose_end_is_damaged_takes_no_more_and_tells_it_each_time() -> None:
+def test_log_with_a_corrupt_tail_rejects_writes_and_stays_corrupt() -> None:
     disk = log(*THREE, LAST_BATCH)
     disk.flip(LAST, at(3) + SECTOR)
-    first = damage(disk)
+    first = corruption_report(disk)
     storage = open_segments(DIRECTORY, disk=disk, segment_bytes=16 * BLOCK)
     storage.load()
     with pytest.raises(DataDamaged, match="never vote again"):
@@ -206,14 +206,14 @@ def test_log_whose_end_is_damaged_takes_no_more_and_tells_it_each_time() -> None
         storage.sync()
     assert storage.room_bytes == 0
     disk.kill()
-    assert damage(disk) == first
+    assert corruption_report(disk) == first
 
 
 # --- corruption in the middle ---------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("offset", [*range(0, SECTOR, 7), *range(SECTOR, SECTOR + 200, 13)])
-def test_changed_bit_in_an_earlier_batch_leaves_exactly_its_slots_unknown(offset: int) -> None:
+def test_bit_flip_in_an_earlier_batch_affects_only_its_slots(offset: int) -> None:
     disk = log(*THREE)
     disk.flip(LAST, at(1) + offset, offset % 8)
     loaded = load(disk)
@@ -223,7 +223,7 @@ def test_changed_bit_in_an_earlier_batch_leaves_exactly_its_slots_unknown(offset
     assert sorted(replay(loaded.records).held) == [1, 4]
 
 
-def test_promise_lost_with_an_earlier_batch_is_known_from_the_next_header() -> None:
+def test_promise_in_a_corrupt_batch_is_recovered_from_the_next_header() -> None:
     disk = log(
         [PromisedRecord(Ballot(7, 2)), IssuedRecord(Ballot(6, 3))],
         [PromisedRecord(Ballot(8, 1)), IssuedRecord(Ballot(9, 3))],
@@ -238,55 +238,55 @@ def test_promise_lost_with_an_earlier_batch_is_known_from_the_next_header() -> N
     assert loaded.damage.unknown == ()
 
 
-def test_several_batches_lost_leave_every_slot_up_to_the_next_highest_unknown() -> None:
+def test_consecutive_corrupt_headers_affect_all_slots_not_written_later() -> None:
     disk = log([accepted(1)], [accepted(8)], [accepted(3)], [accepted(5)])
     disk.flip(LAST, at(1))
     disk.flip(LAST, at(2))
     # Slot 5 follows the loss. Slot 1 might have been accepted again in the lost batches.
-    assert damage(disk).unknown == ((1, 4), (6, 8))
+    assert corruption_report(disk).unknown == ((1, 4), (6, 8))
 
 
-def test_several_batches_with_sound_headers_lost_leave_only_their_slots_unknown() -> None:
+def test_consecutive_corrupt_bodies_affect_only_their_slots() -> None:
     disk = log([accepted(1)], [accepted(8)], [accepted(3)], [accepted(5)])
     disk.flip(LAST, at(1) + SECTOR)
     disk.flip(LAST, at(2) + SECTOR)
-    assert damage(disk).unknown == ((3, 3), (8, 8))
+    assert corruption_report(disk).unknown == ((3, 3), (8, 8))
 
 
-def test_batch_lost_before_one_whose_body_is_lost_too_is_told_apart() -> None:
+def test_corrupt_header_followed_by_a_corrupt_body_affects_only_their_slots() -> None:
     disk = log([accepted(1)], [accepted(8)], [accepted(3)], [accepted(5)])
     disk.flip(LAST, at(1))
     disk.flip(LAST, at(2) + SECTOR)
-    assert damage(disk).unknown == ((3, 3), (8, 8))
+    assert corruption_report(disk).unknown == ((3, 3), (8, 8))
 
 
-def test_unknown_slot_is_mended_by_what_stands_for_it_later() -> None:
+def test_corrupt_slot_is_repaired_by_a_later_record() -> None:
     disk = log([accepted(1)], [accepted(2), accepted(3), accepted(4)], [accepted(5)])
     disk.flip(LAST, at(1) + SECTOR)
     write(disk, [DecidedRecord(3, Value(1, b"decided"))])
-    assert damage(disk).unknown == ((2, 2), (4, 4))
+    assert corruption_report(disk).unknown == ((2, 2), (4, 4))
     write(disk, [accepted(2, ballot=Ballot(3, 1)), accepted(4, ballot=Ballot(3, 1))])
-    found = damage(disk)
+    found = corruption_report(disk)
     assert found.unknown == ()
     assert found.findings
 
 
-def test_damage_in_an_earlier_run_is_told_at_every_start() -> None:
+def test_corruption_is_reported_at_every_start() -> None:
     disk = log(*THREE)
     disk.flip(LAST, at(1) + SECTOR)
     for slot in range(10, 13):
-        assert damage(disk).unknown == ((2, 3),)
+        assert corruption_report(disk).unknown == ((2, 3),)
         write(disk, [accepted(slot)])
 
 
-def test_slots_of_the_batch_that_a_run_repeats_are_named_by_the_next() -> None:
+def test_slots_of_a_corrupt_batch_rewritten_at_startup_are_identified() -> None:
     disk = log(*THREE, [accepted(9), accepted(7)])
     write(disk, [accepted(12)])
     disk.flip(DIRECTORY / "segment-0000000003.log", BLOCK + SECTOR)
-    assert damage(disk).unknown == ((7, 9),)
+    assert corruption_report(disk).unknown == ((7, 9),)
 
 
-def test_slots_of_a_repeated_piece_of_a_record_are_within_the_unknown() -> None:
+def test_corrupt_rewritten_record_fragment_marks_its_slot_as_unknown() -> None:
     disk = log([accepted(1)], segment_bytes=4 * BLOCK)
     storage = open_segments(DIRECTORY, disk=disk, segment_bytes=4 * BLOCK)
     storage.load()
@@ -299,12 +299,12 @@ def test_slots_of_a_repeated_piece_of_a_record_are_within_the_unknown() -> None:
     write(disk, [accepted(2)], segment_bytes=4 * BLOCK)
     repeated = disk.names(DIRECTORY)[-2]  # too large for the next batch to follow it there
     disk.flip(DIRECTORY / repeated, BLOCK + SECTOR)
-    assert damage(disk).unknown == ((1, 1), (3, 6))
+    assert corruption_report(disk).unknown == ((1, 1), (3, 6))
 
 
 @pytest.mark.parametrize("lost", range(4))
 @pytest.mark.parametrize("fill", [0, 0xC1, 0xC4])
-def test_record_that_lost_one_of_its_pieces_leaves_its_slot_unknown(lost: int, fill: int) -> None:
+def test_record_with_a_corrupt_fragment_marks_its_slot_as_unknown(lost: int, fill: int) -> None:
     large = AcceptedRecord(Ballot(2, 1), 6, Value(1, bytes([fill]) * 40_000))  # four pieces
     disk = log([accepted(1)], [large], [accepted(7)], segment_bytes=4 * BLOCK)
     pieces = [DIRECTORY / f"segment-000000000{number}.log" for number in range(3, 7)]
@@ -327,7 +327,7 @@ def twice_repeated() -> tuple[ModelDisk, Path, Path]:
     return disk, older, newest
 
 
-def test_repeated_batch_that_is_bad_loses_nothing_where_its_first_place_is_read() -> None:
+def test_corrupt_copy_of_a_batch_loses_nothing_if_the_original_is_readable() -> None:
     disk, older, newest = twice_repeated()
     disk.flip(older, 0)  # the end of the previous segment is now unknown
     disk.flip(newest, BLOCK + SECTOR)
@@ -339,7 +339,7 @@ def test_repeated_batch_that_is_bad_loses_nothing_where_its_first_place_is_read(
         write(disk, [accepted(slot)])
 
 
-def test_batches_behind_a_repeated_one_that_is_bad_are_read() -> None:
+def test_batches_after_a_corrupt_copy_are_recovered() -> None:
     disk = log(*THREE)
     load(disk)
     disk.power_cut()
@@ -353,17 +353,17 @@ def test_batches_behind_a_repeated_one_that_is_bad_are_read() -> None:
     assert (loaded.damage.unknown, loaded.damage.hides_promise) == ((), False)
 
 
-def test_newest_segment_that_begins_with_a_batch_of_the_past_hides_promises() -> None:
+def test_newest_segment_starting_with_an_old_batch_means_a_possibly_lost_promise() -> None:
     disk = log(*THREE)
     load(disk)
     newest = DIRECTORY / "segment-0000000003.log"
-    replaced(disk, -1, [accepted(1)], sequence=1, path=newest)
-    found = damage(disk)
+    replace_batch(disk, -1, [accepted(1)], sequence=1, path=newest)
+    found = corruption_report(disk)
     assert found.hides_promise
     assert found.unknown == ((1, SLOT_UNBOUNDED),)
 
 
-def test_promise_of_an_earlier_run_stands_in_the_headers_of_later_ones() -> None:
+def test_promise_from_before_a_restart_is_recovered_from_later_headers() -> None:
     disk = log([PromisedRecord(Ballot(7, 2)), IssuedRecord(Ballot(6, 3))], [accepted(30)])
     write(disk, [accepted(2)], [accepted(3)])
     disk.flip(LAST, at(0))
@@ -382,7 +382,7 @@ def test_promise_of_an_earlier_run_stands_in_the_headers_of_later_ones() -> None
 
 
 @pytest.mark.parametrize("offset", range(0, SECTOR, 5))
-def test_changed_bit_in_a_segment_header_is_damage_that_the_next_segment_makes_good(
+def test_bit_flip_in_a_segment_header_is_reported_but_loses_no_records(
     offset: int,
 ) -> None:
     disk = log(*THREE)
@@ -398,49 +398,49 @@ def test_changed_bit_in_a_segment_header_is_damage_that_the_next_segment_makes_g
     path = DIRECTORY / "segment-0000000003.log"
     newest.flip(path, offset, offset % 8)
     assert load(newest.copy()).records == loaded.records
-    assert not damage(newest.copy()).hides_promise
+    assert not corruption_report(newest.copy()).hides_promise
     # A segment shorter than its predecessor's original size may have lost its tail.
     newest.truncate(path, 15 * BLOCK)
-    assert damage(newest).hides_promise
+    assert corruption_report(newest).hides_promise
 
 
-def test_newest_segment_with_a_damaged_header_must_go_on_from_the_one_before() -> None:
+def test_newest_segment_with_a_corrupt_header_needs_an_intact_predecessor() -> None:
     disk = log(*THREE)
     write(disk, [accepted(5)])
     path = DIRECTORY / "segment-0000000003.log"
     disk.flip(path, 100)
     disk.flip(LAST, at(1))  # and what it should follow is lost
-    assert damage(disk).hides_promise
+    assert corruption_report(disk).hides_promise
 
 
-def test_missing_segment_is_damage_that_is_named() -> None:
+def test_missing_segment_is_reported_as_corruption() -> None:
     disk = log(*THREE)
     write(disk, [accepted(5)])
     disk.remove(LAST)
-    found = damage(disk)
+    found = corruption_report(disk)
     assert found.unknown == ((1, 3),)
     assert "segment-0000000003.log: the previous segment is missing" in found.findings
 
 
-def test_missing_first_segment_is_damage() -> None:
+def test_missing_first_segment_is_corruption() -> None:
     disk = log(*THREE)
     disk.remove(FIRST)
-    assert any("missing" in finding for finding in damage(disk).findings)
+    assert any("missing" in finding for finding in corruption_report(disk).findings)
 
 
-def test_segment_of_another_log_is_damage() -> None:
+def test_segment_of_another_log_is_corruption() -> None:
     disk = log(*THREE)
     write(disk, [accepted(5)])
     newest = DIRECTORY / "segment-0000000003.log"
     header = decode_segment_header(disk.read(newest))
     assert header is not None
     disk.overwrite(newest, 0, encode_segment_header(replace(header, owner=bytes(16))))
-    found = damage(disk)
+    found = corruption_report(disk)
     assert found.hides_promise
     assert "belongs to another log" in found.findings[0]
 
 
-def test_nothing_past_a_named_end_is_judged() -> None:
+def test_bytes_after_the_recorded_end_of_a_segment_are_ignored() -> None:
     disk = log(*THREE)
     write(disk, [accepted(5)])
     # The next segment has a copy of the third batch.
@@ -449,7 +449,7 @@ def test_nothing_past_a_named_end_is_judged() -> None:
     assert load(disk) == Loaded([*chain(*THREE), accepted(5)], None)
 
 
-def replaced(
+def replace_batch(
     disk: ModelDisk, index: int, records: list[Record], sequence: int, path: Path = LAST
 ) -> None:
     """Overwrite ``batches[index]`` with another well-formed batch."""
@@ -472,24 +472,24 @@ def replaced(
     disk.overwrite(path, at(index), (sector + body).ljust(BLOCK, b"\0"))
 
 
-def test_batch_that_the_next_does_not_follow_from_is_damage() -> None:
+def test_broken_checksum_chain_is_corruption() -> None:
     disk = log(*THREE)
-    replaced(disk, 1, [accepted(2, 7)], sequence=3)
-    found = damage(disk)
+    replace_batch(disk, 1, [accepted(2, 7)], sequence=3)
+    found = corruption_report(disk)
     assert found.unknown == ((1, 3),)
     assert "checksum chain from the previous batch is broken" in found.findings[0]
 
 
-def test_batch_with_a_sequence_number_of_the_past_is_damage() -> None:
+def test_duplicate_sequence_number_is_corruption() -> None:
     disk = log(*THREE)
-    replaced(disk, 1, [accepted(2)], sequence=2)
-    assert any("is a duplicate" in finding for finding in damage(disk).findings)
+    replace_batch(disk, 1, [accepted(2)], sequence=2)
+    assert any("is a duplicate" in finding for finding in corruption_report(disk).findings)
 
 
-def test_batch_with_a_sequence_number_of_the_future_shows_that_others_are_missing() -> None:
+def test_sequence_gap_is_reported_as_missing_batches() -> None:
     disk = log(*THREE)
-    replaced(disk, 2, [accepted(4)], sequence=9)
-    found = damage(disk)
+    replace_batch(disk, 2, [accepted(4)], sequence=9)
+    found = corruption_report(disk)
     assert found.unknown == ((1, 3),)
     assert "5 batches are missing before this one" in found.findings[0]
 
@@ -497,7 +497,7 @@ def test_batch_with_a_sequence_number_of_the_future_shows_that_others_are_missin
 # --- other versions -----------------------------------------------------------------------------
 
 
-def test_record_of_another_version_is_refused_and_not_called_damage() -> None:
+def test_unsupported_record_version_is_not_reported_as_corruption() -> None:
     disk = log(*THREE)
     header = decode_segment_header(disk.read(LAST))
     assert header is not None
@@ -521,23 +521,23 @@ def test_record_of_another_version_is_refused_and_not_called_damage() -> None:
     assert not isinstance(caught.value, DataDamaged)
 
 
-def test_record_stands_in_a_batch_as_a_msgpack_bin() -> None:
+def test_record_is_framed_as_a_msgpack_bin() -> None:
     assert frame_record(PromisedRecord(Ballot(5, 2))).hex() == "c4051191920502"
 
 
 @pytest.mark.parametrize("body", [b"\x07", b"\xc1", b"\xc4\x01\x13", b"\x93\x01\x02\x03", bytes(9)])
-def test_body_that_is_no_sequence_of_records_raises_the_protocol_error(body: bytes) -> None:
+def test_malformed_batch_body_raises_protocol_error(body: bytes) -> None:
     with pytest.raises(ProtocolError):
         read_records(frame_record(accepted(1)) + body)
 
 
-def test_body_that_is_cut_short_gives_its_whole_records_and_the_rest() -> None:
+def test_truncated_body_returns_the_complete_records_and_the_remainder() -> None:
     whole, cut = frame_record(accepted(1)), frame_record(accepted(2))
     for length in range(len(cut)):
         assert read_records(whole + cut[:length]) == ([accepted(1)], cut[:length])
 
 
-def test_headers_of_another_format_are_refused_and_not_called_damage() -> None:
+def test_unsupported_header_format_is_not_reported_as_corruption() -> None:
     for offset in (0, at(1)):
         disk = log(*THREE)
         sector = disk.read(LAST)[offset : offset + SECTOR]
@@ -548,7 +548,7 @@ def test_headers_of_another_format_are_refused_and_not_called_damage() -> None:
         assert not isinstance(caught.value, DataDamaged)
 
 
-def test_damage_before_a_damaged_end_is_told_with_it() -> None:
+def test_earlier_corruption_is_reported_together_with_a_corrupt_tail() -> None:
     disk = log(*THREE)
     disk.flip(LAST, at(1) + SECTOR)
     disk.flip(LAST, at(2) + SECTOR)
@@ -559,8 +559,8 @@ def test_damage_before_a_damaged_end_is_told_with_it() -> None:
     assert len(loaded.damage.findings) == 2
 
 
-def test_bad_batch_with_a_sequence_number_of_the_past_is_damage() -> None:
+def test_corrupt_batch_with_a_duplicate_sequence_number_is_reported_as_duplicate() -> None:
     disk = log(*THREE)
-    replaced(disk, 1, [accepted(2)], sequence=2)
+    replace_batch(disk, 1, [accepted(2)], sequence=2)
     disk.flip(LAST, at(1) + SECTOR)
-    assert any("is a duplicate" in finding for finding in damage(disk).findings)
+    assert any("is a duplicate" in finding for finding in corruption_report(disk).findings)

@@ -62,7 +62,7 @@ def unsafe(monkeypatch: pytest.MonkeyPatch) -> set[Path]:
 
 
 @pytest.mark.skipif(not Path("/proc/self/fd").exists(), reason="only Linux tells what is synced")
-def test_name_of_each_new_segment_and_snapshot_is_out_of_the_drives_cache(
+def test_new_segments_and_snapshots_use_fullfsync_on_their_directory(
     tmp_path: Path, unsafe: set[Path]
 ) -> None:
     disk, directory = Recording(unsafe), tmp_path / "node"
@@ -82,7 +82,7 @@ def test_name_of_each_new_segment_and_snapshot_is_out_of_the_drives_cache(
 
 
 @pytest.mark.skipif(not Path("/proc/self/fd").exists(), reason="only Linux tells what is synced")
-def test_cluster_file_is_out_of_the_drives_cache(tmp_path: Path, unsafe: set[Path]) -> None:
+def test_cluster_file_is_written_with_fullfsync(tmp_path: Path, unsafe: set[Path]) -> None:
     unsafe.add(tmp_path)
     write_durably(tmp_path / "cluster.toml", "text")
     assert unsafe == set()

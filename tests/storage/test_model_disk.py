@@ -62,14 +62,14 @@ def test_durable_write_makes_only_its_own_sectors_durable(disk: ModelDisk) -> No
     assert disk.read(HERE / "two") == bytes(SECTOR) + b"b" * SECTOR
 
 
-def test_sector_that_is_written_as_it_was_cannot_be_lost(disk: ModelDisk) -> None:
+def test_write_that_changes_nothing_leaves_nothing_unsynced(disk: ModelDisk) -> None:
     synced_file(disk, bytes(SECTOR))
     disk.create(HERE / "two").write((b"",), 0)
     disk.sync_directory(HERE)
     assert disk.unsynced() == []
 
 
-def test_name_without_directory_sync_may_be_lost_or_kept(disk: ModelDisk) -> None:
+def test_rename_without_a_directory_sync_may_be_lost_or_kept(disk: ModelDisk) -> None:
     synced_file(disk, b"data")
     disk.rename(FILE, HERE / "renamed")
     (change,) = disk.unsynced()
@@ -81,7 +81,7 @@ def test_name_without_directory_sync_may_be_lost_or_kept(disk: ModelDisk) -> Non
     assert kept.names(HERE) == ["renamed"]
 
 
-def test_removed_and_truncated_data_may_come_back(disk: ModelDisk) -> None:
+def test_power_cut_may_undo_removal_and_truncation(disk: ModelDisk) -> None:
     synced_file(disk, b"x" * 2 * SECTOR)
     disk.truncate(FILE, SECTOR)
     assert len(disk.read(FILE)) == SECTOR
@@ -96,7 +96,7 @@ def test_removed_and_truncated_data_may_come_back(disk: ModelDisk) -> None:
     assert len(disk.read(FILE)) == 2 * SECTOR
 
 
-def test_failed_sync_forgets_the_pages_and_the_next_one_succeeds(disk: ModelDisk) -> None:
+def test_failed_sync_drops_dirty_pages_although_the_retry_succeeds(disk: ModelDisk) -> None:
     file = disk.create(FILE)
     disk.sync_directory(HERE)
     file.write((b"data",), 0)
@@ -109,7 +109,7 @@ def test_failed_sync_forgets_the_pages_and_the_next_one_succeeds(disk: ModelDisk
     assert disk.read(FILE) == b""
 
 
-def test_failed_directory_sync_forgets_the_names(disk: ModelDisk) -> None:
+def test_failed_directory_sync_drops_the_new_entries(disk: ModelDisk) -> None:
     disk.create(FILE)
     disk.fail_sync(1)
     with pytest.raises(OSError, match="Input/output error"):
@@ -129,7 +129,7 @@ def test_scripted_writes_are_short_or_fail(disk: ModelDisk) -> None:
     assert file.write((b"abc",), 0) == 3
 
 
-def test_disk_without_room_takes_what_fits_and_then_nothing(disk: ModelDisk) -> None:
+def test_full_disk_makes_a_short_write_and_then_raises_enospc(disk: ModelDisk) -> None:
     disk.capacity = 5
     file = disk.create(FILE)
     assert file.write((b"abcdefgh",), 0) == 5
@@ -174,7 +174,7 @@ def test_file_is_not_created_twice(disk: ModelDisk) -> None:
         disk.create(FILE)
 
 
-def test_file_is_read_in_part_and_lengthened_by_zeros(disk: ModelDisk) -> None:
+def test_file_supports_partial_reads_and_zero_filled_extension(disk: ModelDisk) -> None:
     synced_file(disk, b"0123456789")
     assert disk.size(FILE) == 10
     assert disk.read(FILE, 3) == b"3456789"

@@ -38,7 +38,7 @@ def opened(disk: ModelDisk) -> SegmentStorage:
     return log
 
 
-def found(disk: ModelDisk) -> list[Record]:
+def recovered_records(disk: ModelDisk) -> list[Record]:
     """Free disk space, then return the records that a restart recovers."""
     disk.capacity = None
     log = open_segments(HERE, segment_bytes=SEGMENT_BYTES, disk=disk)
@@ -66,7 +66,7 @@ def fill(disk: ModelDisk) -> None:
     disk.capacity = 0
 
 
-def test_write_without_room_is_held_back_and_goes_to_a_new_segment(disk: ModelDisk) -> None:
+def test_write_that_hits_enospc_is_retried_once_space_is_freed(disk: ModelDisk) -> None:
     log = opened(disk)
     log.reserve()
     write(log, 1)
@@ -79,17 +79,17 @@ def test_write_without_room_is_held_back_and_goes_to_a_new_segment(disk: ModelDi
         assert log.room_bytes == 0
         with pytest.raises(StorageFull, match="free up space"):
             log.reserve()
-    assert found(disk.copy()) == [accepted(1)]
+    assert recovered_records(disk.copy()) == [accepted(1)]
     disk.capacity = None
     log.reserve()
     assert log.room_bytes > 0
     log.sync()
     write(log, 3)
     disk.power_cut()
-    assert found(disk) == [accepted(1), accepted(2), accepted(3)]
+    assert recovered_records(disk) == [accepted(1), accepted(2), accepted(3)]
 
 
-def test_log_that_met_a_full_disk_asks_for_room_to_spare(disk: ModelDisk) -> None:
+def test_log_requires_extra_headroom_after_enospc(disk: ModelDisk) -> None:
     log = opened(disk)
     fill(disk)
     log.append([accepted(1)])
@@ -102,13 +102,13 @@ def test_log_that_met_a_full_disk_asks_for_room_to_spare(disk: ModelDisk) -> Non
     disk.capacity += SEGMENT_BYTES
     log.reserve()
     log.sync()
-    assert found(disk.copy()) == [accepted(1)]
+    assert recovered_records(disk.copy()) == [accepted(1)]
 
 
 @pytest.mark.parametrize("error", [errno.ENOSPC, errno.EDQUOT])
 @pytest.mark.parametrize("taken", [(), (512,), (2 * 512,), (700,)])
 @pytest.mark.parametrize("slot", [2, 4, 5])
-def test_what_a_write_without_room_leaves_is_never_read_in_place_of_what_came_after(
+def test_partial_write_before_enospc_does_not_shadow_later_batches(
     error: int, taken: tuple[int, ...], slot: int
 ) -> None:
     """Part of the write may be on disk, while a different batch is written elsewhere."""
@@ -125,10 +125,10 @@ def test_what_a_write_without_room_leaves_is_never_read_in_place_of_what_came_af
         log.sync()
     write(log, slot + 1)
     disk.power_cut()
-    assert found(disk) == [accepted(each) for each in range(1, slot + 2)]
+    assert recovered_records(disk) == [accepted(each) for each in range(1, slot + 2)]
 
 
-def test_sync_that_found_no_room_is_not_believed_the_second_time(disk: ModelDisk) -> None:
+def test_batch_is_rewritten_after_fsync_fails_with_enospc(disk: ModelDisk) -> None:
     """A thin-provisioned disk reports ENOSPC during writeback and drops the dirty pages."""
     disk.copies_on_write = False
     log = opened(disk)
@@ -137,10 +137,10 @@ def test_sync_that_found_no_room_is_not_believed_the_second_time(disk: ModelDisk
     disk.fail_sync(error=errno.ENOSPC)
     log.sync()
     disk.power_cut()
-    assert found(disk) == [accepted(1), accepted(2)]
+    assert recovered_records(disk) == [accepted(1), accepted(2)]
 
 
-def test_name_that_may_not_be_durable_is_fatal_whatever_the_reason() -> None:
+def test_directory_sync_failure_is_fatal_even_with_enospc() -> None:
     disk = ModelDisk()
     create(HERE, Identity("c0ffee", 3, 99), disk=disk)
     log = opened(disk)
@@ -153,7 +153,7 @@ def test_name_that_may_not_be_durable_is_fatal_whatever_the_reason() -> None:
         log.sync()
 
 
-def live(disk: ModelDisk, synced: list[int]) -> None:
+def write_with_full_disk_intervals(disk: ModelDisk, synced: list[int]) -> None:
     """Write while the disk is repeatedly filled and freed."""
     log = opened(disk)
     for slot in range(1, 12):
@@ -181,14 +181,14 @@ def test_crash_anywhere_around_a_full_disk_loses_nothing_that_was_synced(disk: M
         crashing, synced = disk.copy(), list[int]()
         crashing.crash_at(crashing.steps + step)
         try:
-            live(crashing, synced)
+            write_with_full_disk_intervals(crashing, synced)
             crashed = False
         except Crashed:
             step += 1
         for kept in ((), *subsets(crashing.unsynced(), rng, samples=2)):
             cut = crashing.copy()
             cut.power_cut(frozenset(kept))
-            records = found(cut)
+            records = recovered_records(cut)
             assert records == [accepted(slot) for slot in range(1, len(records) + 1)]
             assert len(records) >= len(synced)
     assert step > 50
@@ -202,7 +202,7 @@ class NoTruncation(ModelDisk):
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
 
-def test_segment_whose_size_cannot_be_changed_stays_as_it_is() -> None:
+def test_log_tolerates_enospc_when_truncating_a_segment() -> None:
     disk = NoTruncation()
     create(HERE, Identity("c0ffee", 3, 99), disk=disk)
     log = opened(disk)
@@ -211,11 +211,11 @@ def test_segment_whose_size_cannot_be_changed_stays_as_it_is() -> None:
     names = [name for name in disk.names(HERE) if name.startswith("segment-")]
     assert log.disk_bytes == sum(disk.size(HERE / name) for name in names)
     log.close()
-    assert found(disk) == [accepted(slot) for slot in range(1, 9)]
+    assert recovered_records(disk) == [accepted(slot) for slot in range(1, 9)]
 
 
 @pytest.mark.parametrize("error", [errno.ENOTTY, errno.EOPNOTSUPP, errno.EPERM])
-def test_file_system_that_cannot_write_in_place_is_used_all_the_same(
+def test_failure_to_disable_copy_on_write_is_ignored(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, error: int
 ) -> None:
     def refuse(*_: object) -> None:
@@ -226,7 +226,7 @@ def test_file_system_that_cannot_write_in_place_is_used_all_the_same(
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="the flag is Linux's")
-def test_directory_is_asked_to_write_in_place_and_keeps_its_other_flags(
+def test_directory_gets_the_nocow_flag_and_keeps_its_other_flags(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     asked: list[tuple[int, int]] = []

@@ -10,7 +10,7 @@ from random import Random
 import pytest
 
 from paxos.core.ballot import Ballot
-from paxos.core.config import FEATURE_COPIES
+from paxos.core.config import FEATURE_ROLLBACK_DETECTION
 from paxos.core.ids import Voter
 from paxos.core.messages import LogEnd
 from paxos.core.records import AcceptedRecord, PeerLogRecord, PromisedRecord, Record, replay
@@ -18,7 +18,7 @@ from paxos.core.value import Value
 from paxos.storage import sqlite
 from paxos.storage.base import Identity
 from paxos.storage.memory import MemoryStorage
-from paxos.storage.rollback_detection import DetectsRollback, Past, Place
+from paxos.storage.rollback_detection import DetectsRollback, Location, LocationHistory
 from paxos.storage.segment_format import BLOCK
 from paxos.storage.segments import SegmentStorage, create, open_segments
 from paxos.testing.disk import ModelDisk
@@ -35,7 +35,7 @@ def opened(disk: ModelDisk) -> SegmentStorage:
     return log
 
 
-class Life:
+class LogDriver:
     """A log that is written, compacted and restarted, with the positions that it reported."""
 
     def __init__(self, disk: ModelDisk, rng: Random, slot: int = 0) -> None:
@@ -68,18 +68,18 @@ class Life:
             self.disk.power_cut([])
         self.log = opened(self.disk)
 
-    def copied(self) -> Life:
+    def copied(self) -> LogDriver:
         """Copy the directory as it is now, as a crash would leave it, and run on the copy."""
         disk = deepcopy(self.disk)
         disk.kill()
-        return Life(disk, self.rng, self.slot)
+        return LogDriver(disk, self.rng, self.slot)
 
 
 @pytest.mark.parametrize("seed", range(30))
-def test_log_lacks_nothing_that_it_ever_told_and_a_copy_lacks_what_came_later(seed: int) -> None:
+def test_rollback_is_detected_for_a_stale_copy_but_never_for_the_original(seed: int) -> None:
     disk = ModelDisk()
     create(DIRECTORY, IDENTITY, disk=disk)
-    life = Life(disk, Random(seed))
+    life = LogDriver(disk, Random(seed))
     for _ in range(12):
         life.step()
     copy = life.copied()
@@ -91,11 +91,13 @@ def test_log_lacks_nothing_that_it_ever_told_and_a_copy_lacks_what_came_later(se
     assert not [end for end in copy.told if copy.log.lacks(end)]
     later = [end for end in life.told if end.batch > held]
     assert later
-    first = copy.log._past.places[0].first  # positions compacted before its last start are unknown
+    first = copy.log._history.locations[
+        0
+    ].first  # positions compacted before its last start are unknown
     assert all(copy.log.lacks(end) for end in later if end.batch > first)
 
 
-def test_log_whose_disk_lost_a_durable_batch_lacks_it() -> None:
+def test_lost_durable_batch_is_detected_as_a_rollback() -> None:
     disk = ModelDisk()
     create(DIRECTORY, IDENTITY, disk=disk)
     log = opened(disk)
@@ -109,7 +111,7 @@ def test_log_whose_disk_lost_a_durable_batch_lacks_it() -> None:
     assert opened(before).lacks(told)
 
 
-def test_damaged_log_says_nothing_of_what_it_still_reaches() -> None:
+def test_corrupt_log_reports_a_rollback_only_for_positions_beyond_its_end() -> None:
     disk = ModelDisk()
     create(DIRECTORY, IDENTITY, disk=disk)
     log = opened(disk)
@@ -127,7 +129,7 @@ def test_damaged_log_says_nothing_of_what_it_still_reaches() -> None:
     assert again.lacks(LogEnd(told.batch + 1, told.place))
 
 
-def test_memory_log_lacks_what_another_run_wrote_from_the_same_point() -> None:
+def test_memory_log_detects_a_position_from_a_diverged_copy() -> None:
     log = MemoryStorage(IDENTITY)
     log.load()
     log.append([PromisedRecord(Ballot(2, 1))])
@@ -148,8 +150,8 @@ def test_memory_log_lacks_what_another_run_wrote_from_the_same_point() -> None:
     assert [last.lacks(end) for end in (mine, newer, theirs, other)] == [False, False, False, True]
 
 
-def test_sqlite_log_lacks_what_its_older_copy_never_held(tmp_path: Path) -> None:
-    sqlite.create(tmp_path / "node", IDENTITY, feature=FEATURE_COPIES)
+def test_sqlite_log_detects_a_rollback_to_a_stale_copy(tmp_path: Path) -> None:
+    sqlite.create(tmp_path / "node", IDENTITY, feature=FEATURE_ROLLBACK_DETECTION)
     log = sqlite.open_sqlite(tmp_path / "node")
     log.load()
     told = [log.log_end]
@@ -180,7 +182,7 @@ def records_of_peers(records: list[Record]) -> dict[Voter, LogEnd]:
     return replay(records).peer_logs
 
 
-def test_what_is_known_of_peers_outlives_the_segments_that_are_removed() -> None:
+def test_peer_log_positions_survive_segment_removal() -> None:
     disk = ModelDisk()
     create(DIRECTORY, IDENTITY, disk=disk)
     log = opened(disk)
@@ -203,8 +205,8 @@ def test_what_is_known_of_peers_outlives_the_segments_that_are_removed() -> None
     assert records_of_peers(list(again.load().records)) == {PEER: LogEnd(7, b"place")}
 
 
-def test_place_that_nobody_can_trace_back_says_nothing() -> None:
-    past = Past([Place(5, b"a", None), Place(9, b"b", frozenset([b"a"]))])
+def test_position_before_the_known_history_is_not_a_rollback() -> None:
+    past = LocationHistory([Location(5, b"a", None), Location(9, b"b", frozenset([b"a"]))])
     assert not past.lacks(LogEnd(5, b"x"))
     assert past.lacks(LogEnd(6, b"x"))
     assert not past.lacks(LogEnd(9, b"a"))

@@ -17,9 +17,9 @@ from paxos.storage.base import Identity, Storage, StorageError, WrongIdentity
 from paxos.storage.disk import RealDisk
 from paxos.storage.inspection import inspect
 from paxos.storage.read_only import read_directory, read_snapshot_file
-from paxos.storage.scrub import READ_AGAIN, scrub
+from paxos.storage.scrub import READ_ATTEMPTS, scrub
 from paxos.storage.segment_format import BLOCK, SECTOR
-from paxos.storage.snapshots import SnapshotSpoilt, snapshot_file_name
+from paxos.storage.snapshots import SnapshotCorrupt, snapshot_file_name
 from paxos.testing.disk import ModelDisk
 from paxos.testing.snapshot_checks import compact, save, snapshot_bytes
 
@@ -53,16 +53,16 @@ def filled(directory: Path, kind: str) -> Path:
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_scrub_reads_every_file_and_tells_how_far_it_is(tmp_path: Path, kind: str) -> None:
+def test_scrub_reads_every_file_and_reports_progress(tmp_path: Path, kind: str) -> None:
     directory = filled(tmp_path / "node", kind)
     told: list[tuple[int, int]] = []
     report = scrub(directory, progress=lambda read, total: told.append((read, total)))
-    assert report.sound
+    assert report.is_intact
     assert report.findings == ()
     assert report.identity == IDENTITY
     assert report.storage == kind
     assert [each.through for each in report.snapshots] == [3, 8]
-    assert report.spoilt == ()
+    assert report.corrupt == ()
     assert report.compacted_through == 3
     assert report.in_use_by is None
     files = [each for each in directory.iterdir() if each.suffix != ".tmp"]
@@ -74,7 +74,7 @@ def test_scrub_reads_every_file_and_tells_how_far_it_is(tmp_path: Path, kind: st
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_scrub_finds_a_spoilt_snapshot_that_a_start_does_not_read(
+def test_scrub_finds_a_corrupt_snapshot_that_startup_does_not_read(
     tmp_path: Path, kind: str
 ) -> None:
     directory = filled(tmp_path / "node", kind)
@@ -83,18 +83,16 @@ def test_scrub_finds_a_spoilt_snapshot_that_a_start_does_not_read(
     path.write_bytes(path.read_bytes()[:-1] + b"?")
     assert read_directory(directory).loaded.damage is None
     report = scrub(directory)
-    assert (report.snapshots, report.spoilt) == ((latest,), (older,))
+    assert (report.snapshots, report.corrupt) == ((latest,), (older,))
     assert report.damage is not None
     assert (report.damage.unknown, report.damage.hides_promise) == ((), False)
     assert path.name in report.findings[0]
-    with pytest.raises(SnapshotSpoilt):
+    with pytest.raises(SnapshotCorrupt):
         list(read_snapshot_file(directory, older))
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_reading_a_directory_gives_what_a_start_would_and_changes_nothing(
-    tmp_path: Path, kind: str
-) -> None:
+def test_read_directory_matches_startup_and_modifies_nothing(tmp_path: Path, kind: str) -> None:
     directory = filled(tmp_path / "node", kind)
     before = {each.name: each.read_bytes() for each in directory.iterdir()}
     stored = read_directory(directory)
@@ -121,7 +119,7 @@ def test_reading_a_directory_gives_what_a_start_would_and_changes_nothing(
         read_directory(tmp_path)
 
 
-def test_scrub_beside_a_log_that_is_written_and_compacted_finds_nothing(tmp_path: Path) -> None:
+def test_scrub_during_writes_and_compaction_has_no_false_positives(tmp_path: Path) -> None:
     directory = tmp_path / "node"
     segments.create(directory, IDENTITY)
     storage = segments.open_segments(directory, segment_bytes=8 * BLOCK)
@@ -152,7 +150,7 @@ def test_scrub_beside_a_log_that_is_written_and_compacted_finds_nothing(tmp_path
         thread.join()
     storage.close()
     assert failures == []
-    assert [report.findings for report in reports if not report.sound] == []
+    assert [report.findings for report in reports if not report.is_intact] == []
     assert {report.in_use_by for report in reports} == {os.getpid()}
 
 
@@ -164,7 +162,7 @@ class _DiskOfARunningNode(RealDisk):
         return [*super().names(directory), "segment-0000000059.tmp"]
 
 
-def test_scrub_of_a_file_that_goes_after_the_listing_reads_the_others(tmp_path: Path) -> None:
+def test_scrub_tolerates_a_file_that_disappears_after_the_listing(tmp_path: Path) -> None:
     segments.create(tmp_path, IDENTITY)
     told: list[tuple[int, int]] = []
     report = scrub(
@@ -172,11 +170,11 @@ def test_scrub_of_a_file_that_goes_after_the_listing_reads_the_others(tmp_path: 
         disk=_DiskOfARunningNode(),
         progress=lambda read, total: told.append((read, total)),
     )
-    assert report.sound
+    assert report.is_intact
     assert told[-1] == (report.bytes_read, report.bytes_read)
 
 
-def test_scrub_of_a_long_log_needs_the_memory_of_a_segment(tmp_path: Path) -> None:
+def test_scrub_memory_is_bounded_by_the_segment_size(tmp_path: Path) -> None:
     directory = tmp_path / "node"
     segments.create(directory, IDENTITY)
     storage = segments.open_segments(directory, segment_bytes=256 * BLOCK)
@@ -190,7 +188,7 @@ def test_scrub_of_a_long_log_needs_the_memory_of_a_segment(tmp_path: Path) -> No
     report = scrub(directory)
     _, peak = tracemalloc.get_traced_memory()
     tracemalloc.stop()
-    assert report.sound
+    assert report.is_intact
     assert report.bytes_read > 55_000_000
     assert peak < 8_000_000
 
@@ -212,7 +210,7 @@ class FlickeringDisk(ModelDisk):
         return data
 
 
-def test_write_in_flight_is_read_again_before_it_is_called_bad() -> None:
+def test_scrub_rereads_an_in_flight_write_before_reporting_corruption() -> None:
     directory = Path("/data")
     disk = FlickeringDisk()
     segments.create(directory, IDENTITY, disk=disk)
@@ -221,10 +219,10 @@ def test_write_in_flight_is_read_again_before_it_is_called_bad() -> None:
     storage.append([AcceptedRecord(Ballot(2, 1), 1, Value(1, b"x" * 900))])
     storage.sync()
     reads = 2  # of a newest segment, in one go
-    disk.times = reads * (READ_AGAIN - 1)
-    assert scrub(directory, disk=disk).sound
-    disk.times = reads * READ_AGAIN
-    assert not scrub(directory, disk=disk).sound
+    disk.times = reads * (READ_ATTEMPTS - 1)
+    assert scrub(directory, disk=disk).is_intact
+    disk.times = reads * READ_ATTEMPTS
+    assert not scrub(directory, disk=disk).is_intact
     storage.close()  # without a writer, a bad read is not retried
     disk.times = reads
-    assert not scrub(directory, disk=disk).sound
+    assert not scrub(directory, disk=disk).is_intact

@@ -97,7 +97,7 @@ GOLDEN_BATCH_HEADER = (
 )
 
 
-def test_segment_header_of_format_1_has_these_bytes() -> None:
+def test_format_1_segment_header_bytes_are_unchanged() -> None:
     block = encode_segment_header(SEGMENT_HEADER)
     assert len(block) == BLOCK
     assert block.rstrip(b"\0").hex() == GOLDEN_SEGMENT_HEADER
@@ -106,7 +106,7 @@ def test_segment_header_of_format_1_has_these_bytes() -> None:
     )
 
 
-def test_batch_header_of_format_1_has_these_bytes() -> None:
+def test_format_1_batch_header_bytes_are_unchanged() -> None:
     sector, checksum = batch_header()
     assert len(sector) == SECTOR
     assert sector.rstrip(b"\0").hex() == GOLDEN_BATCH_HEADER
@@ -134,7 +134,7 @@ def test_batch_header_of_format_1_has_these_bytes() -> None:
 
 
 @pytest.mark.parametrize(("compacted_through", "oldest_segment"), [(9, 1), (9, 3), (0, 3)])
-def test_batch_of_a_compacted_log_is_of_format_2_and_reads_as_what_it_says(
+def test_batch_of_a_compacted_log_uses_format_2_and_round_trips(
     compacted_through: int, oldest_segment: int
 ) -> None:
     """A release that knows nothing of compaction must refuse it before it writes anything."""
@@ -152,7 +152,7 @@ def test_batch_of_a_compacted_log_is_of_format_2_and_reads_as_what_it_says(
 
 
 @pytest.mark.parametrize("bit", range(8))
-def test_headers_with_any_bit_changed_are_no_headers(bit: int) -> None:
+def test_header_with_any_bit_flipped_is_rejected(bit: int) -> None:
     sector, _ = batch_header()
     segment = encode_segment_header(SEGMENT_HEADER)
     for offset in range(SECTOR):
@@ -165,13 +165,13 @@ def test_headers_with_any_bit_changed_are_no_headers(bit: int) -> None:
             assert read(bytes(changed)) is None, offset
 
 
-def test_batch_header_of_another_segment_is_no_header() -> None:
+def test_batch_header_of_another_segment_is_rejected() -> None:
     sector, _ = batch_header()
     assert decode_batch_header(sector, bytes(16)) is None
 
 
 @pytest.mark.parametrize("number", [0, 3, 65535])
-def test_headers_of_another_format_say_which_program_to_start(number: int) -> None:
+def test_unsupported_header_format_is_rejected_with_a_version_hint(number: int) -> None:
     for whole, read in (
         (batch_header()[0], lambda data: decode_batch_header(data, SEGMENT_ID)),
         (encode_segment_header(SEGMENT_HEADER), decode_segment_header),
@@ -218,7 +218,7 @@ def test_bitmap_marks_exactly_the_sectors_that_are_not_all_zero(body: bytes) -> 
 
 
 @given(st.lists(piece, min_size=1, max_size=4).map(b"".join), st.data())
-def test_lost_sectors_are_those_that_read_as_zero_and_should_not(
+def test_lost_sectors_are_those_that_unexpectedly_read_as_zero(
     body: bytes, data: st.DataObject
 ) -> None:
     sectors = range(-(-len(body) // SECTOR))

@@ -31,11 +31,11 @@ from paxos.storage.base import (
 )
 from paxos.storage.batch_body import frame_record
 from paxos.storage.directory import decode_identity, encode_identity
-from paxos.storage.disk import RealDisk, refuse_platform
+from paxos.storage.disk import RealDisk, check_platform
 from paxos.storage.segment_format import BLOCK, SECTOR
 from paxos.storage.segments import SegmentStorage, create, inspect, open_segments
 from paxos.testing.disk import Crashed, ModelDisk
-from paxos.testing.storage_suite import SegmentBench, record_batches, subsets
+from paxos.testing.storage_suite import SegmentFixture, record_batches, subsets
 from tests.storage.reserving import reserving
 
 IDENTITY = Identity("c0ffee", 3, 99)
@@ -50,7 +50,7 @@ def accepted(slot: int, size: int = 100) -> list[Record]:
     return [AcceptedRecord(Ballot(2, 1), slot, Value(slot, bytes([slot % 255 + 1]) * size))]
 
 
-def made(disk: ModelDisk | None = None) -> ModelDisk:
+def disk_with_log(disk: ModelDisk | None = None) -> ModelDisk:
     disk = ModelDisk() if disk is None else disk
     create(DIRECTORY, IDENTITY, disk=disk)
     return disk
@@ -74,13 +74,13 @@ def records(disk: ModelDisk) -> list[Record]:
 # --- making a directory -------------------------------------------------------------------------
 
 
-def test_identity_file_of_format_1_has_these_bytes() -> None:
+def test_format_1_identity_file_bytes_are_unchanged() -> None:
     assert encode_identity(IDENTITY) == GOLDEN_IDENTITY
     assert decode_identity(GOLDEN_IDENTITY, Path("identity")) == IDENTITY
 
 
 @pytest.mark.parametrize("bit", range(8))
-def test_identity_file_with_any_bit_changed_is_damaged(bit: int) -> None:
+def test_identity_file_with_any_bit_flipped_is_corrupt(bit: int) -> None:
     for offset in range(len(GOLDEN_IDENTITY)):
         changed = bytearray(GOLDEN_IDENTITY)
         changed[offset] ^= 1 << bit
@@ -88,13 +88,13 @@ def test_identity_file_with_any_bit_changed_is_damaged(bit: int) -> None:
             decode_identity(bytes(changed), Path("identity"))
 
 
-def test_identity_file_of_another_format_says_which_program_to_start() -> None:
+def test_unsupported_identity_format_is_rejected_with_a_version_hint() -> None:
     text = b"paxos identity format 2\nwhatever\n"
     with pytest.raises(StorageError, match=r"identity format 2.*Run the version"):
         decode_identity(text + b"crc32 %08x\n" % zlib.crc32(text), Path("identity"))
 
 
-def test_create_cut_short_anywhere_leaves_no_identity_without_a_batch() -> None:
+def test_interrupted_create_leaves_a_valid_log_or_no_identity() -> None:
     rng = Random(0)
     finished = False
     for step in range(100):
@@ -118,14 +118,14 @@ def test_create_cut_short_anywhere_leaves_no_identity_without_a_batch() -> None:
     assert finished
 
 
-def test_create_in_a_directory_with_something_in_it_is_refused() -> None:
-    disk = made()
+def test_create_in_a_nonempty_directory_is_rejected() -> None:
+    disk = disk_with_log()
     with pytest.raises(StorageError, match="is not empty"):
         create(DIRECTORY, IDENTITY, disk=disk)
     assert records(disk) == []
 
 
-def test_directory_without_identity_warns_of_making_it_again(tmp_path: Path) -> None:
+def test_missing_identity_error_warns_against_recreating_the_node(tmp_path: Path) -> None:
     for directory in (tmp_path, tmp_path / "absent"):
         with pytest.raises(WrongIdentity, match="do not recreate it under its old identity"):
             open_segments(directory)
@@ -133,14 +133,14 @@ def test_directory_without_identity_warns_of_making_it_again(tmp_path: Path) -> 
 
 
 @pytest.mark.skipif(os.geteuid() == 0, reason="nothing is forbidden to root")
-def test_directory_that_cannot_be_read_is_named(tmp_path: Path) -> None:
+def test_unreadable_identity_file_is_named_in_the_error(tmp_path: Path) -> None:
     create(tmp_path / "node", IDENTITY)
     (tmp_path / "node" / "identity").chmod(0)
     with pytest.raises(StorageError, match=r"identity: cannot be read: Permission denied"):
         open_segments(tmp_path / "node")
 
 
-def test_directory_whose_identity_is_no_file_is_named(tmp_path: Path) -> None:
+def test_identity_path_that_is_a_directory_is_named_in_the_error(tmp_path: Path) -> None:
     """Root may read whatever is forbidden to others, but not this."""
     create(tmp_path / "node", IDENTITY)
     (tmp_path / "node" / "identity").unlink()
@@ -149,7 +149,7 @@ def test_directory_whose_identity_is_no_file_is_named(tmp_path: Path) -> None:
         open_segments(tmp_path / "node")
 
 
-def test_directory_that_cannot_be_locked_is_named(tmp_path: Path) -> None:
+def test_directory_that_cannot_be_locked_is_named_in_the_error(tmp_path: Path) -> None:
     create(tmp_path / "node", IDENTITY)
     (tmp_path / "node" / "lock").mkdir()
     with pytest.raises(StorageError, match=r"node: cannot be used: Is a directory"):
@@ -158,14 +158,14 @@ def test_directory_that_cannot_be_locked_is_named(tmp_path: Path) -> None:
     open_segments(tmp_path / "node").close()
 
 
-def test_directory_of_another_node_names_what_is_there_and_what_was_expected() -> None:
-    disk = made()
+def test_wrong_identity_error_shows_found_and_expected_values() -> None:
+    disk = disk_with_log()
     with pytest.raises(WrongIdentity, match=r"node 3 instead of 4, incarnation 99 instead of 1"):
         open_segments(DIRECTORY, Identity("c0ffee", 4, 1), disk=disk)
 
 
-def test_identity_without_a_batch_is_damage() -> None:
-    disk = made()
+def test_identity_without_any_batch_is_corruption() -> None:
+    disk = disk_with_log()
     disk.remove(DIRECTORY / "segment-0000000001.log")
     with pytest.raises(DataDamaged, match="no valid batch"):
         open_segments(DIRECTORY, disk=disk).load()
@@ -174,8 +174,8 @@ def test_identity_without_a_batch_is_damage() -> None:
 # --- appending ----------------------------------------------------------------------------------
 
 
-def test_log_takes_nothing_before_it_was_loaded_or_after_it_was_closed() -> None:
-    disk = made()
+def test_log_rejects_calls_before_load_and_after_close() -> None:
+    disk = disk_with_log()
     storage = open_segments(DIRECTORY, disk=disk)
     for call in (storage.sync, storage.reserve, lambda: storage.append(accepted(1))):
         with pytest.raises(StorageError, match="load the log"):
@@ -191,7 +191,7 @@ def test_log_takes_nothing_before_it_was_loaded_or_after_it_was_closed() -> None
 
 
 def test_batch_is_one_durable_write() -> None:
-    disk = made()
+    disk = disk_with_log()
     storage = opened(disk, 16 * BLOCK)
     storage.append(accepted(1))
     storage.append(accepted(2))
@@ -203,8 +203,8 @@ def test_batch_is_one_durable_write() -> None:
     assert disk.unsynced() == [each for each in disk.unsynced() if "0001" in each.where]
 
 
-def test_segments_that_are_done_are_not_written_again() -> None:
-    disk = made()
+def test_completed_segments_are_never_modified() -> None:
+    disk = disk_with_log()
     storage = opened(disk)
     contents: dict[str, bytes] = {}
     for slot in range(1, 12):
@@ -217,8 +217,8 @@ def test_segments_that_are_done_are_not_written_again() -> None:
     assert len(contents) == 4
 
 
-def test_segment_of_an_earlier_run_is_cut_to_its_named_end() -> None:
-    disk = made()
+def test_restart_truncates_the_previous_segment() -> None:
+    disk = disk_with_log()
     storage = opened(disk, 16 * BLOCK)
     for slot in (1, 2):
         storage.append(accepted(slot))
@@ -233,7 +233,7 @@ def test_segment_of_an_earlier_run_is_cut_to_its_named_end() -> None:
 
 
 def test_segment_size_must_hold_a_batch() -> None:
-    disk = made()
+    disk = disk_with_log()
     for size in (BLOCK, 5 * BLOCK + 1):
         with pytest.raises(ValueError, match="segment_bytes"):
             open_segments(DIRECTORY, segment_bytes=size, disk=disk)
@@ -242,8 +242,8 @@ def test_segment_size_must_hold_a_batch() -> None:
 # --- disk space -----------------------------------------------------------------------------------
 
 
-def test_full_disk_leaves_no_temporary_file_and_what_is_staged_staged() -> None:
-    disk = made()
+def test_full_disk_keeps_staged_records_and_leaves_no_temporary_file() -> None:
+    disk = disk_with_log()
     storage = opened(disk)
     disk.capacity = storage.disk_bytes + BLOCK  # fails half-way
     with pytest.raises(StorageFull, match="free up space on this disk"):
@@ -261,8 +261,8 @@ def test_full_disk_leaves_no_temporary_file_and_what_is_staged_staged() -> None:
     assert records(disk) == [*accepted(1), *accepted(2), *accepted(3)]
 
 
-def test_full_disk_at_start_is_said_and_leaves_the_log_as_it_was() -> None:
-    disk = made()
+def test_full_disk_at_startup_raises_and_leaves_the_log_unchanged() -> None:
+    disk = disk_with_log()
     disk.capacity = 0
     with pytest.raises(StorageFull):
         opened(disk)
@@ -276,10 +276,10 @@ record_sizes = st.lists(st.integers(0, 20_000), max_size=12)
 @given(st.lists(record_sizes, max_size=6), st.integers(4, 24), st.booleans())
 @example([[11_000, 11_000, 100], [20_000, 20_000], [7000] * 8], 8, True)
 @example([[100_000], [301_000, 301_000]], 100, True)  # neither fits what is left of the first
-def test_group_that_fits_the_room_needs_no_new_segment(
+def test_write_within_the_reserved_space_succeeds_on_a_full_disk(
     groups: list[list[int]], blocks: int, reserves: bool
 ) -> None:
-    disk = made()
+    disk = disk_with_log()
     storage = opened(disk, blocks * BLOCK)
     written: list[Record] = []
     for group in groups:
@@ -296,7 +296,7 @@ def test_group_that_fits_the_room_needs_no_new_segment(
     assert records(disk) == written
 
 
-def test_reserve_beside_sync_on_a_real_disk_loses_nothing(tmp_path: Path) -> None:
+def test_concurrent_reserve_and_sync_on_a_real_disk_lose_nothing(tmp_path: Path) -> None:
     create(tmp_path / "node", IDENTITY)
     storage = open_segments(tmp_path / "node", segment_bytes=16 * BLOCK)
     storage.load()
@@ -313,12 +313,12 @@ def test_reserve_beside_sync_on_a_real_disk_loses_nothing(tmp_path: Path) -> Non
 
 
 @pytest.mark.parametrize("commands", [bytes(40_000), b"\xc1" * 40_000], ids=["zeros", "c1"])
-def test_record_larger_than_a_segment_survives_a_crash_at_every_step_or_is_gone(
+def test_record_larger_than_a_segment_is_atomic_across_crashes(
     commands: bytes,
 ) -> None:
     large: list[Record] = [AcceptedRecord(Ballot(2, 1), 2, Value(2, commands))]
     for step in range(200):
-        disk = made()
+        disk = disk_with_log()
         storage = opened(disk)
         storage.append(accepted(1))
         storage.sync()
@@ -345,7 +345,7 @@ def test_record_larger_than_a_segment_survives_a_crash_at_every_step_or_is_gone(
 # --- failures -----------------------------------------------------------------------------------
 
 
-def life(disk: ModelDisk, acknowledged: list[Record]) -> None:
+def write_batches(disk: ModelDisk, acknowledged: list[Record]) -> None:
     storage = opened(disk)
     for number, batch in enumerate(record_batches(Random(1), 6, 3000)):
         if number % 2:
@@ -355,14 +355,14 @@ def life(disk: ModelDisk, acknowledged: list[Record]) -> None:
         acknowledged += batch
 
 
-def test_any_failed_sync_ends_the_log_and_loses_nothing_acknowledged() -> None:
+def test_any_failed_sync_is_fatal_and_loses_no_acknowledged_record() -> None:
     failed = 0
     for nth in range(1, 100):
-        disk = made()
+        disk = disk_with_log()
         disk.fail_sync(nth)
         acknowledged: list[Record] = []
         try:
-            life(disk, acknowledged)
+            write_batches(disk, acknowledged)
         except StorageFailed:
             failed += 1
         disk.power_cut()
@@ -371,8 +371,8 @@ def test_any_failed_sync_ends_the_log_and_loses_nothing_acknowledged() -> None:
     assert 10 < failed < 90
 
 
-def test_segment_whose_name_was_never_synced_may_go_once_the_next_run_has_repeated_it() -> None:
-    disk = made()
+def test_batch_recovered_after_a_failed_directory_sync_survives_a_power_cut() -> None:
+    disk = disk_with_log()
     storage = opened(disk)
     for slot in (1, 2):
         storage.append(accepted(slot))
@@ -390,7 +390,7 @@ def test_segment_whose_name_was_never_synced_may_go_once_the_next_run_has_repeat
 
 def test_short_write_is_completed_and_synced() -> None:
     for taken in (1, SECTOR, SECTOR + 7, BLOCK - 1):
-        disk = made()
+        disk = disk_with_log()
         storage = opened(disk)
         disk.script_writes([taken, 13])
         storage.append(accepted(1, 600))
@@ -401,8 +401,8 @@ def test_short_write_is_completed_and_synced() -> None:
 
 @pytest.mark.parametrize("taken", [1, 100, SECTOR, SECTOR + 7, 2 * SECTOR + 1, 3 * SECTOR])
 @pytest.mark.parametrize("then", [-errno.EIO, 0])
-def test_write_that_goes_no_further_leaves_no_sector_half_written(taken: int, then: int) -> None:
-    disk = made()
+def test_failed_partial_write_leaves_a_recoverable_log(taken: int, then: int) -> None:
+    disk = disk_with_log()
     storage = opened(disk)
     storage.append(accepted(1))
     storage.sync()
@@ -415,8 +415,8 @@ def test_write_that_goes_no_further_leaves_no_sector_half_written(taken: int, th
     assert records(disk) == accepted(1)
 
 
-def test_disk_that_refuses_even_the_zeros_is_told_by_its_first_failure() -> None:
-    disk = made()
+def test_first_error_is_reported_if_the_cleanup_write_also_fails() -> None:
+    disk = disk_with_log()
     storage = opened(disk)
     disk.script_writes([100, -errno.EIO, -errno.ENXIO])
     storage.append(accepted(2, 2000))
@@ -424,8 +424,8 @@ def test_disk_that_refuses_even_the_zeros_is_told_by_its_first_failure() -> None
         storage.sync()
 
 
-def test_failure_while_reserving_ends_the_log() -> None:
-    disk = made()
+def test_io_error_while_reserving_is_fatal() -> None:
+    disk = disk_with_log()
     storage = opened(disk)
     disk.script_writes([-errno.EIO])
     with pytest.raises(
@@ -439,7 +439,7 @@ def test_failure_while_reserving_ends_the_log() -> None:
 # --- the real disk ------------------------------------------------------------------------------
 
 
-def test_real_disk_names_how_it_syncs(tmp_path: Path) -> None:
+def test_real_disk_reports_its_sync_method(tmp_path: Path) -> None:
     create(tmp_path / "node", IDENTITY)
     storage = open_segments(tmp_path / "node")
     assert storage.sync_method in {
@@ -451,7 +451,7 @@ def test_real_disk_names_how_it_syncs(tmp_path: Path) -> None:
     storage.close()
 
 
-def test_kernel_without_the_flag_is_noticed_and_synced_in_two_steps(
+def test_kernel_without_rwf_dsync_falls_back_to_write_and_sync(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     real = os.pwritev
@@ -478,7 +478,7 @@ def test_kernel_without_the_flag_is_noticed_and_synced_in_two_steps(
     assert inspect(tmp_path / "node").records == {"accepted": 1}
 
 
-def test_error_of_the_durable_write_is_not_taken_for_a_missing_flag(
+def test_io_error_is_not_mistaken_for_missing_rwf_dsync_support(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     create(tmp_path / "node", IDENTITY)
@@ -500,12 +500,12 @@ def test_error_of_the_durable_write_is_not_taken_for_a_missing_flag(
 @pytest.mark.parametrize("platform", ["win32", "cygwin"])
 def test_windows_is_refused_clearly(platform: str) -> None:
     with pytest.raises(StorageError, match="cannot run on Windows"):
-        refuse_platform(platform)
-    refuse_platform("linux")
-    refuse_platform("darwin")
+        check_platform(platform)
+    check_platform("linux")
+    check_platform("darwin")
 
 
-def test_second_process_is_refused_and_told_who_holds_the_directory(tmp_path: Path) -> None:
+def test_second_open_is_rejected_with_the_pid_of_the_holder(tmp_path: Path) -> None:
     directory = tmp_path / "deep" / "node"
     create(directory, IDENTITY)
     storage = open_segments(directory)
@@ -558,7 +558,7 @@ def test_process_killed_while_writing_loses_nothing_it_had_acknowledged(tmp_path
 # --- inspection -----------------------------------------------------------------------------------
 
 
-def test_inspection_counts_what_is_there_and_changes_nothing(tmp_path: Path) -> None:
+def test_inspection_reports_the_contents_and_modifies_nothing(tmp_path: Path) -> None:
     directory = tmp_path / "node"
     create(directory, IDENTITY)
     storage = open_segments(directory, segment_bytes=4 * BLOCK)
@@ -575,7 +575,7 @@ def test_inspection_counts_what_is_there_and_changes_nothing(tmp_path: Path) -> 
     before = {path.name: path.read_bytes() for path in directory.iterdir()}
     found = inspect(directory)
     assert {path.name: path.read_bytes() for path in directory.iterdir()} == before
-    assert found.sound
+    assert found.is_intact
     assert found.identity == IDENTITY
     assert found.storage == "segments"
     assert found.batches == 4
@@ -592,8 +592,8 @@ def test_inspection_counts_what_is_there_and_changes_nothing(tmp_path: Path) -> 
     storage.close()
 
 
-def test_inspection_tells_torn_from_damaged() -> None:
-    bench = SegmentBench(segment_bytes=16 * BLOCK)
+def test_inspection_distinguishes_a_torn_write_from_corruption() -> None:
+    bench = SegmentFixture(segment_bytes=16 * BLOCK)
     storage = bench.open()
     storage.load()
     for slot in (1, 2):
@@ -604,13 +604,13 @@ def test_inspection_tells_torn_from_damaged() -> None:
     torn = bench.disk.copy()
     torn.overwrite(last, 3 * BLOCK + SECTOR, bytes(SECTOR))
     found = inspect(bench.directory, disk=torn)
-    assert found.sound
+    assert found.is_intact
     assert len(found.torn) == 1
     bench.disk.flip(last, 3 * BLOCK + SECTOR)
     found = inspect(bench.directory, disk=bench.disk)
-    assert not found.sound
+    assert not found.is_intact
     assert found.damage is not None
     assert found.damage.hides_promise
     bench.disk.remove(last)
     bench.disk.remove(bench.directory / "segment-0000000001.log")
-    assert not inspect(bench.directory, disk=bench.disk).sound
+    assert not inspect(bench.directory, disk=bench.disk).is_intact

@@ -27,7 +27,7 @@ from paxos.storage.segment_format import (
 )
 from paxos.storage.segment_format import owner_digest as digest_of
 from paxos.storage.segments import SegmentStorage, create, open_segments
-from paxos.storage.snapshot_choice import resume
+from paxos.storage.snapshot_choice import choose_snapshot
 from paxos.storage.snapshots import (
     PAYLOAD_BYTES,
     PIECE_BYTES,
@@ -45,7 +45,7 @@ IDENTITY = Identity("c0ffee", 3, 99)
 DIRECTORY = Path("/data/node")
 
 
-def made() -> ModelDisk:
+def disk_with_log() -> ModelDisk:
     disk = ModelDisk()
     create(DIRECTORY, IDENTITY, disk=disk)
     return disk
@@ -57,7 +57,7 @@ def opened(disk: ModelDisk) -> SegmentStorage:
     return storage
 
 
-def findings(disk: ModelDisk) -> tuple[str, ...]:
+def diagnostics(disk: ModelDisk) -> tuple[str, ...]:
     disk.kill()
     damage = open_segments(DIRECTORY, segment_bytes=4 * BLOCK, disk=disk).load().damage
     disk.kill()
@@ -77,8 +77,8 @@ def segment_numbers(disk: ModelDisk) -> list[int]:
 # --- the format ---------------------------------------------------------------------------------
 
 
-def test_snapshot_file_of_format_1_has_these_bytes() -> None:
-    disk = made()
+def test_format_1_snapshot_file_bytes_are_unchanged() -> None:
+    disk = disk_with_log()
     disk.random_bytes = lambda size: bytes(range(size))
     storage = opened(disk)
     writer = storage.begin_snapshot(7)
@@ -102,8 +102,8 @@ def test_snapshot_file_of_format_1_has_these_bytes() -> None:
     assert disk.read(DIRECTORY / file_name) == wanted.ljust(BLOCK, b"\0") + block
 
 
-def test_snapshot_file_is_as_long_as_its_size_says() -> None:
-    disk = made()
+def test_snapshot_file_has_the_computed_size() -> None:
+    disk = disk_with_log()
     storage = opened(disk)
     for through, size in enumerate((0, 1, PAYLOAD_BYTES, PAYLOAD_BYTES + 1, PIECE_BYTES), 1):
         name = save(storage, through, size)
@@ -111,8 +111,8 @@ def test_snapshot_file_is_as_long_as_its_size_says() -> None:
     assert file_bytes(PAYLOAD_BYTES) == BLOCK + SNAPSHOT_BLOCK
 
 
-def test_snapshot_of_a_later_format_is_refused_and_not_called_damage() -> None:
-    disk = made()
+def test_unsupported_snapshot_format_is_not_reported_as_corruption() -> None:
+    disk = disk_with_log()
     name = save(opened(disk), 3)
     path = DIRECTORY / snapshot_file_name(name)
     fields = b"\x00\x02" + disk.read(path, PREFIX + 2, SECTOR - PREFIX - 2)
@@ -123,29 +123,29 @@ def test_snapshot_of_a_later_format_is_refused_and_not_called_damage() -> None:
     assert not isinstance(caught.value, DataDamaged)
 
 
-def test_snapshot_that_was_copied_from_another_directory_is_not_believed() -> None:
-    disk, other = made(), ModelDisk()
+def test_snapshot_copied_from_another_directory_is_rejected() -> None:
+    disk, other = disk_with_log(), ModelDisk()
     create(DIRECTORY, IDENTITY._replace(incarnation=100), disk=other)
     storage = open_segments(DIRECTORY, disk=other)
     storage.load()
     name = save(storage, 3)
     file = disk.create(DIRECTORY / snapshot_file_name(name))
     file.write((other.read(DIRECTORY / snapshot_file_name(name)),), 0)
-    (finding,) = findings(disk)
+    (finding,) = diagnostics(disk)
     assert "belongs to another directory" in finding
 
 
-def test_snapshot_under_the_name_of_another_is_not_believed() -> None:
-    disk = made()
+def test_snapshot_with_a_mismatched_file_name_is_rejected() -> None:
+    disk = disk_with_log()
     name = save(opened(disk), 3)
     wrong = snapshot_file_name(name._replace(through=4))
     disk.rename(DIRECTORY / snapshot_file_name(name), DIRECTORY / wrong)
-    (finding,) = findings(disk)
+    (finding,) = diagnostics(disk)
     assert "the header does not match the file name" in finding
 
 
-def test_snapshot_whose_blocks_were_exchanged_is_spoilt() -> None:
-    disk = made()
+def test_snapshot_with_swapped_blocks_is_corrupt() -> None:
+    disk = disk_with_log()
     storage = opened(disk)
     name = save(storage, 3, 3 * PAYLOAD_BYTES)
     path = DIRECTORY / snapshot_file_name(name)
@@ -155,8 +155,8 @@ def test_snapshot_whose_blocks_were_exchanged_is_spoilt() -> None:
         storage.read_snapshot(name, 5, 10)
 
 
-def test_snapshot_of_sound_blocks_and_another_digest_is_found_by_a_scrub() -> None:
-    disk = made()
+def test_scrub_detects_a_wrong_overall_digest_despite_valid_blocks() -> None:
+    disk = disk_with_log()
     name = save(opened(disk), 3)
     wrong = name._replace(digest=bytes(16))
     fields = bytearray(disk.read(DIRECTORY / snapshot_file_name(name), PREFIX, SECTOR - PREFIX))
@@ -165,12 +165,12 @@ def test_snapshot_of_sound_blocks_and_another_digest_is_found_by_a_scrub() -> No
     disk.overwrite(DIRECTORY / snapshot_file_name(name), 4, header)
     disk.rename(DIRECTORY / snapshot_file_name(name), DIRECTORY / snapshot_file_name(wrong))
     report = scrub(DIRECTORY, disk=disk)
-    assert report.spoilt == (wrong,)
+    assert report.corrupt == (wrong,)
     assert "the overall digest does not match" in report.findings[0]
 
 
-def test_spoilt_block_spoils_only_what_reads_it() -> None:
-    disk = made()
+def test_snapshot_is_dropped_once_a_read_hits_a_corrupt_block() -> None:
+    disk = disk_with_log()
     storage = opened(disk)
     name = save(storage, 3, 3 * PAYLOAD_BYTES)
     disk.flip(DIRECTORY / snapshot_file_name(name), BLOCK + SNAPSHOT_BLOCK + 50)
@@ -185,8 +185,8 @@ def test_spoilt_block_spoils_only_what_reads_it() -> None:
 # --- writing ------------------------------------------------------------------------------------
 
 
-def test_snapshot_is_synced_while_it_is_written_and_not_only_at_its_end() -> None:
-    disk = made()
+def test_large_snapshot_is_synced_incrementally() -> None:
+    disk = disk_with_log()
     writer = opened(disk).begin_snapshot(3)
     most = 0
     for _ in range(3 * SYNC_BYTES // PIECE_BYTES):
@@ -198,10 +198,10 @@ def test_snapshot_is_synced_while_it_is_written_and_not_only_at_its_end() -> Non
 
 
 @pytest.mark.slow
-def test_any_failed_sync_while_saving_ends_the_log_and_loses_nothing() -> None:
+def test_any_failed_sync_while_saving_is_fatal_and_loses_nothing() -> None:
     failed = 0
     for nth in range(1, 9):
-        disk = made()
+        disk = disk_with_log()
         storage = opened(disk)
         storage.append(accepted(1))
         storage.sync()
@@ -225,7 +225,7 @@ def test_any_failed_sync_while_saving_ends_the_log_and_loses_nothing() -> None:
 
 
 def test_short_writes_of_a_snapshot_are_completed() -> None:
-    disk = made()
+    disk = disk_with_log()
     storage = opened(disk)
     disk.script_writes([10, 700, 65_536, 1])
     name = save(storage, 3, 2 * PIECE_BYTES)
@@ -233,8 +233,8 @@ def test_short_writes_of_a_snapshot_are_completed() -> None:
 
 
 @pytest.mark.parametrize("taken", [[-errno.EIO], [100, 0]])
-def test_write_of_a_snapshot_that_fails_ends_the_log(taken: list[int]) -> None:
-    disk = made()
+def test_failed_snapshot_write_is_fatal(taken: list[int]) -> None:
+    disk = disk_with_log()
     storage = opened(disk)
     disk.script_writes(taken)
     with pytest.raises(StorageFailed, match="writing a snapshot"):
@@ -243,9 +243,9 @@ def test_write_of_a_snapshot_that_fails_ends_the_log(taken: list[int]) -> None:
         storage.sync()
 
 
-def test_snapshot_of_no_slot_is_refused() -> None:
+def test_snapshot_of_slot_0_is_rejected() -> None:
     with pytest.raises(ValueError, match="slot must be at least 1"):
-        opened(made()).begin_snapshot(0)
+        opened(disk_with_log()).begin_snapshot(0)
 
 
 def test_snapshot_is_read_by_threads_while_others_are_saved(tmp_path: Path) -> None:
@@ -294,8 +294,8 @@ def written(disk: ModelDisk, slots: int) -> SegmentStorage:
     return storage
 
 
-def test_log_that_was_never_compacted_names_no_segment_as_gone() -> None:
-    disk = made()
+def test_uncompacted_log_marks_no_segment_as_removable() -> None:
+    disk = disk_with_log()
     written(disk, 8).close()
     opened(disk).close()
     for number in segment_numbers(disk):
@@ -310,7 +310,7 @@ def test_log_that_was_never_compacted_names_no_segment_as_gone() -> None:
 
 def test_slots_that_the_log_lost_below_the_snapshot_count_as_compacted() -> None:
     """They are decided but their values are lost, so they must never appear empty."""
-    disk = made()
+    disk = disk_with_log()
     storage = written(disk, 8)
     save(storage, 6)
     storage.compact(2)
@@ -335,8 +335,8 @@ def test_slots_that_the_log_lost_below_the_snapshot_count_as_compacted() -> None
         storage.close()
 
 
-def test_segments_are_removed_only_when_a_durable_batch_has_said_so() -> None:
-    disk = made()
+def test_segments_are_removed_only_after_the_compaction_is_durable() -> None:
+    disk = disk_with_log()
     storage = written(disk, 8)
     before = segment_numbers(disk)
     save(storage, 6)
@@ -354,9 +354,9 @@ def test_segments_are_removed_only_when_a_durable_batch_has_said_so() -> None:
     assert not storage.reserve_due
 
 
-def test_segments_are_removed_oldest_first_and_cut_short_anywhere() -> None:
+def test_segment_removal_is_oldest_first_and_crash_safe() -> None:
     for steps in range(6):
-        disk = made()
+        disk = disk_with_log()
         storage = written(disk, 11)
         save(storage, 9)
         storage.reserve()
@@ -376,8 +376,8 @@ def test_segments_are_removed_oldest_first_and_cut_short_anywhere() -> None:
         )
 
 
-def test_segment_that_cannot_be_removed_ends_the_log(monkeypatch: pytest.MonkeyPatch) -> None:
-    disk = made()
+def test_failure_to_remove_a_segment_is_fatal(monkeypatch: pytest.MonkeyPatch) -> None:
+    disk = disk_with_log()
     storage = written(disk, 8)
     save(storage, 6)
     storage.compact(6)
@@ -391,8 +391,8 @@ def test_segment_that_cannot_be_removed_ends_the_log(monkeypatch: pytest.MonkeyP
         storage.reserve()
 
 
-def test_missing_segment_above_the_oldest_named_one_is_damage() -> None:
-    disk = made()
+def test_missing_segment_above_the_compaction_point_is_corruption() -> None:
+    disk = disk_with_log()
     storage = written(disk, 12)
     save(storage, 5)
     storage.compact(5)
@@ -404,12 +404,12 @@ def test_missing_segment_above_the_oldest_named_one_is_damage() -> None:
         damaged = disk.copy()
         damaged.remove(DIRECTORY / f"segment-{number:010d}.log")
         wanted = f"segment-{number + 1:010d}.log: the previous segment is missing"
-        assert wanted in findings(damaged)
+        assert wanted in diagnostics(damaged)
 
 
 @pytest.mark.slow
 @pytest.mark.costly
-def test_compaction_beside_writes_on_a_real_disk_loses_nothing(tmp_path: Path) -> None:
+def test_compaction_during_writes_on_a_real_disk_loses_nothing(tmp_path: Path) -> None:
     create(tmp_path / "node", IDENTITY)
     storage = open_segments(tmp_path / "node", segment_bytes=8 * BLOCK)
     storage.load()
@@ -458,7 +458,7 @@ OLD, NEW = SnapshotName(3, 1, bytes(16)), SnapshotName(9, 1, bytes(16))
         (decided(*range(1, 9)), (), False, 8, 0, (None, 8)),
     ],
 )
-def test_log_goes_on_from_the_latest_snapshot_that_it_joins(
+def test_recovery_uses_the_latest_snapshot_that_is_contiguous_with_the_log(
     records: list[Record],
     snapshots: tuple[SnapshotName, ...],
     spoilt: bool,
@@ -467,4 +467,4 @@ def test_log_goes_on_from_the_latest_snapshot_that_it_joins(
     wanted: tuple[SnapshotName | None, int],
 ) -> None:
     told = ["a line"] if spoilt else []
-    assert resume(records, snapshots, told, compacted, complete) == wanted
+    assert choose_snapshot(records, snapshots, told, compacted, complete) == wanted

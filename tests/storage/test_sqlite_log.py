@@ -37,7 +37,7 @@ from paxos.storage.memory import MemoryStorage
 from paxos.storage.segment_format import BLOCK
 from paxos.storage.sqlite import DATABASE_NAME, SPARE_BYTES, create, open_sqlite
 from paxos.testing.snapshot_checks import save
-from paxos.testing.storage_suite import MemoryBench, SegmentBench, SqliteBench
+from paxos.testing.storage_suite import MemoryFixture, SegmentFixture, SqliteFixture
 
 IDENTITY = Identity("c0ffee", 3, 99)
 
@@ -65,8 +65,8 @@ def edited(directory: Path) -> Iterator[sqlite3.Connection]:
         yield connection
 
 
-def test_load_leaves_nothing_in_the_write_ahead_log(tmp_path: Path) -> None:
-    bench = SqliteBench(tmp_path)
+def test_load_checkpoints_the_write_ahead_log(tmp_path: Path) -> None:
+    bench = SqliteFixture(tmp_path)
     storage = bench.open()
     storage.load()
     storage.append(accepted(1))
@@ -90,7 +90,7 @@ def test_load_leaves_nothing_in_the_write_ahead_log(tmp_path: Path) -> None:
         ("UPDATE batches SET sequence = 9 WHERE sequence = 4", 2),
     ],
 )
-def test_row_that_is_not_what_was_written_is_damage_that_may_hide_a_promise(
+def test_modified_row_is_corruption_that_blocks_further_writes(
     directory: Path, edit: str, kept: int
 ) -> None:
     with edited(directory) as connection:
@@ -109,7 +109,7 @@ def test_row_that_is_not_what_was_written_is_damage_that_may_hide_a_promise(
 
 
 @pytest.mark.parametrize("edit", ["DELETE FROM batches", "PRAGMA application_id=1"])
-def test_database_that_is_no_log_is_damaged(directory: Path, edit: str) -> None:
+def test_empty_or_foreign_database_is_corrupt(directory: Path, edit: str) -> None:
     with edited(directory) as connection:
         connection.execute(edit)
     storage = open_sqlite(directory)
@@ -118,7 +118,7 @@ def test_database_that_is_no_log_is_damaged(directory: Path, edit: str) -> None:
     storage.close()
 
 
-def test_database_of_another_format_says_which_program_to_start(directory: Path) -> None:
+def test_unsupported_database_format_is_rejected_with_a_version_hint(directory: Path) -> None:
     with edited(directory) as connection:
         connection.execute("PRAGMA user_version=3")
     storage = open_sqlite(directory)
@@ -127,7 +127,7 @@ def test_database_of_another_format_says_which_program_to_start(directory: Path)
     storage.close()
 
 
-def test_file_that_is_no_database_is_damaged(directory: Path) -> None:
+def test_file_that_is_not_a_database_is_corrupt(directory: Path) -> None:
     (directory / DATABASE_NAME).write_bytes(b"nonsense" * 1000)
     storage = open_sqlite(directory)
     with pytest.raises(DataDamaged, match="not a database"):
@@ -135,14 +135,14 @@ def test_file_that_is_no_database_is_damaged(directory: Path) -> None:
     storage.close()
 
 
-def test_directory_of_the_other_kind_is_told_apart(tmp_path: Path) -> None:
+def test_opening_a_segment_directory_as_sqlite_fails_with_a_hint(tmp_path: Path) -> None:
     segments.create(tmp_path / "node", IDENTITY)
     with pytest.raises(DataDamaged, match="if the node uses segment files"):
         open_sqlite(tmp_path / "node")
     segments.open_segments(tmp_path / "node").close()  # and is not left locked
 
 
-def test_log_refuses_to_be_loaded_twice_or_used_before(directory: Path) -> None:
+def test_log_rejects_a_second_load_and_calls_before_load_or_after_close(directory: Path) -> None:
     storage = open_sqlite(directory)
     with pytest.raises(StorageError, match="load the log"):
         storage.append(accepted(4))
@@ -156,7 +156,7 @@ def test_log_refuses_to_be_loaded_twice_or_used_before(directory: Path) -> None:
         storage.sync()
 
 
-def test_little_free_space_counts_as_none(directory: Path) -> None:
+def test_free_space_below_the_headroom_counts_as_full(directory: Path) -> None:
     free = SPARE_BYTES + 4 * BLOCK
     storage = open_sqlite(directory, free_bytes=lambda _: free)
     storage.load()
@@ -172,12 +172,12 @@ def test_little_free_space_counts_as_none(directory: Path) -> None:
     storage.close()
 
 
-def test_inspection_reads_a_copy(directory: Path) -> None:
+def test_inspection_does_not_modify_the_database(directory: Path) -> None:
     before = {path.name: path.read_bytes() for path in directory.iterdir()}
     found = segments.inspect(directory)
     assert {path.name: path.read_bytes() for path in directory.iterdir()} == before
     assert found.storage == "sqlite"
-    assert found.sound
+    assert found.is_intact
     assert found.batches == 4
     assert found.records == {"accepted": 3}
     assert found.disk_bytes == (directory / DATABASE_NAME).stat().st_size
@@ -208,10 +208,10 @@ lives = st.lists(
 # A third of the profile's examples: each runs three logs, one of them with real syncs.
 @settings(max_examples=settings().max_examples // 3)
 @given(lives)
-def test_random_lives_replay_the_same_from_all_three_back_ends(
+def test_all_backends_recover_the_same_records_after_random_restarts(
     tmp_path_factory: pytest.TempPathFactory, lives: list[tuple[list[list[Record]], str]]
 ) -> None:
-    benches = (SegmentBench(), SqliteBench(tmp_path_factory.mktemp("sqlite")), MemoryBench())
+    benches = (SegmentFixture(), SqliteFixture(tmp_path_factory.mktemp("sqlite")), MemoryFixture())
     written: list[Record] = []
     for batches, end in [*lives, ([], "close")]:
         for bench in benches:
@@ -232,7 +232,7 @@ def version(directory: Path) -> int:
         return int(connection.execute("PRAGMA user_version").fetchone()[0])
 
 
-def test_database_is_of_format_2_from_its_first_change_of_membership_on(directory: Path) -> None:
+def test_first_membership_change_upgrades_the_database_to_format_2(directory: Path) -> None:
     change = Change(Configuration(2, Quorums.majority([Voter(1, 5)])))
     storage = open_sqlite(directory)
     loaded = storage.load()
@@ -262,7 +262,7 @@ def test_database_is_of_format_2_from_its_first_change_of_membership_on(director
         "UPDATE removed SET said = x'00'",
     ],
 )
-def test_damaged_word_on_what_was_removed_makes_the_log_useless(directory: Path, edit: str) -> None:
+def test_corrupt_compaction_summary_prevents_loading(directory: Path, edit: str) -> None:
     storage = open_sqlite(directory)
     storage.load()
     save(storage, 3)
@@ -278,7 +278,7 @@ def test_damaged_word_on_what_was_removed_makes_the_log_useless(directory: Path,
     storage.close()
 
 
-def test_memory_log_is_reopened_by_one_user_at_a_time() -> None:
+def test_memory_log_keeps_unsynced_writes_after_a_kill_but_not_a_power_cut() -> None:
     storage = MemoryStorage(IDENTITY)
     storage.load()
     storage.append(accepted(1))
@@ -309,14 +309,14 @@ def test_memory_log_that_is_full_keeps_what_is_staged() -> None:
     assert not storage.reserve_due
 
 
-def test_create_in_a_place_that_cannot_be_is_said(tmp_path: Path) -> None:
+def test_create_at_an_invalid_path_raises_storage_error(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("in the way")
     for make in (create, segments.create):
         with pytest.raises(StorageError, match="cannot be created"):
             make(tmp_path / "file" / "node", IDENTITY)
 
 
-def test_sqlite_log_tells_its_size_and_how_it_syncs(directory: Path) -> None:
+def test_sqlite_log_reports_its_size_and_sync_method(directory: Path) -> None:
     storage = open_sqlite(directory)
     storage.load()
     assert storage.disk_bytes >= (directory / DATABASE_NAME).stat().st_size

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from paxos.core.ballot import Ballot
-from paxos.core.config import FEATURE_COPIES, FEATURE_MEMBERSHIP
+from paxos.core.config import FEATURE_MEMBERSHIP, FEATURE_ROLLBACK_DETECTION
 from paxos.core.ids import Voter
 from paxos.core.messages import LogEnd
 from paxos.core.records import AcceptedRecord, PeerLogRecord, Record
@@ -22,7 +22,7 @@ from paxos.storage.read_only import DATABASE_NAME, LOG_NAME
 from paxos.storage.scrub import scrub
 from paxos.storage.sqlite import SqliteStorage, create, open_sqlite
 from paxos.testing.snapshot_checks import save
-from paxos.testing.storage_suite import CHECKS, Check, SqliteBench
+from paxos.testing.storage_suite import CHECKS, Check, SqliteFixture
 
 IDENTITY = Identity("c0ffee", 3, 99)
 
@@ -51,7 +51,7 @@ def killed(directory: Path) -> Path:
 
 @pytest.fixture
 def directory(tmp_path: Path) -> Path:
-    create(tmp_path / "node", IDENTITY, feature=FEATURE_COPIES)
+    create(tmp_path / "node", IDENTITY, feature=FEATURE_ROLLBACK_DETECTION)
     return tmp_path / "node"
 
 
@@ -59,7 +59,7 @@ def directory(tmp_path: Path) -> Path:
     "lose", [Path.unlink, partial(Path.write_bytes, data=b"")], ids=["deleted", "emptied"]
 )
 @pytest.mark.parametrize("written", [0, 3])
-def test_database_without_its_log_is_refused_for_good(
+def test_database_without_its_wal_is_permanently_rejected(
     directory: Path, lose: Callable[[Path], object], written: int
 ) -> None:
     log = opened(directory)
@@ -67,7 +67,7 @@ def test_database_without_its_log_is_refused_for_good(
         write(log, *accepted(slot))
     left = killed(directory)
     log.close()
-    assert scrub(left).sound
+    assert scrub(left).is_intact
     lose(left / LOG_NAME)
     for _ in range(2):
         with pytest.raises(DataDamaged, match=rf"{left}/.*sqlite3-wal, is missing.*replace the"):
@@ -78,7 +78,7 @@ def test_database_without_its_log_is_refused_for_good(
         again.close()
 
 
-def test_database_that_was_killed_again_and_again_needs_no_more_than_its_log(
+def test_database_recovers_from_its_wal_after_repeated_kills(
     directory: Path,
 ) -> None:
     for slot in (1, 2, 3):
@@ -92,22 +92,20 @@ def test_database_that_was_killed_again_and_again_needs_no_more_than_its_log(
     log.close()
 
 
-def test_database_that_was_closed_needs_no_log(directory: Path) -> None:
+def test_cleanly_closed_database_needs_no_wal(directory: Path) -> None:
     for slot in (1, 2):
         log = opened(directory)
         assert (directory / LOG_NAME).stat().st_size > 0
         write(log, *accepted(slot))
         log.close()
         assert not (directory / LOG_NAME).exists()
-    assert scrub(directory).sound
+    assert scrub(directory).is_intact
     log = open_sqlite(directory)
     assert log.load().records == [*accepted(1), *accepted(2)]
     log.close()
 
 
-def test_log_of_a_node_whose_disk_failed_is_kept(
-    directory: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_wal_is_kept_after_a_disk_failure(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """SQLite would move it into the database and delete it, and a start would miss it."""
     log = opened(directory)
     write(log, *accepted(1))
@@ -130,7 +128,7 @@ def test_log_of_a_node_whose_disk_failed_is_kept(
     log.close()
 
 
-def test_database_of_an_earlier_feature_says_so_once_the_cluster_has_raised_it(
+def test_older_database_detects_a_missing_wal_after_the_feature_level_is_raised(
     tmp_path: Path,
 ) -> None:
     directory, record = tmp_path / "node", PeerLogRecord(Voter(1, 5), LogEnd(7, b"place"))
@@ -166,10 +164,10 @@ def version(directory: Path) -> int:
         return int(connection.execute("PRAGMA user_version").fetchone()[0])
 
 
-def test_batch_for_which_sqlite_has_no_room_is_held_back(directory: Path) -> None:
+def test_batch_stays_staged_while_the_database_is_full(directory: Path) -> None:
     log = opened(directory)
     write(log, *accepted(1))
-    connection = log._connected()
+    connection = log._require_connection()
     (pages,) = connection.execute("PRAGMA page_count").fetchone()
     connection.execute(f"PRAGMA max_page_count={pages}")
     log.append(accepted(2, bytes(100_000)))
@@ -194,7 +192,7 @@ def test_batch_for_which_sqlite_has_no_room_is_held_back(directory: Path) -> Non
 @pytest.mark.slow
 @pytest.mark.costly
 @pytest.mark.parametrize("check", CHECKS, ids=lambda check: check.__name__.removeprefix("check_"))
-def test_sqlite_that_says_whether_a_log_belongs_to_it_keeps_the_contract(
+def test_sqlite_with_wal_loss_detection_passes_the_conformance_suite(
     check: Check, tmp_path: Path
 ) -> None:
-    check(lambda: SqliteBench(tmp_path, feature=FEATURE_COPIES))
+    check(lambda: SqliteFixture(tmp_path, feature=FEATURE_ROLLBACK_DETECTION))

@@ -12,9 +12,9 @@ from paxos.storage.memory import MemoryStorage
 from paxos.testing.storage_suite import (
     CHECKS,
     Check,
-    MemoryBench,
-    SegmentBench,
-    SqliteBench,
+    MemoryFixture,
+    SegmentFixture,
+    SqliteFixture,
     StorageBroken,
     check_storage,
 )
@@ -27,23 +27,23 @@ def name_of(check: Check) -> str:
 @pytest.mark.slow
 @pytest.mark.costly
 @pytest.mark.parametrize("check", CHECKS, ids=name_of)
-def test_segments_on_a_faulty_disk_keep_the_contract(check: Check) -> None:
-    check(SegmentBench)
+def test_segment_storage_passes_the_conformance_suite(check: Check) -> None:
+    check(SegmentFixture)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("check", CHECKS, ids=name_of)
-def test_sqlite_in_a_directory_keeps_the_contract(check: Check, tmp_path: Path) -> None:
-    check(lambda: SqliteBench(tmp_path))
+def test_sqlite_storage_passes_the_conformance_suite(check: Check, tmp_path: Path) -> None:
+    check(lambda: SqliteFixture(tmp_path))
 
 
 @pytest.mark.parametrize("check", CHECKS, ids=name_of)
-def test_memory_with_kill_and_power_cut_keeps_the_contract(check: Check) -> None:
-    check(MemoryBench)
+def test_memory_storage_passes_the_conformance_suite(check: Check) -> None:
+    check(MemoryFixture)
 
 
 def test_suite_runs_without_a_test_framework() -> None:
-    check_storage(MemoryBench)
+    check_storage(MemoryFixture)
 
 
 real_sync, real_reopen = MemoryStorage.sync, MemoryStorage.reopen
@@ -71,9 +71,9 @@ def reopen_shared(storage: MemoryStorage, expected: Identity | None = None) -> M
         ("reopen", reopen_shared, "two logs opened one directory"),
     ],
 )
-def test_suite_finds_what_is_broken(
+def test_conformance_suite_detects_broken_storage(
     monkeypatch: pytest.MonkeyPatch, verb: str, broken: Callable[..., object], text: str
 ) -> None:
     monkeypatch.setattr(MemoryStorage, verb, broken)
     with pytest.raises(StorageBroken, match=text):
-        check_storage(MemoryBench)
+        check_storage(MemoryFixture)

@@ -28,7 +28,7 @@ TIMEOUT_S = 60.0
 PLAIN = {"TERM": "dumb"}
 """The environment of a terminal that can do nothing but print."""
 
-COLOURLESS = {"NO_COLOR": "1"}
+NO_COLOR_ENV = {"NO_COLOR": "1"}
 """The environment that disables colors."""
 
 UNSET = ("NO_COLOR", "FORCE_COLOR", "TTY_COMPATIBLE", "COLUMNS", "LINES", "PAXOS_CONFIG")
@@ -125,7 +125,7 @@ def on_terminal(*command: str, env: Mapping[str, str] | None = None) -> Iterator
         os.close(master)
 
 
-def shown(*arguments: str, env: Mapping[str, str] | None = None) -> Terminal:
+def run_on_terminal(*arguments: str, env: Mapping[str, str] | None = None) -> Terminal:
     """Run ``paxos`` on a terminal until it exits, and return the terminal."""
     with on_terminal(sys.executable, "-m", "paxos.cli", *arguments, env=env) as terminal:
         terminal.end()

@@ -8,17 +8,17 @@ import sys
 
 import pytest
 
-from tests.terminal.conftest import ACTING, FORGED
-from tests.terminal.screens import COLOURLESS, COLUMNS, PLAIN, on_terminal, shown
+from tests.terminal.conftest import CONTROL_SEQUENCES, FORGED
+from tests.terminal.screens import COLUMNS, NO_COLOR_ENV, PLAIN, on_terminal, run_on_terminal
 
 pytestmark = pytest.mark.processes
 
-OBEYED = re.compile(rb"\x1b\[31mred|\x1b\]0;|\x07|\xe2\x80\xae|\xc2\x9b")
+UNESCAPED = re.compile(rb"\x1b\[31mred|\x1b\]0;|\x07|\xe2\x80\xae|\xc2\x9b")
 """Control sequences from user data that must never reach the terminal."""
 
-KINDS = {"colours": {}, "no colours": COLOURLESS, "dumb": PLAIN}
+KINDS = {"colours": {}, "no colours": NO_COLOR_ENV, "dumb": PLAIN}
 
-DRAWING = {
+EXPECTED_OUTPUT = {
     "status": ("url", "leader"),
     "member list": ("url", "leader", "majority: any 2 of 3"),
     "upgrade --show": ("understands", "feature level"),
@@ -45,23 +45,25 @@ DRAWING = {
 def show(cluster):
     def on_screen(line, kind=None):
         environment = {"PAXOS_CONFIG": str(cluster.config)} | (kind or {})
-        return shown(*line.split(" "), env=environment)
+        return run_on_terminal(*line.split(" "), env=environment)
 
     return on_screen
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("line", DRAWING, ids=lambda line: line.encode("unicode-escape").decode())
-def test_command_on_a_terminal_shows_what_it_has_and_obeys_no_text(show, line):
+@pytest.mark.parametrize(
+    "line", EXPECTED_OUTPUT, ids=lambda line: line.encode("unicode-escape").decode()
+)
+def test_terminal_output_escapes_control_sequences_in_user_data(show, line):
     terminal = show(line)
-    for text in DRAWING[line]:
+    for text in EXPECTED_OUTPUT[line]:
         assert text in terminal.text or text in terminal.unwrapped, terminal.text
-    assert not OBEYED.search(terminal.sent), terminal.sent
+    assert not UNESCAPED.search(terminal.sent), terminal.sent
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
-def test_status_with_a_replica_down_is_read_at_a_glance(show, cluster, kind):
+def test_status_fits_80_columns_and_highlights_the_leader(show, cluster, kind):
     terminal = show("status", KINDS[kind])
     assert all(len(line) <= COLUMNS for line in terminal.lines)
     for node in cluster.nodes:
@@ -72,7 +74,7 @@ def test_status_with_a_replica_down_is_read_at_a_glance(show, cluster, kind):
 
 
 @pytest.mark.slow
-def test_backup_and_scrub_draw_a_bar_and_end_with_their_result(show, tmp_path):
+def test_backup_and_scrub_print_their_result_on_a_terminal(show, tmp_path):
     assert "backed up" in show(f"backup {tmp_path / 'file'}").unwrapped
     assert "sound" in show(f"backup --verify {tmp_path / 'file'}").unwrapped
     assert "sound: no corruption found" in show("scrub --node 1").unwrapped
@@ -82,22 +84,22 @@ def test_inspect_shows_the_segments(show, cluster):
     assert "segment" in show(f"inspect {cluster.data(1)}").unwrapped
 
 
-def test_worker_shows_what_it_runs_and_ends_with_ctrl_c(cluster):
+def test_worker_prints_its_tasks_and_exits_on_ctrl_c(cluster):
     command = [sys.executable, "-m", "paxos.cli", "worker", "--node", "shown", "--exec", "cat"]
     with on_terminal(*command, env={"PAXOS_CONFIG": str(cluster.config)}) as terminal:
         terminal.read_until("t-1 done")
         assert terminal.interrupt() == 0
-        assert not OBEYED.search(terminal.sent)
+        assert not UNESCAPED.search(terminal.sent)
 
 
 @pytest.mark.slow
-def test_values_in_a_pipe_are_as_they_are_stored(cluster):
+def test_piped_values_are_not_escaped(cluster):
     def piped(*arguments):
         command = [sys.executable, "-m", "paxos.cli", *arguments, "--config", str(cluster.config)]
         return subprocess.run(command, capture_output=True, check=True).stdout
 
-    assert piped("config", "get", "show/a") == f"{ACTING}\n".encode()
-    assert piped("config", "get", "show/a", "--raw") == ACTING.encode()
+    assert piped("config", "get", "show/a") == f"{CONTROL_SEQUENCES}\n".encode()
+    assert piped("config", "get", "show/a", "--raw") == CONTROL_SEQUENCES.encode()
     assert piped("config", "get", "show/b") == f"{FORGED}\n".encode()
     image = b"\x89PNG\r\n\x1a\n\x00\xff"
     assert cluster("config", "put", "pipe/logo", "--file", "-", stdin=image).exit_code == 0
@@ -108,14 +110,14 @@ def test_values_in_a_pipe_are_as_they_are_stored(cluster):
     # One line for each key, whatever its value.
     lines = piped("config", "list", "show/").split(b"\n")
     assert lines == [
-        f"show/a = {ACTING}".replace("\x85", r"\u0085").encode(),
+        f"show/a = {CONTROL_SEQUENCES}".replace("\x85", r"\u0085").encode(),
         rb"show/b = one\nshow/z = forged",
         "show/c\u202egnp = 25".encode(),
         b"",
     ]
 
 
-def test_advice_is_broken_between_words_and_never_inside_a_command():
+def test_hint_wraps_between_words_but_not_inside_a_command():
     advice = "word " * 12 + "`paxos member replace 3`."
     program = f"from paxos.cli.output import warn; warn('trouble', remedy={advice!r})"
     with on_terminal(sys.executable, "-c", program) as terminal:

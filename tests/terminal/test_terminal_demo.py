@@ -6,30 +6,30 @@ import sys
 
 import pytest
 
-from tests.terminal.screens import COLOURLESS, COLUMNS, PLAIN, on_terminal, shown
+from tests.terminal.screens import COLUMNS, NO_COLOR_ENV, PLAIN, on_terminal, run_on_terminal
 
 KINDS = {
     "colours": {},
-    "no colours": COLOURLESS,
+    "no colours": NO_COLOR_ENV,
     "dumb": PLAIN,
     "C locale": {"LC_ALL": "C"},
     "Latin-1": {"PYTHONIOENCODING": "latin-1"},
 }
 
-STORY = """
-from paxos.cli.demo.narrator import Narrator
-narrator = Narrator()
-with narrator.chapter("It begins"):
-    narrator.fact("|" + narrator.draw([0, 1, 8]) + "|")
-    narrator.proved("what was said to the user stands, " * 3 + "[bold] is no markup, :cat: no cat")
-narrator.end("The end.", good=True)
+NARRATION_PROGRAM = """
+from paxos.cli.demo.narrator import DemoReporter
+reporter = DemoReporter()
+with reporter.section("It begins"):
+    reporter.info("|" + reporter.draw([0, 1, 8]) + "|")
+    reporter.passed("what was said to the user stands, " * 3 + "[bold] is no markup, :cat: no cat")
+reporter.end("The end.", success=True)
 """
 
 
 @pytest.mark.slow
 @pytest.mark.processes
-def test_demo_on_a_terminal_tells_the_story_to_its_end():
-    terminal = shown("demo")
+def test_demo_completes_on_a_terminal():
+    terminal = run_on_terminal("demo")
     assert terminal.process.returncode == 0, terminal.text
     assert "All checks passed" in terminal.lines[-1]
     assert "FAILED" not in terminal.text
@@ -37,8 +37,8 @@ def test_demo_on_a_terminal_tells_the_story_to_its_end():
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_story_on_a_terminal_of_any_kind_is_told_within_its_columns(kind):
-    with on_terminal(sys.executable, "-c", STORY, env=KINDS[kind]) as terminal:
+def test_narration_fits_80_columns_on_every_terminal_type(kind):
+    with on_terminal(sys.executable, "-c", NARRATION_PROGRAM, env=KINDS[kind]) as terminal:
         assert terminal.end() == 0, terminal.text
     assert terminal.lines == [
         "",

@@ -30,7 +30,7 @@ from paxos.cluster import ClusterFile
 from paxos.cluster.credentials import credentials_of
 from paxos.core.acl import Grant
 from paxos.core.messages import Level, Read
-from paxos.edge.relay_proxy import COPY
+from paxos.edge.relay_proxy import COPY_TARGET
 from paxos.edge.site import open_edge
 from paxos.gateway.server import open_gateway
 from paxos.gateway.wire import messages
@@ -41,8 +41,8 @@ from paxos.testing.processes import free_base_port
 from tests.gateway.gateways import Gateway
 from tests.gateway.wire import peers
 from transports import address
-from transports.framing import wrap
-from transports.http_proxy import Proxy, dial_by
+from transports.framing import encode_frames
+from transports.http_proxy import Proxy, dial_via_proxy
 
 MACHINES = {"config": "statemachines.edge_config:EdgeConfig", "sized": "tests.runtime.sized:Sized"}
 ANY_PORT = "tcp://127.0.0.1:0"
@@ -89,7 +89,7 @@ def reset(stream: trio.SocketStream) -> None:
 def _frames(*sizes: int, machine: str = "sized") -> bytes:
     hello = handshake.encode(handshake.Hello("", handshake.Kind.CLIENT))
     reads = [Read(n, Level.LOCAL, machine, b"%d" % size, 0) for n, size in enumerate(sizes, 1)]
-    return wrap([hello, *map(codec.encode, reads)])
+    return encode_frames([hello, *map(codec.encode, reads)])
 
 
 def _websocket_message(*sizes: int) -> bytes:
@@ -108,7 +108,7 @@ async def _serves_clients(target: service.Target, **options: object) -> None:
 async def _cluster(
     directory: Path, url: str = "", **options: object
 ) -> AsyncIterator[tuple[ClusterFile, paxos.Node]]:
-    file = cluster_file.found(
+    file = cluster_file.bootstrap_cluster(
         directory / "c", replicas=1, machines=MACHINES, base_port=free_base_port(1), **options
     )
     if url:
@@ -172,16 +172,16 @@ async def edge(directory: Path) -> AsyncIterator[Listener]:
 @asynccontextmanager
 async def relay(directory: Path, to_copy: bool = False) -> AsyncIterator[Listener]:
     url = f"tcp://127.0.0.1:{free_base_port(1)}"
-    dial = partial(dial_by, Proxy(address.parse(url, "tcp")))
+    dial = partial(dial_via_proxy, Proxy(address.parse(url, "tcp")))
     through = partial(transports.transport_for, dial=dial)
 
     async def serves() -> None:
         await _serves_clients([upstream], transport_for=through)
-        async with paxos.open_client([f"tcp://{COPY}"], transport_for=through) as client:
+        async with paxos.open_client([f"tcp://{COPY_TARGET}"], transport_for=through) as client:
             await client.config.list("s/")
 
     async with _edge(directory, url) as (upstream, _):
-        target = COPY if to_copy else address.parse(upstream, "tcp")
+        target = COPY_TARGET if to_copy else address.parse(upstream, "tcp")
         preamble = f"CONNECT {target} HTTP/1.1\r\nHost: here\r\n\r\n".encode()
         request = partial(_frames, machine="config") if to_copy else _frames
         yield Listener(url, serves, request, preamble=preamble, has_sized_answers=not to_copy)

@@ -17,7 +17,7 @@ from paxos.net.poller import Poller
 from paxos.transport import Channel
 
 
-class Silent:
+class StubChannel:
     """A channel that is only used to identify wakeups."""
 
     remote = "nowhere"
@@ -42,25 +42,25 @@ def in_trio(test: Callable[[Poller], Awaitable[None]], clock: trio.abc.Clock | N
     trio.run(run, clock=clock)
 
 
-def test_ring_before_the_wait_is_returned_once_in_order() -> None:
-    one, two = Silent(), Silent()
+def test_wakeups_before_wait_are_deduplicated_and_ordered() -> None:
+    one, two = StubChannel(), StubChannel()
 
     async def test(bell: Poller) -> None:
         for channel in (one, two, one):
-            bell.ring(channel)
+            bell.wake(channel)
         assert await bell.wait(math.inf) == [one, two]
         assert await bell.wait(trio.current_time()) == []
 
     in_trio(test)
 
 
-def test_ring_during_the_wait_wakes_the_waiting_task() -> None:
-    one = Silent()
+def test_wakeup_during_wait_resumes_the_task() -> None:
+    one = StubChannel()
 
     async def test(bell: Poller) -> None:
         async def ring() -> None:
             await wait_all_tasks_blocked()
-            bell.ring(one)
+            bell.wake(one)
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(ring)
@@ -69,28 +69,28 @@ def test_ring_during_the_wait_wakes_the_waiting_task() -> None:
     in_trio(test)
 
 
-def test_ring_without_a_channel_wakes_with_an_empty_list() -> None:
+def test_wakeup_without_a_channel_returns_an_empty_list() -> None:
     async def test(bell: Poller) -> None:
         async def ring() -> None:
             await wait_all_tasks_blocked()
-            bell.ring()
+            bell.wake()
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(ring)
             assert await bell.wait(math.inf) == []
-        bell.ring()
+        bell.wake()
         assert await bell.wait(math.inf) == []
 
     in_trio(test)
 
 
-def test_rings_from_threads_are_all_heard() -> None:
-    channels = [Silent() for _ in range(200)]
+def test_wakeups_from_many_threads_are_all_delivered() -> None:
+    channels = [StubChannel() for _ in range(200)]
 
     async def test(bell: Poller) -> None:
-        def ring(mine: list[Silent]) -> None:
+        def ring(mine: list[StubChannel]) -> None:
             for channel in mine:
-                bell.ring(channel)
+                bell.wake(channel)
 
         threads = [threading.Thread(target=ring, args=(channels[i::4],)) for i in range(4)]
         for thread in threads:
@@ -105,8 +105,8 @@ def test_rings_from_threads_are_all_heard() -> None:
     in_trio(test)
 
 
-def test_ring_from_a_thread_for_each_wait_is_never_lost() -> None:
-    one = Silent()
+def test_wakeup_racing_with_wait_is_never_lost() -> None:
+    one = StubChannel()
     rounds = 500
 
     async def test(bell: Poller) -> None:
@@ -114,7 +114,7 @@ def test_ring_from_a_thread_for_each_wait_is_never_lost() -> None:
 
         def ring() -> None:
             for _ in range(rounds):
-                bell.ring(one)
+                bell.wake(one)
                 heard.acquire()
 
         thread = threading.Thread(target=ring)
@@ -128,13 +128,13 @@ def test_ring_from_a_thread_for_each_wait_is_never_lost() -> None:
     in_trio(test)
 
 
-def test_ring_while_a_wait_is_cancelled_is_in_the_next() -> None:
-    one = Silent()
+def test_wakeup_during_a_cancelled_wait_is_delivered_to_the_next() -> None:
+    one = StubChannel()
 
     async def test(bell: Poller) -> None:
         with trio.CancelScope() as scope:
             scope.cancel()
-            bell.ring(one)
+            bell.wake(one)
             await bell.wait(math.inf)
         assert scope.cancelled_caught
         assert await bell.wait(math.inf) == [one]
@@ -156,10 +156,8 @@ def test_wait_on_virtual_time_jumps_to_its_deadline() -> None:
     [(6.0, 6.0), (3.0, 3.0), (math.inf, 8.0)],
     ids=["put off", "nearer", "without any"],
 )
-def test_wait_goes_by_its_own_deadline_whatever_the_one_before_was(
-    second: float, ends: float
-) -> None:
-    one = Silent()
+def test_wait_deadline_is_independent_of_the_previous_wait(second: float, ends: float) -> None:
+    one = StubChannel()
 
     async def test(bell: Poller) -> None:
         start = trio.current_time()
@@ -168,7 +166,7 @@ def test_wait_goes_by_its_own_deadline_whatever_the_one_before_was(
             with Poller() as clock:
                 for at in (1, 8):
                     assert await clock.wait(start + at) == []
-                    bell.ring(one)
+                    bell.wake(one)
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(ring)
@@ -181,7 +179,7 @@ def test_wait_goes_by_its_own_deadline_whatever_the_one_before_was(
     in_trio(test, MockClock(autojump_threshold=0))
 
 
-def test_doorbell_when_closed_leaves_no_task_behind() -> None:
+def test_closed_poller_leaks_no_task() -> None:
     async def test(_: Poller) -> None:
         before = trio.lowlevel.current_statistics().tasks_living
         with Poller() as bell:
@@ -193,19 +191,19 @@ def test_doorbell_when_closed_leaves_no_task_behind() -> None:
     in_trio(test)
 
 
-def test_wait_after_its_deadline_returns_at_once_and_still_sees_what_rang() -> None:
-    one = Silent()
+def test_wait_with_an_expired_deadline_still_returns_ready_channels() -> None:
+    one = StubChannel()
 
     async def test(bell: Poller) -> None:
         assert await bell.wait(-math.inf) == []
-        bell.ring(one)
+        bell.wake(one)
         assert await bell.wait(-math.inf) == [one]
 
     in_trio(test)
 
 
 def test_wait_that_returns_at_once_lets_other_tasks_run() -> None:
-    one = Silent()
+    one = StubChannel()
 
     async def test(bell: Poller) -> None:
         others = 0
@@ -219,15 +217,15 @@ def test_wait_that_returns_at_once_lets_other_tasks_run() -> None:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(other)
             for _ in range(20):
-                bell.ring(one)
+                bell.wake(one)
                 await bell.wait(math.inf)
             assert others == 10
 
     in_trio(test)
 
 
-def test_socket_with_data_rings_until_it_is_read() -> None:
-    one = Silent()
+def test_readable_socket_is_reported_until_it_is_read() -> None:
+    one = StubChannel()
     near, far = socket.socketpair()
 
     async def test(bell: Poller) -> None:
@@ -246,8 +244,8 @@ def test_socket_with_data_rings_until_it_is_read() -> None:
         in_trio(test)
 
 
-def test_socket_with_data_during_the_wait_is_in_what_that_wait_returns() -> None:
-    one = Silent()
+def test_socket_that_becomes_readable_ends_the_current_wait() -> None:
+    one = StubChannel()
     near, far = socket.socketpair()
 
     async def test(bell: Poller) -> None:
@@ -266,8 +264,8 @@ def test_socket_with_data_during_the_wait_is_in_what_that_wait_returns() -> None
         in_trio(test)
 
 
-def test_socket_with_room_is_flushed_only_while_that_is_wanted() -> None:
-    one = Silent()
+def test_writable_socket_is_flushed_only_while_requested() -> None:
+    one = StubChannel()
     near, far = socket.socketpair()
     flushed: list[int] = []
 
@@ -292,25 +290,25 @@ def test_socket_with_room_is_flushed_only_while_that_is_wanted() -> None:
         in_trio(test)
 
 
-def test_doorbell_when_closed_leaves_no_descriptor_open() -> None:
+def test_closed_poller_leaks_no_file_descriptor() -> None:
     def open_descriptors() -> int:
         return len(os.listdir("/dev/fd"))
 
     before = open_descriptors()
     bell = Poller()
-    bell.ring(cast("Channel", Silent()))
+    bell.wake(cast("Channel", StubChannel()))
     bell.close()
     bell.close()
     assert open_descriptors() == before
-    bell.ring()  # a thread that finishes late must not fail
+    bell.wake()  # a thread that finishes late must not fail
 
 
-def test_patient_wait_returns_what_comes_soon_and_hears_a_ring_from_a_thread() -> None:
-    channel = Silent()
+def test_blocking_wait_honors_thread_wakeups_and_its_deadline() -> None:
+    channel = StubChannel()
 
     async def test(bell: Poller) -> None:
         bell.patience_s = 5.0
-        thread = threading.Timer(0.01, bell.ring, (channel,))
+        thread = threading.Timer(0.01, bell.wake, (channel,))
         thread.start()
         assert await bell.wait(math.inf) == [channel]
         thread.join()
@@ -321,25 +319,25 @@ def test_patient_wait_returns_what_comes_soon_and_hears_a_ring_from_a_thread() -
     in_trio(test)
 
 
-def test_patient_doorbell_that_is_always_rung_lets_other_tasks_run_now_and_then() -> None:
+def test_busy_blocking_poller_does_not_starve_other_tasks() -> None:
     async def test(bell: Poller) -> None:
         bell.patience_s = 0.001
         ran = trio.Event()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(_set, ran)
             while not ran.is_set():
-                bell.ring()
+                bell.wake()
                 await bell.wait(math.inf)
 
     in_trio(test)
 
 
-def test_doorbell_has_no_patience_while_a_channel_is_open_that_tasks_must_serve() -> None:
+def test_poller_does_not_block_while_a_task_driven_channel_is_open() -> None:
     async def test(bell: Poller) -> None:
-        async def carry(channel: Silent) -> None:
-            bell.ring(channel)
+        async def carry(channel: StubChannel) -> None:
+            bell.wake(channel)
 
-        async def lets_tasks_run(channel: Silent, within_s: float) -> bool:
+        async def lets_tasks_run(channel: StubChannel, within_s: float) -> bool:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(carry, channel)
                 began = trio.current_time()
@@ -349,13 +347,13 @@ def test_doorbell_has_no_patience_while_a_channel_is_open_that_tasks_must_serve(
             return is_soon
 
         bell.patience_s = 60.0
-        of_socket, of_tasks = Silent(), Silent()
+        of_socket, of_tasks = StubChannel(), StubChannel()
         one, other = socket.socketpair()
         with one, other:
             bell.watch_channel(one, of_socket, lambda: None)
             for _ in range(2):
                 assert not await lets_tasks_run(of_socket, 0.02)
-            bell.ring(of_tasks)
+            bell.wake(of_tasks)
             await bell.wait(0)
             assert await lets_tasks_run(of_tasks, 5)
             of_tasks.closed = True

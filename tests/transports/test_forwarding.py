@@ -34,21 +34,23 @@ CLIENT = "203.0.113.7"
         (["10.0.0.5"], "(gone)", [CLIENT], "(gone)"),
     ],
 )
-def test_origin_is_what_the_last_proxy_that_is_named_saw(
+def test_client_address_is_the_rightmost_untrusted_hop(
     named: list[str], remote: str, forwarded: list[str], found: str
 ) -> None:
     assert Forwarders(named).origin(remote, forwarded) == found
 
 
 @pytest.mark.parametrize("named", [[], ["127.0.0.1"]])
-async def test_channel_behind_a_named_proxy_has_the_address_of_the_client(named: list[str]) -> None:
+async def test_websocket_uses_the_forwarded_address_only_from_a_trusted_proxy(
+    named: list[str],
+) -> None:
     accepted: list[Channel] = []
     transport = WebSocketTransport(forwarders=Forwarders(named))
     with Poller() as bell:
 
         def accept(channel: Channel) -> None:
             accepted.append(channel)
-            bell.ring(channel)
+            bell.wake(channel)
 
         async with transport.listen("ws://127.0.0.1:0/any/path", bell, accept) as url:
             assert url.endswith("/any/path")

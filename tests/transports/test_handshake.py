@@ -24,7 +24,7 @@ from paxos.net.handshake import (
     Hello,
     Kind,
     Rejected,
-    VersionForeign,
+    VersionMismatch,
     Welcome,
 )
 
@@ -72,7 +72,7 @@ def frame(version: int, kind: int, body: object) -> bytes:
 
 
 @given(st.one_of(hellos, welcomes, rejections))
-def test_handshake_encoded_then_decoded_is_itself(sent: Handshake) -> None:
+def test_handshake_round_trips(sent: Handshake) -> None:
     assert handshake.decode(handshake.encode(sent)) == sent
 
 
@@ -107,7 +107,7 @@ def test_handshake_of_version_2_has_its_golden_bytes() -> None:
 @pytest.mark.parametrize(
     "sent", [HELLO, WELCOME, replace(HELLO, feature=2), replace(WELCOME, feature=2)]
 )
-def test_handshake_cut_short_anywhere_is_invalid(sent: Handshake) -> None:
+def test_truncated_or_extended_handshake_is_invalid(sent: Handshake) -> None:
     whole = handshake.encode(sent)
     for length in range(len(whole)):
         with pytest.raises(HandshakeInvalid):
@@ -117,11 +117,11 @@ def test_handshake_cut_short_anywhere_is_invalid(sent: Handshake) -> None:
 
 
 @pytest.mark.parametrize("kind", [1, 2])
-def test_handshake_of_another_version_is_foreign_whatever_follows(kind: int) -> None:
+def test_unsupported_protocol_version_is_reported_regardless_of_the_body(kind: int) -> None:
     for version in (0, PROTOCOL_VERSION + 1, 65_535):
-        with pytest.raises(VersionForeign) as caught:
+        with pytest.raises(VersionMismatch) as caught:
             handshake.decode(frame(version, kind, "something new"))
-        assert caught.value.theirs == version
+        assert caught.value.remote_version == version
         assert f"version {PROTOCOL_VERSION}, the other side {version}" in str(caught.value)
 
 
@@ -131,7 +131,7 @@ def test_rejection_of_another_version_is_still_readable() -> None:
     assert handshake.decode(newer) == Rejected("this node speaks version 9", 9)
 
 
-def test_rejection_with_a_long_or_broken_text_is_cut_and_mended() -> None:
+def test_rejection_text_is_truncated_and_invalid_utf_8_is_replaced() -> None:
     assert handshake.decode(handshake.encode(Rejected("x" * 10_000))) == Rejected("x" * 2_000)
     mended = handshake.decode(b"mpaxos\x00\x01\x03\xff\xfe")
     assert mended == Rejected("\N{REPLACEMENT CHARACTER}" * 2, 1)
@@ -172,14 +172,14 @@ def test_rejection_with_a_long_or_broken_text_is_cut_and_mended() -> None:
         frame(1, 2, ["ab", 1, 1, 1, [[1, "u"]] * (MEMBERS_MAX + 1)]),
     ],
 )
-def test_handshake_that_is_none_is_invalid(sent: bytes) -> None:
+def test_malformed_handshake_is_invalid(sent: bytes) -> None:
     with pytest.raises(HandshakeInvalid) as caught:
         handshake.decode(sent)
     assert str(caught.value)
 
 
 @given(st.binary(max_size=200))
-def test_decode_of_arbitrary_bytes_raises_only_invalid(junk: bytes) -> None:
+def test_arbitrary_bytes_raise_only_handshake_errors(junk: bytes) -> None:
     heads = [frame(version, kind, 0)[:-1] for version in (1, 2) for kind in (1, 2)]
     for head in (b"", b"mpaxos", *heads):
         sent = head + junk
@@ -191,7 +191,7 @@ def test_decode_of_arbitrary_bytes_raises_only_invalid(junk: bytes) -> None:
 
 
 @given(st.sampled_from([HELLO, WELCOME]), st.data())
-def test_decode_of_a_damaged_handshake_raises_only_invalid(
+def test_corrupt_handshake_raises_only_handshake_invalid(
     sent: Handshake, data: st.DataObject
 ) -> None:
     damaged = bytearray(handshake.encode(sent))
@@ -219,20 +219,20 @@ def test_decode_of_huge_declared_sizes_holds_little_memory(head: str) -> None:
             tracemalloc.stop()
 
 
-def test_encode_of_too_many_members_is_the_callers_mistake() -> None:
+def test_encoding_too_many_members_raises_value_error() -> None:
     members = dict.fromkeys(range(1, 200), "tcp://" + "h" * 500)
     with pytest.raises(ValueError, match="too many members"):
         handshake.encode(replace(WELCOME, members=members))
 
 
-def test_hello_is_the_only_thing_the_dialling_side_may_say() -> None:
+def test_first_message_must_be_hello() -> None:
     assert handshake.decode_hello(handshake.encode(HELLO)) == HELLO
     for other in (WELCOME, Rejected("no")):
         with pytest.raises(HandshakeInvalid, match="must be a Hello"):
             handshake.decode_hello(handshake.encode(other))
 
 
-def test_answer_is_a_welcome_or_a_refusal_in_the_other_sides_words() -> None:
+def test_response_must_be_welcome_or_a_rejection_with_its_reason() -> None:
     assert handshake.decode_answer(handshake.encode(WELCOME)) == WELCOME
     with pytest.raises(HandshakeRefused, match=r"^go away$"):
         handshake.decode_answer(handshake.encode(Rejected("go away")))
@@ -242,7 +242,7 @@ def test_answer_is_a_welcome_or_a_refusal_in_the_other_sides_words() -> None:
 
 @pytest.mark.parametrize("hello", [HELLO, CLIENT, replace(CLIENT, cluster="")])
 def test_hello_of_a_member_or_a_client_is_not_refused(hello: Hello) -> None:
-    assert handshake.refusal(hello, WELCOME, VOTERS) is None
+    assert handshake.hello_error(hello, WELCOME, VOTERS) is None
 
 
 @pytest.mark.parametrize(
@@ -257,21 +257,21 @@ def test_hello_of_a_member_or_a_client_is_not_refused(hello: Hello) -> None:
         (replace(HELLO, incarnation=5), ["node 3 has incarnation 67", "not 5", "copied"]),
     ],
 )
-def test_hello_of_a_stranger_is_refused_with_the_culprits_name(
+def test_hello_with_wrong_cluster_node_or_incarnation_is_rejected(
     hello: Hello, says: list[str]
 ) -> None:
-    reason = handshake.refusal(hello, WELCOME, VOTERS)
+    reason = handshake.hello_error(hello, WELCOME, VOTERS)
     assert reason is not None
     for each in says:
         assert each in reason
 
 
-def test_handshake_of_a_later_release_is_read_as_far_as_it_is_understood() -> None:
+def test_unknown_fields_from_a_newer_release_are_ignored() -> None:
     hello = replace(HELLO, feature=7)
     fields = [CLUSTER, 0, 3, 103, 7, 1, 7]
     assert handshake.decode(frame(2, 1, fields)) == hello
     hello = replace(hello, machines="config")
-    hello = replace(hello, your_log=LogEnd(500, b"place"), settings="alpha=64")
+    hello = replace(hello, receiver_log_end=LogEnd(500, b"place"), settings="alpha=64")
     more = ["config", [500, b"place".hex()], "alpha=64"]
     assert handshake.decode(frame(2, 1, [*fields, *more, "something new", [1, 2]])) == hello
     assert handshake.decode(handshake.encode(hello)) == hello
@@ -279,27 +279,29 @@ def test_handshake_of_a_later_release_is_read_as_far_as_it_is_understood() -> No
 
 
 @pytest.mark.parametrize(("understands", "told"), [(1, 1), (2, 3), (9, 3)])
-def test_reply_says_all_features_to_a_side_that_can_read_it(understands: int, told: int) -> None:
+def test_reply_includes_the_feature_level_only_if_the_peer_can_read_it(
+    understands: int, told: int
+) -> None:
     me = replace(WELCOME, feature=3)
     answer = handshake.reply(replace(HELLO, feature=understands), me)
     assert answer == replace(me, feature=told)
 
 
 @pytest.mark.parametrize(("understands", "refused"), [(1, True), (2, False), (3, False)])
-def test_member_that_understands_less_than_the_cluster_is_refused_with_what_to_do(
+def test_member_below_the_cluster_feature_level_is_rejected(
     understands: int, refused: bool
 ) -> None:
     hello = replace(HELLO, feature=understands)
     welcome = replace(WELCOME, feature=understands)
     for reason, node in (
-        (handshake.refusal(hello, WELCOME, VOTERS, feature=2), 3),
-        (handshake.misdirection(welcome, HELLO, VOTERS[1], feature=2), 1),
+        (handshake.hello_error(hello, WELCOME, VOTERS, feature=2), 3),
+        (handshake.welcome_error(welcome, HELLO, VOTERS[1], feature=2), 1),
     ):
         assert (reason is not None) == refused
         if reason is not None:
             assert f"node {node} supports feature level 1" in reason
             assert "the cluster requires level 2: upgrade it" in reason
-    assert handshake.refusal(CLIENT, WELCOME, VOTERS, feature=2) is None
+    assert handshake.hello_error(CLIENT, WELCOME, VOTERS, feature=2) is None
 
 
 @pytest.mark.parametrize(
@@ -312,29 +314,29 @@ def test_member_that_understands_less_than_the_cluster_is_refused_with_what_to_d
         ("config", "", False),
     ],
 )
-def test_member_that_runs_other_machines_is_refused_with_what_to_do(
+def test_member_with_different_state_machines_is_rejected(
     theirs: str, mine: str, refused: bool
 ) -> None:
     hello, welcome = replace(HELLO, machines=theirs), replace(WELCOME, machines=theirs)
     for reason, them, me in (
-        (handshake.refusal(hello, replace(WELCOME, machines=mine), VOTERS), 3, 1),
-        (handshake.misdirection(welcome, replace(HELLO, machines=mine), VOTERS[1]), 1, 3),
+        (handshake.hello_error(hello, replace(WELCOME, machines=mine), VOTERS), 3, 1),
+        (handshake.welcome_error(welcome, replace(HELLO, machines=mine), VOTERS[1]), 1, 3),
     ):
         assert (reason is not None) == refused
         if reason is not None:
             says = f"node {them} runs the state machines {theirs}, and node {me} runs {mine}:"
             assert reason.startswith(says)
             assert "[machines] must be the same" in reason
-    assert handshake.refusal(CLIENT, replace(WELCOME, machines=mine), VOTERS) is None
+    assert handshake.hello_error(CLIENT, replace(WELCOME, machines=mine), VOTERS) is None
 
 
-def test_names_of_machines_are_told_in_order_and_cut_if_they_are_long() -> None:
+def test_state_machine_names_are_sorted_and_truncated() -> None:
     assert handshake.machines_text(["tasks", "config"]) == "config, tasks"
     assert len(handshake.machines_text(["x" * 600, "y"])) == handshake.MACHINES_CHARS_MAX
 
 
-def test_welcome_of_the_node_that_was_meant_is_no_misdirection() -> None:
-    assert handshake.misdirection(WELCOME, HELLO, VOTERS[1]) is None
+def test_welcome_from_the_expected_node_is_accepted() -> None:
+    assert handshake.welcome_error(WELCOME, HELLO, VOTERS[1]) is None
 
 
 @pytest.mark.parametrize(
@@ -345,10 +347,10 @@ def test_welcome_of_the_node_that_was_meant_is_no_misdirection() -> None:
         (replace(WELCOME, incarnation=5), ["node 1 has incarnation 65", "not 5"]),
     ],
 )
-def test_welcome_of_another_node_is_a_misdirection_that_names_it(
+def test_welcome_from_an_unexpected_node_is_rejected_with_details(
     welcome: Welcome, says: list[str]
 ) -> None:
-    reason = handshake.misdirection(welcome, HELLO, VOTERS[1])
+    reason = handshake.welcome_error(welcome, HELLO, VOTERS[1])
     assert reason is not None
     for each in says:
         assert each in reason

@@ -10,12 +10,12 @@ from paxos.core.acl import THROUGH
 from paxos.net.handshake import HandshakeInvalid, Hello, Kind, decode, decode_hello, encode
 from paxos.net.peer_identity import Role
 from paxos.security import credentials as credentials_module
-from paxos.security.impersonation import NAMES_BYTES_MAX, frame_of
+from paxos.security.impersonation import NAMES_BYTES_MAX, caller_frame
 from paxos.security.token_credentials import TokenCredentials
 from paxos.security.tokens import hash_of
 from paxos.transport import TransportError
 from tests.security.certificates import CLUSTER, Certificates
-from tests.transports.test_tls_refusals import Log, in_trio, sides
+from tests.transports.test_tls_refusals import RecordedRejections, endpoint_pair, in_trio
 from transports import rejection_log
 
 HELLO = encode(Hello(CLUSTER, Kind.CLIENT))
@@ -23,18 +23,18 @@ HELLO = encode(Hello(CLUSTER, Kind.CLIENT))
 
 @pytest.fixture
 def certificates(tmp_path, monkeypatch):
-    monkeypatch.setattr(rejection_log, "_repeats", Log())
-    monkeypatch.setattr(credentials_module, "LOOK_INTERVAL_S", 0)
+    monkeypatch.setattr(rejection_log, "_rate_limiter", RecordedRejections())
+    monkeypatch.setattr(credentials_module, "RELOAD_INTERVAL_S", 0)
     return Certificates(tmp_path)
 
 
 @pytest.mark.parametrize("scheme", ["tls", "wss"])
-def test_gateway_is_its_caller_until_its_own_certificate_is_revoked(certificates, scheme):
+def test_gateway_impersonates_its_caller_until_its_certificate_is_revoked(certificates, scheme):
     node, file = certificates.credentials(), certificates.issue(Role.GATEWAY, "gw")
     gateway = credentials_module.Credentials(certificates.files(file))
 
     async def test():
-        async with sides(scheme, node) as (far, near):
+        async with endpoint_pair(scheme, node) as (far, near):
             here = await near.dial(scheme, gateway.acting_for("alice"), far.url)
             there = await far.next()
             here.send_nowait([HELLO])
@@ -61,11 +61,13 @@ def test_gateway_is_its_caller_until_its_own_certificate_is_revoked(certificates
     ],
     ids=lambda value: ascii(value)[:20],
 )
-def test_other_impersonation_is_refused(certificates, role, caller, hello, text):
+def test_impersonation_by_a_non_gateway_or_of_a_non_client_is_rejected(
+    certificates, role, caller, hello, text
+):
     dialling = certificates.credentials(role, "2").acting_for(caller)
 
     async def test():
-        async with sides("tls", certificates.credentials()) as (far, near):
+        async with endpoint_pair("tls", certificates.credentials()) as (far, near):
             here = await near.dial("tls", dialling, far.url)
             there = await far.next()
             here.send_nowait([hello])
@@ -85,10 +87,10 @@ def test_caller_after_a_token_or_another_caller_is_an_invalid_handshake(certific
         dialling = TokenCredentials(certificates.files(Path("unused")), "secret")
 
     async def test():
-        async with sides("tls", node) as (far, near):
+        async with endpoint_pair("tls", node) as (far, near):
             here = await near.dial("tls", dialling, far.url)
             there = await far.next()
-            here.send_nowait([frame_of("admin")])
+            here.send_nowait([caller_frame("admin")])
             with pytest.raises(HandshakeInvalid):
                 decode_hello((await far.frames(there, 1))[0])
             assert there.who.name == "alice"
@@ -98,9 +100,12 @@ def test_caller_after_a_token_or_another_caller_is_an_invalid_handshake(certific
     in_trio(test)
 
 
-def test_client_does_not_take_a_gateway_for_a_node(certificates):
+def test_client_rejects_a_gateway_certificate_as_a_node(certificates):
     async def test():
-        async with sides("tls", certificates.credentials(Role.GATEWAY, "gw")) as (far, near):
+        async with endpoint_pair("tls", certificates.credentials(Role.GATEWAY, "gw")) as (
+            far,
+            near,
+        ):
             with pytest.raises(TransportError, match="authenticated as gateway gw, not as a node"):
                 await near.dial("tls", certificates.credentials(Role.CLIENT, "alice"), far.url)
             await far.end(await far.next())

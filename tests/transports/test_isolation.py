@@ -9,15 +9,15 @@ import trio
 from structlog.testing import capture_logs
 
 import transports
-from paxos.edge.relay_proxy import COPY, RelayProxy
+from paxos.edge.relay_proxy import COPY_TARGET, RelayProxy
 from paxos.transport import TransportError
 from transports import address
 from transports.address import Address
-from transports.http_proxy import Proxy, dial_by
+from transports.http_proxy import Proxy, dial_via_proxy
 from transports.tls.accept_queue import AcceptQueue
 
 
-async def test_relay_answers_502_if_its_target_cannot_be_dialled() -> None:
+async def test_relay_returns_502_if_its_target_is_unreachable() -> None:
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
         passage = RelayProxy(
@@ -27,13 +27,13 @@ async def test_relay_answers_502_if_its_target_cannot_be_dialled() -> None:
             relay = Proxy(
                 address.parse(await nursery.start(passage.run, "tcp://127.0.0.1:0"), "tcp")
             )
-            for target in (COPY, Address("other.invalid", 1)):
+            for target in (COPY_TARGET, Address("other.invalid", 1)):
                 with pytest.raises(TransportError, match="502"):
-                    await dial_by(relay, "url", target, 30)
+                    await dial_via_proxy(relay, "url", target, 30)
             nursery.cancel_scope.cancel()
 
 
-async def test_unexpected_exception_in_one_connection_is_logged_and_ends_only_that() -> None:
+async def test_connection_handler_exception_is_logged_and_isolated() -> None:
     async def welcome(*_: object) -> None:
         raise KeyError("a bug")
 

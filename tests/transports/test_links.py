@@ -31,7 +31,7 @@ from paxos.runtime.connections import (
     PeerConnection,
     PeerDown,
     PeerUp,
-    Taken,
+    ReceivedFrames,
 )
 from paxos.runtime.options import NodeOptions
 from paxos.storage.base import Identity
@@ -51,7 +51,7 @@ class Node:
 
     def __init__(
         self,
-        world: World,
+        world: Network,
         node: int,
         boot: int = 0,
         options: NodeOptions | None = None,
@@ -86,7 +86,7 @@ class Node:
                 assert await nursery.start(self.links.run, self.url) == self.url
                 task_status.started()
                 while True:
-                    taken = self.links.take(await self.bell.wait(math.inf))
+                    taken = self.links.receive(await self.bell.wait(math.inf))
                     self.events += self.links.take_events()
                     self.frames += [(each.origin, frame) for each in taken for frame in each.frames]
                     self._passed.set()
@@ -108,13 +108,13 @@ class Node:
         return next(each for each in self.links.status().peers if each.node == node)
 
 
-class Stranger:
+class RawConnection:
     """A raw channel to a node, driven by the test."""
 
     def __init__(self, channel: Channel, bell: Poller) -> None:
         self.channel = channel
         self.bell = bell
-        bell.ring(channel)
+        bell.wake(channel)
 
     def say(self, *frames: bytes | Hello) -> None:
         self.channel.send_nowait(
@@ -147,7 +147,7 @@ class Stranger:
                 await self.hear()
 
 
-class World:
+class Network:
     """A network, and what runs on it."""
 
     def __init__(self, nursery: trio.Nursery) -> None:
@@ -163,11 +163,11 @@ class World:
         await self._nursery.start(started.run)
         return started
 
-    async def stranger(self, to: str = "n1", name: str = "stranger") -> Stranger:
+    async def stranger(self, to: str = "n1", name: str = "stranger") -> RawConnection:
         bell = Poller()
         self._bells.append(bell)
         channel = await self.network.transport(name).connect(f"memory://{to}", bell, self._nursery)
-        return Stranger(channel, bell)
+        return RawConnection(channel, bell)
 
     def start(self, talk: Callable[[Node, Node], Awaitable[None]], one: Node, other: Node) -> None:
         self._nursery.start_soon(talk, one, other)
@@ -178,9 +178,9 @@ class World:
 
 
 @asynccontextmanager
-async def opened() -> AsyncGenerator[World, None]:
+async def open_network() -> AsyncGenerator[Network, None]:
     async with trio.open_nursery() as nursery:
-        world = World(nursery)
+        world = Network(nursery)
         try:
             yield world
         finally:
@@ -188,10 +188,10 @@ async def opened() -> AsyncGenerator[World, None]:
             world.close()
 
 
-def in_world(test: Callable[[World], Awaitable[None]]) -> None:
+def run_on_network(test: Callable[[Network], Awaitable[None]]) -> None:
     async def run() -> None:
         with trio.fail_after(1_000):
-            async with opened() as world:
+            async with open_network() as world:
                 await test(world)
 
     trio.run(run, clock=MockClock(autojump_threshold=0))
@@ -202,7 +202,7 @@ async def elapse(seconds: float) -> None:
         await trio.sleep_forever()
 
 
-async def keep_talking(one: Node, other: Node) -> None:
+async def exchange_heartbeats(one: Node, other: Node) -> None:
     """Send frames between nodes 1 and 2, as heartbeats do."""
     while one.links.send(2, [b"still here"]) and other.links.send(1, [b"still here"]):
         await elapse(0.1)
@@ -211,8 +211,8 @@ async def keep_talking(one: Node, other: Node) -> None:
 # --- peers ----------------------------------------------------------------------------------------
 
 
-def test_three_nodes_started_apart_are_all_connected_once_per_pair() -> None:
-    async def test(world: World) -> None:
+def test_three_nodes_open_one_connection_per_pair() -> None:
+    async def test(world: Network) -> None:
         three = await world.node(3)
         one = await world.node(1)
         two = await world.node(2)
@@ -221,14 +221,14 @@ def test_three_nodes_started_apart_are_all_connected_once_per_pair() -> None:
         await three.until_event(PeerUp(V1), PeerUp(V2))
         for node in (one, two, three):
             assert len(node.events) == 2
-            assert all(peer.connected and peer.trouble == "" for peer in node.links.status().peers)
+            assert all(peer.connected and peer.error == "" for peer in node.links.status().peers)
         assert one.link(3).remote == "memory://n3"
 
-    in_world(test)
+    run_on_network(test)
 
 
-def test_frames_to_a_peer_arrive_with_the_voter_they_came_from() -> None:
-    async def test(world: World) -> None:
+def test_peer_frames_are_tagged_with_their_sender() -> None:
+    async def test(world: Network) -> None:
         one, two = await world.node(1), await world.node(2)
         await one.until_event(PeerUp(V2))
         await two.until_event(PeerUp(V1))
@@ -239,21 +239,21 @@ def test_frames_to_a_peer_arrive_with_the_voter_they_came_from() -> None:
         assert two.frames == [(V1, b"a"), (V1, b"b")]
         assert one.frames == [(V2, b"c")]
 
-    in_world(test)
+    run_on_network(test)
 
 
 def test_frames_to_a_peer_that_is_not_connected_are_dropped_and_counted() -> None:
-    async def test(world: World) -> None:
+    async def test(world: Network) -> None:
         one = await world.node(1)
         assert not one.links.send(2, [b"a", b"b"])
         assert not one.links.send(2, [b"c"])
         assert one.link(2) == PeerConnection(2, False, "", 0, 2, "")
 
-    in_world(test)
+    run_on_network(test)
 
 
-def test_outbox_over_its_bound_drops_whole_sends_and_only_those() -> None:
-    async def test(world: World) -> None:
+def test_full_send_buffer_drops_whole_sends() -> None:
+    async def test(world: Network) -> None:
         one = await world.node(1, options=NodeOptions(peer_unsent_bytes_max=1_000_000))
         deaf = await world.stranger()
         deaf.say(HELLO)
@@ -270,24 +270,24 @@ def test_outbox_over_its_bound_drops_whole_sends_and_only_those() -> None:
         assert one.links.send(3, [b"room again"])
         assert await deaf.hear() == b"room again"
 
-    in_world(test)
+    run_on_network(test)
 
 
-def test_link_that_is_cut_and_healed_connects_again_soon() -> None:
-    async def test(world: World) -> None:
+def test_peers_reconnect_promptly_after_a_partition_heals() -> None:
+    async def test(world: Network) -> None:
         one, two = await world.node(1), await world.node(2)
         await one.until_event(PeerUp(V2))
         world.network.cut("n1", "n2")
         await one.until(lambda: one.events == [PeerUp(V2), PeerDown(V2)])
-        await two.until(lambda: "the link is cut" in two.link(1).trouble)
+        await two.until(lambda: "the link is cut" in two.link(1).error)
         world.network.heal("n1", "n2")
         start = trio.current_time()
         await one.until(lambda: len(one.events) == 3)
         assert trio.current_time() - start < connections.RETRY_MAX_S
         assert one.events[2] == PeerUp(V2)
-        await two.until(lambda: two.link(1).trouble == "")
+        await two.until(lambda: two.link(1).error == "")
 
-    in_world(test)
+    run_on_network(test)
 
 
 @pytest.fixture
@@ -304,8 +304,8 @@ def attempts(monkeypatch: pytest.MonkeyPatch) -> list[float]:
     return times
 
 
-def test_attempts_while_a_peer_stays_away_back_off_to_a_bound(attempts: list[float]) -> None:
-    async def test(world: World) -> None:
+def test_reconnect_uses_capped_backoff_with_jitter(attempts: list[float]) -> None:
+    async def test(world: Network) -> None:
         await world.node(2)
         await elapse(30)
         pauses = [after - before for before, after in itertools.pairwise(attempts)]
@@ -314,11 +314,11 @@ def test_attempts_while_a_peer_stays_away_back_off_to_a_bound(attempts: list[flo
         assert all(pause >= connections.RETRY_MAX_S / 2 for pause in pauses[6:])
         assert len({round(pause, 6) for pause in pauses}) == len(pauses), "no jitter"
 
-    in_world(test)
+    run_on_network(test)
 
 
-def test_peer_that_restarts_is_connected_again_under_its_new_process() -> None:
-    async def test(world: World) -> None:
+def test_restarted_peer_reconnects() -> None:
+    async def test(world: Network) -> None:
         one, two = await world.node(1), await world.node(2, boot=1)
         await one.until_event(PeerUp(V2))
         two.stop()
@@ -326,11 +326,11 @@ def test_peer_that_restarts_is_connected_again_under_its_new_process() -> None:
         await world.node(2, boot=2)
         await one.until(lambda: one.events == [PeerUp(V2), PeerDown(V2), PeerUp(V2)])
 
-    in_world(test)
+    run_on_network(test)
 
 
-def test_peer_that_falls_silent_is_given_up() -> None:
-    async def test(world: World) -> None:
+def test_idle_peer_connection_times_out() -> None:
+    async def test(world: Network) -> None:
         one = await world.node(1)
         silent = await world.stranger()
         silent.say(HELLO)
@@ -339,15 +339,16 @@ def test_peer_that_falls_silent_is_given_up() -> None:
         await one.until_event(PeerDown(V3))
         waited = trio.current_time() - start
         assert waited == pytest.approx(
-            connections.SILENCE_TIMEOUTS * ELECTION_TIMEOUT_S, abs=2 * connections.CHECK_INTERVAL_S
+            connections.IDLE_TIMEOUT_FACTOR * ELECTION_TIMEOUT_S,
+            abs=2 * connections.CHECK_INTERVAL_S,
         )
         await silent.end()
 
-    in_world(test)
+    run_on_network(test)
 
 
-def test_peers_are_not_called_silent_after_the_node_itself_was_held_up() -> None:
-    async def test(world: World) -> None:
+def test_local_pause_does_not_time_out_peers() -> None:
+    async def test(world: Network) -> None:
         one = await world.node(1)
         peer = await world.stranger()
         peer.say(HELLO)
@@ -361,11 +362,11 @@ def test_peers_are_not_called_silent_after_the_node_itself_was_held_up() -> None
         assert one.events == [PeerUp(V3)]
         assert len(one.frames) == 10
 
-    in_world(test)
+    run_on_network(test)
 
 
-def test_link_that_worked_is_dialled_again_at_once_however_long_it_took_before() -> None:
-    async def test(world: World) -> None:
+def test_successful_connection_resets_the_backoff() -> None:
+    async def test(world: Network) -> None:
         two = await world.node(2)
         await elapse(30)
         one = await world.node(1)
@@ -377,11 +378,11 @@ def test_link_that_worked_is_dialled_again_at_once_however_long_it_took_before()
         await one.until(lambda: one.events == [PeerUp(V2), PeerDown(V2), PeerUp(V2)])
         assert trio.current_time() - start < 2 * connections.RETRY_FIRST_S
 
-    in_world(test)
+    run_on_network(test)
 
 
 def test_node_that_stops_closes_every_channel() -> None:
-    async def test(world: World) -> None:
+    async def test(world: Network) -> None:
         one = await world.node(1)
         greeting, client = await world.stranger(), await world.stranger()
         client.say(CLIENT)
@@ -390,14 +391,14 @@ def test_node_that_stops_closes_every_channel() -> None:
         await greeting.end()
         await client.end()
 
-    in_world(test)
+    run_on_network(test)
 
 
 # --- two processes with one id --------------------------------------------------------------------
 
 
-def test_second_process_with_a_live_nodes_id_is_refused_and_both_are_named() -> None:
-    async def test(world: World) -> None:
+def test_duplicate_node_id_is_rejected_with_both_addresses() -> None:
+    async def test(world: Network) -> None:
         one = await world.node(1)
         first = await world.stranger(name="first")
         first.say(HELLO)
@@ -411,28 +412,28 @@ def test_second_process_with_a_live_nodes_id_is_refused_and_both_are_named() -> 
         await one.until(lambda: one.frames == [(V3, b"still believed")])
         assert one.events == [PeerUp(V3)]
 
-    in_world(test)
+    run_on_network(test)
 
 
-def test_two_nodes_with_one_id_leave_the_first_working_and_the_second_told() -> None:
-    async def test(world: World) -> None:
+def test_duplicate_node_connects_only_after_the_original_stops() -> None:
+    async def test(world: Network) -> None:
         one = await world.node(1)
         first = await world.node(2, boot=1)
         await one.until_event(PeerUp(V2))
         await first.until_event(PeerUp(V1))
-        world.start(keep_talking, one, first)
+        world.start(exchange_heartbeats, one, first)
         twin = await world.node(2, boot=2, url="memory://twin")
-        await twin.until(lambda: "two processes claim node 2" in twin.link(1).trouble)
+        await twin.until(lambda: "two processes claim node 2" in twin.link(1).error)
         await elapse(20)
         assert one.events == [PeerUp(V2)]
         first.stop()
         await twin.until_event(PeerUp(V1))
 
-    in_world(test)
+    run_on_network(test)
 
 
-def test_second_process_is_believed_once_the_first_was_silent() -> None:
-    async def test(world: World) -> None:
+def test_new_process_replaces_an_unresponsive_one_with_the_same_id() -> None:
+    async def test(world: Network) -> None:
         one = await world.node(1)
         first = await world.stranger()
         first.say(HELLO)
@@ -444,11 +445,11 @@ def test_second_process_is_believed_once_the_first_was_silent() -> None:
         await first.end()
         await one.until(lambda: one.events == [PeerUp(V3), PeerDown(V3), PeerUp(V3)])
 
-    in_world(test)
+    run_on_network(test)
 
 
 def test_newer_connection_of_the_same_process_replaces_the_older() -> None:
-    async def test(world: World) -> None:
+    async def test(world: Network) -> None:
         one = await world.node(1)
         older, newer = await world.stranger(), await world.stranger()
         older.say(HELLO)
@@ -459,7 +460,7 @@ def test_newer_connection_of_the_same_process_replaces_the_older() -> None:
         await one.until(lambda: one.frames == [(V3, b"through the newer")])
         assert one.events == [PeerUp(V3), PeerDown(V3), PeerUp(V3)]
 
-    in_world(test)
+    run_on_network(test)
 
 
 # --- invalid handshakes and frames --------------------------------------------------------------
@@ -476,10 +477,10 @@ def test_newer_connection_of_the_same_process_replaces_the_older() -> None:
         (b"mpaxos\x00\x03\x01\x90", "protocol version 2, the other side 3"),
     ],
 )
-def test_stranger_is_told_why_and_closed_and_others_are_not(
+def test_invalid_hello_is_rejected_without_affecting_other_connections(
     hello: Hello | bytes, says: str
 ) -> None:
-    async def test(world: World) -> None:
+    async def test(world: Network) -> None:
         one = await world.node(1)
         peer, stranger = await world.stranger(), await world.stranger()
         peer.say(HELLO)
@@ -490,11 +491,11 @@ def test_stranger_is_told_why_and_closed_and_others_are_not(
         await one.until(lambda: one.frames == [(V3, b"unharmed")])
         assert one.links.status().frames_bad == isinstance(hello, bytes)
 
-    in_world(test)
+    run_on_network(test)
 
 
-def test_connection_without_a_handshake_is_closed_in_time() -> None:
-    async def test(world: World) -> None:
+def test_connection_without_a_handshake_times_out() -> None:
+    async def test(world: Network) -> None:
         await world.node(1)
         mute = await world.stranger()
         start = trio.current_time()
@@ -503,13 +504,13 @@ def test_connection_without_a_handshake_is_closed_in_time() -> None:
             connections.HANDSHAKE_TIMEOUT_S, abs=2 * connections.CHECK_INTERVAL_S
         )
 
-    in_world(test)
+    run_on_network(test)
 
 
 def test_connections_without_a_handshake_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(admission, "PENDING_HANDSHAKES_MAX", 3)
 
-    async def test(world: World) -> None:
+    async def test(world: Network) -> None:
         await world.node(1)
         mute = [await world.stranger() for _ in range(4)]
         assert [each.channel.closed for each in mute] == [True, False, False, False]
@@ -517,11 +518,11 @@ def test_connections_without_a_handshake_are_bounded(monkeypatch: pytest.MonkeyP
         await mute[1].welcome()
         assert not (await world.stranger()).channel.closed
 
-    in_world(test)
+    run_on_network(test)
 
 
 def test_frame_over_the_limit_closes_its_channel_and_is_counted() -> None:
-    async def test(world: World) -> None:
+    async def test(world: Network) -> None:
         one = await world.node(1)
         bad, good = await world.stranger(), await world.stranger()
         for each in (bad, good):
@@ -534,11 +535,11 @@ def test_frame_over_the_limit_closes_its_channel_and_is_counted() -> None:
         await one.until(lambda: one.frames == [(2, b"unharmed")])
         assert one.links.status().frames_bad == 1
 
-    in_world(test)
+    run_on_network(test)
 
 
 def test_channel_rejected_by_the_codec_is_closed_and_counted() -> None:
-    async def test(world: World) -> None:
+    async def test(world: Network) -> None:
         one = await world.node(1)
         client = await world.stranger()
         client.say(CLIENT)
@@ -549,30 +550,30 @@ def test_channel_rejected_by_the_codec_is_closed_and_counted() -> None:
         await client.end()
         await one.until_event(ClientDown(1))
         assert one.links.status().frames_bad == 1
-        assert one.links.take([channel]) == [Taken(channel, None, [])]
+        assert one.links.receive([channel]) == [ReceivedFrames(channel, None, [])]
 
-    in_world(test)
+    run_on_network(test)
 
 
 # --- dialing ------------------------------------------------------------------------------------
 
 
-def test_url_that_leads_to_another_node_is_told_on_the_dialling_side() -> None:
-    async def test(world: World) -> None:
+def test_dialer_reports_a_url_that_reaches_the_wrong_node() -> None:
+    async def test(world: Network) -> None:
         world.members[2] = Member("memory://n1", 102)
         one = await world.node(1)
         three = await world.node(3)
-        await three.until(lambda: "this is node 1, not node 2" in three.link(2).trouble)
+        await three.until(lambda: "this is node 1, not node 2" in three.link(2).error)
         assert not three.link(2).connected
         await one.until_event(PeerUp(V3))
 
-    in_world(test)
+    run_on_network(test)
 
 
-def test_attempts_at_a_peer_that_refuses_back_off_further_than_at_one_that_is_away(
+def test_rejection_causes_a_longer_backoff_than_an_unreachable_peer(
     attempts: list[float],
 ) -> None:
-    async def test(world: World) -> None:
+    async def test(world: Network) -> None:
         bell = Poller()
 
         def refuse(channel: Channel) -> None:
@@ -587,7 +588,7 @@ def test_attempts_at_a_peer_that_refuses_back_off_further_than_at_one_that_is_aw
         assert all(pause >= connections.RETRY_REFUSED_MAX_S / 2 for pause in pauses[6:])
         assert len(pauses) > 20
 
-    in_world(test)
+    run_on_network(test)
 
 
 @pytest.mark.parametrize(
@@ -600,8 +601,8 @@ def test_attempts_at_a_peer_that_refuses_back_off_further_than_at_one_that_is_aw
         (b"HTTP/1.1 400 Bad Request", "is the other side a paxos node?"),
     ],
 )
-def test_answer_of_another_than_the_dialled_is_not_believed(answer: bytes, says: str) -> None:
-    async def test(world: World) -> None:
+def test_handshake_response_from_the_wrong_node_is_rejected(answer: bytes, says: str) -> None:
+    async def test(world: Network) -> None:
         bell = Poller()
 
         def accept(channel: Channel) -> None:
@@ -610,16 +611,16 @@ def test_answer_of_another_than_the_dialled_is_not_believed(answer: bytes, says:
         transport = world.network.transport("n1")
         async with transport.listen("memory://n1", bell, accept):
             two = await world.node(2)
-            await two.until(lambda: says in two.link(1).trouble)
+            await two.until(lambda: says in two.link(1).error)
             assert two.events == []
             assert two.frames == []
             two.stop()
         bell.close()
 
-    in_world(test)
+    run_on_network(test)
 
 
-def test_frames_that_came_before_the_dialler_knew_the_channel_are_not_overlooked(
+def test_frames_received_before_connect_returns_are_delivered(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     connect = MemoryTransport.connect
@@ -632,7 +633,7 @@ def test_frames_that_came_before_the_dialler_knew_the_channel_are_not_overlooked
         await elapse(1)
         return channel
 
-    async def test(world: World) -> None:
+    async def test(world: Network) -> None:
         bell = Poller()
 
         def accept(channel: Channel) -> None:
@@ -646,15 +647,15 @@ def test_frames_that_came_before_the_dialler_knew_the_channel_are_not_overlooked
             two.stop()
         bell.close()
 
-    in_world(test)
+    run_on_network(test)
 
 
 # --- clients --------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("cluster", [CLUSTER, ""])
-def test_client_is_welcomed_with_every_members_url(cluster: str) -> None:
-    async def test(world: World) -> None:
+def test_client_handshake_returns_every_member_url(cluster: str) -> None:
+    async def test(world: Network) -> None:
         one = await world.node(1, boot=55)
         client = await world.stranger()
         client.say(replace(CLIENT, cluster=cluster), b"in one breath")
@@ -666,11 +667,11 @@ def test_client_is_welcomed_with_every_members_url(cluster: str) -> None:
         assert one.links.reply(1, [b"answer"])
         assert await client.hear() == b"answer"
 
-    in_world(test)
+    run_on_network(test)
 
 
-def test_client_that_leaves_is_gone_and_its_number_is_not_used_again() -> None:
-    async def test(world: World) -> None:
+def test_disconnected_client_id_is_not_reused() -> None:
+    async def test(world: Network) -> None:
         one = await world.node(1)
         for number in (1, 2):
             client = await world.stranger()
@@ -681,11 +682,11 @@ def test_client_that_leaves_is_gone_and_its_number_is_not_used_again() -> None:
             assert not one.links.reply(number, [b"too late"])
         assert one.links.status().clients == 0
 
-    in_world(test)
+    run_on_network(test)
 
 
-def test_client_that_does_not_read_is_cut_off_at_its_bound() -> None:
-    async def test(world: World) -> None:
+def test_client_that_does_not_read_is_disconnected_at_the_buffer_limit() -> None:
+    async def test(world: Network) -> None:
         one = await world.node(1, options=NodeOptions(client_unsent_bytes_max=1_000_000))
         client = await world.stranger()
         client.say(CLIENT)
@@ -697,11 +698,11 @@ def test_client_that_does_not_read_is_cut_off_at_its_bound() -> None:
         await one.until_event(ClientDown(1))
         await client.end()
 
-    in_world(test)
+    run_on_network(test)
 
 
-def test_client_over_the_limit_is_told_and_a_place_that_frees_is_given() -> None:
-    async def test(world: World) -> None:
+def test_client_over_the_limit_is_rejected_until_another_disconnects() -> None:
+    async def test(world: Network) -> None:
         one = await world.node(1, options=NodeOptions(clients_max=1))
         first, second = await world.stranger(), await world.stranger()
         first.say(CLIENT)
@@ -716,11 +717,11 @@ def test_client_over_the_limit_is_told_and_a_place_that_frees_is_given() -> None
         third.say(CLIENT)
         await third.welcome()
 
-    in_world(test)
+    run_on_network(test)
 
 
-def test_channel_that_closes_while_it_is_sent_to_is_reported_once() -> None:
-    async def test(world: World) -> None:
+def test_disconnect_during_send_is_reported_once() -> None:
+    async def test(world: Network) -> None:
         one = await world.node(1)
         peer, client = await world.stranger(name="peer"), await world.stranger(name="client")
         peer.say(HELLO)
@@ -736,4 +737,4 @@ def test_channel_that_closes_while_it_is_sent_to_is_reported_once() -> None:
         await one.until_event(PeerDown(V3), ClientDown(1))
         assert len(one.events) == 4
 
-    in_world(test)
+    run_on_network(test)

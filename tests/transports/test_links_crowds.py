@@ -14,10 +14,10 @@ from paxos.logging import rate_limit
 from paxos.runtime import admission, connections
 from paxos.runtime.connections import ClientDown
 from paxos.runtime.options import NodeOptions
-from tests.transports.test_links import CLIENT, Node, Stranger, World, elapse, in_world
+from tests.transports.test_links import CLIENT, Network, Node, RawConnection, elapse, run_on_network
 
 OPERATOR = replace(CLIENT, feature=FEATURE_MEMBERSHIP)
-FULL = 3
+CLIENTS_MAX = 3
 
 
 @pytest.fixture
@@ -31,10 +31,10 @@ def logged() -> Iterator[list[Any]]:
         structlog.reset_defaults()
 
 
-async def crowded(world: World, busy: bool = False) -> tuple[Node, list[Stranger]]:
+async def node_at_limit(world: Network, busy: bool = False) -> tuple[Node, list[RawConnection]]:
     """Return a node at its connection limit, and its clients."""
-    one = await world.node(1, options=NodeOptions(clients_max=FULL))
-    clients = [await world.stranger() for _ in range(FULL)]
+    one = await world.node(1, options=NodeOptions(clients_max=CLIENTS_MAX))
+    clients = [await world.stranger() for _ in range(CLIENTS_MAX)]
     for client in clients:
         client.say(CLIENT)
         await client.welcome()
@@ -45,9 +45,9 @@ async def crowded(world: World, busy: bool = False) -> tuple[Node, list[Stranger
     return one, clients
 
 
-def test_new_client_takes_the_place_of_the_one_that_is_idle_for_longest() -> None:
-    async def test(world: World) -> None:
-        one, clients = await crowded(world)
+def test_new_client_evicts_the_longest_idle_connection() -> None:
+    async def test(world: Network) -> None:
+        one, clients = await node_at_limit(world)
         clients[0].say(b"a request")
         await one.until(lambda: one.frames)
         assert one.links.reply(1, [b"answer"])
@@ -55,17 +55,17 @@ def test_new_client_takes_the_place_of_the_one_that_is_idle_for_longest() -> Non
         newcomer.say(CLIENT)
         await newcomer.welcome()
         await one.until_event(ClientDown(2))
-        assert one.links.status().clients == FULL
+        assert one.links.status().clients == CLIENTS_MAX
 
-    in_world(test)
+    run_on_network(test)
 
 
-def test_client_that_waits_for_its_answer_is_not_idle_until_it_must_have_given_up() -> None:
-    async def test(world: World) -> None:
-        one, clients = await crowded(world)
+def test_client_with_a_pending_request_is_not_evicted_until_it_times_out() -> None:
+    async def test(world: Network) -> None:
+        one, clients = await node_at_limit(world)
         for client in clients:
             client.say(b"a request")
-        await one.until(lambda: len(one.frames) == FULL)
+        await one.until(lambda: len(one.frames) == CLIENTS_MAX)
         for wait_s, is_let_in in (
             (2 * admission.IDLE_S, False),
             (admission.UNANSWERED_S, True),
@@ -78,26 +78,26 @@ def test_client_that_waits_for_its_answer_is_not_idle_until_it_must_have_given_u
             else:
                 assert "none of them is idle" in await newcomer.refusal()
 
-    in_world(test)
+    run_on_network(test)
 
 
-def test_operator_gets_in_where_no_client_does() -> None:
-    async def test(world: World) -> None:
-        await crowded(world, busy=True)
+def test_operator_is_admitted_at_the_client_limit() -> None:
+    async def test(world: Network) -> None:
+        await node_at_limit(world, busy=True)
         newcomer, operator = await world.stranger(), await world.stranger()
         newcomer.say(CLIENT)
-        assert f"node 1 has {FULL} client connections, its limit" in await newcomer.refusal()
+        assert f"node 1 has {CLIENTS_MAX} client connections, its limit" in await newcomer.refusal()
         operator.say(OPERATOR)
         await operator.welcome()
 
-    in_world(test)
+    run_on_network(test)
 
 
-def test_places_for_operators_are_bounded_and_take_none_from_clients() -> None:
-    async def test(world: World) -> None:
-        one = await world.node(1, options=NodeOptions(clients_max=FULL))
+def test_operators_have_a_separate_connection_limit() -> None:
+    async def test(world: Network) -> None:
+        one = await world.node(1, options=NodeOptions(clients_max=CLIENTS_MAX))
         one.links._limits._is_waiting = lambda _: True
-        for hello, places in ((OPERATOR, admission.OPERATORS_MAX), (CLIENT, FULL)):
+        for hello, places in ((OPERATOR, admission.OPERATORS_MAX), (CLIENT, CLIENTS_MAX)):
             for _ in range(places):
                 each = await world.stranger()
                 each.say(hello)
@@ -106,30 +106,30 @@ def test_places_for_operators_are_bounded_and_take_none_from_clients() -> None:
             late.say(hello)
             assert f"has {places} c" in await late.refusal()
 
-    in_world(test)
+    run_on_network(test)
 
 
-def test_refusals_by_the_thousand_are_two_lines_of_the_log(logged: list[Any]) -> None:
-    async def test(world: World) -> None:
-        await crowded(world, busy=True)
+def test_rejection_logging_is_rate_limited(logged: list[Any]) -> None:
+    async def test(world: Network) -> None:
+        await node_at_limit(world, busy=True)
         for _ in range(100):
             newcomer = await world.stranger()
             newcomer.say(CLIENT)
             await newcomer.refusal()
         await elapse(rate_limit.INTERVAL_S + 1)
 
-    in_world(test)
+    run_on_network(test)
     first, count = [each for each in logged if each["event"] == "connection refused"]
     assert first["why"] == count["why"]
     assert "client connections" in first["why"]
     assert count["more"] == 99
 
 
-def test_busy_client_of_whoever_has_most_places_makes_room_for_another_address() -> None:
-    async def test(world: World) -> None:
-        one = await world.node(1, options=NodeOptions(clients_max=FULL))
+def test_new_address_evicts_from_the_address_with_the_most_connections() -> None:
+    async def test(world: Network) -> None:
+        one = await world.node(1, options=NodeOptions(clients_max=CLIENTS_MAX))
         one.links._limits._is_waiting = lambda _: True
-        for number in range(FULL):
+        for number in range(CLIENTS_MAX):
             greedy = await world.stranger(name=f"greedy:{number}")
             greedy.say(CLIENT)
             await greedy.welcome()
@@ -143,15 +143,15 @@ def test_busy_client_of_whoever_has_most_places_makes_room_for_another_address()
         late.say(CLIENT)
         assert "none of them is idle" in await late.refusal()
 
-    in_world(test)
+    run_on_network(test)
 
 
-def test_silent_crowd_takes_no_place_from_whoever_says_who_it_is(
+def test_pending_handshakes_from_one_address_do_not_evict_others(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(admission, "PENDING_HANDSHAKES_MAX", 3)
 
-    async def test(world: World) -> None:
+    async def test(world: Network) -> None:
         await world.node(1)
         honest = await world.stranger(name="honest:1")
         crowd = [await world.stranger(name=f"crowd:{number}") for number in range(5)]
@@ -159,11 +159,11 @@ def test_silent_crowd_takes_no_place_from_whoever_says_who_it_is(
         honest.say(CLIENT)
         await honest.welcome()
 
-    in_world(test)
+    run_on_network(test)
 
 
-def test_answers_that_one_address_leaves_unread_are_bounded_over_all_its_connections() -> None:
-    async def test(world: World) -> None:
+def test_send_buffers_are_limited_per_client_address() -> None:
+    async def test(world: Network) -> None:
         most = 1_000_000
         one = await world.node(1, options=NodeOptions(client_unsent_bytes_max=most))
         names = [*(f"lazy:{number}" for number in range(6)), "honest:1"]
@@ -174,10 +174,10 @@ def test_answers_that_one_address_leaves_unread_are_bounded_over_all_its_connect
         for client in range(1, len(names) + 1):
             assert one.links.reply(client, [bytes(100_000)] * 12)
         held = [one.links.client_unsent_bytes(client) for client in range(1, 7)]
-        assert admission.PARTY_OUTBOXES * most < sum(held)
+        assert admission.GROUP_UNSENT_FACTOR * most < sum(held)
         await elapse(10 * connections.CHECK_INTERVAL_S)
         held = [one.links.client_unsent_bytes(client) for client in range(1, 7)]
-        assert most < sum(held) <= admission.PARTY_OUTBOXES * most
+        assert most < sum(held) <= admission.GROUP_UNSENT_FACTOR * most
         assert one.links.client_unsent_bytes(7)
 
-    in_world(test)
+    run_on_network(test)

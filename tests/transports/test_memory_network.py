@@ -19,7 +19,7 @@ async def _connect(network: MemoryNetwork, dialler: str, bell: Poller) -> Channe
     return attempt.unwrap()
 
 
-def test_cut_between_two_names_closes_both_ends_and_no_other_channel() -> None:
+def test_partition_closes_both_ends_of_only_the_affected_channel() -> None:
     async def run() -> None:
         network, accepted = MemoryNetwork(), list[Channel]()
         with Poller() as bell:
@@ -39,7 +39,7 @@ def test_cut_between_two_names_closes_both_ends_and_no_other_channel() -> None:
     trio.run(run)
 
 
-def test_connect_over_a_cut_link_fails_until_it_is_healed() -> None:
+def test_connect_fails_until_the_partition_heals() -> None:
     async def run() -> None:
         network = MemoryNetwork()
         with Poller() as bell:
@@ -66,7 +66,7 @@ def test_names_on_one_network_are_unknown_on_another() -> None:
     trio.run(run)
 
 
-def test_transport_without_a_network_uses_the_one_of_the_process() -> None:
+def test_transport_defaults_to_the_process_wide_network() -> None:
     async def run() -> None:
         with Poller() as bell:
             async with MemoryTransport().listen("memory://hub", bell, lambda _: None):

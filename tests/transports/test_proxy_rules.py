@@ -16,13 +16,13 @@ def _no_sockets(monkeypatch):
         return "direct"
 
     async def through(proxy, *_):
-        return proxy.where.host
+        return proxy.endpoint.host
 
     for name in ("HTTPS_PROXY", "https_proxy", "NO_PROXY", "no_proxy"):
         monkeypatch.delenv(name, raising=False)
     monkeypatch.setenv("HTTPS_PROXY", "http://proxy.invalid")
     monkeypatch.setattr(address, "dial", direct)
-    monkeypatch.setattr(http_proxy, "dial_by", through)
+    monkeypatch.setattr(http_proxy, "dial_via_proxy", through)
 
 
 async def route(host):

@@ -18,7 +18,7 @@ import trio
 from paxos.net.poller import Poller
 from paxos.transport import Channel, ChannelClosed, FrameInvalid, TransportError
 from transports import tcp
-from transports.framing import wrap
+from transports.framing import encode_frames
 from transports.tcp import TcpTransport
 
 
@@ -73,29 +73,29 @@ def in_trio(test: Callable[[Listening], Awaitable[None]]) -> None:
     "junk",
     [b"GET / HTTP/1.1\r\n\r\n", b"\x16\x03\x01\x02\x00", b"\x00" * 100, b"\xdd\xff\xff\xff\xff"],
 )
-def test_stranger_that_sends_junk_is_closed_and_others_are_not(junk: bytes) -> None:
+def test_invalid_bytes_close_only_that_connection(junk: bytes) -> None:
     async def test(there: Listening) -> None:
         with there.stranger() as bad, there.stranger() as good:
             one = await there.channel()
             other = await there.channel()
             if one.remote.endswith(f":{good.getsockname()[1]}"):
                 one, other = other, one
-            bad.sendall(wrap([b"sound"]) + junk)
+            bad.sendall(encode_frames([b"sound"]) + junk)
             frames, error = await there.all(one)
             assert frames == [b"sound"]
             assert isinstance(error, FrameInvalid)
             assert bad.recv(1) == b""
-            good.sendall(wrap([b"still here"]))
+            good.sendall(encode_frames([b"still here"]))
             assert await there.take(other) == [b"still here"]
             other.close()
 
     in_trio(test)
 
 
-def test_stranger_that_leaves_amid_a_frame_closes_without_a_part_of_it() -> None:
+def test_partial_frame_is_discarded_on_disconnect() -> None:
     async def test(there: Listening) -> None:
         with there.stranger() as leaver:
-            leaver.sendall(wrap([b"whole", b"cut short"])[:-3])
+            leaver.sendall(encode_frames([b"whole", b"cut short"])[:-3])
         frames, error = await there.all(await there.channel())
         assert frames == [b"whole"]
         assert not isinstance(error, FrameInvalid)
@@ -103,11 +103,11 @@ def test_stranger_that_leaves_amid_a_frame_closes_without_a_part_of_it() -> None
     in_trio(test)
 
 
-def test_frames_before_a_reset_are_taken_then_the_reason_is_told() -> None:
+def test_frames_before_a_reset_are_delivered_before_the_error() -> None:
     async def test(there: Listening) -> None:
         with there.stranger() as resetter:
             channel = await there.channel()
-            resetter.sendall(wrap([b"last words"]))
+            resetter.sendall(encode_frames([b"last words"]))
             assert await there.take(channel) == [b"last words"]
             # Lingering for no time makes close a reset.
             resetter.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
@@ -118,11 +118,11 @@ def test_frames_before_a_reset_are_taken_then_the_reason_is_told() -> None:
     in_trio(test)
 
 
-def test_frames_that_arrived_are_taken_although_sending_failed() -> None:
+def test_received_frames_are_delivered_after_a_send_failure() -> None:
     async def test(there: Listening) -> None:
         with there.stranger() as half:
             channel = await there.channel()
-            half.sendall(wrap([b"last words"]))
+            half.sendall(encode_frames([b"last words"]))
             monkey = ConnectionResetError(errno.ECONNRESET, "reset")
             channel._sock = _Failing(channel._sock, monkey)  # type: ignore[attr-defined]
             with pytest.raises(ChannelClosed):
@@ -160,11 +160,11 @@ class _Counting:
         return getattr(self._sock, name)
 
 
-def test_pass_over_a_ready_channel_costs_one_read_and_one_write() -> None:
+def test_batch_of_frames_costs_one_recv_and_one_send() -> None:
     async def test(there: Listening) -> None:
         with there.stranger() as peer:
             channel = await there.channel()
-            peer.sendall(wrap([b"x" * 100] * 50))
+            peer.sendall(encode_frames([b"x" * 100] * 50))
             while channel not in await there.bell.wait(math.inf):
                 pass
             counting = _Counting(channel._sock)  # type: ignore[attr-defined]
@@ -177,7 +177,7 @@ def test_pass_over_a_ready_channel_costs_one_read_and_one_write() -> None:
     in_trio(test)
 
 
-def test_remainder_of_many_sends_leaves_in_order() -> None:
+def test_buffered_sends_are_flushed_in_order() -> None:
     async def test(there: Listening) -> None:
         with there.stranger() as slow:
             channel = await there.channel()
@@ -185,7 +185,7 @@ def test_remainder_of_many_sends_leaves_in_order() -> None:
             for frame in frames:
                 channel.send_nowait([frame])
             assert channel.unsent_bytes > 0
-            stream = wrap(frames)
+            stream = encode_frames(frames)
             slow.setblocking(False)
             received = bytearray()
             while len(received) < len(stream):
@@ -202,7 +202,7 @@ def test_remainder_of_many_sends_leaves_in_order() -> None:
     in_trio(test)
 
 
-def test_connection_without_descriptors_left_is_turned_away_and_later_ones_are_not(
+def test_listener_recovers_from_file_descriptor_exhaustion(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def test(there: Listening) -> None:
@@ -220,7 +220,7 @@ def test_connection_without_descriptors_left_is_turned_away_and_later_ones_are_n
                     sock.close()
                 resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
             assert unlucky.recv(1) == b""
-            lucky.sendall(wrap([b"in"]))
+            lucky.sendall(encode_frames([b"in"]))
             channel = await there.channel()
             assert await there.take(channel) == [b"in"]
             channel.close()
@@ -228,7 +228,7 @@ def test_connection_without_descriptors_left_is_turned_away_and_later_ones_are_n
     in_trio(test)
 
 
-def test_connecting_to_a_host_that_never_answers_is_given_up(
+def test_connect_to_an_unresponsive_host_times_out(
     monkeypatch: pytest.MonkeyPatch, autojump_clock: trio.abc.Clock
 ) -> None:
     async def never(*_: object, **__: object) -> None:
@@ -251,7 +251,7 @@ def test_connecting_to_a_host_that_never_answers_is_given_up(
         ("tcp://192.0.2.1:0", "this machine does not have that address"),
     ],
 )
-def test_listening_where_it_cannot_be_says_what_to_do(url: str, says: str) -> None:
+def test_listen_on_an_unknown_or_non_local_address_reports_the_reason(url: str, says: str) -> None:
     async def run() -> None:
         with Poller() as bell, pytest.raises(TransportError) as caught:
             async with TcpTransport().listen(url, bell, Channel.close):
@@ -263,7 +263,7 @@ def test_listening_where_it_cannot_be_says_what_to_do(url: str, says: str) -> No
 
 
 @pytest.mark.skipif(not hasattr(socket, "TCP_KEEPIDLE"), reason="this system has no TCP_KEEPIDLE")
-def test_connection_to_a_machine_that_may_vanish_is_probed() -> None:
+def test_sockets_enable_keepalive_nodelay_and_user_timeout() -> None:
     async def test(there: Listening) -> None:
         with there.stranger():
             channel = await there.channel()
@@ -278,7 +278,7 @@ def test_connection_to_a_machine_that_may_vanish_is_probed() -> None:
     in_trio(test)
 
 
-def test_accepts_of_one_pass_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_accepts_per_loop_iteration_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tcp, "ACCEPTS_MAX", 3)
 
     async def test(there: Listening) -> None:

@@ -19,7 +19,7 @@ import pytest
 import trio
 
 import transports
-from paxos.exception_groups import plain_errors
+from paxos.exception_groups import unwrap_groups
 from paxos.net.handshake import (
     HandshakeRefused,
     Hello,
@@ -32,10 +32,10 @@ from paxos.net.peer_identity import Role
 from paxos.net.poller import Poller
 from paxos.security import credentials as credentials_module
 from paxos.security.credentials import Credentials
-from paxos.transport import Channel, ChannelClosed, Proven, Transport, TransportError
+from paxos.transport import Authenticated, Channel, ChannelClosed, Transport, TransportError
 from tests.security.certificates import CLUSTER, Certificates
 from transports import rejection_log
-from transports.framing import wrap
+from transports.framing import encode_frames
 from transports.tls import accept_queue
 from transports.tls import stream as tls_stream
 
@@ -53,7 +53,7 @@ def scheme(request: pytest.FixtureRequest) -> str:
     return str(request.param)
 
 
-class Log:
+class RecordedRejections:
     """Records the reasons of logged connection rejections."""
 
     def __init__(self) -> None:
@@ -77,13 +77,13 @@ class Log:
 
 
 @pytest.fixture(autouse=True)
-def log(monkeypatch: pytest.MonkeyPatch) -> Log:
-    log = Log()
-    monkeypatch.setattr(rejection_log, "_repeats", log)
+def log(monkeypatch: pytest.MonkeyPatch) -> RecordedRejections:
+    log = RecordedRejections()
+    monkeypatch.setattr(rejection_log, "_rate_limiter", log)
     return log
 
 
-class Nobody:
+class NoCertificate:
     """Credentials that present no certificate and accept any."""
 
     def __init__(self, like: Credentials) -> None:
@@ -107,7 +107,7 @@ def transport(scheme: str, credentials: Any) -> Transport:
     return transports.transport_for(url, credentials=lambda: credentials)
 
 
-class Side:
+class Endpoint:
     """A poller that is served continuously, as in a node, and what it received."""
 
     def __init__(self, bell: Poller, nursery: trio.Nursery) -> None:
@@ -122,7 +122,7 @@ class Side:
 
     def accept(self, channel: Channel) -> None:
         self.accepted.append(channel)
-        self.bell.ring(channel)
+        self.bell.wake(channel)
 
     async def _answer(self) -> None:
         while True:
@@ -141,7 +141,7 @@ class Side:
 
     async def dial(self, scheme: str, credentials: Any, url: str) -> Channel:
         channel = await transport(scheme, credentials).connect(url, self.bell, self.nursery)
-        self.bell.ring(channel)
+        self.bell.wake(channel)
         return channel
 
     async def next(self) -> Channel:
@@ -161,18 +161,20 @@ class Side:
 
 
 @asynccontextmanager
-async def sides(scheme: str, credentials: Any) -> AsyncGenerator[tuple[Side, Side], None]:
+async def endpoint_pair(
+    scheme: str, credentials: Any
+) -> AsyncGenerator[tuple[Endpoint, Endpoint], None]:
     """One side that listens, and one that may dial it."""
     with Poller() as far_bell, Poller() as near_bell:
         async with trio.open_nursery() as nursery:
-            far, near = Side(far_bell, nursery), Side(near_bell, nursery)
+            far, near = Endpoint(far_bell, nursery), Endpoint(near_bell, nursery)
             there = transport(scheme, credentials)
             async with there.listen(f"{scheme}://127.0.0.1:0", far_bell, far.accept) as far.url:
                 yield far, near
             nursery.cancel_scope.cancel()
 
 
-async def refused(near: Side, scheme: str, credentials: Any, url: str) -> str:
+async def refused(near: Endpoint, scheme: str, credentials: Any, url: str) -> str:
     """Dial, and return the dialer's error. The connection may briefly appear to succeed."""
     try:
         return str(await near.end(await near.dial(scheme, credentials, url)))
@@ -180,7 +182,7 @@ async def refused(near: Side, scheme: str, credentials: Any, url: str) -> str:
         return str(error)
 
 
-async def still_serves(far: Side, near: Side, scheme: str, credentials: Any) -> None:
+async def still_serves(far: Endpoint, near: Endpoint, scheme: str, credentials: Any) -> None:
     """Assert that a client with a valid certificate is served."""
     here = await near.dial(scheme, credentials, far.url)
     there = await far.next()
@@ -192,22 +194,20 @@ async def still_serves(far: Side, near: Side, scheme: str, credentials: Any) -> 
 
 def in_trio(test: Callable[[], Awaitable[None]]) -> None:
     async def run() -> None:
-        with plain_errors(), trio.fail_after(TEST_TIMEOUT_S):
+        with unwrap_groups(), trio.fail_after(TEST_TIMEOUT_S):
             await test()
 
     trio.run(run)
 
 
-def test_certificate_names_who_is_there_on_both_sides(
-    scheme: str, certificates: Certificates
-) -> None:
+def test_mutual_tls_identifies_both_sides(scheme: str, certificates: Certificates) -> None:
     node, client = certificates.credentials(), certificates.credentials(Role.CLIENT, "alice")
 
     async def test() -> None:
-        async with sides(scheme, node) as (far, near):
+        async with endpoint_pair(scheme, node) as (far, near):
             here = await near.dial(scheme, client, far.url)
             there = await far.next()
-            assert isinstance(here, Proven) and isinstance(there, Proven)
+            assert isinstance(here, Authenticated) and isinstance(there, Authenticated)
             assert (str(here.who), str(there.who)) == ("node 1", "client alice")
             here.close()
             there.close()
@@ -231,27 +231,27 @@ def test_certificate_names_who_is_there_on_both_sides(
         ),
     ],
 )
-def test_dialler_without_a_sound_certificate_is_refused_and_both_sides_know_why(
+def test_invalid_client_certificate_is_rejected_with_a_reason_on_both_sides(
     scheme: str,
     certificates: Certificates,
     tmp_path: Path,
     fault: str,
     at_the_port: str,
     at_the_dialler: str,
-    log: Log,
+    log: RecordedRejections,
 ) -> None:
     sound = certificates.credentials()
-    shown: Any = Nobody(sound)
+    shown: Any = NoCertificate(sound)
     if fault != "none":
         maker = certificates if fault == "ended" else Certificates(tmp_path)
         path = maker.issue(Role.CLIENT, "alice", days=-1 if fault == "ended" else 30)
-        shown = Nobody(sound)
+        shown = NoCertificate(sound)
         context = shown.context(listening=False)
         context.load_cert_chain(path)
         shown.context = lambda **_: context
 
     async def test() -> None:
-        async with sides(scheme, sound) as (far, near):
+        async with endpoint_pair(scheme, sound) as (far, near):
             assert at_the_dialler in await refused(near, scheme, shown, far.url)
             assert await log.heard(at_the_port)
             await still_serves(far, near, scheme, sound)
@@ -259,13 +259,13 @@ def test_dialler_without_a_sound_certificate_is_refused_and_both_sides_know_why(
     in_trio(test)
 
 
-def test_dialler_never_talks_to_a_port_that_shows_a_clients_certificate(
-    scheme: str, certificates: Certificates, log: Log
+def test_server_presenting_a_client_certificate_is_rejected(
+    scheme: str, certificates: Certificates, log: RecordedRejections
 ) -> None:
     client = certificates.credentials(Role.CLIENT, "mallory")
 
     async def test() -> None:
-        async with sides(scheme, client) as (far, near):
+        async with endpoint_pair(scheme, client) as (far, near):
             told = await refused(near, scheme, certificates.credentials(), far.url)
             assert "peer certificate has a key usage that does not allow this purpose" in told
             assert await log.heard("does not allow this purpose")
@@ -273,13 +273,13 @@ def test_dialler_never_talks_to_a_port_that_shows_a_clients_certificate(
     in_trio(test)
 
 
-def test_plain_dialler_at_an_encrypted_port_is_refused_and_both_sides_know_why(
-    scheme: str, certificates: Certificates, log: Log
+def test_plaintext_client_on_a_tls_port_fails_with_a_reason_on_both_sides(
+    scheme: str, certificates: Certificates, log: RecordedRejections
 ) -> None:
     sound = certificates.credentials()
 
     async def test() -> None:
-        async with sides(scheme, sound) as (far, near):
+        async with endpoint_pair(scheme, sound) as (far, near):
             plain = PLAIN[scheme]
             url = far.url.replace(scheme, plain, 1)
             if scheme == "tls":
@@ -297,33 +297,33 @@ def test_plain_dialler_at_an_encrypted_port_is_refused_and_both_sides_know_why(
     in_trio(test)
 
 
-def test_port_of_a_cluster_that_is_upgraded_takes_both_and_knows_them_apart(
+def test_port_in_migration_mode_accepts_tls_and_plaintext(
     scheme: str, certificates: Certificates
 ) -> None:
     files = certificates.files(certificates.issue(Role.NODE, "1"))
     both = Credentials(replace(files, plain=True))
 
     async def test() -> None:
-        async with sides(scheme, both) as (far, near):
+        async with endpoint_pair(scheme, both) as (far, near):
             for way in (scheme, PLAIN[scheme]):
                 here = await near.dial(way, both, far.url.replace(scheme, way, 1))
                 here.send_nowait([b"over", way.encode()])
                 there = await far.next()
                 assert await far.frames(there, 2) == [b"over", way.encode()]
-                assert isinstance(there, Proven) is (way == scheme)
+                assert isinstance(there, Authenticated) is (way == scheme)
                 here.close()
                 there.close()
 
     in_trio(test)
 
 
-def test_encrypted_dialler_at_a_plain_port_is_refused_and_both_sides_know_why(
-    scheme: str, certificates: Certificates, log: Log
+def test_tls_client_on_a_plaintext_port_fails_with_a_reason_on_both_sides(
+    scheme: str, certificates: Certificates, log: RecordedRejections
 ) -> None:
     sound, plain = certificates.credentials(), PLAIN[scheme]
 
     async def test() -> None:
-        async with sides(plain, None) as (far, near):
+        async with endpoint_pair(plain, None) as (far, near):
             url = far.url.replace(plain, scheme, 1)
             assert "TLS" in await refused(near, scheme, sound, url)
             assert await log.heard("TLS connection to a plaintext port")
@@ -331,14 +331,17 @@ def test_encrypted_dialler_at_a_plain_port_is_refused_and_both_sides_know_why(
     in_trio(test)
 
 
-def test_half_a_handshake_holds_a_place_for_seconds_only(
-    scheme: str, certificates: Certificates, monkeypatch: pytest.MonkeyPatch, log: Log
+def test_incomplete_tls_handshake_times_out(
+    scheme: str,
+    certificates: Certificates,
+    monkeypatch: pytest.MonkeyPatch,
+    log: RecordedRejections,
 ) -> None:
     monkeypatch.setattr(accept_queue, "HANDSHAKE_TIMEOUT_S", 0.2)
     sound = certificates.credentials()
 
     async def test() -> None:
-        async with sides(scheme, sound) as (far, near):
+        async with endpoint_pair(scheme, sound) as (far, near):
             where = ("127.0.0.1", int(far.url.rpartition(":")[2]))
             with socket.create_connection(where) as silent, socket.create_connection(where) as half:
                 half.sendall(b"\x16\x03\x01\x02\x00\x01")
@@ -352,31 +355,31 @@ def test_half_a_handshake_holds_a_place_for_seconds_only(
     in_trio(test)
 
 
-def test_more_handshakes_than_there_are_places_end_the_oldest(
-    certificates: Certificates, monkeypatch: pytest.MonkeyPatch, log: Log
+def test_pending_handshake_limit_evicts_the_oldest(
+    certificates: Certificates, monkeypatch: pytest.MonkeyPatch, log: RecordedRejections
 ) -> None:
     monkeypatch.setattr(accept_queue, "PENDING_MAX", 3)
     sound = certificates.credentials()
 
     async def test() -> None:
-        async with sides("tls", sound) as (far, near):
+        async with endpoint_pair("tls", sound) as (far, near):
             where = ("127.0.0.1", int(far.url.rpartition(":")[2]))
             silent = [socket.create_connection(where) for _ in range(3)]
             here = await near.dial("tls", sound, far.url)
             assert await log.heard("too many pending handshakes")
             there = await far.next()
-            assert isinstance(there, Proven)
+            assert isinstance(there, Authenticated)
             for each in (*silent, here, there):
                 each.close()
 
     in_trio(test)
 
 
-def test_garbage_behind_the_handshake_ends_that_connection_only(certificates: Certificates) -> None:
+def test_corrupt_tls_record_closes_only_that_connection(certificates: Certificates) -> None:
     sound = certificates.credentials()
 
     async def test() -> None:
-        async with sides("tls", sound) as (far, near):
+        async with endpoint_pair("tls", sound) as (far, near):
             here: Any = await near.dial("tls", sound, far.url)
             there = await far.next()
             here.send_nowait([b"before"])
@@ -389,16 +392,16 @@ def test_garbage_behind_the_handshake_ends_that_connection_only(certificates: Ce
     in_trio(test)
 
 
-def test_frames_in_pieces_of_any_size_arrive_whole(certificates: Certificates) -> None:
+def test_frames_survive_fragmented_tls_records(certificates: Certificates) -> None:
     """TLS records can be split anywhere in transit; a partial one is buffered."""
     sound = certificates.credentials()
     frames = [bytes([number]) * size for number, size in enumerate((0, 1, 5_000, 20_000, 70_000))]
 
     async def test() -> None:
-        async with sides("tls", sound) as (far, near):
+        async with endpoint_pair("tls", sound) as (far, near):
             here: Any = await near.dial("tls", sound, far.url)
             there = await far.next()
-            sealed = here._session.seal(wrap(frames))
+            sealed = here._session.encrypt(encode_frames(frames))
             for start in range(0, len(sealed), 3_001):
                 here._sock.send(sealed[start : start + 3_001])
                 await trio.lowlevel.checkpoint()
@@ -409,7 +412,7 @@ def test_frames_in_pieces_of_any_size_arrive_whole(certificates: Certificates) -
     in_trio(test)
 
 
-def test_url_that_needs_certificates_without_any_says_where_they_are_named(scheme: str) -> None:
+def test_tls_url_without_credentials_explains_how_to_configure_them(scheme: str) -> None:
     async def listen() -> None:
         url = f"{scheme}://127.0.0.1:0"
         with Poller() as bell:
@@ -439,17 +442,17 @@ NODE_1 = Welcome(CLUSTER, 1, 101, 8)
         (Role.NODE, "2", Hello(CLUSTER, Kind.CLIENT), False),
     ],
 )
-def test_certificate_opens_only_what_it_speaks_for(
+def test_only_a_nodes_own_certificate_can_claim_its_id(
     scheme: str,
     certificates: Certificates,
-    log: Log,
+    log: RecordedRejections,
     role: Role,
     name: str,
     said: Hello,
     refused: bool,
 ) -> None:
     async def test() -> None:
-        async with sides(scheme, certificates.credentials()) as (far, near):
+        async with endpoint_pair(scheme, certificates.credentials()) as (far, near):
             here = await near.dial(scheme, certificates.credentials(role, name), far.url)
             there = await far.next()
             here.send_nowait([encode(said)])
@@ -467,11 +470,11 @@ def test_certificate_opens_only_what_it_speaks_for(
     in_trio(test)
 
 
-def test_node_that_answers_as_another_is_not_believed(
+def test_server_claiming_another_nodes_id_is_rejected(
     scheme: str, certificates: Certificates
 ) -> None:
     async def test() -> None:
-        async with sides(scheme, certificates.credentials(Role.NODE, "3")) as (far, near):
+        async with endpoint_pair(scheme, certificates.credentials(Role.NODE, "3")) as (far, near):
             here = await near.dial(scheme, certificates.credentials(), far.url)
             there = await far.next()
             there.send_nowait([encode(NODE_1)])
@@ -482,13 +485,16 @@ def test_node_that_answers_as_another_is_not_believed(
     in_trio(test)
 
 
-def test_proxy_may_answer_clients_for_a_node_and_nodes_never(
+def test_proxy_certificate_is_accepted_by_clients_but_not_by_nodes(
     scheme: str, certificates: Certificates
 ) -> None:
     alice = certificates.credentials(Role.CLIENT, "alice")
 
     async def test() -> None:
-        async with sides(scheme, certificates.credentials(Role.PROXY, "outside")) as (far, near):
+        async with endpoint_pair(scheme, certificates.credentials(Role.PROXY, "outside")) as (
+            far,
+            near,
+        ):
             here = await near.dial(scheme, alice, far.url)
             there = await far.next()
             there.send_nowait([encode(NODE_1)])
@@ -506,17 +512,17 @@ def test_proxy_may_answer_clients_for_a_node_and_nodes_never(
 def test_open_connection_ends_once_its_certificate_is_revoked(
     scheme: str, certificates: Certificates, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(credentials_module, "LOOK_INTERVAL_S", 0)
-    monkeypatch.setattr(tls_stream, "LOOK_INTERVAL_S", 0.01)
+    monkeypatch.setattr(credentials_module, "RELOAD_INTERVAL_S", 0)
+    monkeypatch.setattr(tls_stream, "CHECK_INTERVAL_S", 0.01)
     node = certificates.credentials()
     alice, bob = (certificates.credentials(Role.CLIENT, name) for name in ("alice", "bob"))
 
     async def test() -> None:
-        async with sides(scheme, node) as (far, near):
+        async with endpoint_pair(scheme, node) as (far, near):
             pairs = [
                 (await near.dial(scheme, who, far.url), await far.next()) for who in (alice, bob)
             ]
-            certificates.revoked.write_text(alice._tls.value.own["serialNumber"])
+            certificates.revoked.write_text(alice._tls.value.certificate["serialNumber"])
             told = str(await far.end(pairs[0][1]))
             assert "client alice" in told or "revoked" in told
             await near.end(pairs[0][0])
@@ -528,15 +534,18 @@ def test_open_connection_ends_once_its_certificate_is_revoked(
     in_trio(test)
 
 
-def test_address_whose_handshakes_failed_too_often_is_not_heard_until_some_are_forgiven(
-    scheme: str, certificates: Certificates, monkeypatch: pytest.MonkeyPatch, log: Log
+def test_address_with_many_failed_handshakes_is_temporarily_blocked(
+    scheme: str,
+    certificates: Certificates,
+    monkeypatch: pytest.MonkeyPatch,
+    log: RecordedRejections,
 ) -> None:
     monkeypatch.setattr(accept_queue, "FAILURES_MAX", 3)
     monkeypatch.setattr(accept_queue, "FAILURE_DECAY_PER_S", 0.0)
     sound = certificates.credentials()
 
     async def test() -> None:
-        async with sides(scheme, sound) as (far, near):
+        async with endpoint_pair(scheme, sound) as (far, near):
             where = ("127.0.0.1", int(far.url.rpartition(":")[2]))
             for _ in range(3):
                 stream = await trio.open_tcp_stream(*where)
@@ -557,8 +566,11 @@ def test_address_whose_handshakes_failed_too_often_is_not_heard_until_some_are_f
     in_trio(test)
 
 
-def test_address_with_failed_handshakes_has_its_unfinished_ones_counted_too(
-    scheme: str, certificates: Certificates, monkeypatch: pytest.MonkeyPatch, log: Log
+def test_pending_handshakes_count_toward_the_failure_limit_after_a_failure(
+    scheme: str,
+    certificates: Certificates,
+    monkeypatch: pytest.MonkeyPatch,
+    log: RecordedRejections,
 ) -> None:
     monkeypatch.setattr(accept_queue, "FAILURES_MAX", 3)
     monkeypatch.setattr(accept_queue, "FAILURE_DECAY_PER_S", 0.0)
@@ -566,7 +578,7 @@ def test_address_with_failed_handshakes_has_its_unfinished_ones_counted_too(
     sound = certificates.credentials()
 
     async def test() -> None:
-        async with sides(scheme, sound) as (far, near):
+        async with endpoint_pair(scheme, sound) as (far, near):
             where = ("127.0.0.1", int(far.url.rpartition(":")[2]))
             with socket.create_connection(where) as failing:
                 failing.sendall(b"nonsense")  # it arrives before the connection is accepted
@@ -579,14 +591,14 @@ def test_address_with_failed_handshakes_has_its_unfinished_ones_counted_too(
 
 
 @pytest.mark.parametrize(("seconds", "room"), [(1, 2), (50, 100), (55, 200), (95, 1000)])
-def test_address_at_the_limit_is_forgiven_slowly_at_first(seconds, room, monkeypatch) -> None:
+def test_handshake_failure_count_decays_slowly_at_first(seconds, room, monkeypatch) -> None:
     monkeypatch.setattr(trio, "current_time", lambda: 0.0)
-    failures = accept_queue._Failures()
+    failures = accept_queue._FailureCounter()
     for _ in range(accept_queue.FAILURES_MAX):
-        failures.note("crowd")
+        failures.record("crowd")
     monkeypatch.setattr(trio, "current_time", lambda: seconds)
-    assert not failures.are_too_many("crowd", room - 1)
-    assert failures.are_too_many("crowd", room)
+    assert not failures.is_over_limit("crowd", room - 1)
+    assert failures.is_over_limit("crowd", room)
 
 
 def test_client_sends_the_host_name_as_sni(scheme: str, certificates: Certificates) -> None:
@@ -594,7 +606,7 @@ def test_client_sends_the_host_name_as_sni(scheme: str, certificates: Certificat
     node.context(listening=True).sni_callback = lambda _tls, name, _context: requested.append(name)
 
     async def test() -> None:
-        async with sides(scheme, node) as (far, near):
+        async with endpoint_pair(scheme, node) as (far, near):
             for url in (far.url.replace("127.0.0.1", "localhost"), far.url):
                 for channel in (await near.dial(scheme, node, url), await far.next()):
                     channel.close()

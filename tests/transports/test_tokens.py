@@ -9,12 +9,19 @@ import pytest
 from paxos.core.errors import InvariantBroken
 from paxos.net.handshake import HandshakeRefused, Hello, Kind, decode_answer, encode
 from paxos.net.peer_identity import Role
-from paxos.security.credentials import Credentials, day, warning
+from paxos.security.credentials import Credentials, expiry_warning, format_date
 from paxos.security.token_credentials import TokenCredentials
-from paxos.security.tokens import frame_of, hash_of, new_token, shown_in
-from paxos.transport import Proven, TransportError
+from paxos.security.tokens import hash_of, new_token, parse_token_hash, token_frame
+from paxos.transport import Authenticated, TransportError
 from tests.security.certificates import CLUSTER, Certificates
-from tests.transports.test_tls_refusals import Log, Nobody, in_trio, refused, sides, still_serves
+from tests.transports.test_tls_refusals import (
+    NoCertificate,
+    RecordedRejections,
+    endpoint_pair,
+    in_trio,
+    refused,
+    still_serves,
+)
 from transports import rejection_log
 
 HELLO = encode(Hello(CLUSTER, Kind.CLIENT))
@@ -32,13 +39,13 @@ def scheme(request: pytest.FixtureRequest) -> str:
 
 
 @pytest.fixture(autouse=True)
-def log(monkeypatch: pytest.MonkeyPatch) -> Log:
-    log = Log()
-    monkeypatch.setattr(rejection_log, "_repeats", log)
+def log(monkeypatch: pytest.MonkeyPatch) -> RecordedRejections:
+    log = RecordedRejections()
+    monkeypatch.setattr(rejection_log, "_rate_limiter", log)
     return log
 
 
-def knowing(certificates: Certificates) -> Credentials:
+def node_with_token(certificates: Certificates) -> Credentials:
     """Return the credentials of a node that accepts a token for the client ci."""
     node = certificates.credentials()
     node.tokens = {hash_of(TOKEN): "ci"}
@@ -49,25 +56,25 @@ def bearer(certificates: Certificates, token: str = TOKEN) -> TokenCredentials:
     return TokenCredentials(certificates.files(Path("no certificate")), token)
 
 
-def test_token_is_random_and_its_hash_is_what_a_frame_shows() -> None:
+def test_tokens_are_random_and_token_frames_resolve_to_their_hash() -> None:
     assert new_token() != TOKEN
-    assert shown_in(frame_of(TOKEN)) == hash_of(TOKEN)
+    assert parse_token_hash(token_frame(TOKEN)) == hash_of(TOKEN)
     assert TOKEN not in hash_of(TOKEN)
-    assert shown_in(HELLO) == ""
+    assert parse_token_hash(HELLO) == ""
 
 
-def test_whoever_shows_a_token_is_its_name_until_it_is_revoked(
+def test_token_authenticates_its_client_until_revoked(
     scheme: str, certificates: Certificates
 ) -> None:
-    node = knowing(certificates)
+    node = node_with_token(certificates)
 
     async def test() -> None:
-        async with sides(scheme, node) as (far, near):
+        async with endpoint_pair(scheme, node) as (far, near):
             here = await near.dial(scheme, bearer(certificates), far.url)
             there = await far.next()
             here.send_nowait([HELLO, b"a"])
             assert await far.frames(there, 2) == [HELLO, b"a"], "the token is for nobody else"
-            assert isinstance(there, Proven)
+            assert isinstance(there, Authenticated)
             assert there.who.role is Role.CLIENT
             assert there.who.proved_name == f"ci\t{hash_of(TOKEN)}"
             node.tokens = {}
@@ -78,13 +85,13 @@ def test_whoever_shows_a_token_is_its_name_until_it_is_revoked(
     in_trio(test)
 
 
-def test_token_that_does_not_count_is_refused_and_others_get_through(
-    scheme: str, certificates: Certificates, log: Log
+def test_invalid_token_is_rejected_and_other_clients_still_connect(
+    scheme: str, certificates: Certificates, log: RecordedRejections
 ) -> None:
-    node = knowing(certificates)
+    node = node_with_token(certificates)
 
     async def test() -> None:
-        async with sides(scheme, node) as (far, near):
+        async with endpoint_pair(scheme, node) as (far, near):
             here = await near.dial(scheme, bearer(certificates, "guessed"), far.url)
             await far.next()
             here.send_nowait([HELLO])
@@ -97,11 +104,13 @@ def test_token_that_does_not_count_is_refused_and_others_get_through(
     in_trio(test)
 
 
-def test_token_speaks_for_no_node(scheme: str, certificates: Certificates, log: Log) -> None:
-    node = knowing(certificates)
+def test_token_cannot_authenticate_a_node(
+    scheme: str, certificates: Certificates, log: RecordedRejections
+) -> None:
+    node = node_with_token(certificates)
 
     async def test() -> None:
-        async with sides(scheme, node) as (far, near):
+        async with endpoint_pair(scheme, node) as (far, near):
             here = await near.dial(scheme, bearer(certificates), far.url)
             here.send_nowait([encode(Hello(CLUSTER, Kind.REPLICA, 2, 5, 7, 1))])
             await near.end(here)
@@ -110,14 +119,14 @@ def test_token_speaks_for_no_node(scheme: str, certificates: Certificates, log: 
     in_trio(test)
 
 
-def test_who_shows_neither_certificate_nor_token_is_refused_either_way(
-    scheme: str, certificates: Certificates, log: Log
+def test_client_without_certificate_or_token_is_rejected(
+    scheme: str, certificates: Certificates, log: RecordedRejections
 ) -> None:
-    node = knowing(certificates)
+    node = node_with_token(certificates)
 
     async def test() -> None:
-        async with sides(scheme, node) as (far, near):
-            nobody = Nobody(certificates.credentials())
+        async with endpoint_pair(scheme, node) as (far, near):
+            nobody = NoCertificate(certificates.credentials())
             here = await near.dial(scheme, nobody, far.url)
             here.send_nowait([HELLO])
             await near.end(here)
@@ -130,13 +139,13 @@ def test_who_shows_neither_certificate_nor_token_is_refused_either_way(
     in_trio(test)
 
 
-def test_token_is_not_shown_to_somebody_who_is_no_node(
+def test_token_is_not_sent_to_a_server_without_a_node_certificate(
     scheme: str, certificates: Certificates
 ) -> None:
     impostor = certificates.credentials(Role.CLIENT, "eve")
 
     async def test() -> None:
-        async with sides(scheme, impostor) as (far, near):
+        async with endpoint_pair(scheme, impostor) as (far, near):
             with pytest.raises(TransportError, match="does not allow this purpose"):
                 await near.dial(scheme, bearer(certificates), far.url)
             assert not any(far._came.values())
@@ -144,9 +153,9 @@ def test_token_is_not_shown_to_somebody_who_is_no_node(
     in_trio(test)
 
 
-def test_bearer_never_listens_and_has_no_certificate_that_ends(certificates: Certificates) -> None:
+def test_token_credentials_cannot_listen_and_do_not_expire(certificates: Certificates) -> None:
     shown = bearer(certificates)
     with pytest.raises(InvariantBroken):
         shown.context(listening=True)
-    assert warning(shown.own, 0.0) == ""
-    assert day(shown.own.ends) == "it is revoked"
+    assert expiry_warning(shown.own, 0.0) == ""
+    assert format_date(shown.own.ends) == "it is revoked"

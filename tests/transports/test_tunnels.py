@@ -30,7 +30,7 @@ async def echoed(listen: str, dial: str, named: Callable[[str], dict[str, Any]])
 
         def accept(channel: Channel) -> None:
             accepted.append(channel)
-            bell.ring(channel)
+            bell.wake(channel)
 
         async with trio.open_nursery() as nursery:
             async with transports.transport_for(listen).listen(listen, bell, accept) as url:
@@ -53,14 +53,14 @@ async def echoed(listen: str, dial: str, named: Callable[[str], dict[str, Any]])
 
 
 @pytest.mark.parametrize("scheme", ["tcp", "ws"])
-async def test_frames_go_through_the_proxy_that_is_named(scheme: str) -> None:
+async def test_frames_pass_through_the_configured_proxy(scheme: str) -> None:
     asked = await echoed(
         f"{scheme}://127.0.0.1:0", f"{scheme}://node-1.invalid:7001", lambda url: {"proxy": url}
     )
     assert asked == ["node-1.invalid:7001"]
 
 
-async def test_this_machine_is_dialled_directly() -> None:
+async def test_loopback_bypasses_the_proxy() -> None:
     with Poller() as bell:
         plain = transports.transport_for("tcp://127.0.0.1:0")
         async with (
@@ -83,7 +83,7 @@ async def test_this_machine_is_dialled_directly() -> None:
         (b"HTTP/1.1 200 OK\r\n\r\nmore", "unexpected data after the CONNECT response"),
     ],
 )
-async def test_proxy_that_refuses_is_named_without_its_password(answer: bytes, told: str) -> None:
+async def test_proxy_error_names_the_proxy_without_its_password(answer: bytes, told: str) -> None:
     url = "tcp://node-1.invalid:7001"
     (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
     places = {"node-1.invalid:7001": listener.socket.getsockname()[1]}
@@ -98,7 +98,7 @@ async def test_proxy_that_refuses_is_named_without_its_password(answer: bytes, t
     assert "correct" not in text
 
 
-async def test_proxy_that_wants_a_password_says_so() -> None:
+async def test_missing_or_wrong_proxy_credentials_are_reported() -> None:
     url = "tcp://node-1.invalid:7001"
     async with connect_proxy({}) as proxy:
         with Poller() as bell:
@@ -110,22 +110,22 @@ async def test_proxy_that_wants_a_password_says_so() -> None:
                     assert "wrong" not in str(caught.value)
 
 
-def test_proxy_is_shown_without_its_password() -> None:
+def test_proxy_repr_omits_the_password() -> None:
     proxy = parse_proxy("http://edge-7:correct%20horse@proxy.example")
-    assert proxy.where == Address("proxy.example", 3128)
+    assert proxy.endpoint == Address("proxy.example", 3128)
     assert proxy.login.encode() == LOGIN
     assert LOGIN.decode() not in repr(proxy)
 
 
 @pytest.mark.parametrize("text", ["https://u:secret@a:1", "http://u:secret@:1", "u:secret@a:b"])
-def test_proxy_that_makes_no_sense_is_refused_without_its_password(text: str) -> None:
+def test_invalid_proxy_url_error_omits_the_password(text: str) -> None:
     with pytest.raises(TransportError, match="connect_proxy is not the URL") as caught:
         transports.transport_for("tcp://a:1", proxy=text)
     assert "secret" not in str(caught.value)
 
 
 @pytest.mark.parametrize("host", ["b\xfccher.example", "no host"])
-async def test_host_that_no_proxy_can_be_asked_for_is_refused(host: str) -> None:
+async def test_invalid_host_name_is_not_sent_to_the_proxy(host: str) -> None:
     url = f"tcp://{host}:7001"
     with Poller() as bell:
         async with connect_proxy({}) as proxy, trio.open_nursery() as nursery:

@@ -43,7 +43,7 @@ class TestUnix(TransportSuite):
 
 
 @trio_test
-async def test_socket_of_a_killed_process_is_replaced_and_none_is_left(short_path):
+async def test_stale_socket_file_is_replaced_and_removed_on_close(short_path):
     with socket.socket(socket.AF_UNIX) as killed:
         killed.bind(f"{short_path}/s")
     await listen(f"unix://{short_path}/s")
@@ -56,7 +56,7 @@ async def test_socket_of_a_killed_process_is_replaced_and_none_is_left(short_pat
     ids=["file", "absent", "long"],
 )
 @trio_test
-async def test_path_that_cannot_be_a_socket_is_refused_and_left_as_it_is(short_path, name, said):
+async def test_invalid_socket_path_is_rejected_without_modifying_files(short_path, name, said):
     (short_path / "precious").write_text("kept")
     with pytest.raises(TransportError, match=said):
         await listen(f"unix://{short_path}/{name}")

@@ -21,12 +21,12 @@ from transports.websocket import WebSocketTransport
         ("TCP://127.0.0.1:7001", TcpTransport),
     ],
 )
-def test_url_of_a_known_scheme_finds_its_transport(url: str, kind: type) -> None:
+def test_url_scheme_selects_the_transport(url: str, kind: type) -> None:
     assert type(transport_for(url)) is kind
 
 
 @pytest.mark.parametrize("url", ["", "127.0.0.1:7001", "http://a:1", "ssl://a:1", "//a:1"])
-def test_url_of_another_scheme_is_refused_with_those_there_are(url: str) -> None:
+def test_unknown_scheme_error_lists_the_supported_ones(url: str) -> None:
     with pytest.raises(TransportError) as caught:
         transport_for(url)
     assert repr(url) in str(caught.value)
@@ -34,8 +34,8 @@ def test_url_of_another_scheme_is_refused_with_those_there_are(url: str) -> None
         assert scheme in str(caught.value)
 
 
-def test_scheme_that_was_registered_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(transports, "_makers", dict(transports._makers))
+def test_registered_scheme_selects_its_transport(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(transports, "_factories", dict(transports._factories))
     transports.register(lambda: TcpTransport(1_000), "carrier-pigeon", "semaphore")
     assert isinstance(transport_for("carrier-pigeon://loft"), TcpTransport)
     assert "semaphore" in transports.schemes()
@@ -49,7 +49,7 @@ def test_scheme_that_was_registered_is_found(monkeypatch: pytest.MonkeyPatch) ->
         ("tcp://Node-1.Example:0", "node-1.example", 0, "node-1.example:0"),
     ],
 )
-def test_address_of_a_sound_url_is_host_and_port(url: str, host: str, port: int, text: str) -> None:
+def test_valid_url_parses_to_host_and_port(url: str, host: str, port: int, text: str) -> None:
     assert address.parse(url, "tcp") == (host, port)
     assert str(address.parse(url, "tcp")) == text
 
@@ -71,7 +71,7 @@ def test_address_of_a_sound_url_is_host_and_port(url: str, host: str, port: int,
         "localhost:7001",
     ],
 )
-def test_address_of_an_unsound_url_is_refused_by_name(url: str) -> None:
+def test_invalid_url_error_quotes_the_url_and_an_example(url: str) -> None:
     with pytest.raises(TransportError) as caught:
         address.parse(url, "tcp")
     assert repr(url) in str(caught.value)

@@ -18,7 +18,7 @@ from hypothesis import strategies as st
 from paxos.net.poller import Poller
 from paxos.transport import Channel, ChannelClosed, FrameInvalid, TransportError
 from transports import websocket
-from transports.framing import wrap
+from transports.framing import encode_frames
 from transports.websocket import WebSocketTransport
 
 UPGRADE = (
@@ -43,7 +43,7 @@ class Listening:
 
     async def all(self, channel: Channel) -> tuple[list[bytes], ChannelClosed]:
         frames: list[bytes] = []
-        self.bell.ring(channel)
+        self.bell.wake(channel)
         while True:
             if channel in await self.bell.wait(math.inf):
                 try:
@@ -70,7 +70,7 @@ async def listening() -> AsyncGenerator[Listening, None]:
 
         def accept(channel: Channel) -> None:
             accepted.append(channel)
-            bell.ring(channel)
+            bell.wake(channel)
 
         async with WebSocketTransport(10_000).listen("ws://127.0.0.1:0", bell, accept) as url:
             yield Listening(bell, accepted, url)
@@ -115,7 +115,7 @@ async def _send_and_leave(port: int, data: bytes) -> None:
         UPGRADE + b"\x81\x82\x00\x00\x00\x00\xff\xff",  # text that is not UTF-8
     ],
 )
-def test_stranger_that_speaks_no_websocket_is_closed_and_others_are_served(data: bytes) -> None:
+def test_listener_keeps_serving_after_invalid_websocket_input(data: bytes) -> None:
     async def test(there: Listening) -> None:
         await _send_and_leave(there.port, data)
         await there.still_serves()
@@ -125,9 +125,7 @@ def test_stranger_that_speaks_no_websocket_is_closed_and_others_are_served(data:
 
 @settings(max_examples=25)
 @given(st.booleans(), st.binary(max_size=300))
-def test_stranger_with_arbitrary_bytes_never_stops_the_listener(
-    upgraded: bool, data: bytes
-) -> None:
+def test_arbitrary_bytes_never_stop_the_listener(upgraded: bool, data: bytes) -> None:
     async def test(there: Listening) -> None:
         await _send_and_leave(there.port, (UPGRADE if upgraded else b"") + data)
         await there.still_serves()
@@ -140,12 +138,12 @@ def test_stranger_with_arbitrary_bytes_never_stops_the_listener(
     [
         ("text", []),
         (b"\x01", []),
-        (wrap([b"sound"]) + b"\xc0", [b"sound"]),
-        (wrap([b"sound", b"x" * 10_001]), [b"sound"]),
+        (encode_frames([b"sound"]) + b"\xc0", [b"sound"]),
+        (encode_frames([b"sound", b"x" * 10_001]), [b"sound"]),
         (b"x" * 1_000_000, []),
     ],
 )
-def test_message_that_holds_no_frames_closes_its_channel_as_invalid(
+def test_invalid_message_closes_the_channel_with_frame_invalid(
     message: str | bytes, frames: list[bytes]
 ) -> None:
     async def test(there: Listening) -> None:
@@ -165,7 +163,7 @@ def test_message_that_holds_no_frames_closes_its_channel_as_invalid(
 
 
 @pytest.mark.slow
-def test_stranger_that_never_upgrades_is_closed_in_time(
+def test_connection_without_an_http_upgrade_times_out(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(websocket, "CONNECT_TIMEOUT_S", 0.05)
@@ -204,7 +202,7 @@ async def status_for(port: int, *headers: tuple[bytes, bytes]) -> int:
         (((b"Origin", b"https://Console.example"),), 101),
     ],
 )
-def test_web_page_is_let_in_only_where_its_origin_is_allowed(
+def test_origin_header_must_match_the_allowlist(
     headers: tuple[tuple[bytes, bytes], ...], status: int
 ) -> None:
     async def run() -> None:
@@ -220,7 +218,7 @@ def test_web_page_is_let_in_only_where_its_origin_is_allowed(
     trio.run(run)
 
 
-def test_web_page_is_refused_unless_the_configuration_names_its_origin() -> None:
+def test_browser_origins_are_rejected_by_default() -> None:
     async def test(there: Listening) -> None:
         assert await status_for(there.port, (b"Origin", b"https://console.example")) == 403
         assert not there.accepted
@@ -229,22 +227,20 @@ def test_web_page_is_refused_unless_the_configuration_names_its_origin() -> None
     in_trio(test)
 
 
-def test_dialling_what_speaks_http_only_says_so_without_waiting() -> None:
+def test_dialing_a_plain_http_server_fails_fast_with_its_status() -> None:
     start = time.monotonic()
-    text = refusal(b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n")
+    text = dial_error(b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n")
     assert "HTTP status 404" in text
     assert time.monotonic() - start < websocket.CONNECT_TIMEOUT_S / 2
 
 
 @pytest.mark.parametrize("answer", [b"\x00\x01\x02\r\n\r\n", b""])
-def test_dialling_what_speaks_no_http_is_given_up_in_time(
-    answer: bytes, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_dialing_a_non_http_server_fails(answer: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(websocket, "CONNECT_TIMEOUT_S", 0.2)
-    assert "cannot connect" in refusal(answer)
+    assert "cannot connect" in dial_error(answer)
 
 
-def refusal(answer: bytes) -> str:
+def dial_error(answer: bytes) -> str:
     """Dial something that gives this answer to everything; return the error's text."""
 
     async def serve(stream: trio.SocketStream) -> None:
@@ -268,7 +264,7 @@ def refusal(answer: bytes) -> str:
     return trio.run(run)
 
 
-def test_leaving_with_open_channels_takes_no_time_and_tells_the_other_side() -> None:
+def test_listener_shutdown_promptly_closes_open_channels() -> None:
     async def run() -> None:
         with trio.fail_after(10), Poller() as bell:
             async with trio.open_nursery() as nursery:
@@ -283,7 +279,7 @@ def test_leaving_with_open_channels_takes_no_time_and_tells_the_other_side() -> 
     trio.run(run)
 
 
-def test_close_with_a_peer_that_reads_nothing_ends_in_time(
+def test_close_times_out_if_the_peer_does_not_read(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(websocket, "CLOSE_TIMEOUT_S", 0.05)

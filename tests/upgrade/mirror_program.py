@@ -64,7 +64,8 @@ class Mirror:
 async def inspect_edge(cluster, url, prefix, last):
     """Wait until an edge has the key ``last``. Return its keys and the result of a digest check."""
     module = "digest_check" if find_spec("paxos.edge.digest_check") else "checking"
-    fault_of = resolve_name(f"paxos.edge.{module}:fault_of")
+    checks = resolve_name(f"paxos.edge.{module}")
+    find_mismatch = getattr(checks, "find_mismatch", None) or checks.fault_of
 
     async def moved(_revision):
         await trio.sleep(POLL_S)
@@ -76,7 +77,7 @@ async def inspect_edge(cluster, url, prefix, last):
             nursery.start_soon(mirror.follow, edge, prefix)
             await mirror.wait_until(lambda: last in mirror.keys)
             nursery.cancel_scope.cancel()
-        fault = await fault_of("config", [prefix], cluster, edge, moved)
+        fault = await find_mismatch("config", [prefix], cluster, edge, moved)
         return {"keys": contents(await edge.config.list(prefix)), "fault": fault}
 
 

@@ -38,7 +38,7 @@ WAIT_S = 60.0
 PAUSE_S = 0.01
 """Between one writer's writes. The load only detects loss, and leaves CPU for starting nodes."""
 
-LOOK_AGAIN_S = 0.05
+POLL_S = 0.05
 
 FEW_ENTRIES = 40
 """A snapshot every so many entries."""
@@ -46,7 +46,7 @@ FEW_ENTRIES = 40
 NEVER = 1_000_000
 """Entries that no test here writes."""
 
-CLIENT_BEFORE = """
+OLD_CLIENT_PROGRAM = """
 import sys
 
 import trio
@@ -119,7 +119,7 @@ class Load:
 
     async def _write_by_release_before(self, mine: Acknowledged) -> None:
         process = await trio.lowlevel.open_process(
-            [sys.executable, "-c", CLIENT_BEFORE, str(self._config), mine.key],
+            [sys.executable, "-c", OLD_CLIENT_PROGRAM, str(self._config), mine.key],
             env=release.environment(self._old),
             stdout=subprocess.PIPE,
         )
@@ -170,7 +170,7 @@ class Load:
 
 
 @dataclass
-class Rolling:
+class MixedCluster:
     """The processes of one cluster.
 
     Attributes:
@@ -226,7 +226,7 @@ class Rolling:
                 seen = await self.statuses()
                 if holds(seen):
                     return
-                await pause(LOOK_AGAIN_S)
+                await pause(POLL_S)
         raise AssertionError(f"after {WAIT_S:g} s still not: {what}; {seen}")
 
     def log(self, node: int) -> str:
@@ -287,9 +287,9 @@ async def pause(seconds: float) -> None:
         await trio.sleep_forever()
 
 
-async def raise_feature(rolling: Rolling) -> None:
+async def raise_feature(rolling: MixedCluster) -> None:
     """Raise the feature level to the highest that this release supports."""
-    latest = (await rolling.client.governing()).configuration
+    latest = (await rolling.client.latest_configuration()).configuration
     wanted = replace(latest, version=latest.version + 1, feature=FEATURE)
     await rolling.client.reconfigure(wanted)
 
@@ -302,7 +302,7 @@ def compacted(seen: dict[int, Fields]) -> bool:
     )
 
 
-def found_by_release_before(
+def bootstrap_with_old_release(
     tmp_path: Path,
     old: Path,
     storage: str,
@@ -311,7 +311,7 @@ def found_by_release_before(
     entries: int = FEW_ENTRIES,
     secure: bool = False,
     machines: Sequence[str] = (),
-) -> Rolling:
+) -> MixedCluster:
     """Bootstrap a three-node cluster with an older release.
 
     Args:
@@ -329,7 +329,7 @@ def found_by_release_before(
     arguments += [f"--machine={each}" for each in machines]
     made = release.run(old, [*arguments, "--base-port", str(free_base_port(3))])
     assert made.returncode == 0, made.stderr.decode()
-    rolling = Rolling(old, directory / "cluster.toml", tmp_path)
+    rolling = MixedCluster(old, directory / "cluster.toml", tmp_path)
     text = rolling.config.read_text()
     assert f"\nfeature = {max(feature, 2)}\n" in text
     if feature == 1:
@@ -342,7 +342,7 @@ def found_by_release_before(
 
 
 @asynccontextmanager
-async def running(rolling: Rolling, nodes: Iterable[int]) -> AsyncIterator[Rolling]:
+async def running(rolling: MixedCluster, nodes: Iterable[int]) -> AsyncIterator[MixedCluster]:
     """Start nodes, and a load of this release's client on the whole cluster."""
     async with (
         replica_processes(rolling.command_for, rolling.logs) as rolling.processes,

@@ -16,9 +16,9 @@ from tests.upgrade.rolling import (
     NEVER,
     NODES,
     WAIT_S,
-    Rolling,
+    MixedCluster,
+    bootstrap_with_old_release,
     compacted,
-    found_by_release_before,
     raise_feature,
     running,
 )
@@ -26,11 +26,11 @@ from tests.upgrade.rolling import (
 pytestmark = [pytest.mark.processes, pytest.mark.slow]
 
 
-START_WHAT_WROTE_IT = "start the version that wrote it"
+DOWNGRADE_ERROR = "start the version that wrote it"
 """The older release's error text."""
 
 
-KEPT_OUT = f"but the cluster requires level {FEATURE}: upgrade it"
+FEATURE_LEVEL_ERROR = f"but the cluster requires level {FEATURE}: upgrade it"
 """The error that this release sends to an older peer."""
 
 
@@ -43,7 +43,7 @@ def fingerprint(directory: Path) -> dict[str, str]:
     }
 
 
-async def start_release_before(rolling: Rolling, node: int) -> str:
+async def start_old_release(rolling: MixedCluster, node: int) -> str:
     """Restart a node with the older release, and return its startup error."""
     assert await rolling.processes.stop(node) == 0
     directory = rolling.config.parent / f"node-{node}"
@@ -57,13 +57,13 @@ async def start_release_before(rolling: Rolling, node: int) -> str:
     return str(caught.value)
 
 
-async def outlast(rolling: Rolling, node: int) -> None:
+async def assert_old_release_is_rejected(rolling: MixedCluster, node: int) -> None:
     """Run the older release on a log from before the upgrade, and check that peers reject it."""
     rolling.new.remove(node)
     await rolling.processes.start(node)
     # The accepting side rejects it; the dialing side logs the same reason.
     with trio.fail_after(WAIT_S):
-        while not any(KEPT_OUT in rolling.log(each) for each in NODES):
+        while not any(FEATURE_LEVEL_ERROR in rolling.log(each) for each in NODES):
             await rolling.step(10)
     # A peer that dials it is connected briefly, until it has read the handshake response.
     with trio.fail_after(WAIT_S):
@@ -77,11 +77,11 @@ async def outlast(rolling: Rolling, node: int) -> None:
 
 @pytest.mark.parametrize("storage", release.STORAGES)
 @pytest.mark.parametrize("has_compacted", [False, True], ids=["a change", "a compacted log"])
-def test_release_before_started_on_what_it_does_not_know_refuses_and_loses_nothing(
+def test_old_release_refuses_an_upgraded_directory_without_modifying_it(
     tmp_path: Path, release_before: Path, storage: str, has_compacted: bool
 ) -> None:
     entries = FEW_ENTRIES if has_compacted else NEVER
-    rolling = found_by_release_before(tmp_path, release_before, storage, entries=entries)
+    rolling = bootstrap_with_old_release(tmp_path, release_before, storage, entries=entries)
     rolling.new.update(NODES)
 
     async def downgrade() -> None:
@@ -92,17 +92,17 @@ def test_release_before_started_on_what_it_does_not_know_refuses_and_loses_nothi
             await rolling.wait_raised()
             if has_compacted:
                 await rolling.wait_statuses(compacted, "all nodes have compacted")
-            assert START_WHAT_WROTE_IT in await start_release_before(rolling, 2)
+            assert DOWNGRADE_ERROR in await start_old_release(rolling, 2)
             await rolling.step()
             await rolling.end_load()
 
     trio.run(downgrade)
 
 
-def test_release_before_started_on_a_log_that_it_knows_is_kept_out_by_the_others(
+def test_old_release_with_a_pre_upgrade_log_is_rejected_by_peers(
     tmp_path: Path, release_before: Path
 ) -> None:
-    rolling = found_by_release_before(tmp_path, release_before, "segments")
+    rolling = bootstrap_with_old_release(tmp_path, release_before, "segments")
     rolling.new.update(NODES)
 
     async def downgrade() -> None:
@@ -112,7 +112,7 @@ def test_release_before_started_on_a_log_that_it_knows_is_kept_out_by_the_others
             await rolling.step()
             assert await rolling.processes.stop(away) == 0
             await raise_feature(rolling)
-            await outlast(rolling, away)
+            await assert_old_release_is_rejected(rolling, away)
             await rolling.wait_raised()
             await rolling.end_load()
 

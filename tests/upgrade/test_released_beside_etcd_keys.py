@@ -23,7 +23,7 @@ from statemachines.edge_config.kv.client import KvClient
 from statemachines.edge_config.kv.types import DeleteRange, Put, Txn
 from tests.golden import release
 from tests.upgrade import mirror_program
-from tests.upgrade.rolling import NODES, WAIT_S, found_by_release_before, in_release
+from tests.upgrade.rolling import NODES, WAIT_S, bootstrap_with_old_release, in_release
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow]
 
@@ -31,7 +31,14 @@ SCOPE = "site/"
 FOLLOWING, LATE = 1, 2
 """An edge that runs from the start, and one that bootstraps afterwards."""
 
-UNNAMEABLE = [b"site//a", b"site/dir/", b"site/\x00", b"site/\n\xff", b"/site/a", SCOPE.encode()]
+ETCD_ONLY_KEYS = [
+    b"site//a",
+    b"site/dir/",
+    b"site/\x00",
+    b"site/\n\xff",
+    b"/site/a",
+    SCOPE.encode(),
+]
 LARGE = b"x" * (3 * 2**19 - 100)
 
 
@@ -63,7 +70,9 @@ class Released:
         client_logs.mkdir()
         edge_logs.mkdir()
         async with (
-            replica_processes(self._client_command, client_logs, asked=True) as self.clients,
+            replica_processes(
+                self._client_command, client_logs, accepts_requests=True
+            ) as self.clients,
             replica_processes(self._edge_command, edge_logs) as self.edges,
         ):
             await self.clients.start(1)
@@ -73,18 +82,18 @@ class Released:
         self._urls[edge] = (await self.edges.start(edge))["listen"]
         return self._urls[edge]
 
-    async def ask(self, **question: object) -> dict[str, Any]:
-        answer = await self.clients.ask(1, question)
+    async def enqueue(self, **question: object) -> dict[str, Any]:
+        answer = await self.clients.enqueue(1, question)
         logs = [self.clients.log_tail(1), *map(self.edges.log_tail, self.edges.running)]
         assert answer is not None, "\n".join(logs)
         return answer
 
     async def check(self, expected: dict[str, list[object]], last: str) -> int:
         """Compare every copy with ``expected``. Return how often the watcher had to list."""
-        seen = await self.ask(last=last)
+        seen = await self.enqueue(last=last)
         assert settings(seen["listed"]) == settings(seen["watched"]) == expected
         for url in self._urls.values():
-            copy = await self.ask(edge=url, last=last)
+            copy = await self.enqueue(edge=url, last=last)
             assert (settings(copy["keys"]), copy["fault"]) == (expected, "")
         return int(seen["listings"])
 
@@ -94,7 +103,7 @@ def settings(keys: dict[str, list[object]]) -> dict[str, list[object]]:
 
 
 @pytest.mark.parametrize("recorded", [release.V0_3, release.V0_5], ids=lambda each: each.version)
-def test_released_clients_and_edges_keep_working_beside_etcd_clients(
+def test_released_clients_and_edges_keep_working_with_etcd_keys(
     tmp_path: Path, unpacked: Callable[[release.Release], Path], recorded: release.Release
 ) -> None:
     port = str(free_base_port(1))
@@ -123,7 +132,7 @@ def test_released_clients_and_edges_keep_working_beside_etcd_clients(
         assert await released.check(expected, "site/first") == 1
 
         # Whole pages of unnameable keys, with the page boundaries among them.
-        await put_many(kv, [*UNNAMEABLE, *(b"site/hidden/\x01%d" % n for n in range(2500))])
+        await put_many(kv, [*ETCD_ONLY_KEYS, *(b"site/hidden/\x01%d" % n for n in range(2500))])
         mixed = await kv.txn(Txn((), [Put(b"site/a/", b"v"), Put(b"site/mixed", b"v")], ()))
         expected["site/mixed"] = [mixed.revision, mirror_program.fingerprint(b"v")]
         assert await released.check(expected, await put(kv, "site/unnameable")) == 1
@@ -133,14 +142,14 @@ def test_released_clients_and_edges_keep_working_beside_etcd_clients(
         for lease in chosen:
             await kv.grant(3600, lease)
             await put(kv, f"site/leased/{lease}", lease=lease)
-        assert (await released.ask(lock="it"))["lease"] not in chosen
+        assert (await released.enqueue(lock="it"))["lease"] not in chosen
         await kv.revoke(-5)
         del expected["site/leased/-5"]
         assert await released.check(expected, await put(kv, "site/chosen")) == 1
 
         for number in range(3):
             large = await put(kv, f"site/large/{number}", LARGE)
-        assert (await released.ask(get=large))[large] == expected[large]
+        assert (await released.enqueue(get=large))[large] == expected[large]
         await released.check(expected, await put(kv, "site/large-values"))
 
         # A small request can make one revision of 4.5 MiB.
@@ -170,11 +179,11 @@ def test_released_clients_and_edges_keep_working_beside_etcd_clients(
             expected[change.key] = [change.revision, mirror_program.fingerprint("v")]
             break
         await released.check(expected, await put(kv, "site/last"))
-        assert [released.edges.ended(edge) for edge in (FOLLOWING, LATE)] == [None, None]
+        assert [released.edges.exit_status(edge) for edge in (FOLLOWING, LATE)] == [None, None]
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(client.meet, "together", 2)
-            await released.ask(barrier="together", size=2)
+            await released.enqueue(barrier="together", size=2)
 
     async def main() -> None:
         async with replica_processes(serve_command(config), tmp_path) as nodes:
@@ -187,10 +196,10 @@ def test_released_clients_and_edges_keep_working_beside_etcd_clients(
     trio.run(main)
 
 
-def test_watch_that_started_at_a_cluster_of_0_5_0_reports_any_key_after_the_upgrade(
+def test_watch_started_on_0_5_reports_etcd_keys_after_the_upgrade(
     tmp_path: Path, unpacked: Callable[[release.Release], Path]
 ) -> None:
-    rolling = found_by_release_before(tmp_path, unpacked(release.V0_5), "segments", feature=6)
+    rolling = bootstrap_with_old_release(tmp_path, unpacked(release.V0_5), "segments", feature=6)
     seen: list[str] = []
 
     async def watch(client: Any) -> None:

@@ -58,7 +58,7 @@ def api():
     return report_of(public_api, None)
 
 
-def takes(name, before):
+def is_compatible(name, before):
     try:
         now = surface.arguments(resolve_name(name))
     except AttributeError:
@@ -77,7 +77,7 @@ def accepts(now, before):
 
 @pytest.mark.slow
 @pytest.mark.processes
-def test_functions_of_the_release_take_what_they_took(released):
+def test_released_function_signatures_remain_compatible(released):
     assert "paxos:Client.submit" in released["functions"]
     # Programs get clients and nodes from functions, so their constructors are private.
     private = (
@@ -86,13 +86,13 @@ def test_functions_of_the_release_take_what_they_took(released):
         "paxos.runtime.client:Client.__init__",
     )
     public = {name: had for name, had in released["functions"].items() if name not in private}
-    assert [name for name, had in public.items() if not takes(name, had)] == []
+    assert [name for name, had in public.items() if not is_compatible(name, had)] == []
 
 
 @pytest.mark.slow
 @pytest.mark.processes
 @each_release(release.SINCE_0_3)
-def test_public_api_of_the_release_has_its_names_and_takes_what_it_took(unpacked, recorded, api):
+def test_released_public_api_keeps_its_names_and_signatures(unpacked, recorded, api):
     before = report_of(public_api, release.environment(unpacked(recorded)))
     assert {
         "paxos.edge.site:open_edge",
@@ -110,7 +110,7 @@ def test_public_api_of_the_release_has_its_names_and_takes_what_it_took(unpacked
 @pytest.mark.slow
 @pytest.mark.processes
 @each_release(release.RELEASES)
-def test_commands_of_the_release_have_the_flags_that_they_had(unpacked, recorded):
+def test_released_commands_keep_their_flags(unpacked, recorded):
     released = report_of(surface, release.environment(unpacked(recorded)))
     assert "paxos config put --if-value" in released["commands"]
     handed_on = surface.words("jepsen_like mutants", mutants_command)
@@ -130,7 +130,7 @@ def test_command_reads_the_cluster_file_that_the_environment_names(tmp_path, nam
     assert "named.toml: cannot be read" in done.stderr
 
 
-def test_history_in_a_format_of_ones_own_is_read_by_its_parser(tmp_path):
+def test_history_can_be_read_with_a_custom_parser(tmp_path):
     def parse(line):
         if line.startswith("#"):
             return None
@@ -145,7 +145,7 @@ def test_history_in_a_format_of_ones_own_is_read_by_its_parser(tmp_path):
         history.read_lines(path, parse, process_reused=False)
 
 
-def test_administrator_without_a_client_hands_over_changes_members_and_fetches_a_snapshot():
+def test_service_admin_functions_transfer_leader_reconfigure_and_snapshot():
     async def administer():
         async with paxos.open_local({"config": EdgeConfig}) as client:
             await client.config.put("site-7/model", "people-v5")

@@ -50,7 +50,7 @@ def programs():
 
 
 @pytest.mark.parametrize(("recorded", "example"), list(programs()))
-def test_example_of_the_release_ends_well_unchanged(recorded, example, tmp_path):
+def test_released_example_runs_unchanged(recorded, example, tmp_path):
     release.extract(recorded.examples, tmp_path)
     if example.endswith(".sh"):
         command = ["bash", example, "tcp", str(free_base_port(3))]
@@ -82,17 +82,17 @@ def released_web_examples(tmp_path, monkeypatch):
 @pytest.mark.parametrize("framework", ["fastapi", "flask"])
 def test_web_application_of_the_release_serves_unchanged(framework, tmp_path, monkeypatch):
     machines = {"config": "statemachines.edge_config:EdgeConfig"}
-    made = cluster.found(
+    made = cluster.bootstrap_cluster(
         tmp_path / "cluster", replicas=1, machines=machines, base_port=free_base_port(1)
     )
     with paxos.blocking.open_node(made, 1):
-        web.test_web_application_reads_and_writes_settings_and_sees_who_was_faster(
+        web.test_web_application_reads_and_writes_settings_and_detects_conflicts(
             framework, getattr(web, f"{framework}_served"), made.path, monkeypatch
         )
 
 
 @pytest.mark.usefixtures("released_web_examples")
 def test_web_application_of_the_release_embeds_a_replica_unchanged(tmp_path, monkeypatch):
-    web.test_web_applications_with_replicas_inside_need_nothing_else(
+    web.test_web_applications_with_embedded_replicas_share_state(
         tmp_path, monkeypatch, has_health=False
     )

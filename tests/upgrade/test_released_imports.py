@@ -44,12 +44,12 @@ MODULES = {
 }
 
 
-def test_public_names_of_the_release_are_all_there() -> None:
+def test_released_public_names_are_still_exported() -> None:
     assert set(PUBLIC.split()) <= set(paxos.__all__)
     assert all(getattr(paxos, name) is not None for name in PUBLIC.split())
 
 
 @pytest.mark.parametrize("module", MODULES)
-def test_import_paths_of_the_release_still_lead_to_their_names(module: str) -> None:
+def test_released_import_paths_still_resolve(module: str) -> None:
     found = import_module(module)
     assert [name for name in MODULES[module].split() if not hasattr(found, name)] == []

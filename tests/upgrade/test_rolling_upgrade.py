@@ -8,7 +8,13 @@ import pytest
 import trio
 
 from paxos.client.admin.requests import AdminRefused
-from tests.upgrade.rolling import NODES, compacted, found_by_release_before, raise_feature, running
+from tests.upgrade.rolling import (
+    NODES,
+    bootstrap_with_old_release,
+    compacted,
+    raise_feature,
+    running,
+)
 
 pytestmark = pytest.mark.processes
 
@@ -22,10 +28,10 @@ pytestmark = pytest.mark.processes
         pytest.param(2, "sqlite", marks=pytest.mark.slow),
     ],
 )
-def test_cluster_rolled_from_the_release_before_serves_throughout_and_is_raised_at_the_end(
+def test_rolling_upgrade_serves_throughout_and_then_raises_the_feature_level(
     tmp_path: Path, release_before: Path, feature: int, storage: str
 ) -> None:
-    rolling = found_by_release_before(tmp_path, release_before, storage, feature=feature)
+    rolling = bootstrap_with_old_release(tmp_path, release_before, storage, feature=feature)
 
     async def roll() -> None:
         async with running(rolling, NODES):

@@ -21,9 +21,9 @@ from tests.upgrade import client_program
 from tests.upgrade.rolling import (
     NODES,
     WAIT_S,
-    Rolling,
+    MixedCluster,
+    bootstrap_with_old_release,
     compacted,
-    found_by_release_before,
     in_release,
     running,
 )
@@ -53,7 +53,7 @@ class Deployment:
     clients: ReplicaProcesses
     edges: ReplicaProcesses
 
-    def __init__(self, rolling: Rolling) -> None:
+    def __init__(self, rolling: MixedCluster) -> None:
         self.rolling = rolling
         self.new_edges: set[int] = set()
         self.acknowledged: dict[int, list[bytes]] = {edge: [] for edge in EDGES}
@@ -93,7 +93,9 @@ class Deployment:
         client_logs.mkdir()
         edge_logs.mkdir()
         async with (
-            replica_processes(self._client_command, client_logs, asked=True) as self.clients,
+            replica_processes(
+                self._client_command, client_logs, accepts_requests=True
+            ) as self.clients,
             replica_processes(self._edge_command, edge_logs) as self.edges,
             trio.open_nursery() as nursery,
         ):
@@ -122,9 +124,9 @@ class Deployment:
         assert all(isinstance(outcome, paxos.Done) for outcome in outcomes), outcomes
         self.acknowledged[edge] += values
 
-    async def ask(self, client: int, **question: object) -> dict[str, object]:
+    async def enqueue(self, client: int, **question: object) -> dict[str, object]:
         with trio.fail_after(WAIT_S):
-            answer = await self.clients.ask(client, question)
+            answer = await self.clients.enqueue(client, question)
         assert answer is not None, self.clients.log_tail(client)
         return answer
 
@@ -135,11 +137,11 @@ class Deployment:
         await self.write_at_edge(OLD_EDGE, [b"%d" % (count + each) for each in range(5)])
         await self.rolling.step()
         for worker in (OLD_WORKER, NEW_WORKER) * 2:
-            await self.ask(worker)
-        assert (await self.ask(HOLDER))["held"]
+            await self.enqueue(worker)
+        assert (await self.enqueue(HOLDER))["held"]
         for processes in (self.rolling.processes, self.edges):
             for each in processes.running:
-                assert processes.ended(each) is None, processes.log_tail(each)
+                assert processes.exit_status(each) is None, processes.log_tail(each)
 
     async def wait_uploaded(self) -> None:
         """Wait until both edges have uploaded a final write, and compare all that arrived."""
@@ -163,7 +165,7 @@ def test_rolling_upgrade_loses_nothing_repeats_nothing_and_keeps_a_lock(
     storage: str,
 ) -> None:
     old_feature = recorded.features[-1]
-    rolling = found_by_release_before(
+    rolling = bootstrap_with_old_release(
         tmp_path, unpacked(recorded), storage, feature=old_feature, entries=200, secure=True
     )
     deployment = Deployment(rolling)
@@ -195,11 +197,11 @@ def test_rolling_upgrade_loses_nothing_repeats_nothing_and_keeps_a_lock(
         await deployment.start_edge(UPGRADED_EDGE)
 
     async def raise_feature() -> None:
-        assert (await rolling.client.governing()).configuration.feature == old_feature
+        assert (await rolling.client.latest_configuration()).configuration.feature == old_feature
         await rolling.leader()
         await trio.run_process(release.command("upgrade", "--config", str(rolling.config)))
         await rolling.wait_raised()
-        assert (await rolling.client.governing()).configuration.feature == FEATURE
+        assert (await rolling.client.latest_configuration()).configuration.feature == FEATURE
         # The lock outlives its lease only if the old client can renew it at the new feature level.
         expiry = trio.current_time() + client_program.LEASE_S
         leader = await rolling.leader()
@@ -212,7 +214,7 @@ def test_rolling_upgrade_loses_nothing_repeats_nothing_and_keeps_a_lock(
         async with running(rolling, NODES):
             await rolling.leader()
             async with deployment.started():
-                token = (await deployment.ask(HOLDER))["token"]
+                token = (await deployment.enqueue(HOLDER))["token"]
                 await deployment.write_at_edge(UPGRADED_EDGE, EQUAL_WRITES)
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(contend)
@@ -223,7 +225,7 @@ def test_rolling_upgrade_loses_nothing_repeats_nothing_and_keeps_a_lock(
                     await deployment.wait_uploaded()
                     await deployment.step()
                     assert contender_tokens == []
-                    last = await deployment.ask(HOLDER, release=True)
+                    last = await deployment.enqueue(HOLDER, release=True)
                     assert (last["held"], last["token"]) == (True, token)
                     nursery.cancel_scope.deadline = trio.current_time() + WAIT_S
                 (next_token,) = contender_tokens

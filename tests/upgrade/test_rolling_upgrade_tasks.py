@@ -17,7 +17,7 @@ from statemachines.task_log.requests import task_spec
 from statemachines.task_log.responses import SchedulerUnavailable
 from statemachines.worker.pipelines import wait_result
 from tests.golden import release
-from tests.upgrade.rolling import NODES, WAIT_S, found_by_release_before, raise_feature, running
+from tests.upgrade.rolling import NODES, WAIT_S, bootstrap_with_old_release, raise_feature, running
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow]
 
@@ -48,11 +48,11 @@ def double(number: int = 0) -> int:
     return 2 * number
 
 
-def test_upgrade_with_queued_and_claimed_tasks_and_old_workers_gives_each_one_result(
+def test_rolling_upgrade_completes_queued_and_claimed_tasks_exactly_once(
     tmp_path: Path, unpacked: Callable[[release.Release], Path]
 ) -> None:
     old = unpacked(release.V0_6)
-    rolling = found_by_release_before(tmp_path, old, "segments", feature=7)
+    rolling = bootstrap_with_old_release(tmp_path, old, "segments", feature=7)
     start_workers = partial(
         trio.run_process,
         [sys.executable, "-c", OLD_WORKERS, str(rolling.config)],

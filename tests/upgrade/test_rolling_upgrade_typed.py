@@ -11,7 +11,7 @@ from paxos import typed
 from paxos.testing.replay import check_replay
 from tests.golden import inventory, release
 from tests.upgrade import inventory_v2
-from tests.upgrade.rolling import NODES, PAUSE_S, WAIT_S, found_by_release_before, pause, running
+from tests.upgrade.rolling import NODES, PAUSE_S, WAIT_S, bootstrap_with_old_release, pause, running
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow]
 
@@ -44,7 +44,7 @@ class Deliveries:
 def test_typed_machine_keeps_every_write_through_both_upgrades(
     tmp_path, unpacked, recorded, storage
 ):
-    rolling = found_by_release_before(
+    rolling = bootstrap_with_old_release(
         tmp_path,
         unpacked(recorded),
         storage,

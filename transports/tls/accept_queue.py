@@ -21,12 +21,12 @@ from typing import TYPE_CHECKING
 import trio
 
 from paxos.net.connection_quota import ConnectionQuota, host_of
-from paxos.transport import Unproven
+from paxos.transport import AuthenticationFailed
 from transports import address
-from transports.framing import SPEAKS_TLS
-from transports.isolation import isolated
-from transports.rejection_log import note_refusal
-from transports.tcp import Accepting
+from transports.framing import UNEXPECTED_TLS
+from transports.isolation import isolate_errors
+from transports.rejection_log import log_rejection
+from transports.tcp import SocketAcceptor
 from transports.tls.session import FIRST_BYTE, HANDSHAKE_TIMEOUT_S, NOT_TLS, Session
 
 if TYPE_CHECKING:
@@ -53,7 +53,7 @@ An address that stays at the limit may start one handshake each time its count d
 normal decay rate, those handshakes would increase the latency of other clients.
 """
 
-CROWDED_PAUSE_S = 0.02
+THROTTLE_PAUSE_S = 0.02
 """Pause between accepts while an address is rate limited, so that rejections are batched."""
 
 READ_BYTES = 64 * 1024
@@ -65,24 +65,26 @@ class AcceptQueue:
 
     Args:
         credentials: The TLS credentials, or None for a plaintext port.
-        answer: The bytes sent to a TLS client on a plaintext port, or vice versa.
-        welcome: Takes over an accepted connection. It is passed the stream, the TLS session (None
+        rejection: The bytes sent to a TLS client on a plaintext port, or vice versa.
+        on_accept: Takes over an accepted connection. It is passed the stream, the TLS session (None
             for plaintext), and a function that releases the connection's queue slot.
     """
 
     def __init__(
         self,
         credentials: Credentials | None,
-        answer: bytes,
-        welcome: Callable[[trio.SocketStream, Session | None, Callable[[], None]], Awaitable[None]],
+        rejection: bytes,
+        on_accept: Callable[
+            [trio.SocketStream, Session | None, Callable[[], None]], Awaitable[None]
+        ],
     ) -> None:
         self._credentials = credentials
-        self._answer = answer
-        self._welcome = welcome
-        self._places = ConnectionQuota[trio.CancelScope](PENDING_MAX)
-        self._turns = _Turns()
-        self._failures = _Failures()
-        self._is_crowded = False
+        self._rejection = rejection
+        self._on_accept = on_accept
+        self._quota = ConnectionQuota[trio.CancelScope](PENDING_MAX)
+        self._handshake_lock = _RoundRobinLock()
+        self._failures = _FailureCounter()
+        self._is_throttling = False
 
     @asynccontextmanager
     async def open(self, listener: socket.socket) -> AsyncIterator[None]:
@@ -91,99 +93,102 @@ class AcceptQueue:
         async def listen() -> None:
             while True:
                 await trio.lowlevel.wait_readable(listener)
-                self._is_crowded = False
-                accepting.take_all()
-                if self._is_crowded:
-                    await trio.sleep(CROWDED_PAUSE_S)
+                self._is_throttling = False
+                acceptor.accept_pending()
+                if self._is_throttling:
+                    await trio.sleep(THROTTLE_PAUSE_S)
 
-        with listener, Accepting(listener, lambda sock: self._take(sock, nursery)) as accepting:
+        with (
+            listener,
+            SocketAcceptor(listener, lambda sock: self._admit(sock, nursery)) as acceptor,
+        ):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(listen)
                 yield
                 nursery.cancel_scope.cancel()
 
-    def _take(self, sock: socket.socket, nursery: trio.Nursery) -> None:
+    def _admit(self, sock: socket.socket, nursery: trio.Nursery) -> None:
         sock.setblocking(False)
-        remote = address.remote_of(sock)
+        remote = address.remote_address(sock)
         host = host_of(remote)
-        why = ""
-        if self._failures.are_too_many(host, self._places.held_by(host)):
-            self._is_crowded = True
-            why = "too many failed handshakes from this address"
+        reason = ""
+        if self._failures.is_over_limit(host, self._quota.group_size(host)):
+            self._is_throttling = True
+            reason = "too many failed handshakes from this address"
         elif _is_unknown_protocol(sock):
-            self._failures.note(host)
-            why = "unrecognized protocol"
-        if why:
-            note_refusal(remote, why)
+            self._failures.record(host)
+            reason = "unrecognized protocol"
+        if reason:
+            log_rejection(remote, reason)
             sock.close()
             return
         scope = trio.CancelScope()
-        leaving = self._places.take(scope, host)
-        if leaving is not None:
-            leaving.cancel()
+        evicted = self._quota.acquire(scope, host)
+        if evicted is not None:
+            evicted.cancel()
         stream = trio.SocketStream(trio.socket.from_stdlib_socket(sock))
-        nursery.start_soon(self._receive, stream, remote, scope)
+        nursery.start_soon(self._handle_connection, stream, remote, scope)
 
-    async def _receive(
+    async def _handle_connection(
         self, stream: trio.SocketStream, remote: str, scope: trio.CancelScope
     ) -> None:
-        with stream.socket, scope, isolated(remote):
-            leave = partial(self._places.leave, scope)
+        with stream.socket, scope, isolate_errors(remote):
+            release = partial(self._quota.release, scope)
             try:
-                await self._welcome(stream, await self._greet(stream, remote), leave)
-            except Unproven:
-                self._failures.note(host_of(remote))  # already logged and reported to the client
+                await self._on_accept(stream, await self._negotiate(stream, remote), release)
+            except AuthenticationFailed:
+                self._failures.record(host_of(remote))  # already logged and reported to the client
             finally:
-                leave()
+                release()
         if scope.cancelled_caught:
-            self._failures.note(host_of(remote))
-            note_refusal(remote, "evicted: too many pending handshakes")
+            self._failures.record(host_of(remote))
+            log_rejection(remote, "evicted: too many pending handshakes")
 
-    async def _greet(self, stream: trio.SocketStream, remote: str) -> Session | None:
+    async def _negotiate(self, stream: trio.SocketStream, remote: str) -> Session | None:
         """Run the TLS handshake and return its session, or None for an allowed plaintext client.
 
         The client's identity is not checked here.
 
         Raises:
-            Unproven: The client was refused, timed out or disconnected.
+            AuthenticationFailed: The client was refused, timed out or disconnected.
         """
         try:
             with trio.fail_after(HANDSHAKE_TIMEOUT_S):
                 first = await stream.socket.recv(1, socket.MSG_PEEK)
                 if not first:
-                    raise Unproven("client disconnected")
-                speaks_tls = first == FIRST_BYTE
+                    raise AuthenticationFailed("client disconnected")
+                is_tls = first == FIRST_BYTE
                 if self._credentials is None:
-                    if speaks_tls:
-                        await _refuse(stream, remote, SPEAKS_TLS, self._answer)
+                    if is_tls:
+                        await _reject(stream, remote, UNEXPECTED_TLS, self._rejection)
                     return None
-                if not speaks_tls:
+                if not is_tls:
                     if not self._credentials.lets_in_plain:
-                        await _refuse(stream, remote, NOT_TLS, self._answer)
+                        await _reject(stream, remote, NOT_TLS, self._rejection)
                     return None
-                session = Session(self._credentials, listening=True)
-                await self._shake_hands(stream, remote, session)
+                session = Session(self._credentials, server_side=True)
+                await self._handshake(stream, remote, session)
                 return session
         except (OSError, trio.BrokenResourceError) as error:
-            raise Unproven(str(error)) from error
+            raise AuthenticationFailed(str(error)) from error
         except trio.TooSlowError:
-            what = "TLS" if self._credentials else "WebSocket"
-            why = f"no {what} handshake within {HANDSHAKE_TIMEOUT_S:g} s"
-            note_refusal(remote, why)
-            raise Unproven(why) from None
+            protocol = "TLS" if self._credentials else "WebSocket"
+            reason = f"no {protocol} handshake within {HANDSHAKE_TIMEOUT_S:g} s"
+            log_rejection(remote, reason)
+            raise AuthenticationFailed(reason) from None
 
-    async def _shake_hands(self, stream: trio.SocketStream, remote: str, session: Session) -> None:
-        is_over = False
-        while not is_over:
-            came = bytes(await stream.receive_some(READ_BYTES))
-            if not came:
-                raise Unproven("client disconnected")
+    async def _handshake(self, stream: trio.SocketStream, remote: str, session: Session) -> None:
+        is_done = False
+        while not is_done:
+            data = bytes(await stream.receive_some(READ_BYTES))
+            if not data:
+                raise AuthenticationFailed("client disconnected")
             try:
-                async with self._turns.turn(host_of(remote)):
-                    is_over = await trio.to_thread.run_sync(session.shake_hands, came)
-            except Unproven as error:
-                await _refuse(stream, remote, str(error), session.leaving.read())
-            await stream.send_all(session.leaving.read())
+                async with self._handshake_lock.hold(host_of(remote)):
+                    is_done = await trio.to_thread.run_sync(session.handshake, data)
+            except AuthenticationFailed as error:
+                await _reject(stream, remote, str(error), session.outgoing.read())
+            await stream.send_all(session.outgoing.read())
 
 
 def _is_unknown_protocol(sock: socket.socket) -> bool:
@@ -199,83 +204,83 @@ _FIRST_BYTES = frozenset({b"", FIRST_BYTE, b"G", b"\xc4", b"\xc5", b"\xc6"})
 """The possible first bytes of TLS, an HTTP GET request and a frame."""
 
 
-async def _refuse(stream: trio.SocketStream, remote: str, why: str, answer: bytes) -> None:
+async def _reject(stream: trio.SocketStream, remote: str, reason: str, rejection: bytes) -> None:
     """Send the refusal and drain the input, because closing at once could discard the refusal."""
-    note_refusal(remote, why)
+    log_rejection(remote, reason)
     with contextlib.suppress(trio.BrokenResourceError):
         with trio.move_on_after(HANDSHAKE_TIMEOUT_S / 2):
-            await stream.send_all(answer)
+            await stream.send_all(rejection)
             await stream.send_eof()
             while await stream.receive_some(READ_BYTES):
                 pass
-    raise Unproven(why)
+    raise AuthenticationFailed(reason)
 
 
-class _Failures:
+class _FailureCounter:
     """A decaying count of failed handshakes per address."""
 
     def __init__(self) -> None:
-        self._noted: dict[str, tuple[float, float]] = {}  # count, and when it was updated
+        self._counts: dict[str, tuple[float, float]] = {}  # count, and when it was updated
 
-    def are_too_many(self, host: str, waiting: int) -> bool:
+    def is_over_limit(self, host: str, pending: int) -> bool:
         """Return whether new connections from ``host`` should be closed immediately.
 
-        ``waiting`` is the number of the host's pending handshakes, which count as failures here. A
+        ``pending`` is the number of the host's pending handshakes, which count as failures here. A
         handshake can take seconds to fail. If pending ones were not counted, hundreds of
         connections would get in each time the failure count dropped below the limit.
         """
-        return host in self._noted and self._count(host) + waiting >= FAILURES_MAX
+        return host in self._counts and self._count(host) + pending >= FAILURES_MAX
 
-    def note(self, host: str) -> None:
+    def record(self, host: str) -> None:
         """Count a failure."""
-        self._noted[host] = self._count(host) + 1, trio.current_time()
-        if len(self._noted) > FAILURES_MAX:
-            self._noted = {each: self._noted[each] for each in self._noted if self._count(each)}
+        self._counts[host] = self._count(host) + 1, trio.current_time()
+        if len(self._counts) > FAILURES_MAX:
+            self._counts = {each: self._counts[each] for each in self._counts if self._count(each)}
 
     def _count(self, host: str) -> float:
-        count, since = self._noted.get(host, (0.0, 0.0))
+        count, since = self._counts.get(host, (0.0, 0.0))
         decay = FAILURE_DECAY_PER_S * (trio.current_time() - since)
-        slowed = min(max(0.0, count - 0.9 * FAILURES_MAX), decay / DECAY_SLOWDOWN)
-        return max(0.0, count - slowed - (decay - slowed * DECAY_SLOWDOWN))
+        slow_decay = min(max(0.0, count - 0.9 * FAILURES_MAX), decay / DECAY_SLOWDOWN)
+        return max(0.0, count - slow_decay - (decay - slow_decay * DECAY_SLOWDOWN))
 
 
-class _Turns:
+class _RoundRobinLock:
     """A lock that is granted to the waiting parties in round-robin order."""
 
     def __init__(self) -> None:
-        self._is_taken = False
-        self._waiting: dict[str, deque[trio.Event]] = {}  # by party, in order of their turns
+        self._is_locked = False
+        self._waiters: dict[str, deque[trio.Event]] = {}  # by party, in order of their turns
 
     @asynccontextmanager
-    async def turn(self, party: str) -> AsyncIterator[None]:
+    async def hold(self, host: str) -> AsyncIterator[None]:
         """Wait for this party's turn, and hold the lock within the context."""
-        if self._is_taken:
-            await self._wait(party)
-        self._is_taken = True
+        if self._is_locked:
+            await self._wait(host)
+        self._is_locked = True
         try:
             yield
         finally:
-            self._pass_on()
+            self._release()
 
-    async def _wait(self, party: str) -> None:
-        called = trio.Event()
-        self._waiting.setdefault(party, deque()).append(called)
+    async def _wait(self, host: str) -> None:
+        granted = trio.Event()
+        self._waiters.setdefault(host, deque()).append(granted)
         try:
-            await called.wait()
+            await granted.wait()
         except trio.Cancelled:
-            if called.is_set():
-                self._pass_on()
+            if granted.is_set():
+                self._release()
             else:
-                self._waiting[party].remove(called)
-                if not self._waiting[party]:
-                    del self._waiting[party]
+                self._waiters[host].remove(granted)
+                if not self._waiters[host]:
+                    del self._waiters[host]
             raise
 
-    def _pass_on(self) -> None:
-        self._is_taken = bool(self._waiting)
-        if self._waiting:
-            party = next(iter(self._waiting))
-            queue = self._waiting.pop(party)
+    def _release(self) -> None:
+        self._is_locked = bool(self._waiters)
+        if self._waiters:
+            host = next(iter(self._waiters))
+            queue = self._waiters.pop(host)
             queue.popleft().set()
             if queue:
-                self._waiting[party] = queue
+                self._waiters[host] = queue

@@ -1,7 +1,7 @@
 """A sans-I/O TLS session, with readable messages for handshake errors.
 
-The transport writes received bytes to ``arrived`` and sends the bytes from ``leaving``. TLS 1.3 has
-no renegotiation. The response to a key update is queued in ``leaving`` like any other output.
+The transport writes received bytes to ``arrived`` and sends the bytes from ``outgoing``. TLS 1.3
+has no renegotiation. The response to a key update is queued in ``outgoing`` like any other output.
 """
 
 from __future__ import annotations
@@ -17,13 +17,13 @@ from paxos.security import credentials as credentials_module
 from paxos.security.chain import peer_certificate
 from paxos.security.impersonation import with_caller
 from paxos.security.token_credentials import TokenCredentials
-from paxos.transport import Channel, ChannelClosed, Unproven
-from transports.rejection_log import note_refusal
+from paxos.transport import AuthenticationFailed, Channel, ChannelClosed
+from transports.rejection_log import log_rejection
 
 if TYPE_CHECKING:
     from paxos.net.peer_identity import Identity
     from paxos.security.anonymous_credentials import AnonymousCredentials
-    from paxos.security.credentials import Credentials, Expelled
+    from paxos.security.credentials import Credentials, RevocableChannel
 
 HANDSHAKE_TIMEOUT_S = 3.0
 """A connection whose TLS handshake takes longer than this is closed."""
@@ -32,7 +32,7 @@ FIRST_BYTE = b"\x16"
 """The first byte of a TLS connection. No other supported protocol starts with it."""
 
 NOT_TLS = "plaintext connection to a TLS-only port"
-WANTS_TLS = "this port requires TLS: connect with tls:// or wss:// and a certificate"
+TLS_REQUIRED = "this port requires TLS: connect with tls:// or wss:// and a certificate"
 
 _CERTIFICATE_REQUIRED = "TLSV13_ALERT_CERTIFICATE_REQUIRED"
 _NO_TLS_1_3 = "peer does not support TLS 1.3"
@@ -59,8 +59,8 @@ _VERIFY_CODES = {
     62: "peer certificate does not match the host name",
     64: "peer certificate does not match the IP address",
 }
-_FOREIGN = "peer certificate is signed by an untrusted CA; check `authority` in [tls]"
-_FOREIGN_CODES = frozenset({2, 18, 19, 20, 21, 24})
+_UNTRUSTED_CA = "peer certificate is signed by an untrusted CA; check `authority` in [tls]"
+_UNTRUSTED_CA_CODES = frozenset({2, 18, 19, 20, 21, 24})
 
 
 class Session:
@@ -68,7 +68,7 @@ class Session:
 
     Args:
         credentials: The local certificate and the rules for verifying the peer.
-        listening: Whether this is the server side.
+        server_side: Whether this is the server side.
         host: The server name to request (SNI), since a proxy may serve several names.
     """
 
@@ -76,49 +76,53 @@ class Session:
         self,
         credentials: Credentials | AnonymousCredentials,
         *,
-        listening: bool,
+        server_side: bool,
         host: str | None = None,
     ) -> None:
         self._credentials = credentials
-        self.arrived = ssl.MemoryBIO()
+        self.incoming = ssl.MemoryBIO()
         """Received ciphertext that is not yet decrypted."""
-        self.leaving = ssl.MemoryBIO()
+        self.outgoing = ssl.MemoryBIO()
         """Ciphertext to send."""
-        self._is_checked = False
+        self._first_frame_checked = False
         self._validated_at = time.monotonic()
         self._certificate: Mapping[str, Any] = {}
-        context = credentials.context(listening=listening)
+        context = credentials.context(listening=server_side)
         self.tls = context.wrap_bio(
-            self.arrived, self.leaving, server_side=listening, server_hostname=_server_name(host)
+            self.incoming,
+            self.outgoing,
+            server_side=server_side,
+            server_hostname=_server_name(host),
         )
 
-    def shake_hands(self, came: bytes) -> bool:
+    def handshake(self, data: bytes) -> bool:
         """Feed received handshake bytes, and return whether the handshake is complete.
 
         Raises:
-            Unproven: The handshake failed. ``leaving`` contains the alert for the peer.
+            AuthenticationFailed: The handshake failed. ``outgoing`` contains the alert for the
+                peer.
         """
-        self.arrived.write(came)
+        self.incoming.write(data)
         try:
             self.tls.do_handshake()
         except ssl.SSLWantReadError:
             return False
         except ssl.SSLError as error:
-            raise Unproven(self.reason(error)) from error
+            raise AuthenticationFailed(self.describe_error(error)) from error
         # Save the certificate, because it is unavailable after a later TLS error.
         self._certificate = peer_certificate(self.tls)
         return True
 
-    def reason(self, error: ssl.SSLError) -> str:
+    def describe_error(self, error: ssl.SSLError) -> str:
         """Return a readable explanation of a TLS error on this connection."""
         # A node requires certificates again once the cluster's last token has been revoked.
         if error.reason == _CERTIFICATE_REQUIRED and isinstance(
             self._credentials, TokenCredentials
         ):
             return "invalid token: it was revoked or never issued; the cluster has no tokens"
-        return reason(error)
+        return describe_error(error)
 
-    def watch(self, channel: Expelled) -> None:
+    def watch(self, channel: RevocableChannel) -> None:
         """Arrange for ``channel`` to be closed if the peer's credentials become invalid."""
         self._credentials.watch(channel)
 
@@ -129,42 +133,43 @@ class Session:
         caller. Neither is returned.
 
         Raises:
-            Unproven: The check failed. The peer was sent the reason, and the channel is closed.
+            AuthenticationFailed: The check failed. The peer was sent the reason, and the channel is
+                closed.
             ChannelClosed: The peer's credentials have become invalid since the first frame.
         """
         if not frames:
             return frames
-        if self._is_checked:
+        if self._first_frame_checked:
             self._revalidate(channel)
             return frames
         if not self._certificate:
             self._certificate = self._credentials.shown_token(frames[0])
             if self._certificate:
                 return self.authenticate(channel, frames[1:])
-        elif named := with_caller(self._certificate, frames[0]):
-            self._certificate = named
+        elif delegated := with_caller(self._certificate, frames[0]):
+            self._certificate = delegated
             return self.authenticate(channel, frames[1:])
-        self._is_checked = True
-        why = self._credentials.impostor(frames[0], self.who)
-        if not why:
+        self._first_frame_checked = True
+        problem = self._credentials.impostor(frames[0], self.who)
+        if not problem:
             return frames
         with contextlib.suppress(ChannelClosed):
-            channel.send_nowait([self._credentials.refusal(why)])
+            channel.send_nowait([self._credentials.refusal(problem)])
         channel.close()
-        note_refusal(channel.remote, why)
-        raise Unproven(f"{channel.remote}: {why}")
+        log_rejection(channel.remote, problem)
+        raise AuthenticationFailed(f"{channel.remote}: {problem}")
 
     def _revalidate(self, channel: Channel) -> None:
         """Validate the peer again. Unlike listeners, clients have no task that does this."""
         now = time.monotonic()
-        if now < self._validated_at + credentials_module.LOOK_INTERVAL_S:
+        if now < self._validated_at + credentials_module.RELOAD_INTERVAL_S:
             return
         self._validated_at = now
-        who = self.who
-        if who.fault:
+        identity = self.who
+        if identity.fault:
             channel.close()
             # Not Unproven: a new connection succeeds if the peer has renewed its certificate.
-            raise ChannelClosed(f"{channel.remote}: {who}: {who.fault}")
+            raise ChannelClosed(f"{channel.remote}: {identity}: {identity.fault}")
 
     @property
     def who(self) -> Identity:
@@ -177,23 +182,24 @@ class Session:
         Clients also accept a proxy. Nodes do not, because a proxy could impersonate any node.
 
         Raises:
-            Unproven: The server has another identity, or its certificate is not accepted.
+            AuthenticationFailed: The server has another identity, or its certificate is not
+                accepted.
         """
-        who = self.who
-        if who.fault:
-            raise Unproven(f"rejected the server {who}: {who.fault}")
-        is_proxy = who.role is Role.PROXY and self._credentials.takes_proxies
-        if who.role is not Role.NODE and not is_proxy:
-            raise Unproven(f"the server authenticated as {who}, not as a node")
+        identity = self.who
+        if identity.fault:
+            raise AuthenticationFailed(f"rejected the server {identity}: {identity.fault}")
+        is_proxy = identity.role is Role.PROXY and self._credentials.takes_proxies
+        if identity.role is not Role.NODE and not is_proxy:
+            raise AuthenticationFailed(f"the server authenticated as {identity}, not as a node")
 
-    def seal(self, data: bytes | bytearray | memoryview) -> bytes:
+    def encrypt(self, data: bytes | bytearray | memoryview) -> bytes:
         """Encrypt ``data``, and return it preceded by any pending output."""
         parts = []
         rest = memoryview(data)
         while rest:
             # Drain after each record, because the memory BIO never shrinks.
             rest = rest[self.tls.write(rest) :]
-            parts.append(self.leaving.read())
+            parts.append(self.outgoing.read())
         return parts[0] if len(parts) == 1 else b"".join(parts)
 
     def close_notify(self) -> bytes:
@@ -202,7 +208,7 @@ class Session:
             self.tls.unwrap()
         except ssl.SSLError:
             pass  # the peer has not sent its close_notify, or the session never opened
-        return self.leaving.read()
+        return self.outgoing.read()
 
 
 def _server_name(host: str | None) -> str | None:
@@ -210,13 +216,13 @@ def _server_name(host: str | None) -> str | None:
     return host.removesuffix(".") if host else None
 
 
-def reason(error: ssl.SSLError) -> str:
+def describe_error(error: ssl.SSLError) -> str:
     """Return a readable explanation of a TLS error."""
     if isinstance(error, ssl.SSLCertVerificationError):
-        if error.verify_code in _FOREIGN_CODES:
-            return _FOREIGN
+        if error.verify_code in _UNTRUSTED_CA_CODES:
+            return _UNTRUSTED_CA
         return _VERIFY_CODES.get(
             error.verify_code, f"invalid peer certificate: {error.verify_message}"
         )
-    known = error.reason or type(error).__name__
-    return _REASONS.get(known, f"TLS error: {known.lower().replace('_', ' ')}")
+    code = error.reason or type(error).__name__
+    return _REASONS.get(code, f"TLS error: {code.lower().replace('_', ' ')}")

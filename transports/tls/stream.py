@@ -12,8 +12,8 @@ import time
 
 import trio
 
-from paxos.security.credentials import Credentials, listening, warning
-from paxos.transport import TransportError, Unproven
+from paxos.security.credentials import Credentials, expiry_warning, listening
+from paxos.transport import AuthenticationFailed, TransportError
 from transports.tls.session import (
     HANDSHAKE_TIMEOUT_S,
     Session,
@@ -22,13 +22,13 @@ from transports.tls.session import (
 READ_BYTES = 64 * 1024
 """The size of one socket read."""
 
-LOOK_INTERVAL_S = 1.0
+CHECK_INTERVAL_S = 1.0
 """Interval between checks of the peers' certificates."""
 
-TELL_INTERVAL_S = 86_400.0
+WARN_INTERVAL_S = 86_400.0
 """Interval between warnings that the local certificate expires soon."""
 
-_LATE = f"no TLS handshake within {HANDSHAKE_TIMEOUT_S:g} s"
+_TIMEOUT_MESSAGE = f"no TLS handshake within {HANDSHAKE_TIMEOUT_S:g} s"
 _HINT = "check that the server uses TLS"
 
 
@@ -40,22 +40,24 @@ async def client_handshake(url: str, stream: trio.SocketStream, session: Session
     """
     try:
         with trio.fail_after(HANDSHAKE_TIMEOUT_S):
-            came = b""
-            while not session.shake_hands(came):
-                await stream.send_all(session.leaving.read())
-                came = bytes(await stream.receive_some(READ_BYTES))
-                if not came:
-                    raise Unproven(f"connection closed during the TLS handshake: {_HINT}")
-            await stream.send_all(session.leaving.read())
+            received = b""
+            while not session.handshake(received):
+                await stream.send_all(session.outgoing.read())
+                received = bytes(await stream.receive_some(READ_BYTES))
+                if not received:
+                    raise AuthenticationFailed(
+                        f"connection closed during the TLS handshake: {_HINT}"
+                    )
+            await stream.send_all(session.outgoing.read())
         session.verify_server()
     except trio.TooSlowError:
-        raise TransportError(f"{url}: {_LATE}: {_HINT}") from None
+        raise TransportError(f"{url}: {_TIMEOUT_MESSAGE}: {_HINT}") from None
     except trio.BrokenResourceError:
-        why = "connection reset during the TLS handshake"
-        raise TransportError(f"{url}: {why}: {_HINT}") from None
-    except Unproven as error:
+        reason = "connection reset during the TLS handshake"
+        raise TransportError(f"{url}: {reason}: {_HINT}") from None
+    except AuthenticationFailed as error:
         with contextlib.suppress(trio.BrokenResourceError), trio.move_on_after(1):
-            await stream.send_all(session.leaving.read())  # the TLS alert
+            await stream.send_all(session.outgoing.read())  # the TLS alert
         raise TransportError(f"{url}: {error}") from error
 
 
@@ -80,14 +82,14 @@ async def monitor_certificates(credentials: Credentials) -> None:
     """Close connections with invalid certificates, and warn before the local one expires."""
     from paxos.logging.setup import logger  # lazy, for faster client startup
 
-    tell_at = 0.0
+    warn_at = 0.0
     while True:
         credentials.end_revoked()
-        text = warning(credentials.own, time.time())
-        if text and trio.current_time() >= tell_at:
-            tell_at = trio.current_time() + TELL_INTERVAL_S
+        text = expiry_warning(credentials.own, time.time())
+        if text and trio.current_time() >= warn_at:
+            warn_at = trio.current_time() + WARN_INTERVAL_S
             logger().warning("certificate ends soon", what=text)
-        await trio.sleep(LOOK_INTERVAL_S)
+        await trio.sleep(CHECK_INTERVAL_S)
 
 
 class TlsStream(trio.abc.Stream):
@@ -96,16 +98,16 @@ class TlsStream(trio.abc.Stream):
     def __init__(self, stream: trio.abc.Stream, session: Session) -> None:
         self._stream = stream
         self._session = session
-        self._heard = False
+        self._has_received = False
         """Whether data was received, which shows that the peer accepted the local certificate."""
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
         """See ``trio.abc.SendStream``."""
         try:
-            sealed = self._session.seal(data)
+            ciphertext = self._session.encrypt(data)
         except ssl.SSLError as error:
-            raise trio.BrokenResourceError(self._session.reason(error)) from error
-        await self._stream.send_all(sealed)
+            raise trio.BrokenResourceError(self._session.describe_error(error)) from error
+        await self._stream.send_all(ciphertext)
 
     async def wait_send_all_might_not_block(self) -> None:
         """See ``trio.abc.SendStream``."""
@@ -115,23 +117,23 @@ class TlsStream(trio.abc.Stream):
         """See ``trio.abc.ReceiveStream``.
 
         Raises:
-            Unproven: The peer refused the handshake.
+            AuthenticationFailed: The peer refused the handshake.
         """
         session = self._session
         while True:
             try:
                 data = session.tls.read(max_bytes or READ_BYTES)
-                self._heard = True
+                self._has_received = True
                 return data
             except ssl.SSLWantReadError:
-                came = await self._stream.receive_some(READ_BYTES)
+                received = await self._stream.receive_some(READ_BYTES)
             except ssl.SSLError as error:
-                if self._heard:
-                    raise trio.BrokenResourceError(self._session.reason(error)) from error
-                raise Unproven(self._session.reason(error)) from error
-            if not came:
+                if self._has_received:
+                    raise trio.BrokenResourceError(self._session.describe_error(error)) from error
+                raise AuthenticationFailed(self._session.describe_error(error)) from error
+            if not received:
                 return b""  # frames are length-prefixed, so truncation is detected anyway
-            session.arrived.write(came)
+            session.incoming.write(received)
 
     async def aclose(self) -> None:
         """Close the stream without ``close_notify``. The protocol above marks its own end."""

@@ -17,11 +17,11 @@ import trio
 
 from paxos.transport import FRAME_BYTES_MAX, Channel, ChannelClosed
 from transports import address
-from transports.framing import wrap
+from transports.framing import encode_frames
 from transports.tcp import BACKLOG, CONNECT_TIMEOUT_S, TcpChannel
 from transports.tls.accept_queue import AcceptQueue
 from transports.tls.session import (
-    WANTS_TLS,
+    TLS_REQUIRED,
     Session,
 )
 from transports.tls.stream import client_handshake, watch_certificates
@@ -41,7 +41,7 @@ class TlsChannel(TcpChannel):
     Args:
         sock: A connected socket.
         session: A session whose handshake is complete.
-        doorbell: The poller to register with.
+        poller: The poller to register with.
         buffer: A scratch buffer for reads, shared by all channels of a transport.
         frame_bytes_max: The maximum size of a sent or received frame.
     """
@@ -50,46 +50,46 @@ class TlsChannel(TcpChannel):
         self,
         sock: socket.socket,
         session: Session,
-        doorbell: Poller,
+        poller: Poller,
         buffer: bytearray,
         frame_bytes_max: int,
     ) -> None:
-        super().__init__(sock, doorbell, buffer, frame_bytes_max)
+        super().__init__(sock, poller, buffer, frame_bytes_max)
         self._session = session
-        self._wrap = self._wrap_sealed
-        self._ended = ""
+        self._encode = self._encode_encrypted
+        self._eof_reason = ""
         """Why no more data can be read. Data received earlier is returned first."""
         session.watch(self)
-        if session.arrived.pending:
-            doorbell.ring(self)  # data read along with the handshake will not wake the poller
+        if session.incoming.pending:
+            poller.wake(self)  # data read along with the handshake will not wake the poller
 
     @property
     def who(self) -> Identity:
-        """See ``paxos.transport.Proven``."""
+        """See ``paxos.transport.Authenticated``."""
         return self._session.who
 
     def receive_nowait(self) -> list[bytes]:
         """See ``Channel.receive_nowait``. Reads once; remaining data wakes the poller again."""
         if not self._open:
             raise ChannelClosed(f"{self._remote}: {self._close_reason}")
-        self._raise_fault()
-        if not self._ended:
+        self._raise_if_invalid()
+        if not self._eof_reason:
             self._read()
         length = self._decrypt()
-        if self._ended and not length:
-            self._end(self._ended)
+        if self._eof_reason and not length:
+            self._close(self._eof_reason)
             raise ChannelClosed(f"{self._remote}: {self._close_reason}")
-        frames = self._cutter.cut(self._buffer[:length]) if length else []
+        frames = self._decoder.feed(self._buffer[:length]) if length else []
         if not frames:
-            self._raise_fault()
-        if self._cutter.fault or self._ended or length == len(self._buffer):
-            self._poller.ring(self)  # continue in the next iteration
+            self._raise_if_invalid()
+        if self._decoder.error or self._eof_reason or length == len(self._buffer):
+            self._poller.wake(self)  # continue in the next iteration
         return self._session.authenticate(self, frames)
 
-    def expel(self, why: str) -> None:
+    def revoke(self, reason: str) -> None:
         """Close the channel because the peer's credentials are invalid, and wake the poller."""
-        self._ended = why
-        self._poller.ring(self)
+        self._eof_reason = reason
+        self._poller.wake(self)
 
     def _read(self) -> None:
         try:
@@ -97,28 +97,30 @@ class TlsChannel(TcpChannel):
         except BlockingIOError:
             return
         except OSError as error:
-            self._ended = error.strerror or str(error)
+            self._eof_reason = error.strerror or str(error)
             return
         if length:
-            self._session.arrived.write(self._buffer[:length])
+            self._session.incoming.write(self._buffer[:length])
         else:
-            self._ended = "closed by the other side"
+            self._eof_reason = "closed by the other side"
 
     def _decrypt(self) -> int:
         """Decrypt the received data into the scratch buffer, and return its length."""
         session, length = self._session, 0
         try:
-            while length < len(self._buffer) and (session.arrived.pending or session.tls.pending()):
-                room = self._buffer[length:]
-                count = cast(int, session.tls.read(len(room), cast(bytearray, room)))
+            while length < len(self._buffer) and (
+                session.incoming.pending or session.tls.pending()
+            ):
+                target = self._buffer[length:]
+                count = cast(int, session.tls.read(len(target), cast(bytearray, target)))
                 if not count:
-                    self._ended = self._ended or "closed by the other side"
+                    self._eof_reason = self._eof_reason or "closed by the other side"
                     break
                 length += count
         except ssl.SSLWantReadError:
             pass  # the TLS record is incomplete
         except ssl.SSLError as error:
-            self._ended = self._session.reason(error)
+            self._eof_reason = self._session.describe_error(error)
         return length
 
     def close(self) -> None:
@@ -128,13 +130,13 @@ class TlsChannel(TcpChannel):
                 self._sock.send(self._session.close_notify())
         super().close()
 
-    def _wrap_sealed(self, frames: Iterable[bytes], frame_bytes_max: int) -> bytes:
-        data = wrap(frames, frame_bytes_max)
+    def _encode_encrypted(self, frames: Iterable[bytes], frame_bytes_max: int) -> bytes:
+        data = encode_frames(frames, frame_bytes_max)
         try:
-            return self._session.seal(data) if data else data
+            return self._session.encrypt(data) if data else data
         except ssl.SSLError as error:
             self._stop_sending(error)
-            raise ChannelClosed(f"{self._remote}: {self._session.reason(error)}") from error
+            raise ChannelClosed(f"{self._remote}: {self._session.describe_error(error)}") from error
 
 
 class TlsTransport:
@@ -161,10 +163,10 @@ class TlsTransport:
 
     async def connect(self, url: str, doorbell: Poller, nursery: trio.Nursery) -> Channel:
         """See ``Transport.connect``."""
-        where = address.parse(url, *self.schemes)
-        stream = await self._dial(url, where, CONNECT_TIMEOUT_S)
+        target = address.parse(url, *self.schemes)
+        stream = await self._dial(url, target, CONNECT_TIMEOUT_S)
         try:
-            session = Session(self._credentials, listening=False, host=where.host)
+            session = Session(self._credentials, server_side=False, host=target.host)
             await client_handshake(url, stream, session)
         except BaseException:
             stream.socket.close()
@@ -180,26 +182,26 @@ class TlsTransport:
 
     @contextlib.asynccontextmanager
     async def _listen(
-        self, url: str, doorbell: Poller, accept: Callable[[Channel], None]
+        self, url: str, poller: Poller, accept: Callable[[Channel], None]
     ) -> AsyncGenerator[str, None]:
         listener = await address.bind(url, address.parse(url, *self.schemes), BACKLOG)
-        bound = address.bound_url("tls", listener)
+        bound_url = address.bound_url("tls", listener)
 
-        async def welcome(
+        async def on_accept(
             stream: trio.SocketStream, session: Session | None, _: Callable[[], None]
         ) -> None:
             sock = socket.socket(fileno=stream.socket.detach())
             if session is None:
-                accept(TcpChannel(sock, doorbell, self._buffer, self._frame_bytes_max))
+                accept(TcpChannel(sock, poller, self._buffer, self._frame_bytes_max))
             else:
-                accept(self._channel(sock, session, doorbell))
+                accept(self._channel(sock, session, poller))
 
-        answer = wrap([self._credentials.refusal(WANTS_TLS)])
-        reception = AcceptQueue(self._credentials, answer, welcome)
-        async with reception.open(listener), trio.open_nursery() as nursery:
-            nursery.start_soon(watch_certificates, self._credentials, bound)
-            yield bound
+        rejection = encode_frames([self._credentials.refusal(TLS_REQUIRED)])
+        accept_queue = AcceptQueue(self._credentials, rejection, on_accept)
+        async with accept_queue.open(listener), trio.open_nursery() as nursery:
+            nursery.start_soon(watch_certificates, self._credentials, bound_url)
+            yield bound_url
             nursery.cancel_scope.cancel()
 
-    def _channel(self, sock: socket.socket, session: Session, doorbell: Poller) -> TlsChannel:
-        return TlsChannel(sock, session, doorbell, self._buffer, self._frame_bytes_max)
+    def _channel(self, sock: socket.socket, session: Session, poller: Poller) -> TlsChannel:
+        return TlsChannel(sock, session, poller, self._buffer, self._frame_bytes_max)

@@ -5,17 +5,17 @@ from __future__ import annotations
 from functools import partial
 
 from jepsen_like.sim.admin_steps import TASKS
-from jepsen_like.sim.faults.targets import Begin, Strike, Undo
+from jepsen_like.sim.faults.targets import ActiveFault, Injector, Undo
 
 
-def _begin(kind: str, strike: Strike) -> Undo | None:
+def _begin(kind: str, fault: ActiveFault) -> Undo | None:
     task, effect = TASKS[kind]
-    admin = strike.site.administrator
+    admin = fault.context.administrator
     if admin is None:
         return None
-    taken = admin.take(partial(task, admin, strike.rng), partial(strike.effect, effect))
-    strike.episode.target = "the administrator" if taken else ""
+    is_queued = admin.enqueue(partial(task, admin, fault.rng), partial(fault.count_effect, effect))
+    fault.episode.target = "the administrator" if is_queued else ""
     return None
 
 
-KINDS: dict[str, Begin] = {kind: partial(_begin, kind) for kind in TASKS}
+KINDS: dict[str, Injector] = {kind: partial(_begin, kind) for kind in TASKS}

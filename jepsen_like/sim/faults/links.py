@@ -2,79 +2,79 @@
 
 from __future__ import annotations
 
-from jepsen_like.sim.faults.targets import Begin, Strike, Undo
+from jepsen_like.sim.faults.targets import ActiveFault, Injector, Undo
 from jepsen_like.sim.network import Cut, Link
-from jepsen_like.sim.partitions import SHAPES, every_link, links
+from jepsen_like.sim.partitions import SHAPES, all_links, links
 from jepsen_like.sim.plan import CUT_MODES
 
 
-def partition(strike: Strike) -> Undo | None:
+def partition(fault: ActiveFault) -> Undo | None:
     """Partition the nodes in a random shape."""
-    if len(strike.site.nodes) < 2:
+    if len(fault.context.nodes) < 2:
         return None
-    shape, mode = strike.rng.choice(SHAPES), strike.rng.choice(CUT_MODES)
-    chosen = _links_of(strike, shape)
-    strike.episode.target = f"{shape}, {mode}"
-    return cut(strike, chosen, mode)
+    shape, mode = fault.rng.choice(SHAPES), fault.rng.choice(CUT_MODES)
+    chosen = _links_of(fault, shape)
+    fault.episode.target = f"{shape}, {mode}"
+    return cut(fault, chosen, mode)
 
 
-def one_way(strike: Strike) -> Undo | None:
+def one_way(fault: ActiveFault) -> Undo | None:
     """Cut some of one node's incoming or outgoing links (an asymmetric partition)."""
-    if len(strike.site.nodes) < 2:
+    if len(fault.context.nodes) < 2:
         return None
-    one = strike.leader_or_any().voter.node
-    inward = strike.rng.random() < 0.5
-    others = [n for n in strike.site.ids if n != one and strike.rng.random() < 0.7]
-    links = [(n, one) if inward else (one, n) for n in others]
-    return cut(strike, links, strike.rng.choice(("drop", "hold")))
+    target = fault.pick_target().voter.node
+    is_inbound = fault.rng.random() < 0.5
+    others = [n for n in fault.context.ids if n != target and fault.rng.random() < 0.7]
+    links = [(n, target) if is_inbound else (target, n) for n in others]
+    return cut(fault, links, fault.rng.choice(("drop", "hold")))
 
 
-def cut(strike: Strike, links: list[Link], mode: str) -> Undo:
+def cut(fault: ActiveFault, links: list[Link], mode: str) -> Undo:
     """Cut links, and return a function that restores them."""
-    network, made = strike.site.network, Cut(mode, strike.episode)
-    network.cut(links, made)
-    return lambda: network.repair(links, made)
+    network, link_cut = fault.context.network, Cut(mode, fault.episode)
+    network.cut(links, link_cut)
+    return lambda: network.repair(links, link_cut)
 
 
-def _links_of(strike: Strike, shape: str) -> list[Link]:
-    ids, minority = strike.site.ids, 1
-    strike.rng.shuffle(ids)
+def _links_of(fault: ActiveFault, shape: str) -> list[Link]:
+    ids, minority = fault.context.ids, 1
+    fault.rng.shuffle(ids)
     if shape == "minority":
-        minority = strike.rng.randint(1, max(1, (len(ids) - 1) // 2))
+        minority = fault.rng.randint(1, max(1, (len(ids) - 1) // 2))
     elif shape == "leader":
-        leader = strike.leader_or_any().voter.node
+        leader = fault.pick_target().voter.node
         ids = [leader, *(node for node in ids if node != leader)]
     return links(shape, ids, minority)
 
 
-def disconnect(strike: Strike) -> Undo | None:
+def disconnect(fault: ActiveFault) -> Undo | None:
     """Close about half of all connections. The nodes reconnect."""
     broken = 0
-    for a, b in every_link(strike.site.ids):
-        if a < b and strike.rng.random() < 0.5:
-            broken += strike.site.network.break_pair(a, b)
-    strike.effect("disconnect", broken)
+    for a, b in all_links(fault.context.ids):
+        if a < b and fault.rng.random() < 0.5:
+            broken += fault.context.network.break_connection(a, b)
+    fault.count_effect("disconnect", broken)
     return None
 
 
-def client_cut(strike: Strike) -> Undo | None:
+def client_cut(fault: ActiveFault) -> Undo | None:
     """Make one node unreachable for one client, and possibly freeze or break its connection."""
-    site, rng = strike.site, strike.rng
-    if not site.callers:
+    context, rng = fault.context, fault.rng
+    if not context.drivers:
         return None
-    client = rng.choice(site.callers)
-    node = rng.choice(site.nodes)
+    client = rng.choice(context.drivers)
+    node = rng.choice(context.nodes)
     endpoint = str(node.voter)
-    strike.episode.target = f"c{client.number} {endpoint}"
+    fault.episode.target = f"c{client.number} {endpoint}"
     client.unreachable.add(endpoint)
     link = client.link
-    also, freezes = rng.random() < 0.5, rng.random() < 0.5
-    if link is not None and (link.node is node or also):
+    any_node, freezes = rng.random() < 0.5, rng.random() < 0.5
+    if link is not None and (link.node is node or any_node):
         if freezes:
-            link.freeze(strike.episode)
+            link.freeze(fault.episode)
         elif link.open:
-            strike.effect("client cut")
-            link.break_off()
+            fault.count_effect("client cut")
+            link.abort()
 
     def undo() -> None:
         client.unreachable.discard(endpoint)
@@ -84,31 +84,31 @@ def client_cut(strike: Strike) -> Undo | None:
     return undo
 
 
-def slow_link(strike: Strike) -> Undo | None:
+def slow_link(fault: ActiveFault) -> Undo | None:
     """Limit the bandwidth of one node's links, or of about half of all links."""
-    links = _some_links(strike)
+    links = _random_links(fault)
     if not links:
         return None
-    network = strike.site.network
-    network.slow(links, strike.rng.choice((300.0, 3_000.0, 30_000.0)), strike.episode)
-    return lambda: network.slow(links, 0.0, None)
+    network = fault.context.network
+    network.throttle(links, fault.rng.choice((300.0, 3_000.0, 30_000.0)), fault.episode)
+    return lambda: network.throttle(links, 0.0, None)
 
 
-def clogged_link(strike: Strike) -> Undo | None:
+def clogged_link(fault: ActiveFault) -> Undo | None:
     """Block one node's links, or about half of all links, so that send buffers fill."""
-    links = _some_links(strike)
-    return cut(strike, links, "clog") if links else None
+    links = _random_links(fault)
+    return cut(fault, links, "clog") if links else None
 
 
-def _some_links(strike: Strike) -> list[Link]:
-    links = every_link(strike.site.ids)
-    if strike.rng.random() < 0.5:
-        one = strike.leader_or_any().voter.node
-        return [link for link in links if one in link]
-    return [link for link in links if strike.rng.random() < 0.5]
+def _random_links(fault: ActiveFault) -> list[Link]:
+    links = all_links(fault.context.ids)
+    if fault.rng.random() < 0.5:
+        target = fault.pick_target().voter.node
+        return [link for link in links if target in link]
+    return [link for link in links if fault.rng.random() < 0.5]
 
 
-KINDS: dict[str, Begin] = {
+KINDS: dict[str, Injector] = {
     "partition": partition,
     "one way": one_way,
     "disconnect": disconnect,

@@ -4,46 +4,58 @@ from __future__ import annotations
 
 import random
 
-from jepsen_like.sim.faults.targets import Site
+from jepsen_like.sim.faults.targets import FaultContext
 from jepsen_like.sim.network import Cut, Link
 from jepsen_like.sim.node import SimNode
-from jepsen_like.sim.partitions import between
-from jepsen_like.sim.schedule import Episode
+from jepsen_like.sim.partitions import links_between
+from jepsen_like.sim.schedule import FaultRecord
 
-FATES = ("as it is", "down", "cut off", "deaf", "mute", "paused", "slow", "full", "flaky")
+PERMANENT_FAULTS = (
+    "as it is",
+    "down",
+    "cut off",
+    "deaf",
+    "mute",
+    "paused",
+    "slow",
+    "full",
+    "flaky",
+)
 """The permanent faults. A "deaf" node cannot receive, and a "mute" node cannot send."""
 
-SLOWNESS = 100.0
+SYNC_SLOWDOWN = 100.0
 """Multiplier for a slow node's fsync latency."""
 
 SLOW_BYTES_PER_S = 3_000.0
 FLAKY_LOSS = 0.5
 
 
-def condemn(site: Site, rng: random.Random, node: SimNode, episode: Episode) -> None:
+def inject_permanent(
+    context: FaultContext, rng: random.Random, node: SimNode, episode: FaultRecord
+) -> None:
     """Inject a random permanent fault into a node. ``episode`` counts the blocked frames."""
-    fate = rng.choice(FATES)
+    kind = rng.choice(PERMANENT_FAULTS)
     number = node.voter.node
-    others = [other for other in site.ids if other != number]
-    if not node.up and not node.lost and fate not in ("as it is", "down"):
+    others = [other for other in context.ids if other != number]
+    if not node.up and not node.lost and kind not in ("as it is", "down"):
         node.repair()
-    if site.world.tracing:
-        site.world.say(f"nemesis: {node.voter} stays {fate} for ever")
-    if fate == "down" and node.up:
+    if context.world.tracing:
+        context.world.trace(f"nemesis: {node.voter} stays {kind} for ever")
+    if kind == "down" and node.up:
         node.crash(power_cut=rng.random() < 0.5)
-    elif fate == "cut off":
-        site.network.cut(between([number], others), Cut("drop", episode))
-    elif fate == "deaf":
-        site.network.cut([(other, number) for other in others], Cut("drop", episode))
-    elif fate == "mute":
-        site.network.cut([(number, other) for other in others], Cut("drop", episode))
-    elif fate == "paused" and node.up:
+    elif kind == "cut off":
+        context.network.cut(links_between([number], others), Cut("drop", episode))
+    elif kind == "deaf":
+        context.network.cut([(other, number) for other in others], Cut("drop", episode))
+    elif kind == "mute":
+        context.network.cut([(number, other) for other in others], Cut("drop", episode))
+    elif kind == "paused" and node.up:
         node.pause()
-    elif fate == "slow":
-        node.slow = SLOWNESS
-        links: list[Link] = between([number], others)
-        site.network.slow(links, SLOW_BYTES_PER_S, episode)
-    elif fate == "full":
+    elif kind == "slow":
+        node.sync_slowdown = SYNC_SLOWDOWN
+        links: list[Link] = links_between([number], others)
+        context.network.throttle(links, SLOW_BYTES_PER_S, episode)
+    elif kind == "full":
         node.fill_disk(lambda: None)
-    elif fate == "flaky":
-        site.network.lose(number, FLAKY_LOSS)
+    elif kind == "flaky":
+        context.network.set_loss_rate(number, FLAKY_LOSS)

@@ -4,71 +4,71 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from jepsen_like.sim.faults.targets import Begin, Strike, Undo
+from jepsen_like.sim.faults.targets import ActiveFault, Injector, Undo
 from jepsen_like.sim.node import SimNode
 
 
-def kill(strike: Strike) -> Undo | None:
+def kill(fault: ActiveFault) -> Undo | None:
     """Kill one node."""
-    return _down(strike, [strike.leader_or_any()], power_cut=False)
+    return _crash(fault, [fault.pick_target()], power_cut=False)
 
 
-def power_cut(strike: Strike) -> Undo | None:
+def power_cut(fault: ActiveFault) -> Undo | None:
     """Cut the power to a random set of nodes: at least one, and at most half of them."""
-    nodes = strike.site.nodes
-    count = strike.rng.randint(1, max(1, len(nodes) // 2))
-    return _down(strike, strike.rng.sample(nodes, count), power_cut=True)
+    nodes = fault.context.nodes
+    count = fault.rng.randint(1, max(1, len(nodes) // 2))
+    return _crash(fault, fault.rng.sample(nodes, count), power_cut=True)
 
 
-def kill_all(strike: Strike) -> Undo | None:
+def kill_all(fault: ActiveFault) -> Undo | None:
     """Kill all nodes, or cut the power to all."""
-    return _down(strike, strike.site.nodes, power_cut=strike.rng.random() < 0.5)
+    return _crash(fault, fault.context.nodes, power_cut=fault.rng.random() < 0.5)
 
 
-def _down(strike: Strike, nodes: Sequence[SimNode], power_cut: bool) -> Undo | None:
+def _crash(fault: ActiveFault, nodes: Sequence[SimNode], power_cut: bool) -> Undo | None:
     """Crash nodes immediately, or during the next write of one of them."""
-    struck = [node for node in nodes if node.up]
-    strike.aim(*struck)
-    at_once = strike.rng.random() < 0.4
-    if not struck:
+    victims = [node for node in nodes if node.up]
+    fault.set_targets(*victims)
+    immediately = fault.rng.random() < 0.4
+    if not victims:
         return None
-    if at_once:
-        return strike.stop(struck, power_cut)
-    trigger = strike.rng.choice(struck)
+    if immediately:
+        return fault.stop(victims, power_cut)
+    trigger = fault.rng.choice(victims)
 
-    def act() -> None:
-        if strike.site.active:
-            strike.stop(struck, power_cut)
+    def fire() -> None:
+        if fault.context.active:
+            fault.stop(victims, power_cut)
 
     def undo() -> None:
-        if trigger.at_write is act:
-            trigger.at_write = None
-        strike.start_soon(struck)
+        if trigger.on_write is fire:
+            trigger.on_write = None
+        fault.restart_soon(victims)
 
-    trigger.at_write = act
+    trigger.on_write = fire
     return undo
 
 
-def pause(strike: Strike) -> Undo | None:
+def pause(fault: ActiveFault) -> Undo | None:
     """Pause one node's process, or suspend its whole machine."""
-    node = strike.leader_or_any()
+    node = fault.pick_target()
     if not node.up or node.paused:
         return None
-    life, began = node.life, strike.site.world.now
-    sleeps = strike.rng.random() < 0.3
+    start_count, started_at = node.start_count, fault.context.world.now
+    is_suspend = fault.rng.random() < 0.3
     node.pause()
-    strike.effect("pause")
+    fault.count_effect("pause")
 
     def undo() -> None:
-        if node.life == life:
-            if sleeps:
-                node.clock.sleep(strike.site.world.now - began)
+        if node.start_count == start_count:
+            if is_suspend:
+                node.clock.sleep(fault.context.world.now - started_at)
             node.resume()
 
     return undo
 
 
-KINDS: dict[str, Begin] = {
+KINDS: dict[str, Injector] = {
     "kill": kill,
     "power cut": power_cut,
     "kill all": kill_all,

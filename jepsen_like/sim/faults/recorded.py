@@ -3,54 +3,54 @@
 from __future__ import annotations
 
 from jepsen_like.sim.faults.links import cut
-from jepsen_like.sim.faults.targets import Begin, Strike, Undo
+from jepsen_like.sim.faults.targets import ActiveFault, Injector, Undo
 from jepsen_like.sim.node import SimNode
-from jepsen_like.sim.partitions import every_link
+from jepsen_like.sim.partitions import all_links
 
 DOWN = "recorded end"
 PAUSE = "recorded pause"
 CUT = "recorded cut"
 
 
-def _struck(strike: Strike) -> list[SimNode]:
-    wanted = strike.episode.spell.nodes
-    found = [node for node in strike.site.nodes if node.voter.node in wanted]
-    strike.aim(*found)
+def _targets(fault: ActiveFault) -> list[SimNode]:
+    ids = fault.episode.interval.nodes
+    found = [node for node in fault.context.nodes if node.voter.node in ids]
+    fault.set_targets(*found)
     return found
 
 
-def down(strike: Strike) -> Undo | None:
+def crash(fault: ActiveFault) -> Undo | None:
     """Crash the target nodes, and restart them when the fault ends."""
-    struck = [node for node in _struck(strike) if node.up]
-    for node in struck:
+    victims = [node for node in _targets(fault) if node.up]
+    for node in victims:
         node.crash(False)
-        strike.effect("kill")
+        fault.count_effect("kill")
 
     def undo() -> None:
-        for node in struck:
-            strike.site.restart(node, node.life)
+        for node in victims:
+            fault.context.restart(node, node.start_count)
 
     return undo
 
 
-def pause(strike: Strike) -> Undo | None:
+def pause(fault: ActiveFault) -> Undo | None:
     """Pause the target nodes."""
-    struck = [(node, node.life) for node in _struck(strike) if node.up and not node.paused]
-    for node, _ in struck:
+    victims = [(node, node.start_count) for node in _targets(fault) if node.up and not node.paused]
+    for node, _ in victims:
         node.pause()
-        strike.effect("pause")
+        fault.count_effect("pause")
 
     def undo() -> None:
-        for node, life in struck:
-            if node.life == life:
+        for node, start_count in victims:
+            if node.start_count == start_count:
                 node.resume()
 
     return undo
 
 
-def apart(strike: Strike) -> Undo | None:
+def partition(fault: ActiveFault) -> Undo | None:
     """Drop all messages between the two target nodes."""
-    return cut(strike, every_link([node.voter.node for node in _struck(strike)]), "drop")
+    return cut(fault, all_links([node.voter.node for node in _targets(fault)]), "drop")
 
 
-KINDS: dict[str, Begin] = {DOWN: down, PAUSE: pause, CUT: apart}
+KINDS: dict[str, Injector] = {DOWN: crash, PAUSE: pause, CUT: partition}

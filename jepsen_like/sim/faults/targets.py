@@ -9,27 +9,27 @@ import random
 from collections.abc import Callable, Sequence
 
 from jepsen_like.sim.administrator import Administrator
-from jepsen_like.sim.client_driver import Caller
+from jepsen_like.sim.client_driver import ClientDriver
 from jepsen_like.sim.fault_budget import FaultBudget
 from jepsen_like.sim.network import Network
 from jepsen_like.sim.node import SimNode
 from jepsen_like.sim.rng import stream
-from jepsen_like.sim.schedule import Episode
+from jepsen_like.sim.schedule import FaultRecord
 from jepsen_like.sim.world import World
 
 Undo = Callable[[], None]
-Begin = Callable[["Strike"], Undo | None]
+Injector = Callable[["ActiveFault"], Undo | None]
 """Starts a fault. Returns a function that ends it, or None if there is nothing to undo."""
 
 
-class Site:
+class FaultContext:
     """The cluster components that faults act on.
 
     Args:
         world: The simulation, including the effect counters.
         network: The network between nodes.
         nodes: The nodes, ordered by ID.
-        callers: The clients. May be empty.
+        drivers: The clients. May be empty.
         fault_budget: Limits permanent data loss.
         administrator: Runs administrative tasks, or None.
 
@@ -42,7 +42,7 @@ class Site:
         world: World,
         network: Network,
         nodes: Sequence[SimNode],
-        callers: Sequence[Caller],
+        drivers: Sequence[ClientDriver],
         fault_budget: FaultBudget,
         administrator: Administrator | None = None,
     ) -> None:
@@ -50,7 +50,7 @@ class Site:
         self.plan = world.plan
         self.network = network
         self.nodes = nodes
-        self.callers = callers
+        self.drivers = drivers
         self.fault_budget = fault_budget
         self.administrator = administrator
         self.active = True
@@ -64,56 +64,56 @@ class Site:
         """Return the nodes that consider themselves leader."""
         return [node for node in self.nodes if node.leading]
 
-    def restart(self, node: SimNode, life: int) -> None:
-        """Restart a node if its start count is still ``life`` and the fault phase is running."""
-        if self.active and not node.up and node.life == life:
+    def restart(self, node: SimNode, start_count: int) -> None:
+        """Restart a node if its start count is unchanged and the fault phase is running."""
+        if self.active and not node.up and node.start_count == start_count:
             node.start()
 
 
-class Strike:
+class ActiveFault:
     """The state of one active fault.
 
     Attributes:
-        site: The components that the fault acts on.
+        context: The components that the fault acts on.
         episode: The record of its target and effects.
         rng: The fault's private random stream.
     """
 
-    def __init__(self, site: Site, episode: Episode) -> None:
-        self.site = site
+    def __init__(self, context: FaultContext, episode: FaultRecord) -> None:
+        self.context = context
         self.episode = episode
-        self.rng: random.Random = stream(episode.spell.seed, episode.spell.kind)
+        self.rng: random.Random = stream(episode.interval.seed, episode.interval.kind)
 
-    def effect(self, name: str, count: int = 1) -> None:
+    def count_effect(self, name: str, count: int = 1) -> None:
         """Count an effect of this fault."""
-        self.site.world.effects[name] += count
+        self.context.world.effects[name] += count
         self.episode.effects += count
 
-    def aim(self, *nodes: SimNode) -> None:
+    def set_targets(self, *nodes: SimNode) -> None:
         """Record the fault's targets."""
         self.episode.target = " ".join(str(node.voter) for node in nodes)
 
-    def leader_or_any(self) -> SimNode:
+    def pick_target(self) -> SimNode:
         """Choose and record the target: usually a leader, otherwise any node."""
-        leaders = self.site.leaders()
-        drawn = self.rng.random()
-        node = self.rng.choice(leaders if leaders and drawn < 0.7 else self.site.nodes)
-        self.aim(node)
+        leaders = self.context.leaders()
+        sample = self.rng.random()
+        node = self.rng.choice(leaders if leaders and sample < 0.7 else self.context.nodes)
+        self.set_targets(node)
         return node
 
     def stop(self, nodes: Sequence[SimNode], power_cut: bool) -> Undo:
         """Crash nodes immediately, and return a function that restarts them."""
-        world = self.site.world
-        struck = [node for node in nodes if node.up]
-        for node in struck:
-            self.effect("kill")
+        world = self.context.world
+        victims = [node for node in nodes if node.up]
+        for node in victims:
+            self.count_effect("kill")
             world.effects["lost writes"] += node.crash(power_cut)
         if self.rng.random() < 0.3:  # as if restarted by a supervisor
-            self.start_soon(struck)
-        return lambda: self.start_soon(struck)
+            self.restart_soon(victims)
+        return lambda: self.restart_soon(victims)
 
-    def start_soon(self, nodes: Sequence[SimNode]) -> None:
+    def restart_soon(self, nodes: Sequence[SimNode]) -> None:
         """Restart nodes, each after a short random delay."""
-        world = self.site.world
+        world = self.context.world
         for node in nodes:
-            world.after(self.rng.random() * 0.2, self.site.restart, node, node.life)
+            world.after(self.rng.random() * 0.2, self.context.restart, node, node.start_count)

@@ -8,16 +8,16 @@ observation to the relevant checkers.
 
 from jepsen_like.sim.invariants.checkers import Invariants
 from jepsen_like.sim.invariants.facts import NodeFacts
-from jepsen_like.sim.invariants.histories import Histories
-from jepsen_like.sim.invariants.machines import Ran, describe
+from jepsen_like.sim.invariants.histories import HistoryChecker
+from jepsen_like.sim.invariants.machines import AppliedCommand, describe
 from jepsen_like.sim.invariants.violation import NAMES, Violation, require
 
 __all__ = [
     "NAMES",
-    "Histories",
+    "AppliedCommand",
+    "HistoryChecker",
     "Invariants",
     "NodeFacts",
-    "Ran",
     "Violation",
     "describe",
     "require",

@@ -9,25 +9,25 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from jepsen_like.sim.coverage import Marks
+from jepsen_like.sim.coverage import CoverageCounters
 from jepsen_like.sim.invariants import votes
-from jepsen_like.sim.invariants.bounds import Bounds
-from jepsen_like.sim.invariants.confirmations import Confirmations
-from jepsen_like.sim.invariants.coverage import Sightings
-from jepsen_like.sim.invariants.elections import Elections
+from jepsen_like.sim.invariants.bounds import LimitChecker
+from jepsen_like.sim.invariants.confirmations import ReadIndexChecker
+from jepsen_like.sim.invariants.coverage import MessageCoverage
+from jepsen_like.sim.invariants.elections import ElectionChecker
 from jepsen_like.sim.invariants.facts import NodeFacts
-from jepsen_like.sim.invariants.histories import Histories
-from jepsen_like.sim.invariants.leadership import Leadership
+from jepsen_like.sim.invariants.histories import HistoryChecker
+from jepsen_like.sim.invariants.leadership import LeadershipChecker
 from jepsen_like.sim.invariants.ledger import Ledger
 from jepsen_like.sim.invariants.machines import StateMachines
-from jepsen_like.sim.invariants.memberships import Memberships
-from jepsen_like.sim.invariants.quorums import PhaseOne
-from jepsen_like.sim.invariants.recovery import Recovery
-from jepsen_like.sim.invariants.snapshots import Snapshots
-from jepsen_like.sim.invariants.staleness import Ages
+from jepsen_like.sim.invariants.memberships import MembershipChecker
+from jepsen_like.sim.invariants.quorums import PhaseOneChecker
+from jepsen_like.sim.invariants.recovery import RecoveryChecker
+from jepsen_like.sim.invariants.snapshots import SnapshotChecker
+from jepsen_like.sim.invariants.staleness import StalenessChecker
 from jepsen_like.sim.invariants.timeline import Timeline
 from jepsen_like.sim.invariants.violation import require
-from jepsen_like.sim.invariants.watermarks import Watermarks
+from jepsen_like.sim.invariants.watermarks import WatermarkChecker
 from paxos.core.config import Configuration, Configurations
 from paxos.core.effects import Reply
 from paxos.core.events import (
@@ -84,7 +84,7 @@ from paxos.core.records import (
 from paxos.core.replica import Replica
 from paxos.core.state_machine import StateMachine
 
-_ASKS_FOR_A_VOTE = (Prepare, Accept)
+_VOTE_REQUESTS = (Prepare, Accept)
 
 
 class Invariants:
@@ -98,7 +98,7 @@ class Invariants:
 
     Attributes:
         facts: The observed state of each node.
-        marks: The coverage counters.
+        coverage: The coverage counters.
         timeline, ledger, machines, histories, leadership, snapshots: Checkers that other components
             use directly.
     """
@@ -111,92 +111,94 @@ class Invariants:
         timing: Timing = DEFAULT_TIMING,
     ) -> None:
         self.facts: dict[int, NodeFacts] = {}
-        self.marks = Marks()
-        founding = configurations.at(1)
-        self.timeline = Timeline(founding, configurations.alpha, self.marks)
-        self.ledger = Ledger(self.timeline, self.marks)
+        self.coverage = CoverageCounters()
+        initial = configurations.at(1)
+        self.timeline = Timeline(initial, configurations.alpha, self.coverage)
+        self.ledger = Ledger(self.timeline, self.coverage)
         self.machines = StateMachines(self.ledger, models)
-        self.histories = Histories(self.machines, self.marks)
-        self._founders = frozenset(member.node for member in founding.members)
-        self._phase_one = PhaseOne(self.timeline, self.marks)
-        self._watermarks = Watermarks(self.timeline, self.ledger, self.machines, self.marks)
-        self._bounds = Bounds(limits, configurations.alpha, self.ledger)
-        self._sightings = Sightings(self.marks)
-        self._confirmations = Confirmations(self.timeline, self.facts)
-        self.ages = Ages(self.ledger.clocks)
-        self._elections = Elections(self.timeline, timing)
-        self._recovery = Recovery(self.timeline, self.ledger, self.facts)
-        self.snapshots = Snapshots(self.timeline, self.facts, self.marks)
-        self._memberships = Memberships(self.timeline, self.ledger, self.facts, self.marks)
-        self.leadership = Leadership(self.ledger, self._phase_one, self.marks)
+        self.histories = HistoryChecker(self.machines, self.coverage)
+        self._initial_members = frozenset(member.node for member in initial.members)
+        self._phase_one = PhaseOneChecker(self.timeline, self.coverage)
+        self._watermarks = WatermarkChecker(
+            self.timeline, self.ledger, self.machines, self.coverage
+        )
+        self._bounds = LimitChecker(limits, configurations.alpha, self.ledger)
+        self._message_coverage = MessageCoverage(self.coverage)
+        self._confirmations = ReadIndexChecker(self.timeline, self.facts)
+        self.staleness = StalenessChecker(self.ledger.clocks)
+        self._elections = ElectionChecker(self.timeline, timing)
+        self._recovery = RecoveryChecker(self.timeline, self.ledger, self.facts)
+        self.snapshots = SnapshotChecker(self.timeline, self.facts, self.coverage)
+        self._memberships = MembershipChecker(self.timeline, self.ledger, self.facts, self.coverage)
+        self.leadership = LeadershipChecker(self.ledger, self._phase_one, self.coverage)
         self._route_events()
         self._route_effects()
 
     def _route_events(self) -> None:
         """Register the handlers for incoming events, by type."""
-        self._arriving: dict[type, Callable[[NodeFacts, Voter, Any, Replica], None]] = {
-            Promise: self._promise_arrives,
-            Accepted: self._sightings.accepted_arrives,
-            Decided: self._sightings.decided_arrives,
-            HeartbeatAnswer: self._answer_arrives,
-            SnapshotOffer: self.snapshots.offer_arrives,
-            SnapshotRequest: self.snapshots.request_arrives,
-            SnapshotChunk: self.snapshots.chunk_arrives,
-            TakeOver: self._take_over_arrives,
-            Compacted: self._compacted_arrives,
+        self._receive_handlers: dict[type, Callable[[NodeFacts, Voter, Any, Replica], None]] = {
+            Promise: self._on_promise,
+            Accepted: self._message_coverage.on_accepted,
+            Decided: self._message_coverage.on_decided,
+            HeartbeatAnswer: self._on_heartbeat_answer,
+            SnapshotOffer: self.snapshots.on_offer,
+            SnapshotRequest: self.snapshots.on_request,
+            SnapshotChunk: self.snapshots.on_chunk,
+            TakeOver: self._on_take_over,
+            Compacted: self._on_compacted,
         }
-        self._coming: dict[type, Callable[[NodeFacts, Any, Replica], None]] = {
-            Submitted: self._submissions_come,
-            ReadsRequested: self._reads_come,
-            WatchRequested: self._watch_comes,
-            WatchCancelled: self._watch_ends,
-            ClientGone: self._client_goes,
-            DeadlinePassed: self._notes_leading,
-            DiskFull: self._notes_leading,
-            AdminRequested: self._memberships.asked,
-            PeerDisconnected: self.snapshots.link_broke,
-            SnapshotFetched: self.snapshots.fetched,
+        self._event_handlers: dict[type, Callable[[NodeFacts, Any, Replica], None]] = {
+            Submitted: self._on_submissions,
+            ReadsRequested: self._on_reads,
+            WatchRequested: self._on_watch,
+            WatchCancelled: self._on_watch_canceled,
+            ClientGone: self._on_client_gone,
+            DeadlinePassed: self._record_leadership,
+            DiskFull: self._record_leadership,
+            AdminRequested: self._memberships.on_request,
+            PeerDisconnected: self.snapshots.on_disconnect,
+            SnapshotFetched: self.snapshots.on_fetched,
         }
-        self._grown: dict[type, Callable[[NodeFacts, Replica], None]] = {
-            Submitted: self._bounds.submissions,
-            ReadsRequested: self._bounds.waiting,
-            WatchRequested: self._bounds.waiting,
-            DeadlinePassed: self._deadline_passed,
-            DiskFull: self._deadline_passed,
+        self._limit_checks: dict[type, Callable[[NodeFacts, Replica], None]] = {
+            Submitted: self._bounds.check_submissions,
+            ReadsRequested: self._bounds.check_pending_reads,
+            WatchRequested: self._bounds.check_pending_reads,
+            DeadlinePassed: self._after_deadline,
+            DiskFull: self._after_deadline,
         }
 
     def _route_effects(self) -> None:
         """Register the handlers for effects, by type."""
-        self._leaving: dict[type, Callable[[NodeFacts, Any, Replica], None]] = {
-            Accepted: votes.accepted_leaves,
-            Promise: votes.promise_leaves,
-            Prepare: self._prepare_leaves,
-            Accept: self._accept_leaves,
-            Nack: self._nack_leaves,
-            Heartbeat: self._elections.heartbeat_leaves,
-            HeartbeatAnswer: self._confirmations.answer_leaves,
-            Settled: self._memberships.settled_leaves,
+        self._send_handlers: dict[type, Callable[[NodeFacts, Any, Replica], None]] = {
+            Accepted: votes.on_accepted_sent,
+            Promise: votes.on_promise_sent,
+            Prepare: self._on_prepare_sent,
+            Accept: self._on_accept_sent,
+            Nack: self._on_nack_sent,
+            Heartbeat: self._elections.on_heartbeat_sent,
+            HeartbeatAnswer: self._confirmations.on_heartbeat_answer_sent,
+            Settled: self._memberships.on_settled_sent,
         }
-        self._answering: dict[type, Callable[[NodeFacts, Event, Reply, Any], None]] = {
-            Results: self._sightings.results_leave,
-            Overloaded: self._sightings.overload_leaves,
-            Redirect: self._sightings.redirect_leaves,
-            ReadAnswer: self._read_answered,
-            FreshAnswer: self._read_answered,
-            AdminAnswer: self._admin_answered,
+        self._reply_handlers: dict[type, Callable[[NodeFacts, Event, Reply, Any], None]] = {
+            Results: self._message_coverage.on_results_sent,
+            Overloaded: self._message_coverage.on_overload_sent,
+            Redirect: self._message_coverage.on_redirect_sent,
+            ReadAnswer: self._on_read_reply,
+            FreshAnswer: self._on_read_reply,
+            AdminAnswer: self._on_admin_reply,
         }
-        self._staged: dict[type, Callable[[NodeFacts, Any, Replica], None]] = {
+        self._stage_handlers: dict[type, Callable[[NodeFacts, Any, Replica], None]] = {
             AcceptedRecord: self._acceptance_staged,
-            PromisedRecord: votes.promises,
+            PromisedRecord: votes.check_promise,
             IssuedRecord: self._issue_staged,
             DecidedRecord: self._decision_staged,
         }
-        self._durable: dict[type, Callable[[NodeFacts, Any], None]] = {
+        self._durable_handlers: dict[type, Callable[[NodeFacts, Any], None]] = {
             AcceptedRecord: self._accepted_durable,
             PromisedRecord: self._promised_durable,
             IssuedRecord: self._issued_durable,
             DecidedRecord: self._decided_durable,
-            WatermarkRecord: self._watermarks.durable,
+            WatermarkRecord: self._watermarks.on_durable,
             PeerLogRecord: votes.peer_log_durable,
         }
 
@@ -207,267 +209,269 @@ class Invariants:
         facts = self.facts[voter.node] = NodeFacts(voter, executes=executes)
         return facts
 
-    def restarting(self, facts: NodeFacts) -> None:
+    def on_restart(self, facts: NodeFacts) -> None:
         """Called before a node recreates its state machines and recovers."""
-        facts.life += 1
+        facts.start_count += 1
         facts.applied = facts.learned_through = 0
 
-    def started(self, facts: NodeFacts, replica: Replica) -> None:
+    def on_start(self, facts: NodeFacts, replica: Replica) -> None:
         """Called after a replica has recovered from disk."""
         facts.up = True
-        self.ledger.clocks.learned(facts.voter.node)
-        facts.full = facts.failed = False
+        self.ledger.clocks.on_learn(facts.voter.node)
+        facts.disk_full = facts.sync_failed = False
         facts.unwritten.clear()
         facts.reads.clear()
         facts.watches.clear()
         facts.submission_bytes = 0
-        self._confirmations.started(facts)
-        self._elections.started(facts)
-        votes.recovered(facts, replica)
-        votes.peer_logs_recovered(facts, replica)
-        self._watermarks.started(facts, replica)
+        self._confirmations.on_start(facts)
+        self._elections.on_start(facts)
+        votes.check_recovered(facts, replica)
+        votes.check_peer_logs(facts, replica)
+        self._watermarks.on_start(facts, replica)
 
-    def died(self, facts: NodeFacts, survived: Sequence[Record]) -> None:
+    def on_crash(self, facts: NodeFacts, survived: Sequence[Record]) -> None:
         """Called after a crash. ``survived`` are the in-flight records that became durable."""
-        self.durable(facts, survived)
+        self.on_durable(facts, survived)
         facts.up = False
         if survived:
-            self.marks.hit("died between write and reply")
+            self.coverage.hit("died between write and reply")
         if not any(each.up for each in self.facts.values()):
-            self.marks.hit("everyone was down")
+            self.coverage.hit("everyone was down")
 
-    def found(
-        self, facts: NodeFacts, survived: Sequence[Record], torn: bool, kept: Recovered
+    def on_disk_loaded(
+        self, facts: NodeFacts, survived: Sequence[Record], torn: bool, recovered: Recovered
     ) -> None:
         """Called after a node reads its disk.
 
         ``survived`` lists the records that were not yet fsynced at the crash but are still on disk.
         """
-        self.durable(facts, survived)
-        name = None if kept.snapshot is None else kept.snapshot[0]
-        facts.restoring = facts.snapshot_through = 0 if name is None else name.through
-        facts.compacted_through = kept.compacted_through
+        self.on_durable(facts, survived)
+        name = None if recovered.snapshot is None else recovered.snapshot[0]
+        facts.restoring_through = facts.snapshot_through = 0 if name is None else name.through
+        facts.compacted_through = recovered.compacted_through
         if name is not None:
             facts.snapshot_through = name.through
-            self.marks.hit("restart from a snapshot")
-        elif kept.compacted_through:
-            self.marks.hit("state was lost and votes were not")
-        if kept.unknown:
-            facts.damaged(kept)
-            self.marks.hit("damaged node started with unknown slots")
+            self.coverage.hit("restart from a snapshot")
+        elif recovered.compacted_through:
+            self.coverage.hit("state was lost and votes were not")
+        if recovered.unknown:
+            facts.on_corruption(recovered)
+            self.coverage.hit("damaged node started with unknown slots")
         if survived:
-            self.marks.hit("died between write and reply")
+            self.coverage.hit("died between write and reply")
         if torn:
-            self.marks.hit("torn tail was cut")
+            self.coverage.hit("torn tail was cut")
 
-    def healed(self) -> None:
+    def on_heal(self) -> None:
         """Called when all faults have ended."""
-        self.recoverable()
-        self.leadership.healed()
+        self.check_recoverable()
+        self.leadership.on_heal()
 
     # --- events ---
 
-    def before(self, facts: NodeFacts, event: Event, replica: Replica) -> None:
+    def before_event(self, facts: NodeFacts, event: Event, replica: Replica) -> None:
         """Called before a replica handles an event."""
         if type(event) is Received:
-            arrives = self._arriving.get(type(event.message))
-            if arrives is not None:
-                arrives(facts, event.sender, event.message, replica)
+            on_message = self._receive_handlers.get(type(event.message))
+            if on_message is not None:
+                on_message(facts, event.sender, event.message, replica)
         else:
-            comes = self._coming.get(type(event))
-            if comes is not None:
-                comes(facts, event, replica)
+            on_event = self._event_handlers.get(type(event))
+            if on_event is not None:
+                on_event(facts, event, replica)
 
-    def handled(self, facts: NodeFacts, event: Event, replica: Replica) -> None:
+    def after_event(self, facts: NodeFacts, event: Event, replica: Replica) -> None:
         """Called after a replica has handled an event and all its effects have been reported."""
         promised = replica.acceptor.promised
         if promised is not facts.promised:
-            votes.holds(facts, promised)
+            votes.check_memory_promise(facts, promised)
         decided = replica.learner.decided_through
         if decided != facts.decided_through:
-            self._watermarks.decided(facts, replica, decided)
+            self._watermarks.check_decided(facts, replica, decided)
         applied = replica.executor.applied_through
         if applied != facts.applied_through:
-            self._watermarks.applied(facts, applied)
-            self.ages.applied(facts, applied)
-            self.ledger.clocks.learned(facts.voter.node)
-        grown = self._grown.get(type(event))
-        if grown is not None:
-            grown(facts, replica)
-        elif facts.full and type(event) is Received and type(event.message) in _ASKS_FOR_A_VOTE:
-            self.marks.hit("full disk refused a vote")
+            self._watermarks.check_applied(facts, applied)
+            self.staleness.on_applied(facts, applied)
+            self.ledger.clocks.on_learn(facts.voter.node)
+        check = self._limit_checks.get(type(event))
+        if check is not None:
+            check(facts, replica)
+        elif facts.disk_full and type(event) is Received and type(event.message) in _VOTE_REQUESTS:
+            self.coverage.hit("full disk refused a vote")
 
-    def _promise_arrives(
+    def _on_promise(
         self, facts: NodeFacts, sender: Voter, promise: Promise, replica: Replica
     ) -> None:
         decided = replica.learner.decided_through
-        self._phase_one.promise_arrives(sender, facts.life, promise, decided)
+        self._phase_one.on_promise(sender, facts.start_count, promise, decided)
 
-    def _take_over_arrives(
+    def _on_take_over(
         self, facts: NodeFacts, sender: Voter, message: TakeOver, replica: Replica
     ) -> None:
-        self._elections.takes_over(facts)
-        self._memberships.takes_over(facts, sender, message, replica)
+        self._elections.on_take_over(facts)
+        self._memberships.on_take_over(facts, sender, message, replica)
 
-    def _compacted_arrives(
+    def _on_compacted(
         self, facts: NodeFacts, sender: Voter, message: Compacted, _: Replica
     ) -> None:
-        self.marks.hit("accept of a compacted slot")
+        self.coverage.hit("accept of a compacted slot")
 
-    def _admin_answered(
+    def _on_admin_reply(
         self, facts: NodeFacts, event: Event, reply: Reply, answer: AdminAnswer
     ) -> None:
-        self._memberships.answered(facts, reply.client, answer)
+        self._memberships.on_reply(facts, reply.client, answer)
 
-    def _answer_arrives(
+    def _on_heartbeat_answer(
         self, facts: NodeFacts, sender: Voter, answer: HeartbeatAnswer, replica: Replica
     ) -> None:
-        self._sightings.answer_arrives(facts, sender, answer, replica)
-        self._confirmations.answer_arrives(facts, sender, answer, replica)
-        self._elections.answer_arrives(facts, sender, answer)
+        self._message_coverage.on_heartbeat_answer(facts, sender, answer, replica)
+        self._confirmations.on_heartbeat_answer(facts, sender, answer, replica)
+        self._elections.on_heartbeat_answer(facts, sender, answer)
 
     @staticmethod
-    def _submissions_come(facts: NodeFacts, event: Submitted, _: Replica) -> None:
+    def _on_submissions(facts: NodeFacts, event: Submitted, _: Replica) -> None:
         largest = max(len(submission.payload) for submission in event.submissions)
         facts.submission_bytes = max(facts.submission_bytes, largest)
 
-    def _reads_come(self, facts: NodeFacts, event: ReadsRequested, _: Replica) -> None:
+    def _on_reads(self, facts: NodeFacts, event: ReadsRequested, _: Replica) -> None:
         for client, read in event.reads:
             facts.reads.setdefault(client, {})[read.number] = read
             if isinstance(read, FreshRead):
-                self.ages.read_comes(facts, client, read)
+                self.staleness.on_read(facts, client, read)
             elif read.level is Level.LINEARIZABLE:
-                self._confirmations.read_comes(facts, client, read)
+                self._confirmations.on_read(facts, client, read)
 
     @staticmethod
-    def _watch_comes(facts: NodeFacts, event: WatchRequested, _: Replica) -> None:
+    def _on_watch(facts: NodeFacts, event: WatchRequested, _: Replica) -> None:
         facts.watches.setdefault(event.client, {})[event.watch.number] = None
 
     @staticmethod
-    def _watch_ends(facts: NodeFacts, event: WatchCancelled, _: Replica) -> None:
+    def _on_watch_canceled(facts: NodeFacts, event: WatchCancelled, _: Replica) -> None:
         facts.watches.get(event.client, {}).pop(event.number, None)
 
     @staticmethod
-    def _client_goes(facts: NodeFacts, event: ClientGone, _: Replica) -> None:
+    def _on_client_gone(facts: NodeFacts, event: ClientGone, _: Replica) -> None:
         facts.reads.pop(event.client, None)
         facts.watches.pop(event.client, None)
 
     @staticmethod
-    def _notes_leading(facts: NodeFacts, event: Event, replica: Replica) -> None:
-        facts.led = replica.proposer.leading
-        facts.due = isinstance(event, DeadlinePassed)
+    def _record_leadership(facts: NodeFacts, event: Event, replica: Replica) -> None:
+        facts.was_leader = replica.proposer.leading
+        facts.in_deadline = isinstance(event, DeadlinePassed)
         if isinstance(event, DiskFull):
-            facts.full = event.full
+            facts.disk_full = event.full
 
-    def _deadline_passed(self, facts: NodeFacts, replica: Replica) -> None:
-        self._bounds.everything(facts, replica)
-        facts.due = False
-        if facts.led and not replica.proposer.leading:
-            self.marks.hit("leader gave way by itself")
+    def _after_deadline(self, facts: NodeFacts, replica: Replica) -> None:
+        self._bounds.check_all(facts, replica)
+        facts.in_deadline = False
+        if facts.was_leader and not replica.proposer.leading:
+            self.coverage.hit("leader gave way by itself")
 
     # --- effects ---
 
-    def staged(self, facts: NodeFacts, records: Sequence[Record], replica: Replica) -> None:
+    def on_staged(self, facts: NodeFacts, records: Sequence[Record], replica: Replica) -> None:
         """Called when a node stages records for writing."""
-        if facts.full and records:
+        if facts.disk_full and records:
             require(False, 14, "{} writes to a full disk", facts.voter)
         for record in records:
             facts.unwritten.append(record)
-            look = self._staged.get(type(record))
-            if look is not None:
-                look(facts, record, replica)
+            handler = self._stage_handlers.get(type(record))
+            if handler is not None:
+                handler(facts, record, replica)
 
     def _acceptance_staged(
         self, facts: NodeFacts, record: AcceptedRecord, replica: Replica
     ) -> None:
-        votes.accepts(facts, record)
+        votes.check_accept(facts, record)
         if record.ballot.node == facts.voter.node:
             # A leader handles its own Accept without sending it.
             accept = Accept(record.ballot, record.slot, record.value, 0)
-            self._accept_leaves(facts, accept, replica)
+            self._on_accept_sent(facts, accept, replica)
 
     def _issue_staged(self, facts: NodeFacts, record: IssuedRecord, replica: Replica) -> None:
-        votes.issues(facts, record, replica)
-        self._elections.campaigns(facts, record)
+        votes.check_issue(facts, record, replica)
+        self._elections.on_campaign(facts, record)
 
     def _decision_staged(self, facts: NodeFacts, record: DecidedRecord, replica: Replica) -> None:
-        self.ledger.marked(facts.voter.node, record.slot, record.value)
+        self.ledger.check_decided(facts.voter.node, record.slot, record.value)
         if record.slot > replica.learner.decided_through:
-            self.marks.hit("decided above a hole")
+            self.coverage.hit("decided above a hole")
 
-    def answers(self, facts: NodeFacts, event: Event, reply: Reply) -> None:
+    def on_reply(self, facts: NodeFacts, event: Event, reply: Reply) -> None:
         """Called when a replica responds to a client while handling ``event``."""
-        look = self._answering.get(type(reply.message))
-        if look is not None:
-            look(facts, event, reply, reply.message)
+        handler = self._reply_handlers.get(type(reply.message))
+        if handler is not None:
+            handler(facts, event, reply, reply.message)
 
-    def _read_answered(
+    def _on_read_reply(
         self, facts: NodeFacts, event: Event, reply: Reply, answer: ReadAnswer
     ) -> None:
         read = facts.reads.get(reply.client, {}).get(answer.number)
         if isinstance(read, FreshRead):
             if isinstance(answer, FreshAnswer):
-                self.ages.answer_leaves(facts, reply.client, read, answer)
+                self.staleness.on_read_reply(facts, reply.client, read, answer)
         elif read is not None and read.level is Level.LINEARIZABLE:
-            self._confirmations.read_answered(facts, reply.client, read, answer)
-        self._sightings.read_answered(facts, event, reply, answer)
+            self._confirmations.on_read_reply(facts, reply.client, read, answer)
+        self._message_coverage.on_read_reply(facts, event, reply, answer)
 
-    def leaves(self, facts: NodeFacts, message: PeerMessage, replica: Replica) -> None:
+    def on_send(self, facts: NodeFacts, message: PeerMessage, replica: Replica) -> None:
         """Called when a node sends a message, including to itself."""
-        self._watermarks.claims(facts, message, replica)
-        check = self._leaving.get(type(message))
+        self._watermarks.check_advertised(facts, message, replica)
+        check = self._send_handlers.get(type(message))
         if check is not None:
             check(facts, message, replica)
 
-    def _prepare_leaves(self, facts: NodeFacts, prepare: Prepare, _: Replica) -> None:
-        votes.prepare_leaves(facts, prepare)
-        self._phase_one.prepares(facts.voter.node, facts.life, prepare)
+    def _on_prepare_sent(self, facts: NodeFacts, prepare: Prepare, _: Replica) -> None:
+        votes.on_prepare_sent(facts, prepare)
+        self._phase_one.on_prepare_sent(facts.voter.node, facts.start_count, prepare)
         node, latest = facts.voter.node, self.timeline.latest
         if node < latest.next_node and not latest.member(node):
-            self.marks.hit("removed node asked for votes")
+            self.coverage.hit("removed node asked for votes")
 
-    def _nack_leaves(self, facts: NodeFacts, nack: Nack, _: Replica) -> None:
-        led = self.leadership.ballots
-        self._sightings.nack_leaves(nack, nack.ballot in led or nack.promised in led)
+    def _on_nack_sent(self, facts: NodeFacts, nack: Nack, _: Replica) -> None:
+        ballots = self.leadership.ballots
+        self._message_coverage.on_nack_sent(
+            nack, nack.ballot in ballots or nack.promised in ballots
+        )
 
-    def _accept_leaves(self, facts: NodeFacts, accept: Accept, replica: Replica) -> None:
-        if accept is facts.proposed:
+    def _on_accept_sent(self, facts: NodeFacts, accept: Accept, replica: Replica) -> None:
+        if accept is facts.last_accept:
             return  # the same object is sent to all voters
-        facts.proposed = accept
-        if facts.failed:
-            votes.refuse(facts, accept)
+        facts.last_accept = accept
+        if facts.sync_failed:
+            votes.raise_forbidden_vote(facts, accept)
         if accept.ballot not in self.leadership.ballots:
-            self.leadership.leads(accept.ballot)
-            self._memberships.leads(accept.ballot, self._founders)
+            self.leadership.on_new_leader(accept.ballot)
+            self._memberships.on_new_leader(accept.ballot, self._initial_members)
         change = accept.value.change
         if change is not None and not self.ledger.was_proposed(accept.slot, accept.value):
-            self._elections.changes(facts, change.configuration)
-        self._phase_one.accept_leaves(accept, replica.learner)
-        self._bounds.slots(facts, replica)
-        self.ledger.proposed(facts.voter.node, accept)
+            self._elections.check_new_voters(facts, change.configuration)
+        self._phase_one.on_accept_sent(accept, replica.learner)
+        self._bounds.check_slots(facts, replica)
+        self.ledger.on_proposal(facts.voter.node, accept)
 
     # --- disks ---
 
-    def durable(self, facts: NodeFacts, records: Sequence[Record]) -> None:
+    def on_durable(self, facts: NodeFacts, records: Sequence[Record]) -> None:
         """Called when records become durable, or are found to have survived a crash."""
         for record in records:
-            votes.durable(facts, record)
-            self._durable[type(record)](facts, record)
+            votes.check_durable_order(facts, record)
+            self._durable_handlers[type(record)](facts, record)
 
     def _accepted_durable(self, facts: NodeFacts, record: AcceptedRecord) -> None:
         ballot, slot, value = record.ballot, record.slot, record.value
         facts.durable_votes.add((ballot, slot))
         if ballot is not facts.durable_promised:
             facts.durable_promised = max(facts.durable_promised, ballot)
-        before = facts.held.get(slot)
-        if before is not None and before[1] is not value and before[1] != value:
-            self.marks.hit("accepted value overruled")
-        facts.held[slot] = (ballot, value)
-        if slot not in facts.known:
-            facts.open[slot] = None
-        facts.repairs((slot,), "accepting anew", self.marks)
+        previous = facts.accepted.get(slot)
+        if previous is not None and previous[1] is not value and previous[1] != value:
+            self.coverage.hit("accepted value overruled")
+        facts.accepted[slot] = (ballot, value)
+        if slot not in facts.decided:
+            facts.undecided[slot] = None
+        facts.mark_repaired((slot,), "accepting anew", self.coverage)
         facts.highest = max(facts.highest, slot)
-        self.ledger.accepted(facts.voter, record)
+        self.ledger.on_accepted(facts.voter, record)
 
     @staticmethod
     def _promised_durable(facts: NodeFacts, record: PromisedRecord) -> None:
@@ -479,14 +483,14 @@ class Invariants:
         facts.issued = max(facts.issued, record.ballot)
 
     def _decided_durable(self, facts: NodeFacts, record: DecidedRecord) -> None:
-        facts.open.pop(record.slot, None)
-        facts.known[record.slot] = record.value
-        facts.repairs((record.slot,), "its decided value", self.marks)
+        facts.undecided.pop(record.slot, None)
+        facts.decided[record.slot] = record.value
+        facts.mark_repaired((record.slot,), "its decided value", self.coverage)
 
-    def recoverable(self) -> None:
+    def check_recoverable(self) -> None:
         """Check invariant 10: the disks of any phase 1 quorum can recover every chosen value."""
-        self._recovery.recoverable()
+        self._recovery.check_recoverable()
 
-    def at_stake(self) -> list[Configuration]:
+    def needed_configurations(self) -> list[Configuration]:
         """Return every configuration whose voters may still be needed to recover a slot."""
-        return self._recovery.at_stake()
+        return self._recovery.needed_configurations()

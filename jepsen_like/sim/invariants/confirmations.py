@@ -23,7 +23,7 @@ from paxos.core.replica import Replica
 _DONE = Status.DONE.value
 
 
-class Confirmations:
+class ReadIndexChecker:
     """Tracks heartbeat responses in the order in which they were sent.
 
     Args:
@@ -35,45 +35,47 @@ class Confirmations:
         self._timeline = timeline
         self._facts = facts
         self._step = 0  # counts sent responses; a response's step is its place in that order
-        self._left: dict[tuple[NodeId, int], int] = {}  # step of the first response per number
-        self._heard: dict[NodeId, dict[Voter, int]] = {}  # send step of each response received
-        self._came: dict[tuple[NodeId, ClientId, int], tuple[int, Slot, Ballot]] = {}
+        self._sent_at: dict[tuple[NodeId, int], int] = {}  # step of the first response per number
+        self._acks: dict[NodeId, dict[Voter, int]] = {}  # send step of each response received
+        self._arrivals: dict[tuple[NodeId, ClientId, int], tuple[int, Slot, Ballot]] = {}
 
-    def started(self, facts: NodeFacts) -> None:
+    def on_start(self, facts: NodeFacts) -> None:
         """Forget the responses that a node received before it restarted."""
-        self._heard[facts.voter.node] = {}
+        self._acks[facts.voter.node] = {}
 
-    def read_comes(self, facts: NodeFacts, client: ClientId, read: Read) -> None:
+    def on_read(self, facts: NodeFacts, client: ClientId, read: Read) -> None:
         """Record the arrival of a linearizable read."""
         applied = max(each.applied_through for each in self._facts.values())
         key = (facts.voter.node, client, read.number)
-        self._came.setdefault(key, (self._step, applied, facts.promised))
+        self._arrivals.setdefault(key, (self._step, applied, facts.promised))
 
-    def answer_leaves(self, facts: NodeFacts, answer: HeartbeatAnswer, _: Replica) -> None:
+    def on_heartbeat_answer_sent(
+        self, facts: NodeFacts, answer: HeartbeatAnswer, _: Replica
+    ) -> None:
         """Record a sent heartbeat response, unless the node already answered that heartbeat."""
         self._step += 1
-        self._left.setdefault((facts.voter.node, answer.number), self._step)
+        self._sent_at.setdefault((facts.voter.node, answer.number), self._step)
 
-    def answer_arrives(
+    def on_heartbeat_answer(
         self, facts: NodeFacts, sender: Voter, answer: HeartbeatAnswer, replica: Replica
     ) -> None:
         """Record a response's arrival, unless its sender has promised a higher ballot."""
         if answer.promised > replica.proposer.ballot:
             return
-        left = self._left.get((sender.node, answer.number), 0)
-        heard = self._heard.setdefault(facts.voter.node, {})
-        heard[sender] = max(left, heard.get(sender, 0))
+        sent_at = self._sent_at.get((sender.node, answer.number), 0)
+        acks = self._acks.setdefault(facts.voter.node, {})
+        acks[sender] = max(sent_at, acks.get(sender, 0))
 
-    def read_answered(
+    def on_read_reply(
         self, facts: NodeFacts, client: ClientId, read: Read, answer: ReadAnswer
     ) -> None:
         """Check the response to a linearizable read."""
         me = facts.voter
-        came, applied, promised = self._came.pop((me.node, client, read.number))
+        arrived_at, applied, promised = self._arrivals.pop((me.node, client, read.number))
         if answer.status != _DONE:
             return
-        heard = self._heard.get(me.node, {})
-        confirmed = [voter for voter, left in heard.items() if left > came]
+        acks = self._acks.get(me.node, {})
+        confirmed = [voter for voter, sent_at in acks.items() if sent_at > arrived_at]
         if promised <= facts.issued:  # a leader's ballot is the last one it issued
             confirmed.append(me)
         voters = frozenset(confirmed)
@@ -81,9 +83,9 @@ class Confirmations:
             "{} serves {} as leader at ballot {} (promised {} when the read arrived); only {}"
             " confirmed its leadership after that"
         )
-        for configuration in self._timeline.live(facts.knows_through):
-            sound = configuration.quorums.is_phase2(voters)
+        for configuration in self._timeline.live(facts.known_through):
+            has_quorum = configuration.quorums.is_phase2(voters)
             names = sorted(map(str, confirmed))
-            require(sound, 11, text, me, read, facts.issued, promised, names)
+            require(has_quorum, 11, text, me, read, facts.issued, promised, names)
         text = "{} serves {} at slot {}, but slot {} was already applied when the read arrived"
         require(answer.slot >= applied, 11, text, me, read, answer.slot, applied)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from jepsen_like.sim.coverage import Marks
+from jepsen_like.sim.coverage import CoverageCounters
 from jepsen_like.sim.invariants.facts import NodeFacts
 from paxos.core.effects import Reply
 from paxos.core.events import Event, ReadsRequested, Received, Submitted
@@ -25,19 +25,19 @@ from paxos.core.replica import Replica
 _EXPIRED, _REFUSED = Status.EXPIRED.value, Status.REFUSED.value
 
 
-class Sightings:
+class MessageCoverage:
     """Observes messages and counts the coverage points that they reach.
 
     Args:
-        marks: The coverage counters.
+        coverage: The coverage counters.
     """
 
-    def __init__(self, marks: Marks) -> None:
-        self._hit = marks.hit
+    def __init__(self, coverage: CoverageCounters) -> None:
+        self._hit = coverage.hit
 
     # --- from peers, before they are handled ---
 
-    def accepted_arrives(
+    def on_accepted(
         self, facts: NodeFacts, sender: Voter, message: Accepted, replica: Replica
     ) -> None:
         """Detect a duplicate vote."""
@@ -45,7 +45,7 @@ class Sightings:
         if votes is not None and sender in votes and message.ballot == replica.proposer.ballot:
             self._hit("vote counted twice")
 
-    def decided_arrives(
+    def on_decided(
         self, facts: NodeFacts, sender: Voter, message: Decided, replica: Replica
     ) -> None:
         """Detect catch-up through decided values."""
@@ -53,23 +53,25 @@ class Sightings:
         if message.first <= replica.learner.decided_through + 1 <= last:
             self._hit("caught up by decided values")
 
-    def answer_arrives(
+    def on_heartbeat_answer(
         self, facts: NodeFacts, sender: Voter, message: HeartbeatAnswer, replica: Replica
     ) -> None:
         """Detect a refused pre-vote. Heartbeat responses act as pre-votes before a campaign."""
-        if replica.elector.waiting and message.leader.node not in (0, facts.voter.node):
+        if replica.elector.is_campaign_due and message.leader.node not in (0, facts.voter.node):
             self._hit("pre-vote refused")
 
     # --- to peers ---
 
-    def nack_leaves(self, message: Nack, led: bool) -> None:
-        """Detect dueling campaigns. ``led`` is whether either ballot ever proposed a value."""
-        if not led:
+    def on_nack_sent(self, message: Nack, has_proposed: bool) -> None:
+        """Detect dueling campaigns. ``has_proposed`` refers to either ballot."""
+        if not has_proposed:
             self._hit("campaigns duelled")
 
     # --- to clients ---
 
-    def results_leave(self, facts: NodeFacts, event: Event, reply: Reply, message: Results) -> None:
+    def on_results_sent(
+        self, facts: NodeFacts, event: Event, reply: Reply, message: Results
+    ) -> None:
         """Detect evicted sessions, refused commands and deduplicated retries."""
         for _, status, slot, _ in message.results:
             if status == _EXPIRED:
@@ -79,13 +81,13 @@ class Sightings:
             elif slot <= facts.applied_through:
                 self._hit("retry answered from the session table")
 
-    def overload_leaves(
+    def on_overload_sent(
         self, facts: NodeFacts, event: Event, reply: Reply, message: Overloaded
     ) -> None:
         """Count a submission refused because of overload."""
         self._hit("submission was overloaded")
 
-    def redirect_leaves(
+    def on_redirect_sent(
         self, facts: NodeFacts, event: Event, reply: Reply, message: Redirect
     ) -> None:
         """Forget a redirected client's pending linearizable reads."""
@@ -98,7 +100,7 @@ class Sightings:
         if lost and type(event) is not ReadsRequested:
             self._hit("barrier round was lost")
 
-    def read_answered(
+    def on_read_reply(
         self, facts: NodeFacts, event: Event, reply: Reply, message: ReadAnswer
     ) -> None:
         """Remove a completed read or watch, and detect how it was served."""

@@ -6,15 +6,15 @@ from itertools import zip_longest
 
 from paxos.core.snapshot import SESSIONS, Snapshot, SnapshotPart
 
-SHOWN_BYTES = 60
+EXCERPT_BYTES = 60
 """Length of the excerpt shown, which starts shortly before the first differing byte."""
 
 
 def difference(one: Snapshot, other: Snapshot) -> str:
     """Describe the first difference, with its value in each snapshot."""
-    for name, here, there in zip(one.head._fields, one.head, other.head, strict=True):
-        if here != there and name != "results_digest":
-            return f"its {name} is {here!r}, and not {there!r}"
+    for name, left, right in zip(one.head._fields, one.head, other.head, strict=True):
+        if left != right and name != "results_digest":
+            return f"its {name} is {left!r}, and not {right!r}"
     for mine, theirs in zip_longest(one.parts(), other.parts()):
         if mine != theirs:
             return _difference(mine, theirs)
@@ -23,13 +23,15 @@ def difference(one: Snapshot, other: Snapshot) -> str:
 
 def _difference(mine: SnapshotPart | None, theirs: SnapshotPart | None) -> str:
     if mine is None or theirs is None or mine.section != theirs.section:
-        there = [f"a piece of {_name(each)}" if each else "nothing more" for each in (mine, theirs)]
-        return f"it has {there[0]} where the other has {there[1]}"
+        labels = [
+            f"a piece of {_name(each)}" if each else "nothing more" for each in (mine, theirs)
+        ]
+        return f"it has {labels[0]} where the other has {labels[1]}"
     pairs = enumerate(zip_longest(mine.chunk, theirs.chunk))
-    at = next(place for place, (here, there) in pairs if here != there)
-    start = max(0, at - SHOWN_BYTES // 3)
-    shown = [each.chunk[start : start + SHOWN_BYTES] for each in (mine, theirs)]
-    return f"in {_name(mine)} it has {shown[0]!r}, and not {shown[1]!r}"
+    at = next(index for index, (left, labels) in pairs if left != labels)
+    start = max(0, at - EXCERPT_BYTES // 3)
+    excerpts = [each.chunk[start : start + EXCERPT_BYTES] for each in (mine, theirs)]
+    return f"in {_name(mine)} it has {excerpts[0]!r}, and not {excerpts[1]!r}"
 
 
 def _name(part: SnapshotPart) -> str:

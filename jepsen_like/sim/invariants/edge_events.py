@@ -10,11 +10,11 @@ from __future__ import annotations
 from bisect import bisect_right
 from typing import NamedTuple
 
-from jepsen_like.sim.invariants.machines import Ran
+from jepsen_like.sim.invariants.machines import AppliedCommand
 from jepsen_like.workload.registers import EDGE_CONFIG
 
 
-class Happened(NamedTuple):
+class KeyChange(NamedTuple):
     """A change to one key. ``value`` is None for a deletion."""
 
     revision: int
@@ -26,7 +26,7 @@ class Happened(NamedTuple):
         return f"{self.revision}: {self.key} {what}"
 
 
-class Meaning(NamedTuple):
+class CommandEffect(NamedTuple):
     """The declared effect of a conditional command.
 
     Attributes:
@@ -51,32 +51,32 @@ class EdgeEvents:
 
     def __init__(self) -> None:
         self.revision = 0
-        self._meanings: dict[bytes, Meaning] = {}
+        self._effects: dict[bytes, CommandEffect] = {}
         self._present: set[str] = set()
-        self._events: list[Happened] = []
+        self._events: list[KeyChange] = []
         self._revisions: list[int] = []  # the revision of each entry in ``_events``
 
-    def means(self, command: bytes, meaning: Meaning) -> None:
+    def declare(self, command: bytes, effect: CommandEffect) -> None:
         """Register a command's effect before the client sends it."""
-        self._meanings[command] = meaning
+        self._effects[command] = effect
 
-    def ran(self, ran: Ran) -> None:
+    def executed(self, applied: AppliedCommand) -> None:
         """Append the events of an applied command."""
-        if ran.machine != EDGE_CONFIG:
+        if applied.machine != EDGE_CONFIG:
             return
-        key, present, then, otherwise = self._meanings[ran.command]
-        holds = not key or (key in self._present) == present
-        written = then if holds else otherwise
+        key, present, then, otherwise = self._effects[applied.command]
+        condition_met = not key or (key in self._present) == present
+        written = then if condition_met else otherwise
         self.revision += bool(written)
         for name, value in written.items():
             if value is None:
                 self._present.discard(name)
             else:
                 self._present.add(name)
-            self._events.append(Happened(self.revision, name, value))
+            self._events.append(KeyChange(self.revision, name, value))
             self._revisions.append(self.revision)
 
-    def between(self, pattern: str, after: int, through: int) -> list[Happened]:
+    def between(self, pattern: str, after: int, through: int) -> list[KeyChange]:
         """Return the events in revisions (after, through] for keys with prefix ``pattern``."""
         start, stop = (bisect_right(self._revisions, each) for each in (after, through))
         return [each for each in self._events[start:stop] if each.key.startswith(pattern)]

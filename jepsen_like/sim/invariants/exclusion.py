@@ -20,33 +20,33 @@ class _Lease:
     renewed_at: float
 
 
-class Exclusion:
-    """The beliefs of all clients about one lock. Times are ``Clocks.fastest_s`` readings."""
+class ExclusionChecker:
+    """The beliefs of all clients about one lock. Times are ``ClockChecker.fastest_s`` readings."""
 
     def __init__(self) -> None:
         self._leases: dict[int, _Lease] = {}
         self._holders: dict[int, int] = {}  # the lease of each token that was not released
 
-    def granted(self, lease: int, ttl_s: float, sent_at: float) -> None:
+    def on_grant(self, lease: int, ttl_s: float, sent_at: float) -> None:
         """Record an acknowledged grant."""
         self._leases[lease] = _Lease(ttl_s, sent_at)
 
-    def renewed(self, lease: int, sent_at: float, now: float) -> None:
+    def on_renew(self, lease: int, sent_at: float, now: float) -> None:
         """Record an acknowledged renewal."""
         if (known := self._leases.get(lease)) is not None:
             known.renewed_at = max(known.renewed_at, sent_at)
             self._check(now)
 
-    def acquired(self, token: int, lease: int, now: float) -> None:
+    def on_acquire(self, token: int, lease: int, now: float) -> None:
         """Record an acknowledged acquisition."""
         self._holders[token] = lease
         self._check(now)
 
-    def revoking(self, lease: int) -> None:
+    def on_revoke(self, lease: int) -> None:
         """Record that a client is about to revoke its lease."""
         self._leases.pop(lease, None)
 
-    def releasing(self, token: int) -> None:
+    def on_release(self, token: int) -> None:
         """Record that a client is about to release the lock."""
         self._holders.pop(token, None)
 

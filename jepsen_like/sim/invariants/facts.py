@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
-from jepsen_like.sim.coverage import Marks
+from jepsen_like.sim.coverage import CoverageCounters
 from paxos.core.ballot import BALLOT_ZERO, Ballot
 from paxos.core.config import Configuration, Configurations
 from paxos.core.ids import ClientId, Slot, Voter
@@ -24,7 +24,7 @@ class NodeFacts:
 
     Attributes:
         executes: Whether it runs state machines.
-        life: Number of starts.
+        start_count: Number of starts.
         up: Whether it is running.
         promised: The highest ballot in any record staged since it started.
         unwritten: The staged records that are not yet durable, in order.
@@ -32,36 +32,37 @@ class NodeFacts:
         durable_issued: Every ballot durably recorded as issued.
         issued: The highest ballot in ``durable_issued``.
         durable_votes: Every (ballot, slot) durably accepted.
-        held: The latest durable acceptance of each slot.
-        open: The slots in ``held`` that no durable record marks as decided.
-        known: The value of each slot that recovery would treat as decided.
+        accepted: The latest durable acceptance of each slot.
+        undecided: The slots in ``accepted`` that no durable record marks as decided.
+        decided: The value of each slot that recovery would treat as decided.
         snapshot_through: The slot of its latest durable snapshot.
         wiped_snapshot_through: That slot at the time when the removed node was wiped.
         compacted_through: The highest slot for which it requested compaction.
-        doubt: Slots whose accepted values were lost to corruption and are not yet repaired.
-        restoring: The slot of the snapshot from which its state machines are being restored.
+        corrupt_slots: Slots whose accepted values were lost to corruption and are not yet repaired.
+        restoring_through: The slot of the snapshot from which its state machines are being
+            restored.
         configurations: The running replica's configuration history.
-        believed: The latest configuration in that history, as last observed.
-        highest: The highest slot in ``held``.
+        last_configuration: The latest configuration in that history, as last observed.
+        highest: The highest slot in ``accepted``.
         decided_through, applied_through: The watermarks, as last observed.
         learned_through: The decided watermark while the current effects are being checked.
         applied: Number of commands that its state machines reflect.
-        full: Whether it was notified that its disk is full.
-        failed: Whether an fsync failed in the current process.
-        condemned: Whether its disk was lost or may have lost a promise, so it must never vote.
-        proposed: The last Accept sent, which is shared by all recipients.
-        led: Whether it was leader just before the last deadline or disk-full event.
+        disk_full: Whether it was notified that its disk is full.
+        sync_failed: Whether an fsync failed in the current process.
+        must_not_vote: Whether its disk was lost or may have lost a promise, so it must never vote.
+        last_accept: The last Accept sent, which is shared by all recipients.
+        was_leader: Whether it was leader just before the last deadline or disk-full event.
         reads: Pending reads, by client connection and number.
         watches: Pending watches, by client connection and number.
         peer_logs: The peer log positions that it has durably recorded.
         submission_bytes: The size of the largest submission received since it started.
         now: Its last monotonic clock reading.
-        due: Whether it is handling a deadline, which is when a leader checks its quorum.
+        in_deadline: Whether it is handling a deadline, which is when a leader checks its quorum.
     """
 
     voter: Voter
     executes: bool = True
-    life: int = 0
+    start_count: int = 0
     up: bool = False
     promised: Ballot = BALLOT_ZERO
     unwritten: deque[Record] = field(default_factory=deque)
@@ -69,83 +70,83 @@ class NodeFacts:
     durable_issued: set[Ballot] = field(default_factory=set)
     issued: Ballot = BALLOT_ZERO
     durable_votes: set[tuple[Ballot, Slot]] = field(default_factory=set)
-    held: dict[Slot, tuple[Ballot, Value]] = field(default_factory=dict)
-    open: dict[Slot, None] = field(default_factory=dict)
-    known: dict[Slot, Value] = field(default_factory=dict)
+    accepted: dict[Slot, tuple[Ballot, Value]] = field(default_factory=dict)
+    undecided: dict[Slot, None] = field(default_factory=dict)
+    decided: dict[Slot, Value] = field(default_factory=dict)
     snapshot_through: Slot = 0
     wiped_snapshot_through: Slot = 0
     compacted_through: Slot = 0
-    doubt: dict[Slot, None] = field(default_factory=dict)
-    restoring: Slot = 0
+    corrupt_slots: dict[Slot, None] = field(default_factory=dict)
+    restoring_through: Slot = 0
     configurations: Configurations | None = None
-    believed: Configuration | None = None
+    last_configuration: Configuration | None = None
     highest: Slot = 0
     decided_through: Slot = 0
     applied_through: Slot = 0
     learned_through: Slot = 0
     applied: int = 0
-    full: bool = False
-    failed: bool = False
-    condemned: bool = False
-    proposed: Accept | None = None
-    led: bool = False
+    disk_full: bool = False
+    sync_failed: bool = False
+    must_not_vote: bool = False
+    last_accept: Accept | None = None
+    was_leader: bool = False
     reads: dict[ClientId, dict[int, Read]] = field(default_factory=dict)
     watches: dict[ClientId, dict[int, None]] = field(default_factory=dict)
     submission_bytes: int = 0
     peer_logs: dict[Voter, LogEnd] = field(default_factory=dict)
     now: float = 0.0
-    due: bool = False
+    in_deadline: bool = False
 
     @property
-    def knows_through(self) -> Slot:
+    def known_through(self) -> Slot:
         """The node's current decided watermark."""
         return max(self.decided_through, self.learned_through)
 
     def decided_durably(self, through: Slot) -> bool:
         """Return whether recovery would treat all slots up to ``through`` as decided."""
-        if self.condemned:
+        if self.must_not_vote:
             return False
-        return all(slot in self.known for slot in range(self.snapshot_through + 1, through + 1))
+        return all(slot in self.decided for slot in range(self.snapshot_through + 1, through + 1))
 
-    def gives_back(self, slot: Slot, value: Value) -> bool:
+    def can_recover(self, slot: Slot, value: Value) -> bool:
         """Return whether a chosen value is recoverable from this node's promise or snapshot."""
-        if slot <= self.snapshot_through or slot in self.known:
+        if slot <= self.snapshot_through or slot in self.decided:
             return True
-        _, held = self.held.get(slot, (BALLOT_ZERO, None))
-        return held is value or held == value
+        _, accepted = self.accepted.get(slot, (BALLOT_ZERO, None))
+        return accepted is value or accepted == value
 
-    def repairs(self, slots: Iterable[Slot], how: str, marks: Marks) -> None:
+    def mark_repaired(self, slots: Iterable[Slot], method: str, coverage: CoverageCounters) -> None:
         """Mark corrupt slots as repaired."""
-        if not self.doubt:
+        if not self.corrupt_slots:
             return
         for slot in slots:
-            if slot in self.doubt:
-                del self.doubt[slot]
-                marks.hit(f"unknown slot was mended by {how}")
+            if slot in self.corrupt_slots:
+                del self.corrupt_slots[slot]
+                coverage.hit(f"unknown slot was mended by {method}")
 
-    def damaged(self, kept: Recovered) -> None:
+    def on_corruption(self, recovered: Recovered) -> None:
         """Update the observed state for the slots that recovery reported as unknown."""
-        for slot in list(dict.fromkeys((*self.held, *self.known))):
-            if slot <= kept.compacted_through:
+        for slot in list(dict.fromkeys((*self.accepted, *self.decided))):
+            if slot <= recovered.compacted_through:
                 continue
-            if not any(first <= slot <= last for first, last in kept.unknown):
+            if not any(first <= slot <= last for first, last in recovered.unknown):
                 continue
-            self.doubt[slot] = None
-            found, before = kept.held.get(slot), self.held.get(slot)
+            self.corrupt_slots[slot] = None
+            found, before = recovered.held.get(slot), self.accepted.get(slot)
             if found is not None and before == (found.ballot, found.value):
                 continue
-            for lost in (self.held, self.known, self.open):
-                lost.pop(slot, None)
+            for table in (self.accepted, self.decided, self.undecided):
+                table.pop(slot, None)
             self.durable_votes = {vote for vote in self.durable_votes if vote[1] != slot}
             if found is not None:  # an older acceptance survived
-                self.held[slot] = (found.ballot, found.value)
+                self.accepted[slot] = (found.ballot, found.value)
                 self.durable_votes.add((found.ballot, slot))
-                self.open[slot] = None
+                self.undecided[slot] = None
 
-    def wiped(self) -> None:
+    def on_wipe(self) -> None:
         """Forget the node's disk contents after its machine is wiped."""
-        self.held.clear()
-        self.known.clear()
-        self.open.clear()
-        self.doubt.clear()
+        self.accepted.clear()
+        self.decided.clear()
+        self.undecided.clear()
+        self.corrupt_slots.clear()
         self.wiped_snapshot_through, self.snapshot_through = self.snapshot_through, 0

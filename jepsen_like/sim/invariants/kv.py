@@ -14,7 +14,7 @@ from jepsen_like.checkers.kv_commands import Command, encode
 from jepsen_like.checkers.kv_model import KvModel
 from jepsen_like.checkers.kv_oracle import KvOracle, Mismatch, Response, check_read, is_native
 from jepsen_like.sim.invariants.checkers import Invariants
-from jepsen_like.sim.invariants.machines import Ran
+from jepsen_like.sim.invariants.machines import AppliedCommand
 from jepsen_like.sim.invariants.violation import Violation, require
 from jepsen_like.workload.registers import NUMBER_BYTES, numbered
 from paxos.core.config import FEATURE_KV
@@ -61,14 +61,14 @@ def with_kv_store(others: Callable[[], Mapping[str, StateMachine]]) -> Mapping[s
 
 
 @contextmanager
-def _checking() -> Iterator[None]:
+def _as_violation() -> Iterator[None]:
     try:
         yield
     except Mismatch as mismatch:
         raise Violation(21, str(mismatch)) from mismatch
 
 
-class KvLog:
+class KvChecker:
     """Checks the store's commands, reads, watches and lease expiries.
 
     Attributes:
@@ -78,13 +78,13 @@ class KvLog:
     def __init__(self, invariants: Invariants) -> None:
         self.oracle = KvOracle()
         self._times = invariants.ledger.clocks.times
-        self._marks = invariants.marks
+        self._coverage = invariants.coverage
         reference = invariants.machines.models[KV]
         assert isinstance(reference, NumberedStore)
         self._store = reference.store
         self._commands: dict[bytes, Command] = {}
         self._through: Slot = 0  # the last slot whose timestamp the oracle has seen
-        self._past: list[tuple[Slot, KvModel]] = [(0, KvModel())]
+        self._models: list[tuple[Slot, KvModel]] = [(0, KvModel())]
         self._was_refused = False
         invariants.machines.observers[KV] = self
 
@@ -96,66 +96,68 @@ class KvLog:
 
     # --- the log ---
 
-    def ticked(self, at: Stamp) -> None:
+    def on_timers(self, at: Stamp) -> None:
         """Check the leases that expired, and those that did not."""
-        self._pass_slots(at.slot - 1)
+        self._advance_to(at.slot - 1)
         self._through = at.slot
-        with _checking():
-            ended = self.oracle.pass_time(at.time, self._store)
-        if any(term.survives for term in ended):
-            self._marks.hit("lease expired")
-        if any(t.outages_min and t.renewed + t.ttl < at.time for t in self.oracle.terms.values()):
-            self._marks.hit("lease outlived an outage")
-        if ended:
-            self._past.append((at.slot, self.oracle.model.frozen()))
+        with _as_violation():
+            expired = self.oracle.advance_time(at.time, self._store)
+        if any(term.survives_outages for term in expired):
+            self._coverage.hit("lease expired")
+        if any(
+            t.outages_min and t.renewed_at + t.ttl < at.time for t in self.oracle.terms.values()
+        ):
+            self._coverage.hit("lease outlived an outage")
+        if expired:
+            self._models.append((at.slot, self.oracle.model.snapshot()))
 
-    def ran(self, ran: Ran) -> None:
+    def executed(self, applied: AppliedCommand) -> None:
         """Check the result of a command."""
-        self._pass_slots(ran.at.slot)
-        command = self._commands[ran.command]
-        response = CommandFailed(ran.result.decode()) if ran.failed else ran.result
-        with _checking():
-            self.oracle.applied(command, ran.at, response)
-        self._past.append((ran.at.slot, self.oracle.model.frozen()))
+        self._advance_to(applied.at.slot)
+        command = self._commands[applied.command]
+        response = CommandFailed(applied.result.decode()) if applied.failed else applied.result
+        with _as_violation():
+            self.oracle.check_command(command, applied.at, response)
+        self._models.append((applied.at.slot, self.oracle.model.snapshot()))
         if is_native(command):
             return
-        if ran.at.feature < FEATURE_KV:
+        if applied.at.feature < FEATURE_KV:
             self._was_refused = True
-            self._marks.hit("etcd request was refused before the upgrade")
+            self._coverage.hit("etcd request was refused before the upgrade")
         elif self._was_refused:
-            self._marks.hit("etcd request was applied after the upgrade")
+            self._coverage.hit("etcd request was applied after the upgrade")
 
-    def _pass_slots(self, through: Slot) -> None:
+    def _advance_to(self, through: Slot) -> None:
         """Show the oracle the timestamps of slots in which no timer fired."""
-        with _checking():
+        with _as_violation():
             for slot in range(self._through + 1, through + 1):
                 if (time := self._times.get(slot)) is not None:
-                    self.oracle.pass_time(time)
+                    self.oracle.advance_time(time)
         self._through = max(self._through, through)
 
     # --- responses ---
 
     def _model_at(self, slot: Slot) -> KvModel:
-        return self._past[bisect_right(self._past, slot, key=lambda each: each[0]) - 1][1]
+        return self._models[bisect_right(self._models, slot, key=lambda each: each[0]) - 1][1]
 
     def read(self, read: kv.Operation, slot: Slot, response: Response) -> None:
         """Check a read that reflects ``slot``."""
-        with _checking():
+        with _as_violation():
             check_read(self._model_at(slot), read, response)
 
-    def watched(self, after: int, slot: Slot, response: Response) -> int:
+    def check_watch(self, after: int, slot: Slot, response: Response) -> int:
         """Check the response to a watch of all keys, and return the revision to resume after."""
         model = self._model_at(slot)
         if isinstance(response, CommandFailed):
             error = calls.decode_failure(response)
-            is_right = isinstance(error, kv.KeyCompacted) and after < model.oldest
+            is_valid = isinstance(error, kv.KeyCompacted) and after < model.oldest
             text = "a watch after revision {} failed with {!r}, but history starts after {}"
-            require(is_right, 12, text, after, error, model.oldest)
-            self._marks.hit("watch fell behind a compaction")
+            require(is_valid, 12, text, after, error, model.oldest)
+            self._coverage.hit("watch fell behind a compaction")
             return model.oldest
         page, _ = calls.decode_changes(response)
         expected = model.events(*EVERY_KEY, after, page.through)
-        is_right = after < page.through <= model.revision and list(page.events) == expected
+        is_valid = after < page.through <= model.revision and list(page.events) == expected
         text = "a watch after revision {} delivered {}, but the model has {}"
-        require(is_right, 12, text, after, page, expected)
+        require(is_valid, 12, text, after, page, expected)
         return page.through

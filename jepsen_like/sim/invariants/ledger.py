@@ -5,8 +5,8 @@ The ledger counts durable votes itself instead of relying on a learner.
 
 from __future__ import annotations
 
-from jepsen_like.sim.coverage import Marks
-from jepsen_like.sim.invariants.clocks import Clocks
+from jepsen_like.sim.coverage import CoverageCounters
+from jepsen_like.sim.invariants.clocks import ClockChecker
 from jepsen_like.sim.invariants.timeline import Timeline
 from jepsen_like.sim.invariants.violation import require
 from paxos.core.ballot import Ballot
@@ -22,25 +22,27 @@ class Ledger:
 
     Args:
         timeline: The membership configurations. It receives each chosen value in slot order.
-        marks: The coverage counters.
+        coverage: The coverage counters.
     """
 
-    def __init__(self, timeline: Timeline, marks: Marks) -> None:
+    def __init__(self, timeline: Timeline, coverage: CoverageCounters) -> None:
         self.chosen: dict[Slot, Value] = {}
         self.chosen_through: Slot = 0
-        self.clocks = Clocks()
+        self.clocks = ClockChecker()
         self._timeline = timeline
-        self._marks = marks
+        self._coverage = coverage
         self._chosen_at: dict[Slot, Ballot] = {}  # the ballot at which each slot was first chosen
-        self._known: set[Slot] = set()  # chosen slots that some node has learned
+        self._learned: set[Slot] = set()  # chosen slots that some node has learned
         self._proposals: dict[Slot, dict[Ballot, Value]] = {}
         self._votes: dict[tuple[Ballot, Slot], set[Voter]] = {}
-        self._filled: Ballot | None = None  # the last ballot that filled a hole with a no-op
+        self._last_hole_ballot: Ballot | None = (
+            None  # the last ballot that filled a hole with a no-op
+        )
         self._stamp = 0  # the highest timestamp chosen through ``chosen_through``
 
     # --- proposals ---
 
-    def proposed(self, node: NodeId, accept: Accept) -> None:
+    def on_proposal(self, node: NodeId, accept: Accept) -> None:
         """Record and check a sent Accept."""
         ballot, slot, value = accept.ballot, accept.slot, accept.value
         proposals = self._proposals.setdefault(slot, {})
@@ -53,28 +55,28 @@ class Ledger:
             require(known == value, 3, text, ballot, slot, known, value)
             return
         if ballot not in self._proposals.get(slot - 1, (ballot,)):
-            self.clocks.recovered(ballot)  # the leader skipped a slot that was already decided
-        self.clocks.proposed(
+            self.clocks.on_recovered(ballot)  # the leader skipped a slot that was already decided
+        self.clocks.on_proposal(
             ballot, value, self._timeline.at(slot), value not in proposals.values()
         )
         if proposals or value.is_noop:
-            self._mark_proposal(accept, proposals)
+            self._cover_proposal(accept, proposals)
         proposals[ballot] = value
         if slot in self.chosen and self._chosen_at[slot] < ballot:
             self._compare_chosen(slot, ballot, value)
 
-    def _mark_proposal(self, accept: Accept, earlier: dict[Ballot, Value]) -> None:
+    def _cover_proposal(self, accept: Accept, earlier: dict[Ballot, Value]) -> None:
         ballot, slot, value = accept.ballot, accept.slot, accept.value
         filled = any(v.is_noop for v in earlier.values())
-        if value.is_noop and not filled and ballot != self._filled:
-            self._filled = ballot
-            self._marks.hit("took over with a hole")
+        if value.is_noop and not filled and ballot != self._last_hole_ballot:
+            self._last_hole_ballot = ballot
+            self._coverage.hit("took over with a hole")
         if any(b.node != ballot.node and v == value for b, v in earlier.items() if b < ballot):
-            self._marks.hit("another's value proposed again")
-        if slot in self.chosen and slot not in self._known:
-            self._marks.hit("chosen value proposed again")
+            self._coverage.hit("another's value proposed again")
+        if slot in self.chosen and slot not in self._learned:
+            self._coverage.hit("chosen value proposed again")
         if value.change is not None and any(b.node != ballot.node for b in earlier):
-            self._marks.hit("change was proposed again by another leader")
+            self._coverage.hit("change was proposed again by another leader")
 
     def was_proposed(self, slot: Slot, value: Value) -> bool:
         """Return whether ``value`` was ever proposed in ``slot``."""
@@ -100,7 +102,7 @@ class Ledger:
 
     # --- votes ---
 
-    def accepted(self, voter: Voter, record: AcceptedRecord) -> None:
+    def on_accepted(self, voter: Voter, record: AcceptedRecord) -> None:
         """Record a durable acceptance, and detect whether it completes a quorum."""
         ballot, slot, value = record.ballot, record.slot, record.value
         proposals = self._proposals.get(slot)
@@ -117,40 +119,40 @@ class Ledger:
             return
         chosen = self.chosen.get(slot)
         if chosen is None:
-            self._mark_choice(slot, votes)
+            self._cover_choice(slot, votes)
             self._choose(slot, ballot, value)
         elif chosen is not value:
             self._compare_chosen(slot, ballot, value, 1)
 
-    def _mark_choice(self, slot: Slot, votes: set[Voter]) -> None:
+    def _cover_choice(self, slot: Slot, votes: set[Voter]) -> None:
         configuration = self._timeline.at(slot)
         full = configuration.full_voters
         if len(full) < len(configuration.members) and not configuration.quorums.is_phase2(
             votes & full
         ):
-            self._marks.hit("witness made the quorum")
+            self._coverage.hit("witness made the quorum")
         if slot < self._timeline.latest_first:
-            self._marks.hit("configuration changed under load")
+            self._coverage.hit("configuration changed under load")
 
     def _choose(self, slot: Slot, ballot: Ballot, value: Value) -> None:
         self.chosen[slot] = value
         self._chosen_at[slot] = ballot
         if value.is_noop:
-            self._marks.hit("no-op was chosen")
+            self._coverage.hit("no-op was chosen")
         for higher, proposal in self._proposals[slot].items():
             if higher > ballot:
                 self._compare_chosen(slot, higher, proposal)
         while self.chosen_through + 1 in self.chosen:
             self.chosen_through += 1
-            through = self.chosen[self.chosen_through]
-            self._timeline.chosen(self.chosen_through, through)
-            stamp = through.stamp
+            next_value = self.chosen[self.chosen_through]
+            self._timeline.on_chosen(self.chosen_through, next_value)
+            stamp = next_value.stamp
             if stamp is not None:
-                self.clocks.chosen(
-                    self.chosen_through, through, self._timeline.at(self.chosen_through)
+                self.clocks.on_chosen(
+                    self.chosen_through, next_value, self._timeline.at(self.chosen_through)
                 )
                 if stamp < self._stamp:
-                    self._marks.hit("stamp went back")
+                    self._coverage.hit("stamp went back")
                 self._stamp = max(self._stamp, stamp)
 
     def _compare_chosen(self, slot: Slot, ballot: Ballot, value: Value, number: int = 4) -> None:
@@ -163,7 +165,7 @@ class Ledger:
 
     # --- decisions ---
 
-    def marked(self, node: NodeId, slot: Slot, value: Value) -> None:
+    def check_decided(self, node: NodeId, slot: Slot, value: Value) -> None:
         """Check that a value that a node considers decided was chosen."""
         chosen = self.chosen.get(slot)
         if chosen is not value:
@@ -171,4 +173,4 @@ class Ledger:
             require(chosen is not None, 8, text, node, slot)
             text = "n{} marks slot {} as decided with value {}, but {} was chosen"
             require(chosen == value, 1, text, node, slot, value, chosen)
-        self._known.add(slot)
+        self._learned.add(slot)

@@ -13,7 +13,7 @@ from typing import NamedTuple, Protocol
 
 from jepsen_like.sim.invariants.facts import NodeFacts
 from jepsen_like.sim.invariants.ledger import Ledger
-from jepsen_like.sim.invariants.requests import request_of
+from jepsen_like.sim.invariants.requests import describe_request
 from jepsen_like.sim.invariants.violation import require
 from jepsen_like.workload.registers import REGISTERS, SEPARATOR, operation
 from paxos.core.config import FEATURE_VERSIONS
@@ -22,7 +22,7 @@ from paxos.core.state_machine import CRASHED, CommandFailed, Stamp, StateMachine
 from statemachines.task_log import TaskLog
 
 
-class Ran(NamedTuple):
+class AppliedCommand(NamedTuple):
     """An applied command. If it failed, ``result`` holds the reason."""
 
     machine: str
@@ -33,8 +33,8 @@ class Ran(NamedTuple):
 
     def __str__(self) -> str:
         outcome = "fails with" if self.failed else "gives"
-        place = f"{self.at.slot}.{self.at.position} @{self.at.time}"
-        return f"{self.machine} {self.command!r} at {place} {outcome} {self.result!r}"
+        position = f"{self.at.slot}.{self.at.position} @{self.at.time}"
+        return f"{self.machine} {self.command!r} at {position} {outcome} {self.result!r}"
 
 
 def describe(error: Exception, at: Stamp) -> bytes:
@@ -48,10 +48,10 @@ def describe(error: Exception, at: Stamp) -> bytes:
 class Observer(Protocol):
     """A checker that follows one reference state machine. It is called after each of its steps."""
 
-    def ticked(self, at: Stamp) -> None:
+    def on_timers(self, at: Stamp) -> None:
         """Check the timers that fired."""
 
-    def ran(self, ran: Ran) -> None:
+    def executed(self, applied: AppliedCommand) -> None:
         """Check an applied command."""
 
 
@@ -68,18 +68,20 @@ class StateMachines:
     """
 
     def __init__(self, ledger: Ledger, models: Mapping[str, StateMachine]) -> None:
-        self.ran: list[Ran] = []
-        self.where: dict[bytes, int] = {}  # index in ``ran``; commands are unique
+        self.executed: list[AppliedCommand] = []
+        self.index_by_command: dict[bytes, int] = {}  # index in ``ran``; commands are unique
         self.lists: dict[bytes, list[bytes]] = {}  # appended elements, by key
         self.models = models
         self.canonical: Callable[[bytes], bytes] | None = None
         self.observers: dict[str, Observer] = {}
-        self._ticked: dict[str, Slot] = {}  # the last slot at which each machine's timers fired
+        self._last_timer_slot: dict[
+            str, Slot
+        ] = {}  # the last slot at which each machine's timers fired
         self._ledger = ledger
         self._slots: list[Slot] = []  # the slot of each entry in ``ran``
         self._versions: dict[bytes, tuple[list[Slot], list[bytes]]] = {}  # by query
 
-    def runs(
+    def on_apply(
         self,
         facts: NodeFacts,
         machine: str,
@@ -93,68 +95,72 @@ class StateMachines:
             result = self.canonical(result)
         index = facts.applied
         facts.applied += 1
-        if index == len(self.ran):
-            self._first(facts, Ran(machine, at, command, result, failed))
-        elif self.ran[index] != (machine, at, command, result, failed):
-            ran = Ran(machine, at, command, result, failed)
+        if index == len(self.executed):
+            self._append(facts, AppliedCommand(machine, at, command, result, failed))
+        elif self.executed[index] != (machine, at, command, result, failed):
+            entry = AppliedCommand(machine, at, command, result, failed)
             text = "applied command {} on {} is: {}; but on another node it is: {}"
-            require(False, 6, text, index + 1, facts.voter, ran, self.ran[index])
+            require(False, 6, text, index + 1, facts.voter, entry, self.executed[index])
 
-    def ticked(self, machine: str, at: Stamp) -> None:
+    def on_timers(self, machine: str, at: Stamp) -> None:
         """Fire the reference's timers too, because their effect may depend on how late they are."""
-        if at.slot <= self._ticked.get(machine, 0):
+        if at.slot <= self._last_timer_slot.get(machine, 0):
             return
-        self._ticked[machine] = at.slot
+        self._last_timer_slot[machine] = at.slot
         model, observer = self.models.get(machine), self.observers.get(machine)
         if isinstance(model, TaskLog):
             model.pass_time(at)  # a jump of the calendar fires its timers before they are due
         elif observer is not None:
             pass_time(self.models[machine], at)
         if observer is not None:
-            observer.ticked(at)
+            observer.on_timers(at)
 
-    def restored(self, facts: NodeFacts) -> None:
+    def on_restore(self, facts: NodeFacts) -> None:
         """Skip the commands covered by the snapshot that a node restored."""
-        facts.applied = bisect_right(self._slots, facts.restoring)
+        facts.applied = bisect_right(self._slots, facts.restoring_through)
 
-    def _first(self, facts: NodeFacts, ran: Ran) -> None:
-        at, command = ran.at, ran.command
+    def _append(self, facts: NodeFacts, entry: AppliedCommand) -> None:
+        at, command = entry.at, entry.command
         text = "{} applies slot {}, where no phase-2 quorum has accepted a value"
         require(at.slot in self._ledger.chosen, 8, text, facts.voter, at.slot)
         text = "{} applies slot {}, but only slots through {} are chosen"
         chosen_through = self._ledger.chosen_through
         require(at.slot <= chosen_through, 5, text, facts.voter, at.slot, chosen_through)
-        if self.ran:
-            last = self.ran[-1]
+        if self.executed:
+            last = self.executed[-1]
             in_order = at[:2] > last.at[:2] and at.time >= last.at.time
-            require(in_order, 5, "{} applies out of order: {} after {}", facts.voter, ran, last)
-        if command in self.where:
-            before = self.ran[self.where[command]]
+            require(in_order, 5, "{} applies out of order: {} after {}", facts.voter, entry, last)
+        if command in self.index_by_command:
+            before = self.executed[self.index_by_command[command]]
             chosen = self._ledger.chosen
-            asked = [request_of(command, slot, chosen) for slot in (before.at.slot, at.slot)]
-            again = f"{asked[0]}, retried" if asked[0] == asked[1] else " and ".join(asked)
+            requests = [
+                describe_request(command, slot, chosen) for slot in (before.at.slot, at.slot)
+            ]
+            detail = (
+                f"{requests[0]}, retried" if requests[0] == requests[1] else " and ".join(requests)
+            )
             text = "{} applies in slot {} a command already applied in slot {} ({}): {}; first: {}"
-            require(False, 9, text, facts.voter, at.slot, before.at.slot, again, ran, before)
-        self.where[command] = len(self.ran)
-        self.ran.append(ran)
+            require(False, 9, text, facts.voter, at.slot, before.at.slot, detail, entry, before)
+        self.index_by_command[command] = len(self.executed)
+        self.executed.append(entry)
         self._slots.append(at.slot)
-        self._compare_model(ran)
-        if ran.machine in self.observers:
-            self.observers[ran.machine].ran(ran)
-        if ran.machine == REGISTERS and not ran.failed:
-            self._remember(at.slot, command)
+        self._compare_model(entry)
+        if entry.machine in self.observers:
+            self.observers[entry.machine].executed(entry)
+        if entry.machine == REGISTERS and not entry.failed:
+            self._record_version(at.slot, command)
 
-    def _compare_model(self, ran: Ran) -> None:
-        model = self.models[ran.machine]
-        pass_time(model, ran.at)
+    def _compare_model(self, entry: AppliedCommand) -> None:
+        model = self.models[entry.machine]
+        pass_time(model, entry.at)
         try:
-            result, failed = model.apply(ran.command, ran.at), False
+            result, failed = model.apply(entry.command, entry.at), False
         except Exception as error:  # noqa: BLE001 - a careless state machine may raise anything
-            result, failed = describe(error, ran.at), True
+            result, failed = describe(error, entry.at), True
         text = "{}, but the model returns {!r}"
-        require((result, failed) == (ran.result, ran.failed), 6, text, ran, result)
+        require((result, failed) == (entry.result, entry.failed), 6, text, entry, result)
 
-    def _remember(self, slot: Slot, command: bytes) -> None:
+    def _record_version(self, slot: Slot, command: bytes) -> None:
         """Record the new version of the register, list or counter that a command changed."""
         name, key, *arguments = command.split(SEPARATOR)
         if name == b"a":
@@ -176,7 +182,7 @@ class StateMachines:
         slots, values = known
         return values[bisect_right(slots, slot) - 1]
 
-    def applied(self, facts: NodeFacts, applied_through: Slot) -> None:
+    def check_applied(self, facts: NodeFacts, applied_through: Slot) -> None:
         """Check that a node applied every command up to its applied watermark."""
         expected = bisect_right(self._slots, applied_through)
         text = "{} applied through slot {}, but executed {} commands instead of {}"

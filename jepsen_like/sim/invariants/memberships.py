@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from jepsen_like.sim.coverage import Marks
+from jepsen_like.sim.coverage import CoverageCounters
 from jepsen_like.sim.invariants.facts import NodeFacts
 from jepsen_like.sim.invariants.ledger import Ledger
 from jepsen_like.sim.invariants.timeline import Timeline
@@ -23,56 +23,60 @@ from paxos.core.messages import AdminAnswer, Reconfigure, Settled, Status, TakeO
 from paxos.core.replica import Replica
 
 
-class Memberships:
+class MembershipChecker:
     """Tracks membership change requests and checks their acknowledgments.
 
     Args:
         timeline: The membership configurations.
         ledger: The chosen values.
         facts: The observed state of each node.
-        marks: The coverage counters.
+        coverage: The coverage counters.
     """
 
     def __init__(
-        self, timeline: Timeline, ledger: Ledger, facts: Mapping[int, NodeFacts], marks: Marks
+        self,
+        timeline: Timeline,
+        ledger: Ledger,
+        facts: Mapping[int, NodeFacts],
+        coverage: CoverageCounters,
     ) -> None:
         self._timeline = timeline
         self._ledger = ledger
         self._facts = facts
-        self._marks = marks
-        self._asked: dict[tuple[Voter, int, ClientId, int], Configuration] = {}
+        self._coverage = coverage
+        self._requests: dict[tuple[Voter, int, ClientId, int], Configuration] = {}
         self._settled: dict[Voter, Slot] = {}  # highest slot each voter confirmed as durable
 
-    def asked(self, facts: NodeFacts, event: AdminRequested, _: Replica) -> None:
+    def on_request(self, facts: NodeFacts, event: AdminRequested, _: Replica) -> None:
         """Record an administrative request that a node received."""
         request = event.request
         if isinstance(request, Reconfigure):
-            key = (facts.voter, facts.life, event.client, request.number)
-            self._asked[key] = request.configuration
+            key = (facts.voter, facts.start_count, event.client, request.number)
+            self._requests[key] = request.configuration
 
-    def settled_leaves(self, facts: NodeFacts, message: Settled, _: Replica) -> None:
+    def on_settled_sent(self, facts: NodeFacts, message: Settled, _: Replica) -> None:
         """Check a voter's claim that all slots up to ``message.through`` are durably decided."""
         text = "{} is sent by n{} before all of those slots are durably decided on it"
-        sound = facts.decided_durably(message.through)
-        require(sound, 7, text, message, facts.voter.node)
+        is_durable = facts.decided_durably(message.through)
+        require(is_durable, 7, text, message, facts.voter.node)
         before = self._settled.get(facts.voter, 0)
         self._settled[facts.voter] = max(before, message.through)
 
-    def answered(self, facts: NodeFacts, client: ClientId, answer: AdminAnswer) -> None:
+    def on_reply(self, facts: NodeFacts, client: ClientId, answer: AdminAnswer) -> None:
         """Check the response to an administrative request."""
-        key = (facts.voter, facts.life, client, answer.number)
-        configuration = self._asked.pop(key, None)
+        key = (facts.voter, facts.start_count, client, answer.number)
+        configuration = self._requests.pop(key, None)
         if configuration is None:
             return
         if answer.status != Status.DONE:
-            self._marks.hit("change was refused")
+            self._coverage.hit("change was refused")
             return
         self._require_settled(facts, configuration)
         if facts.voter not in configuration.full_voters:
-            self._marks.hit("removed leader finished its own removal")
+            self._coverage.hit("removed leader finished its own removal")
 
     def _require_settled(self, facts: NodeFacts, configuration: Configuration) -> None:
-        first = self._timeline.first_of(configuration)
+        first = self._timeline.first_slot_of(configuration)
         text = "{} acknowledges configuration version {}, which was never chosen"
         require(first is not None, 10, text, facts.voter, configuration.version)
         before = (first or 1) - 1
@@ -83,21 +87,21 @@ class Memberships:
         # all earlier configurations.
         since = self._timeline.since(first or 1)
         settled = [
-            sorted(voter for voter in each.full_voters if self._has_held(voter, before))
+            sorted(voter for voter in each.full_voters if self._was_durable(voter, before))
             for each in since
         ]
         text = (
             "{} acknowledges configuration version {}, but slots through {} are durably"
             " decided only on {}"
         )
-        enough = any(
-            each.quorums.is_phase2(frozenset(held))
-            for each, held in zip(since, settled, strict=True)
+        has_quorum = any(
+            each.quorums.is_phase2(frozenset(voters))
+            for each, voters in zip(since, settled, strict=True)
         )
         names = [str(voter) for voter in settled[0]]
-        require(enough, 10, text, facts.voter, configuration.version, before, names)
+        require(has_quorum, 10, text, facts.voter, configuration.version, before, names)
 
-    def _has_held(self, voter: Voter, through: Slot) -> bool:
+    def _was_durable(self, voter: Voter, through: Slot) -> bool:
         """Return whether a voter has, or had, all slots up to ``through`` durably decided."""
         if self._settled.get(voter, 0) >= through:
             return True
@@ -106,18 +110,18 @@ class Memberships:
 
     # --- leaders ---
 
-    def takes_over(
+    def on_take_over(
         self, facts: NodeFacts, sender: Voter, message: TakeOver, replica: Replica
     ) -> None:
         """Count a leadership transfer."""
         configuration = self._timeline.at(replica.learner.decided_through + 1)
         latest = self._timeline.latest
         if sender not in latest.full_voters or sender not in configuration.full_voters:
-            self._marks.hit("removed leader handed over")
+            self._coverage.hit("removed leader handed over")
         else:
-            self._marks.hit("leader handed over")
+            self._coverage.hit("leader handed over")
 
-    def leads(self, ballot: Ballot, founders: frozenset[NodeId]) -> None:
+    def on_new_leader(self, ballot: Ballot, initial_members: frozenset[NodeId]) -> None:
         """Count a new leader that was not a bootstrap member."""
-        if ballot.node not in founders:
-            self._marks.hit("joined node became the leader")
+        if ballot.node not in initial_members:
+            self._coverage.hit("joined node became the leader")

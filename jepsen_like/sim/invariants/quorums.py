@@ -8,7 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from jepsen_like.sim.coverage import Marks
+from jepsen_like.sim.coverage import CoverageCounters
 from jepsen_like.sim.invariants.violation import require
 from paxos.core.ballot import Ballot
 from paxos.core.config import Configuration
@@ -21,14 +21,14 @@ if TYPE_CHECKING:
 
 
 @dataclass(slots=True)
-class _Answer:
+class _PromiseParts:
     """One voter's promise for one ballot: the parts received and the slots they omit."""
 
     parts: dict[Slot, Slot | None] = field(default_factory=dict)  # above -> through
     compacted_through: Slot = 0
     unknown: tuple[tuple[Slot, Slot], ...] = ()
 
-    def covered(self, above: Slot, through: Slot | None) -> None:
+    def add_part(self, above: Slot, through: Slot | None) -> None:
         """Record one part of the promise. A shorter duplicate of a part changes nothing."""
         before = self.parts.get(above, above)
         if before is not None:
@@ -40,68 +40,70 @@ class _Answer:
         if self.compacted_through > at:
             return False
         while True:
-            reach = [t for above, t in self.parts.items() if above <= at and (t is None or t > at)]
-            if not reach:
+            ends = [t for above, t in self.parts.items() if above <= at and (t is None or t > at)]
+            if not ends:
                 return False
-            if None in reach:
+            if None in ends:
                 return True
-            at = max(through for through in reach if through is not None)
+            at = max(through for through in ends if through is not None)
 
-    def doubts(self, slot: Slot) -> bool:
+    def is_unknown(self, slot: Slot) -> bool:
         """Return whether the voter reported ``slot`` as unknown because of corruption."""
         return any(first <= slot <= last for first, last in self.unknown)
 
 
-class PhaseOne:
+class PhaseOneChecker:
     """Tracks each ballot's issuer and the promises that it received.
 
     Args:
         timeline: The membership configurations.
-        marks: The coverage counters.
+        coverage: The coverage counters.
     """
 
-    def __init__(self, timeline: Timeline, marks: Marks) -> None:
+    def __init__(self, timeline: Timeline, coverage: CoverageCounters) -> None:
         self.issuers: dict[Ballot, tuple[NodeId, int]] = {}  # node and start count
         self._timeline = timeline
-        self._marks = marks
-        self._answers: dict[Ballot, dict[Voter, _Answer]] = {}
+        self._coverage = coverage
+        self._promises: dict[Ballot, dict[Voter, _PromiseParts]] = {}
         self._reports: dict[tuple[Ballot, Slot], Report] = {}  # first report per slot
-        self._sound: set[tuple[Ballot, int]] = set()  # verified (ballot, configuration version)
-        self._doubted: set[Ballot] = set()  # ballots with a promise that had unknown slots
-        self._behind: set[Ballot] = set()  # a promiser had compacted slots the proposer lacked
+        self._verified: set[tuple[Ballot, int]] = set()  # verified (ballot, configuration version)
+        self._with_unknown_slots: set[Ballot] = (
+            set()
+        )  # ballots with a promise that had unknown slots
+        self._lagging: set[Ballot] = set()  # a promiser had compacted slots the proposer lacked
         self._proposed_through: dict[Ballot, Slot] = {}
 
-    def prepares(self, node: NodeId, life: int, prepare: Prepare) -> None:
+    def on_prepare_sent(self, node: NodeId, start_count: int, prepare: Prepare) -> None:
         """Check that a sent Prepare's ballot belongs to this node and this process."""
         ballot = prepare.ballot
-        issuer = self.issuers.setdefault(ballot, (node, life))
+        issuer = self.issuers.setdefault(ballot, (node, start_count))
         text = "ballot {} is issued twice: by n{} (start count {}) and by n{} (start count {})"
-        require(issuer == (node, life), 3, text, ballot, *issuer, node, life)
+        require(issuer == (node, start_count), 3, text, ballot, *issuer, node, start_count)
         require(ballot.node == node, 3, "n{} issues another node's ballot {}", node, ballot)
 
-    def promise_arrives(
-        self, sender: Voter, life: int, promise: Promise, decided_through: Slot
+    def on_promise(
+        self, sender: Voter, start_count: int, promise: Promise, decided_through: Slot
     ) -> None:
-        """Record a Promise that reaches its proposer, whose start count is ``life``."""
+        """Record a Promise that reaches its proposer, whose start count is ``start_count``."""
         ballot = promise.ballot
-        self._mark_promise(sender, life, promise, decided_through)
-        answer = self._answers.setdefault(ballot, {}).setdefault(sender, _Answer())
-        answer.covered(promise.above, promise.through)
+        self._cover_promise(sender, start_count, promise, decided_through)
+        answer = self._promises.setdefault(ballot, {}).setdefault(sender, _PromiseParts())
+        answer.add_part(promise.above, promise.through)
         answer.compacted_through = max(answer.compacted_through, promise.compacted_through)
         if promise.unknown:
-            self._doubted.add(ballot)
+            self._with_unknown_slots.add(ballot)
             answer.unknown = (*answer.unknown, *promise.unknown)
         if promise.compacted_through > decided_through:
-            self._behind.add(ballot)
+            self._lagging.add(ballot)
 
-    def _mark_promise(
-        self, sender: Voter, life: int, promise: Promise, decided_through: Slot
+    def _cover_promise(
+        self, sender: Voter, start_count: int, promise: Promise, decided_through: Slot
     ) -> None:
-        ballot, hit = promise.ballot, self._marks.hit
+        ballot, hit = promise.ballot, self._coverage.hit
         live = self._timeline.live(decided_through)
         if not any(sender in each.quorums.voters for each in live):
             hit("stranger's vote was ignored")
-        if self.issuers.get(ballot, (0, life))[1] != life:
+        if self.issuers.get(ballot, (0, start_count))[1] != start_count:
             hit("late promise arrived")
         if promise.through is not None:
             hit("promise came in parts")
@@ -116,44 +118,44 @@ class PhaseOne:
                 if first.value != report.value:
                     hit("two values for one slot")
 
-    def accept_leaves(self, accept: Accept, learner: Learner) -> None:
+    def on_accept_sent(self, accept: Accept, learner: Learner) -> None:
         """Check a sent Accept. ``learner`` is the proposer's learner."""
         ballot, slot, decided_through = accept.ballot, accept.slot, learner.decided_through
         window = decided_through + self._timeline.alpha
         if slot >= window:
             text = "{} is sent beyond the alpha window: the sender has decided only through slot {}"
             require(slot == window, 8, text, accept, decided_through)
-            self._marks.hit("window was full")
+            self._coverage.hit("window was full")
         configuration = self._timeline.at(slot)
         key = (ballot, configuration.version)
-        if key not in self._sound:
+        if key not in self._verified:
             self._require_promised(accept, configuration, decided_through)
-            if ballot not in self._doubted:
-                self._sound.add(key)
+            if ballot not in self._with_unknown_slots:
+                self._verified.add(key)
         through = self._proposed_through.get(ballot, 0)
         if slot > through:
             text = "{} is sent, but nothing was proposed at this ballot for the earlier slot {}"
             for hole in range(max(through, decided_through) + 1, slot):
                 require(learner.is_decided(hole), 5, text, accept, hole)
-            if not through and ballot in self._behind:
-                self._marks.hit("leader caught up before it led")
+            if not through and ballot in self._lagging:
+                self._coverage.hit("leader caught up before it led")
             self._proposed_through[ballot] = slot
 
     def _require_promised(
         self, accept: Accept, configuration: Configuration, decided_through: Slot
     ) -> None:
-        answers = self._answers.get(accept.ballot, {})
-        whole = {v for v, answer in answers.items() if answer.covers(decided_through)}
-        promised = {voter for voter in whole if not answers[voter].doubts(accept.slot)}
-        if len(promised) < len(whole):
-            self._marks.hit("promise did not count for an unknown slot")
+        answers = self._promises.get(accept.ballot, {})
+        complete = {v for v, answer in answers.items() if answer.covers(decided_through)}
+        promised = {voter for voter in complete if not answers[voter].is_unknown(accept.slot)}
+        if len(promised) < len(complete):
+            self._coverage.hit("promise did not count for an unknown slot")
         text = "{} is sent without a phase-1 quorum: only {} promised (configuration version {})"
-        sound = configuration.quorums.is_phase1(promised)
+        has_quorum = configuration.quorums.is_phase1(promised)
         names = [str(voter) for voter in sorted(promised)]
-        require(sound, 8, text, accept, names, configuration.version)
+        require(has_quorum, 8, text, accept, names, configuration.version)
 
 
-def require_meeting(configuration: Configuration) -> None:
+def require_intersection(configuration: Configuration) -> None:
     """Check invariant 8: every phase 1 quorum intersects every phase 2 quorum.
 
     All subsets of voters are tested, independently of the configuration's own validation.
@@ -161,9 +163,9 @@ def require_meeting(configuration: Configuration) -> None:
     quorums = configuration.quorums
     voters = sorted(quorums.voters)
     for number in range(1 << len(voters)):
-        some = {voter for place, voter in enumerate(voters) if number >> place & 1}
-        if quorums.is_phase1(some):
-            rest = quorums.voters - some
+        subset = {voter for index, voter in enumerate(voters) if number >> index & 1}
+        if quorums.is_phase1(subset):
+            rest = quorums.voters - subset
             text = "the phase-1 quorum {} does not intersect the phase-2 quorum {}"
-            names = [sorted(map(str, each)) for each in (some, rest)]
+            names = [sorted(map(str, each)) for each in (subset, rest)]
             require(not quorums.is_phase2(rest), 8, text, *names)

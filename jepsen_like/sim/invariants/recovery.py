@@ -18,7 +18,7 @@ from paxos.core.ids import Slot, Voter
 from paxos.core.value import Value
 
 
-class Recovery:
+class RecoveryChecker:
     """Checks which values the nodes' disks can recover.
 
     Args:
@@ -32,20 +32,20 @@ class Recovery:
         self._ledger = ledger
         self._facts = facts
 
-    def at_stake(self) -> list[Configuration]:
+    def needed_configurations(self) -> list[Configuration]:
         """Return every configuration whose voters may still be needed to recover a slot."""
-        governing = self._timeline.every
+        history = self._timeline.history
         needed = [
             each.configuration
-            for place, each in enumerate(governing[:-1])
+            for index, each in enumerate(history[:-1])
             if not any(
-                self._knows(later.configuration, governing[place + 1].first - 1)
-                for later in governing[place + 1 :]
+                self._is_decided_in(later.configuration, history[index + 1].first - 1)
+                for later in history[index + 1 :]
             )
         ]
-        return [*needed, governing[-1].configuration, *self._ledger.pending()]
+        return [*needed, history[-1].configuration, *self._ledger.pending()]
 
-    def recoverable(self) -> None:
+    def check_recoverable(self) -> None:
         """Check invariant 10: the disks of any phase 1 quorum can recover every chosen value.
 
         Only quorums that can still form are considered. A node that may have lost a promise never
@@ -56,48 +56,54 @@ class Recovery:
         """
         for slot, value in self._ledger.chosen.items():
             since = self._timeline.since(slot)
-            if self._gives_back(since[0], slot, value):
+            if self._can_recover(since[0], slot, value):
                 continue
-            settled = any(self._still_knows(each, slot) for each in since[1:])
-            blind = [str(voter) for voter in sorted(self._blind(since[0], slot, value))]
+            settled = any(self._is_still_decided_in(each, slot) for each in since[1:])
+            missing = [
+                str(voter) for voter in sorted(self._voters_without_value(since[0], slot, value))
+            ]
             text = "slot {} was chosen, but the phase-1 quorum {} cannot recover its value"
-            require(settled, 10, text, slot, blind)
+            require(settled, 10, text, slot, missing)
 
-    def _gives_back(self, configuration: Configuration, slot: Slot, value: Value) -> bool:
-        return not configuration.quorums.is_phase1(self._blind(configuration, slot, value))
+    def _can_recover(self, configuration: Configuration, slot: Slot, value: Value) -> bool:
+        return not configuration.quorums.is_phase1(
+            self._voters_without_value(configuration, slot, value)
+        )
 
-    def _blind(self, configuration: Configuration, slot: Slot, value: Value) -> set[Voter]:
+    def _voters_without_value(
+        self, configuration: Configuration, slot: Slot, value: Value
+    ) -> set[Voter]:
         """Return the voters that can still promise but would not report the chosen value."""
-        blind = set()
+        missing = set()
         for voter in configuration.quorums.voters:
-            if self._is_gone(voter):
+            if self._is_disk_lost(voter):
                 continue
             facts = self._facts[voter.node]
-            if facts.condemned or slot in facts.doubt:
+            if facts.must_not_vote or slot in facts.corrupt_slots:
                 continue
-            if not facts.gives_back(slot, value):
-                blind.add(voter)
-        return blind
+            if not facts.can_recover(slot, value):
+                missing.add(voter)
+        return missing
 
-    def _knows(self, configuration: Configuration, slot: Slot) -> bool:
+    def _is_decided_in(self, configuration: Configuration, slot: Slot) -> bool:
         """Return whether every phase 1 quorum has a voter with ``slot`` durably decided."""
-        ignorant = {
+        undecided = {
             voter
             for voter in configuration.quorums.voters
-            if self._is_gone(voter) or not self._facts[voter.node].decided_durably(slot)
+            if self._is_disk_lost(voter) or not self._facts[voter.node].decided_durably(slot)
         }
-        return not configuration.quorums.is_phase1(ignorant)
+        return not configuration.quorums.is_phase1(undecided)
 
-    def _still_knows(self, configuration: Configuration, slot: Slot) -> bool:
-        """Like ``_knows``, but only for quorums that can still form."""
-        ignorant = {
+    def _is_still_decided_in(self, configuration: Configuration, slot: Slot) -> bool:
+        """Like ``_is_decided_in``, but only for quorums that can still form."""
+        undecided = {
             voter
             for voter in configuration.quorums.voters
-            if not self._is_gone(voter) and not self._facts[voter.node].decided_durably(slot)
+            if not self._is_disk_lost(voter) and not self._facts[voter.node].decided_durably(slot)
         }
-        return not configuration.quorums.is_phase1(ignorant)
+        return not configuration.quorums.is_phase1(undecided)
 
-    def _is_gone(self, voter: Voter) -> bool:
+    def _is_disk_lost(self, voter: Voter) -> bool:
         """Return whether a voter's disk is gone. A new incarnation may be using its node ID."""
         facts = self._facts.get(voter.node)
         return facts is None or facts.voter != voter

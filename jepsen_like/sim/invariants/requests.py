@@ -13,7 +13,7 @@ from paxos.core.messages import OpenSession, Proved, Submit, VersionEntry
 from paxos.core.value import Value
 
 
-def request_of(command: bytes, slot: Slot, chosen: Mapping[Slot, Value]) -> str:
+def describe_request(command: bytes, slot: Slot, chosen: Mapping[Slot, Value]) -> str:
     """Describe the session and request number of a command in a slot."""
     for submission in unpack_batch(chosen[slot].commands):
         if isinstance(submission, Submit) and command in submission.commands:
@@ -22,31 +22,33 @@ def request_of(command: bytes, slot: Slot, chosen: Mapping[Slot, Value]) -> str:
     return "no request"
 
 
-def session_that_came_back(chosen: Mapping[Slot, Value], most: int) -> str:
+def find_evicted_session_use(chosen: Mapping[Slot, Value], limit: int) -> str:
     """Describe the last use of an evicted session, or return "" if there was none.
 
     Args:
         chosen: The chosen values.
-        most: The session limit, above which the least recently used session is evicted.
+        limit: The session limit, above which the least recently used session is evicted.
     """
-    known: dict[int, None] = {}  # the least recently used first
-    gone: dict[int, str] = {}
-    opened, story = 0, ""
+    active: dict[int, None] = {}  # the least recently used first
+    evicted: dict[int, str] = {}
+    opened, text = 0, ""
     for slot in sorted(chosen):
         for submission in unpack_batch(chosen[slot].commands):
             if isinstance(submission, OpenSession):
                 opened += 1
-                if len(known) >= most:
-                    oldest = next(iter(known))
-                    del known[oldest]
-                    gone[oldest] = f"was evicted in slot {slot}, when session {opened} was opened"
-                known[opened] = None
+                if len(active) >= limit:
+                    oldest = next(iter(active))
+                    del active[oldest]
+                    evicted[oldest] = (
+                        f"was evicted in slot {slot}, when session {opened} was opened"
+                    )
+                active[opened] = None
             elif isinstance(submission, Proved | VersionEntry):
                 continue
-            elif submission.session in known:
-                del known[submission.session]
-                known[submission.session] = None
-            elif submission.session in gone:
-                number, why = submission.session, gone[submission.session]
-                story = f"session {number} {why}, but submits again in slot {slot}"
-    return story
+            elif submission.session in active:
+                del active[submission.session]
+                active[submission.session] = None
+            elif submission.session in evicted:
+                number, reason = submission.session, evicted[submission.session]
+                text = f"session {number} {reason}, but submits again in slot {slot}"
+    return text

@@ -10,7 +10,7 @@ import re
 from calendar import timegm
 from typing import NamedTuple
 
-from jepsen_like.sim.invariants.machines import Ran
+from jepsen_like.sim.invariants.machines import AppliedCommand
 from jepsen_like.sim.invariants.violation import require
 from jepsen_like.workload.registers import NUMBER_BYTES, SCHEDULER_LIMITS
 from paxos.core.config import FEATURE_SCHEDULER
@@ -46,28 +46,28 @@ class SchedulerChecker:
         self._log = log
         self._kinds: dict[int, tuple[str, ...]] = {}  # by registration
         self._started: dict[int, int] = {}  # by token
-        self._held_since: dict[tuple[str, str], int] = {}
+        self._waiting_since: dict[tuple[str, str], int] = {}
         self.schedules: dict[str, _Schedule] = {}
 
-    def ticked(self, at: Stamp) -> None:
+    def on_timers(self, at: Stamp) -> None:
         """Check the state after timers have fired."""
         before = self._read()
         self._check_idle(at)
         self._check_occurrences(before, at)
 
-    def ran(self, ran: Ran) -> None:
+    def executed(self, applied: AppliedCommand) -> None:
         """Check a command, and the state after it."""
-        if ran.failed:
+        if applied.failed:
             return
-        fields = unpack_fields(ran.command[NUMBER_BYTES:], form.FORMAT)
+        fields = unpack_fields(applied.command[NUMBER_BYTES:], form.FORMAT)
         nodes, before = self.nodes, self._read()
-        self._learn(fields, ran)
-        if ran.at.feature < FEATURE_SCHEDULER:
+        self._track(fields, applied)
+        if applied.at.feature < FEATURE_SCHEDULER:
             return
         if fields[1] == form.CLAIM:
-            self._check_claim(nodes[fields[2]], nodes, before, ran)
-        self._check_idle(ran.at)
-        self._check_occurrences(before, ran.at)
+            self._check_claim(nodes[fields[2]], nodes, before, applied)
+        self._check_idle(applied.at)
+        self._check_occurrences(before, applied.at)
 
     def _read(self) -> dict[str, Task]:
         """Read the current state, and return the previous tasks."""
@@ -78,15 +78,15 @@ class SchedulerChecker:
         self.nodes = {node.spec.name: node for node in nodes if node.state == LIVE}
         return before
 
-    def _learn(self, fields: Fields, ran: Ran) -> None:
+    def _track(self, fields: Fields, applied: AppliedCommand) -> None:
         if fields[1] == form.DECLARE:
-            self._kinds[responses.decode_register(ran.result).registration] = fields[4]
+            self._kinds[responses.decode_register(applied.result).registration] = fields[4]
         elif fields[1] == form.CLAIM:
-            for claim in responses.decode_claim(ran.result).claims:
-                self._started[claim.token] = ran.at.time
+            for claim in responses.decode_claim(applied.result).claims:
+                self._started[claim.token] = applied.at.time
         elif fields[1] == form.SCHEDULE:
             task, interval, missed, overlap = fields[2]
-            last = ran.at.calendar - ran.at.calendar % interval
+            last = applied.at.calendar - applied.at.calendar % interval
             self.schedules.setdefault(task[0], _Schedule(interval, missed, overlap, last))
         elif fields[1] == form.UNSCHEDULE:
             self.schedules.pop(fields[2], None)
@@ -101,7 +101,7 @@ class SchedulerChecker:
         )
 
     def _check_idle(self, at: Stamp) -> None:
-        held: dict[tuple[str, str], int] = {}
+        waiting: dict[tuple[str, str], int] = {}
         for name, node in self.nodes.items():
             if node.claimed or self._log.watch(requests.work_query(name, node.registration)):
                 continue
@@ -111,13 +111,13 @@ class SchedulerChecker:
                 key = task.spec.id, task.node
                 text = "{} is idle and is not woken for {}"
                 require(task.node not in ("", name), 25, text, name, task.spec.id)
-                if not self._gains_by_waiting(task, node, at):
-                    held[key] = since = self._held_since.get(key, at.time)
+                if not self._waits_for_faster_node(task, node, at):
+                    waiting[key] = since = self._waiting_since.get(key, at.time)
                     text = "{} has waited for {} for {} microseconds while {} is idle"
                     require(at.time - since <= IDLE_MAX, 25, text, *key, at.time - since, name)
-        self._held_since = held
+        self._waiting_since = waiting
 
-    def _gains_by_waiting(self, task: Task, idle: Node, at: Stamp) -> bool:
+    def _waits_for_faster_node(self, task: Task, idle: Node, at: Stamp) -> bool:
         """Return whether a task waits for a faster node whose tasks are within their estimates."""
         speed = self.nodes[task.node].spec.speed
         running = [t for t in self.tasks.values() if t.state == CLAIMED and t.node == task.node]
@@ -125,28 +125,32 @@ class SchedulerChecker:
         return speed > idle.spec.speed and bool(running) and all(on_time)
 
     def _check_claim(
-        self, node: Node, nodes: dict[str, Node], before: dict[str, Task], ran: Ran
+        self, node: Node, nodes: dict[str, Node], before: dict[str, Task], applied: AppliedCommand
     ) -> None:
-        name, claims = node.spec.name, responses.decode_claim(ran.result).claims
-        taken = [before[claim.task.id] for claim in claims]
-        left = [
+        name, claims = node.spec.name, responses.decode_claim(applied.result).claims
+        claimed = [before[claim.task.id] for claim in claims]
+        remaining = [
             task
             for task in before.values()
             if task.state == READY and task.node in ("", name) and self._may_run(node, task)
             if self.tasks[task.spec.id].revision == task.revision
         ]
-        require(taken or node.claimed or not left, 25, "{} is idle, but claimed nothing", name)
-        room = _room(node)
-        for number, task in enumerate(taken, 1):
-            fits = self._may_run(node, task) and task.spec.demand <= room
+        require(
+            claimed or node.claimed or not remaining, 25, "{} is idle, but claimed nothing", name
+        )
+        free = _free_capacity(node)
+        for number, task in enumerate(claimed, 1):
+            fits = self._may_run(node, task) and task.spec.demand <= free
             require(fits, 23, "{} claimed {}, which it cannot run", name, task.spec.id)
-            for other in (*left, *taken[number:]):
+            for other in (*remaining, *claimed[number:]):
                 if (-other.spec.priority, other.created) < (-task.spec.priority, task.created):
-                    rivals = [n for n in nodes.values() if n != node and self._may_run(n, other)]
-                    may_skip = other.spec.demand > room and any(_room(n) >= room for n in rivals)
+                    others = [n for n in nodes.values() if n != node and self._may_run(n, other)]
+                    may_skip = other.spec.demand > free and any(
+                        _free_capacity(n) >= free for n in others
+                    )
                     text = "{} claimed {} before {}"
                     require(may_skip, 23, text, name, task.spec.id, other.spec.id)
-            room -= task.spec.demand
+            free -= task.spec.demand
 
     def _check_occurrences(self, before: dict[str, Task], at: Stamp) -> None:
         for task_id, task in self.tasks.items():
@@ -172,5 +176,5 @@ class SchedulerChecker:
                 require(self._log.due() is not None, 24, "{} is overdue without a timer", name)
 
 
-def _room(node: Node) -> int:
+def _free_capacity(node: Node) -> int:
     return node.spec.capacity - node.committed

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
-from jepsen_like.sim.coverage import Marks
+from jepsen_like.sim.coverage import CoverageCounters
 from jepsen_like.sim.invariants.differences import difference
 from jepsen_like.sim.invariants.facts import NodeFacts
 from jepsen_like.sim.invariants.timeline import Timeline
@@ -23,121 +23,127 @@ from paxos.core.replica import Replica
 from paxos.core.snapshot import Snapshot, SnapshotHead
 from paxos.storage.base import StorageError
 
-Recall = Callable[[], Snapshot]
+SnapshotLoader = Callable[[], Snapshot]
 """Reads a snapshot from the disk of a node that has it."""
 
 
-class Snapshots:
+class SnapshotChecker:
     """Tracks the snapshots of all nodes.
 
     Args:
         timeline: The membership configurations.
         facts: The observed state of each node.
-        marks: The coverage counters.
+        coverage: The coverage counters.
 
     Attributes:
         canonical: If set, maps the wordings of an error text in different releases to one.
             Snapshots are then compared by their mapped contents.
     """
 
-    def __init__(self, timeline: Timeline, facts: Mapping[int, NodeFacts], marks: Marks) -> None:
+    def __init__(
+        self, timeline: Timeline, facts: Mapping[int, NodeFacts], coverage: CoverageCounters
+    ) -> None:
         self._timeline = timeline
         self._facts = facts
-        self._marks = marks
+        self._coverage = coverage
         self.canonical: Callable[[bytes], bytes] | None = None
         self._contents: dict[SnapshotName, object] = {}  # only with ``canonical``
         self._names: dict[tuple[Slot, bool], SnapshotName] = {}  # first per (slot, has state)
-        self._kept: dict[SnapshotName, list[Recall]] = {}  # readers for each snapshot
+        self._loaders: dict[SnapshotName, list[SnapshotLoader]] = {}  # readers for each snapshot
         # The slot through which each witness may compact. The permission never lapses, because the
         # full voters of any later configuration must hold those slots too (I10).
-        self._forgettable: dict[NodeId, Slot] = {}
+        self._compactable: dict[NodeId, Slot] = {}
         # By fetching node: the last source, the snapshot, and whether the connection broke.
         self._fetching: dict[NodeId, tuple[NodeId, SnapshotName, bool]] = {}
-        self._arrived: dict[NodeId, SnapshotChunk] = {}  # last chunk that each node received
+        self._last_chunk: dict[NodeId, SnapshotChunk] = {}  # last chunk that each node received
 
     # --- saving ---
 
-    def saves(self, facts: NodeFacts, head: SnapshotHead, replica: Replica) -> None:
+    def on_save(self, facts: NodeFacts, head: SnapshotHead, replica: Replica) -> None:
         """Check a snapshot that a node starts to save."""
         applied = replica.executor.applied_through
         if not facts.executes:
             applied = replica.learner.decided_through
         text = "{} takes a snapshot of slot {}, but has applied only through slot {}"
         require(head.through <= applied, 5, text, facts.voter, head.through, applied)
-        expected = self._timeline.governing(head.through)
+        expected = self._timeline.active_configurations(head.through)
         text = "{} takes a snapshot of slot {} with active configurations {} instead of {}"
         same = tuple(head.governing) == expected
-        told, wanted = (
+        actual_text, expected_text = (
             [f"v{g.configuration.version} from {g.first}" for g in each]
             for each in (head.governing, expected)
         )
-        require(same, 8, text, facts.voter, head.through, told, wanted)
-        if not facts.executes and not self._lacking(head.through, applied):
-            self._forgettable[facts.voter.node] = head.through
+        require(same, 8, text, facts.voter, head.through, actual_text, expected_text)
+        if not facts.executes and not self._missing_quorums(head.through, applied):
+            self._compactable[facts.voter.node] = head.through
 
-    def durable(
-        self, facts: NodeFacts, name: SnapshotName, has_state: bool, recall: Recall | None = None
+    def on_durable(
+        self,
+        facts: NodeFacts,
+        name: SnapshotName,
+        has_state: bool,
+        load: SnapshotLoader | None = None,
     ) -> None:
         """Compare a durable snapshot with other nodes' snapshots of the same slot.
 
         ``has_state`` is False for a witness's snapshot, which contains no state machines.
         """
         first = self._names.setdefault((name.through, has_state), name)
-        if recall is not None:
-            self._kept.setdefault(name, []).append(recall)
-            self.found(name, recall)
+        if load is not None:
+            self._loaders.setdefault(name, []).append(load)
+            self.record_contents(name, load)
         if first != name and self._contents.get(name, name) == self._contents.get(first):
-            self._marks.hit("snapshots differed only in an error text")
+            self._coverage.hit("snapshots differed only in an error text")
         elif first != name:
             text = "{} has the snapshot {}, but another node had {}: {}"
-            why = self._difference(name, first)
-            require(False, 6, text, facts.voter, name, first, why)
+            reason = self._difference(name, first)
+            require(False, 6, text, facts.voter, name, first, reason)
         facts.snapshot_through = max(facts.snapshot_through, name.through)
 
-    def found(self, name: SnapshotName, recall: Recall) -> None:
+    def record_contents(self, name: SnapshotName, load: SnapshotLoader) -> None:
         """Record the contents of a snapshot on a node's disk, if they are needed to compare it."""
         if self.canonical is not None and name not in self._contents:
-            snapshot = recall()
+            snapshot = load()
             parts = [(section, self.canonical(chunk)) for section, chunk in snapshot.parts()]
             self._contents[name] = (snapshot.head, parts)
 
     def _difference(self, name: SnapshotName, first: SnapshotName) -> str:
         """Describe how two snapshots differ, if both are still readable."""
-        found = [self._read(each) for each in (name, first)]
-        if found[0] is None or found[1] is None:
+        loaded = [self._read(each) for each in (name, first)]
+        if loaded[0] is None or loaded[1] is None:
             return "one of them is no longer readable"
-        return difference(found[0], found[1])
+        return difference(loaded[0], loaded[1])
 
     def _read(self, name: SnapshotName) -> Snapshot | None:
-        for recall in self._kept.get(name, ()):
+        for load in self._loaders.get(name, ()):
             try:
-                return recall()
+                return load()
             except (LookupError, StorageError):
                 continue  # replaced by a later one, or corrupt
         return None
 
-    def compacts(self, facts: NodeFacts, through: Slot, replica: Replica) -> None:
+    def on_compact(self, facts: NodeFacts, through: Slot, replica: Replica) -> None:
         """Check that a node may compact the slots at or below ``through``."""
         me, decided = facts.voter, replica.learner.decided_through
         text = "{} compacts through slot {}, but has decided only through slot {}"
         require(through <= decided, 5, text, me, through, decided)
         facts.compacted_through = max(facts.compacted_through, through)
         if not facts.executes:
-            self._witness_compacts(facts, through, decided)
+            self._check_witness_compaction(facts, through, decided)
             return
         text = "{} compacts through slot {}, but its durable snapshot is of slot {}"
         covered = through <= facts.snapshot_through
         require(covered, 5, text, me, through, facts.snapshot_through)
 
-    def _witness_compacts(self, facts: NodeFacts, through: Slot, decided: Slot) -> None:
+    def _check_witness_compaction(self, facts: NodeFacts, through: Slot, decided: Slot) -> None:
         """Check that full voters have snapshots of the slots that a witness compacts."""
         text = "witness {} compacts through slot {}, but only {} have a snapshot that covers it"
-        if through > self._forgettable.get(facts.voter.node, 0):
-            for names in self._lacking(through, decided):
+        if through > self._compactable.get(facts.voter.node, 0):
+            for names in self._missing_quorums(through, decided):
                 require(False, 5, text, facts.voter, through, names)
-        self._marks.hit("witness compacted")
+        self._coverage.hit("witness compacted")
 
-    def _lacking(self, through: Slot, decided: Slot) -> list[list[str]]:
+    def _missing_quorums(self, through: Slot, decided: Slot) -> list[list[str]]:
         """Find the active configurations in which too few full voters have a snapshot.
 
         Returns:
@@ -146,70 +152,70 @@ class Snapshots:
         """
         # A lagging witness may still count a removed voter that has since been wiped. That is safe,
         # because the removal was settled only when its successors had stored all earlier slots.
-        have = frozenset(
+        covered = frozenset(
             each.voter
             for each in self._facts.values()
             if each.executes and max(each.snapshot_through, each.wiped_snapshot_through) >= through
         )
-        keepers = [(each.quorums, each.full_voters & have) for each in self._timeline.live(decided)]
+        holders = [
+            (each.quorums, each.full_voters & covered) for each in self._timeline.live(decided)
+        ]
         return [
-            [str(voter) for voter in sorted(some)]
-            for quorums, some in keepers
-            if not quorums.is_phase2(some)
+            [str(voter) for voter in sorted(voters)]
+            for quorums, voters in holders
+            if not quorums.is_phase2(voters)
         ]
 
     # --- fetching ---
 
-    def offer_arrives(
+    def on_offer(
         self, facts: NodeFacts, sender: Voter, offer: SnapshotOffer, replica: Replica
     ) -> None:
         """Detect a node that needs a snapshot because a peer compacted its log."""
         if offer.name.through > replica.learner.decided_through:
-            self._marks.hit("snapshot outran the log")
+            self._coverage.hit("snapshot outran the log")
 
-    def request_arrives(
+    def on_request(
         self, facts: NodeFacts, sender: Voter, request: SnapshotRequest, replica: Replica
     ) -> None:
         """Record a request for a snapshot chunk, and detect resumed transfers."""
-        helper, name = facts.voter.node, request.name
+        source, name = facts.voter.node, request.name
         before = self._fetching.get(sender.node)
-        self._fetching[sender.node] = (helper, name, False)
+        self._fetching[sender.node] = (source, name, False)
         if before is None or before[1] != name or not 0 < request.offset < name.size:
             return
-        if before[0] != helper:
-            self._marks.hit("fetch went on at another helper")
+        if before[0] != source:
+            self._coverage.hit("fetch went on at another helper")
         elif before[2]:
-            self._marks.hit("fetch was resumed after a broken connection")
+            self._coverage.hit("fetch was resumed after a broken connection")
 
-    def chunk_arrives(
-        self, facts: NodeFacts, sender: Voter, chunk: SnapshotChunk, _: Replica
-    ) -> None:
+    def on_chunk(self, facts: NodeFacts, sender: Voter, chunk: SnapshotChunk, _: Replica) -> None:
         """Record a received chunk, which may belong to an abandoned transfer."""
-        self._arrived[facts.voter.node] = chunk
+        self._last_chunk[facts.voter.node] = chunk
         fetching = self._fetching.get(facts.voter.node)
         if fetching is not None and chunk.data and chunk.name != fetching[1]:
-            self._marks.hit("piece of another snapshot came")
+            self._coverage.hit("piece of another snapshot came")
 
-    def stores(self, facts: NodeFacts, piece: StoreChunk) -> None:
+    def on_store(self, facts: NodeFacts, chunk: StoreChunk) -> None:
         """Check that a chunk is stored in the right snapshot at the right offset."""
-        came = self._arrived[facts.voter.node]
+        received = self._last_chunk[facts.voter.node]
         text = "{} writes to snapshot {} at offset {} a chunk from snapshot {} at offset {}"
-        same = (came.name, came.offset) == (piece.name, piece.offset)
-        told = (piece.name, piece.offset, came.name, came.offset)
-        require(same, 6, text, facts.voter, *told)
+        same = (received.name, received.offset) == (chunk.name, chunk.offset)
+        args = (chunk.name, chunk.offset, received.name, received.offset)
+        require(same, 6, text, facts.voter, *args)
 
-    def link_broke(self, facts: NodeFacts, event: PeerDisconnected, _: Replica) -> None:
+    def on_disconnect(self, facts: NodeFacts, event: PeerDisconnected, _: Replica) -> None:
         """Record that the connection used for a transfer broke."""
         fetching = self._fetching.get(facts.voter.node)
         if fetching is not None and fetching[0] == event.peer.node:
             self._fetching[facts.voter.node] = (*fetching[:2], True)
 
-    def fetched(self, facts: NodeFacts, event: SnapshotFetched, replica: Replica) -> None:
+    def on_fetched(self, facts: NodeFacts, event: SnapshotFetched, replica: Replica) -> None:
         """Check a fetched snapshot before the node installs it."""
-        self.durable(facts, event.name, True)
-        facts.restoring = event.name.through
+        self.on_durable(facts, event.name, True)
+        facts.restoring_through = event.name.through
         if event.name.through <= replica.executor.applied_through:
-            self._marks.hit("fetched snapshot came too late")
+            self._coverage.hit("fetched snapshot came too late")
         else:
-            self._marks.hit("caught up by a snapshot")
-        facts.repairs(range(1, event.name.through + 1), "a snapshot", self._marks)
+            self._coverage.hit("caught up by a snapshot")
+        facts.mark_repaired(range(1, event.name.through + 1), "a snapshot", self._coverage)

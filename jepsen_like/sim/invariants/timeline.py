@@ -9,8 +9,8 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Iterable
 
-from jepsen_like.sim.coverage import Marks
-from jepsen_like.sim.invariants.quorums import require_meeting
+from jepsen_like.sim.coverage import CoverageCounters
+from jepsen_like.sim.invariants.quorums import require_intersection
 from jepsen_like.sim.invariants.violation import require
 from paxos.core.config import Configuration, Configurations, Governing, Part
 from paxos.core.ids import Slot, Voter
@@ -21,9 +21,9 @@ class Timeline:
     """All chosen membership configurations, including those not yet active.
 
     Args:
-        founding: The bootstrap configuration, active from slot 1.
+        initial: The bootstrap configuration, active from slot 1.
         alpha: Number of slots after which a chosen change takes effect.
-        marks: The coverage counters.
+        coverage: The coverage counters.
 
     Attributes:
         alpha: Number of slots after which a chosen change takes effect.
@@ -31,61 +31,61 @@ class Timeline:
         latest_first: The first slot of ``latest``.
     """
 
-    def __init__(self, founding: Configuration, alpha: int, marks: Marks) -> None:
-        require_meeting(founding)
+    def __init__(self, initial: Configuration, alpha: int, coverage: CoverageCounters) -> None:
+        require_intersection(initial)
         self.alpha = alpha
-        self.latest = founding
+        self.latest = initial
         self.latest_first: Slot = 1
-        self._marks = marks
-        self._all = [Governing(1, founding)]
-        self._firsts = [1]
+        self._coverage = coverage
+        self._all = [Governing(1, initial)]
+        self._first_slots = [1]
 
     def at(self, slot: Slot) -> Configuration:
         """Return the configuration that is active at ``slot``."""
         if slot >= self.latest_first:
             return self.latest
-        return self._all[bisect_right(self._firsts, slot) - 1].configuration
+        return self._all[bisect_right(self._first_slots, slot) - 1].configuration
 
-    def governing(self, through: Slot) -> tuple[Governing, ...]:
+    def active_configurations(self, through: Slot) -> tuple[Governing, ...]:
         """Return the configurations that are active in the ``alpha`` slots after ``through``.
 
         Each is paired with the first slot in which it is active.
         """
         if through + 1 >= self.latest_first:
             return (self._all[-1],)
-        start = bisect_right(self._firsts, through + 1) - 1
-        return tuple(self._all[start : bisect_right(self._firsts, through + self.alpha)])
+        start = bisect_right(self._first_slots, through + 1) - 1
+        return tuple(self._all[start : bisect_right(self._first_slots, through + self.alpha)])
 
     def live(self, decided_through: Slot) -> tuple[Configuration, ...]:
         """Return the configurations of the ``alpha`` slots after ``decided_through``."""
         if decided_through + 1 >= self.latest_first:
             return (self.latest,)
-        return tuple(each.configuration for each in self.governing(decided_through))
+        return tuple(each.configuration for each in self.active_configurations(decided_through))
 
     def since(self, slot: Slot) -> list[Configuration]:
         """Return the configurations that are active at or after ``slot``."""
-        start = bisect_right(self._firsts, slot) - 1
+        start = bisect_right(self._first_slots, slot) - 1
         return [each.configuration for each in self._all[start:]]
 
     @property
-    def every(self) -> list[Governing]:
+    def history(self) -> list[Governing]:
         """Every configuration that was chosen, with its first slot."""
         return self._all
 
-    def first_of(self, configuration: Configuration) -> Slot | None:
+    def first_slot_of(self, configuration: Configuration) -> Slot | None:
         """Return a configuration's first slot, or None if it was never chosen."""
-        firsts = (each.first for each in self._all if each.configuration == configuration)
-        return next(firsts, None)
+        first_slots = (each.first for each in self._all if each.configuration == configuration)
+        return next(first_slots, None)
 
-    def chosen(self, slot: Slot, value: Value) -> None:
+    def on_chosen(self, slot: Slot, value: Value) -> None:
         """Process a chosen value. Must be called in slot order."""
         if value.change is None:
             return
         configuration, before = value.change.configuration, self.latest
         if configuration.version != before.version + 1:
-            self._marks.hit("change was void")
+            self._coverage.hit("change was void")
             return
-        require_meeting(configuration)
+        require_intersection(configuration)
         known = {member.node: member.incarnation for member in before.members}
         for member in configuration.members:
             same = known.get(member.node, member.incarnation) == member.incarnation
@@ -93,17 +93,17 @@ class Timeline:
             text = "configuration version {} reuses the ID of n{} or changes its incarnation"
             require(same and fresh, 8, text, configuration.version, member.node)
         text = "configuration version {} lowers next_node, but IDs through n{} were assigned"
-        least = before.next_node
-        require(configuration.next_node >= least, 8, text, configuration.version, least - 1)
-        self._mark(configuration, before)
+        min_next = before.next_node
+        require(configuration.next_node >= min_next, 8, text, configuration.version, min_next - 1)
+        self._record_coverage(configuration, before)
         if slot < self.latest_first:
-            self._marks.hit("two changes stood in one window")
+            self._coverage.hit("two changes stood in one window")
         self.latest, self.latest_first = configuration, slot + self.alpha
         self._all.append(Governing(self.latest_first, configuration))
-        self._firsts.append(self.latest_first)
+        self._first_slots.append(self.latest_first)
 
-    def _mark(self, configuration: Configuration, before: Configuration) -> None:
-        hit = self._marks.hit
+    def _record_coverage(self, configuration: Configuration, before: Configuration) -> None:
+        hit = self._coverage.hit
         hit("configuration was changed")
         voters, earlier = configuration.quorums.voters, before.quorums.voters
         if voters and not voters & earlier:
@@ -113,21 +113,23 @@ class Timeline:
         if any(member.part is Part.WITNESS for member in configuration.members):
             hit("witness was a voter")
 
-    def agrees(self, voter: Voter, decided_through: Slot, believed: Configurations) -> None:
+    def check_node(
+        self, voter: Voter, decided_through: Slot, configurations: Configurations
+    ) -> None:
         """Check a node's active configurations against the timeline."""
-        mine = self.governing(decided_through)
-        theirs = believed.governing(decided_through)
+        expected = self.active_configurations(decided_through)
+        actual = configurations.governing(decided_through)
         text = "{} has decided through slot {} and has active configurations {} instead of {}"
         require(
-            mine == theirs,
+            expected == actual,
             8,
             text,
             voter,
             decided_through,
-            _names(theirs),
-            _names(mine),
+            _names(actual),
+            _names(expected),
         )
 
 
-def _names(governing: Iterable[Governing]) -> str:
-    return ", ".join(f"v{each.configuration.version} from {each.first} on" for each in governing)
+def _names(entries: Iterable[Governing]) -> str:
+    return ", ".join(f"v{each.configuration.version} from {each.first} on" for each in entries)

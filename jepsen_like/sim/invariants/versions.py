@@ -12,18 +12,18 @@ from typing import Any
 
 import msgpack
 
-from jepsen_like.sim.coverage import Marks
+from jepsen_like.sim.coverage import CoverageCounters
 from jepsen_like.sim.invariants.ledger import Ledger
 from jepsen_like.sim.invariants.violation import require
 from jepsen_like.workload.releases import (
     AUDIT,
+    ERROR_TEXTS,
     EXTENDED,
     FIRST,
     FLAWED,
     MODULUS,
     RETIRED,
     STOCK,
-    WORDINGS,
 )
 from paxos.codec import unpack_batch
 from paxos.core.ids import Slot
@@ -38,7 +38,7 @@ class StockModel:
 
     Args:
         ledger: The chosen values.
-        marks: The coverage counters.
+        coverage: The coverage counters.
 
     Attributes:
         switched_at: The slot of the migration to version 2, or 0.
@@ -46,13 +46,13 @@ class StockModel:
         unreadable: By release, the slots that accepted a command which it cannot decode.
     """
 
-    def __init__(self, ledger: Ledger, marks: Marks) -> None:
+    def __init__(self, ledger: Ledger, coverage: CoverageCounters) -> None:
         self.switched_at: Slot = 0
         self.added_at: Slot = 0
         self.unreadable: dict[int, set[Slot]] = {FIRST: set(), RETIRED: set()}
         self._rosters = 0
         self._ledger = ledger
-        self._marks = marks
+        self._coverage = coverage
         self._through: Slot = 0
         self._active: Activate | None = None
         self._changed_at: list[Slot] = []
@@ -60,7 +60,7 @@ class StockModel:
         self._accepted: list[tuple[int, dict[str, set[str]]]] = []  # version, fields by command
         self._history: dict[str, tuple[list[Slot], list[int]]] = {}
 
-    def follow(self) -> int:
+    def catch_up(self) -> int:
         """Read the newly chosen slots, and return the latest version."""
         while self._through < self._ledger.chosen_through:
             slot = self._through = self._through + 1
@@ -90,7 +90,7 @@ class StockModel:
         before = self._active
         if entry.epoch != (0 if before is None else before.epoch + 1):
             if before is not None and entry[2:] != before[2:]:
-                self._marks.hit("outdated activation was ignored")
+                self._coverage.hit("outdated activation was ignored")
             return
         if before is not None and entry.version != before.version:
             text = "slot {} lowers the version from {} to {}"
@@ -105,7 +105,7 @@ class StockModel:
 
     def entry_at(self, slot: Slot) -> Activate | None:
         """Return the activation that is in force after a chosen slot."""
-        self.follow()
+        self.catch_up()
         count = bisect_right(self._changed_at, slot)
         return self._entries[count - 1] if count else None
 
@@ -123,13 +123,13 @@ class StockModel:
 
     def apply(self, command: bytes, at: Stamp) -> bytes:
         """Return the result that a command must have at its slot."""
-        self.follow()
+        self.catch_up()
         version, accepted = self._accepted[bisect_right(self._changed_at, at.slot) - 1]
         text = "slot {} is applied at version {}, but the log has activated version {}"
         require(at.version == version, 20, text, at.slot, at.version, version)
         name, fields = msgpack.unpackb(command)
         if not fields.keys() <= accepted.get(name, set()):
-            self._marks.hit("command was refused until every member knew it")
+            self._coverage.hit("command was refused until every member knew it")
             detail = f": {name} has no field 'bonus'" if name in accepted else ""
             raise CommandFailed(NOT_KNOWN + detail)
         slots, counts = self._history.setdefault(fields["key"], ([0], [0]))
@@ -150,10 +150,10 @@ def _next_count(count: int, name: str, fields: dict[str, Any], version: int) -> 
     if name == "Add":
         return count + 1 + version + int(fields.get("bonus", 0))
     if count < fields["count"]:
-        raise CommandFailed(WORDINGS[1])
+        raise CommandFailed(ERROR_TEXTS[1])
     return count - int(fields["count"])
 
 
-def one_wording(data: bytes) -> bytes:
+def normalize_error_text(data: bytes) -> bytes:
     """Replace the error text of release 1 with that of later releases, which is equally long."""
-    return data.replace(WORDINGS[0].encode(), WORDINGS[1].encode())
+    return data.replace(ERROR_TEXTS[0].encode(), ERROR_TEXTS[1].encode())

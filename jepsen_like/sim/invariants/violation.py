@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from jepsen_like.sim.exception_site import raised_by
+from jepsen_like.sim.exception_site import exception_site
 from paxos.core.errors import Abort
 
 NAMES = {
@@ -58,18 +58,18 @@ class Violation(Abort):
 
         Violations of the same rule are treated as the same bug.
         """
-        return self._rule if self.__cause__ is None else raised_by(self.__cause__)
+        return self._rule if self.__cause__ is None else exception_site(self.__cause__)
 
 
-def require(condition: object, number: int, text: str, *facts: object) -> None:
+def require(condition: object, number: int, text: str, *args: object) -> None:
     """Raise a violation of invariant ``number`` unless ``condition`` holds.
 
     Args:
         condition: The condition that must be true.
         number: The invariant's number.
-        text: The violation message, with ``{}`` for each of ``facts``.
-        facts: Values that are formatted only on failure.
+        text: The violation message, with ``{}`` for each of ``args``.
+        *args: Values that are formatted only on failure.
     """
     if not condition:
-        kinds = ", ".join(type(fact).__name__ for fact in facts)
-        raise Violation(number, text.format(*facts), f"{text} ({kinds})")
+        kinds = ", ".join(type(arg).__name__ for arg in args)
+        raise Violation(number, text.format(*args), f"{text} ({kinds})")

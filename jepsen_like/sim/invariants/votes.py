@@ -18,7 +18,7 @@ from paxos.core.replica import Replica
 # --- staged records and in-memory state ---
 
 
-def accepts(facts: NodeFacts, record: AcceptedRecord) -> None:
+def check_accept(facts: NodeFacts, record: AcceptedRecord) -> None:
     """Check that a staged acceptance is not below the node's promise."""
     ballot = record.ballot
     if ballot is not facts.promised:
@@ -27,7 +27,7 @@ def accepts(facts: NodeFacts, record: AcceptedRecord) -> None:
         facts.promised = ballot
 
 
-def promises(facts: NodeFacts, record: PromisedRecord, _: Replica | Agreement) -> None:
+def check_promise(facts: NodeFacts, record: PromisedRecord, _: Replica | Agreement) -> None:
     """Check that a staged promise is not below the previous one."""
     ballot = record.ballot
     text = "{} promises ballot {}, below its promised ballot {}"
@@ -35,14 +35,14 @@ def promises(facts: NodeFacts, record: PromisedRecord, _: Replica | Agreement) -
     facts.promised = ballot
 
 
-def issues(facts: NodeFacts, record: IssuedRecord, _: Replica | Agreement) -> None:
+def check_issue(facts: NodeFacts, record: IssuedRecord, _: Replica | Agreement) -> None:
     """Check that a new ballot is above all that the node has issued or durably promised."""
     floor = max(facts.issued, facts.durable_promised)
     text = "{} issues ballot {}, at or below ballot {}, which it already issued or promised"
     require(record.ballot > floor, 2, text, facts.voter, record.ballot, floor)
 
 
-def recovered(facts: NodeFacts, replica: Replica | Agreement) -> None:
+def check_recovered(facts: NodeFacts, replica: Replica | Agreement) -> None:
     """Check that a node recovered its highest promised and issued ballots."""
     text = "{} recovered promised ballot {}, but had durably promised ballot {}"
     found, promised = replica.acceptor.promised, facts.durable_promised
@@ -53,7 +53,7 @@ def recovered(facts: NodeFacts, replica: Replica | Agreement) -> None:
     facts.promised = promised
 
 
-def holds(facts: NodeFacts, found: Ballot) -> None:
+def check_memory_promise(facts: NodeFacts, found: Ballot) -> None:
     """Check that the acceptor's promise equals the highest staged ballot."""
     text = "{} has promised ballot {} in memory, but wrote ballot {} to its log"
     require(found == facts.promised, 2, text, facts.voter, found, facts.promised)
@@ -62,7 +62,7 @@ def holds(facts: NodeFacts, found: Ballot) -> None:
 # --- durability of sent votes ---
 
 
-def durable(facts: NodeFacts, record: Record) -> None:
+def check_durable_order(facts: NodeFacts, record: Record) -> None:
     """Check that records become durable in the order in which they were staged."""
     if not facts.unwritten:
         require(False, 7, "{} has a durable record that it never staged: {}", facts.voter, record)
@@ -72,40 +72,40 @@ def durable(facts: NodeFacts, record: Record) -> None:
         require(first == record, 7, text, facts.voter, record, first)
 
 
-def accepted_leaves(facts: NodeFacts, message: Accepted, _: Replica | Agreement) -> None:
+def on_accepted_sent(facts: NodeFacts, message: Accepted, _: Replica | Agreement) -> None:
     """Check that a sent Accepted is backed by a durable record."""
-    if facts.failed or facts.condemned:
-        refuse(facts, message)
+    if facts.sync_failed or facts.must_not_vote:
+        raise_forbidden_vote(facts, message)
     if (message.ballot, message.slot) not in facts.durable_votes:
-        unbacked(facts, message)
+        raise_not_durable(facts, message)
 
 
-def prepare_leaves(facts: NodeFacts, message: Prepare) -> None:
+def on_prepare_sent(facts: NodeFacts, message: Prepare) -> None:
     """Check that a sent Prepare's ballot is durably recorded as issued."""
-    if facts.failed or facts.condemned:
-        refuse(facts, message)
+    if facts.sync_failed or facts.must_not_vote:
+        raise_forbidden_vote(facts, message)
     if message.ballot not in facts.durable_issued:
-        unbacked(facts, message)
+        raise_not_durable(facts, message)
 
 
-def promise_leaves(facts: NodeFacts, promise: Promise, _: Replica | Agreement) -> None:
+def on_promise_sent(facts: NodeFacts, promise: Promise, _: Replica | Agreement) -> None:
     """Check that a sent Promise is durable and omits no accepted value."""
-    if facts.failed or facts.condemned:
-        refuse(facts, promise)
+    if facts.sync_failed or facts.must_not_vote:
+        raise_forbidden_vote(facts, promise)
     if promise.ballot > facts.durable_promised:
-        unbacked(facts, promise)
+        raise_not_durable(facts, promise)
     through = facts.highest if promise.through is None else promise.through
     above = max(promise.above, promise.compacted_through)
     if above >= through:
         return
     reported = {report.slot: report for report in promise.reports}
-    for slot in facts.doubt:
+    for slot in facts.corrupt_slots:
         if above < slot <= through and slot not in reported:
             text = "{} promises ballot {}, but omits slot {}, whose value was lost to corruption"
-            said = any(first <= slot <= last for first, last in promise.unknown)
-            require(said, 10, text, facts.voter, promise.ballot, slot)
+            is_reported = any(first <= slot <= last for first, last in promise.unknown)
+            require(is_reported, 10, text, facts.voter, promise.ballot, slot)
     for slot in range(above + 1, through + 1):
-        ballot, value = facts.held.get(slot, (promise.ballot, None))
+        ballot, value = facts.accepted.get(slot, (promise.ballot, None))
         if ballot >= promise.ballot or value is None:
             continue  # accepted after the promise, or empty
         report = reported.get(slot)
@@ -119,15 +119,15 @@ def promise_leaves(facts: NodeFacts, promise: Promise, _: Replica | Agreement) -
             require(same, 10, text, facts.voter, promise.ballot, slot, report, value, ballot)
 
 
-def unbacked(facts: NodeFacts, message: object) -> None:
+def raise_not_durable(facts: NodeFacts, message: object) -> None:
     """Raise a violation for a vote sent before it was durable."""
     require(False, 7, "{} sends {} before its record is durable", facts.voter, message)
 
 
-def refuse(facts: NodeFacts, message: object) -> None:
+def raise_forbidden_vote(facts: NodeFacts, message: object) -> None:
     """Raise a violation for a vote sent after a failed fsync or a possibly lost promise."""
-    why = "a failed fsync" if facts.failed else "corruption that may hide a promise"
-    require(False, 14, "{} sends {} after {}", facts.voter, message, why)
+    reason = "a failed fsync" if facts.sync_failed else "corruption that may hide a promise"
+    require(False, 14, "{} sends {} after {}", facts.voter, message, reason)
 
 
 # --- peer log positions ---
@@ -138,10 +138,10 @@ def peer_log_durable(facts: NodeFacts, record: PeerLogRecord) -> None:
     facts.peer_logs[record.peer] = record.end
 
 
-def peer_logs_recovered(facts: NodeFacts, replica: Replica) -> None:
+def check_peer_logs(facts: NodeFacts, replica: Replica) -> None:
     """Check that a node recovered the log positions of all current members."""
-    members = () if facts.believed is None else facts.believed.everyone
+    members = () if facts.last_configuration is None else facts.last_configuration.everyone
     text = "{} had durably recorded that the log of {} reached {}, but did not recover that record"
     for peer, end in facts.peer_logs.items():
-        known = replica.peer_logs.of(peer).batch >= end.batch
+        known = replica.peer_logs.position(peer).batch >= end.batch
         require(known or peer not in members, 2, text, facts.voter, peer, end)

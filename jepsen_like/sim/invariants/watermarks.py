@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from operator import attrgetter
 from typing import Any
 
-from jepsen_like.sim.coverage import Marks
+from jepsen_like.sim.coverage import CoverageCounters
 from jepsen_like.sim.invariants.facts import NodeFacts
 from jepsen_like.sim.invariants.ledger import Ledger
 from jepsen_like.sim.invariants.machines import StateMachines
@@ -38,7 +38,7 @@ from paxos.core.messages import (
 from paxos.core.records import WatermarkRecord
 from paxos.core.replica import Replica
 
-CLAIMS: Mapping[type, Callable[[Any], Slot]] = {
+ADVERTISED_WATERMARK: Mapping[type, Callable[[Any], Slot]] = {
     **dict.fromkeys((Prepare, CatchUp), attrgetter("after")),
     **dict.fromkeys(
         (Promise, Accept, Accepted, Nack, Compacted, Heartbeat, HeartbeatAnswer, Decided),
@@ -50,101 +50,108 @@ CLAIMS: Mapping[type, Callable[[Any], Slot]] = {
 """For each message type, a function that returns the sender's advertised decided watermark."""
 
 
-class Watermarks:
+class WatermarkChecker:
     """Tracks each node's decided and applied watermarks, in memory and on disk.
 
     Args:
         timeline: The membership configurations.
         ledger: The chosen values.
         machines: The log of applied commands.
-        marks: The coverage counters.
+        coverage: The coverage counters.
     """
 
     def __init__(
-        self, timeline: Timeline, ledger: Ledger, machines: StateMachines, marks: Marks
+        self,
+        timeline: Timeline,
+        ledger: Ledger,
+        machines: StateMachines,
+        coverage: CoverageCounters,
     ) -> None:
         self._timeline = timeline
         self._ledger = ledger
         self._machines = machines
-        self._marks = marks
+        self._coverage = coverage
 
-    def started(self, facts: NodeFacts, replica: Replica) -> None:
+    def on_start(self, facts: NodeFacts, replica: Replica) -> None:
         """Check that a node recovered every durable vote."""
         facts.decided_through = facts.applied_through = 0
-        decided, applied = replica.learner.decided_through, replica.executor.applied_through
+        decided, applied_through = replica.learner.decided_through, replica.executor.applied_through
         if decided:
-            self.decided(facts, replica, decided)
-        if applied:
-            self.applied(facts, applied)
+            self.check_decided(facts, replica, decided)
+        if applied_through:
+            self.check_applied(facts, applied_through)
         acceptor = replica.acceptor
         text = "{} recovered {} in slot {}, where it had durably accepted {} at ballot {}"
-        let_go = max(facts.compacted_through, facts.snapshot_through)
-        for slot, (ballot, value) in facts.held.items():
-            if slot <= let_go:
+        compacted = max(facts.compacted_through, facts.snapshot_through)
+        for slot, (ballot, value) in facts.accepted.items():
+            if slot <= compacted:
                 continue
-            held = acceptor.held(slot)
-            kept = held is not None and (
-                held.decided or (held.ballot == ballot and held.value == value)
+            entry = acceptor.held(slot)
+            is_kept = entry is not None and (
+                entry.decided or (entry.ballot == ballot and entry.value == value)
             )
-            found = "nothing" if held is None else held.value
-            require(kept, 10, text, facts.voter, found, slot, value, ballot)
-        following = facts.decided_through + 1
-        if acceptor.highest > following and acceptor.held(following) is None:
-            self._marks.hit("recovered above a hole")
+            found = "nothing" if entry is None else entry.value
+            require(is_kept, 10, text, facts.voter, found, slot, value, ballot)
+        next_slot = facts.decided_through + 1
+        if acceptor.highest > next_slot and acceptor.held(next_slot) is None:
+            self._coverage.hit("recovered above a hole")
 
     @staticmethod
-    def claims(facts: NodeFacts, message: PeerMessage, replica: Replica) -> None:
+    def check_advertised(facts: NodeFacts, message: PeerMessage, replica: Replica) -> None:
         """Check that a sent message does not overstate the sender's decided watermark."""
-        claim = CLAIMS.get(type(message))
-        if claim is not None and claim(message) > replica.learner.decided_through:
+        advertised = ADVERTISED_WATERMARK.get(type(message))
+        if advertised is not None and advertised(message) > replica.learner.decided_through:
             text = "{} sends {} with decided watermark {}, but has decided only through slot {}"
             known = replica.learner.decided_through
-            require(False, 5, text, facts.voter, message, claim(message), known)
+            require(False, 5, text, facts.voter, message, advertised(message), known)
 
-    def applied(self, facts: NodeFacts, applied: Slot) -> None:
+    def check_applied(self, facts: NodeFacts, applied_through: Slot) -> None:
         """Check a change of the applied watermark."""
         before, decided = facts.applied_through, facts.decided_through
-        if not before < applied <= decided:
+        if not before < applied_through <= decided:
             text = "{} moved its applied watermark from slot {} to {}; its decided watermark is {}"
-            require(False, 5, text, facts.voter, before, applied, decided)
-        self._machines.applied(facts, applied)
-        facts.applied_through = applied
+            require(False, 5, text, facts.voter, before, applied_through, decided)
+        self._machines.check_applied(facts, applied_through)
+        facts.applied_through = applied_through
 
-    def decided(self, facts: NodeFacts, replica: Replica, decided: Slot) -> None:
+    def check_decided(self, facts: NodeFacts, replica: Replica, decided: Slot) -> None:
         """Check a change of the decided watermark."""
         text = "{} moved its decided watermark back from slot {} to {}"
         before = facts.decided_through
         require(decided > before, 5, text, facts.voter, before, decided)
         covered = max(facts.snapshot_through, facts.compacted_through)
         for slot in range(max(before, covered) + 1, decided + 1):
-            held = replica.acceptor.held(slot)
-            if held is None:
+            entry = replica.acceptor.held(slot)
+            if entry is None:
                 require(False, 5, "{} has no value in decided slot {}", facts.voter, slot)
             else:
-                self._ledger.marked(facts.voter.node, slot, held.value)
+                self._ledger.check_decided(facts.voter.node, slot, entry.value)
         facts.decided_through = decided
         if facts.configurations is not None:
             self._compare(facts, facts.configurations, decided)
 
-    def _compare(self, facts: NodeFacts, believed: Configurations, decided: Slot) -> None:
+    def _compare(self, facts: NodeFacts, configurations: Configurations, decided: Slot) -> None:
         """Check the node's active configurations, if they may have changed."""
-        latest = believed.latest
-        if latest is not facts.believed or self._timeline.at(decided + believed.alpha) != latest:
-            facts.believed = latest
-            self._timeline.agrees(facts.voter, decided, believed)
+        latest = configurations.latest
+        if (
+            latest is not facts.last_configuration
+            or self._timeline.at(decided + configurations.alpha) != latest
+        ):
+            facts.last_configuration = latest
+            self._timeline.check_node(facts.voter, decided, configurations)
 
-    def durable(self, facts: NodeFacts, record: WatermarkRecord) -> None:
+    def on_durable(self, facts: NodeFacts, record: WatermarkRecord) -> None:
         """Check the slots that a durable watermark record marks as decided.
 
         The record decides only the slots that the node accepted at the record's ballot.
         """
-        for slot in list(facts.open):
+        for slot in list(facts.undecided):
             if slot > record.through:
                 continue
-            ballot, value = facts.held[slot]
+            ballot, value = facts.accepted[slot]
             if ballot == record.ballot:
-                self._ledger.marked(facts.voter.node, slot, value)
-                facts.known[slot] = value
-                del facts.open[slot]
+                self._ledger.check_decided(facts.voter.node, slot, value)
+                facts.decided[slot] = value
+                del facts.undecided[slot]
             else:
-                self._marks.hit("watermark passed over a slot")
+                self._coverage.hit("watermark passed over a slot")

@@ -21,7 +21,7 @@ from paxos.cli.help_examples import CommandWithExamples, GroupWithExamples
 from paxos.cli.options import Target, client_options
 from paxos.cli.output import print_json, print_line, print_table, warn
 from paxos.client.access import Access
-from paxos.client.grant_advice import KEY_RIGHTS, grant_command, grantable
+from paxos.client.grant_advice import KEY_PERMISSIONS, grant_command, narrowest_grant
 from paxos.core.acl import (
     ACCESS,
     ADMINISTER,
@@ -35,7 +35,7 @@ from paxos.core.acl import (
     grant_fault,
 )
 from paxos.core.config import FEATURE_KV
-from paxos.core.state_machine import CommandFailed, Need
+from paxos.core.state_machine import CommandFailed, RequiredPermission
 from paxos.net.peer_identity import is_client_name
 from paxos.security.tokens import hash_of, new_token
 
@@ -73,12 +73,17 @@ machine_option = click.option(
 )
 
 
-def _meant(who: str, rights: str, path: str, machine: str | None) -> list[Grant]:
+def _parse_grants(who: str, permissions: str, path: str, machine: str | None) -> list[Grant]:
     """Parse and validate the arguments into one grant per permission."""
     path = path.removesuffix("/")
     grants = [
-        Grant(who, right, machine or "", path.removeprefix(GROUP) if right == MEMBER else path)
-        for right in map(str.strip, rights.split(","))
+        Grant(
+            who,
+            permission,
+            machine or "",
+            path.removeprefix(GROUP) if permission == MEMBER else path,
+        )
+        for permission in map(str.strip, permissions.split(","))
     ]
     for grant in grants:
         if fault := grant_fault(grant):
@@ -86,18 +91,26 @@ def _meant(who: str, rights: str, path: str, machine: str | None) -> list[Grant]
     return grants
 
 
-def _scoped(target: Target, grants: list[Grant], path: str, machine: str | None) -> list[Grant]:
+def _scope_grants(
+    target: Target, grants: list[Grant], path: str, machine: str | None
+) -> list[Grant]:
     """Limit the permissions for a key prefix to one state machine, unless --machine was given."""
-    if machine is not None or not path or not any(each.right in KEY_RIGHTS for each in grants):
+    if machine is not None or not path or not any(each.right in KEY_PERMISSIONS for each in grants):
         return grants
     store = run(key_machine, target)
-    return [each._replace(machine=store) if each.right in KEY_RIGHTS else each for each in grants]
+    return [
+        each._replace(machine=store) if each.right in KEY_PERMISSIONS else each for each in grants
+    ]
 
 
-def _refuse_slips(target: Target, grant: Grant) -> None:
+def _check_grant(target: Target, grant: Grant) -> None:
     """Reject a grant that the cluster would accept but that would not have the intended effect."""
-    who, right, machine, path = grant
-    if right == IMPERSONATE and path != EVERYONE and not is_client_name(path.removeprefix(GROUP)):
+    who, permission, machine, path = grant
+    if (
+        permission == IMPERSONATE
+        and path != EVERYONE
+        and not is_client_name(path.removeprefix(GROUP))
+    ):
         raise click.UsageError(f"a gateway cannot impersonate a node ({path}): name a client")
     if "*" in path.split("/"):
         raise click.UsageError(
@@ -149,29 +162,29 @@ def grant(target: Target, *, who: str, rights: str, path: str, machine: str | No
     permissions to everyone, so that running clients keep working. Revoke those once you have
     granted what each client needs.
     """
-    grants = _meant(who, rights, path, machine)
+    grants = _parse_grants(who, rights, path, machine)
     for each in grants:
-        _refuse_slips(target, each)
-    grants = _scoped(target, grants, path, machine)
+        _check_grant(target, each)
+    grants = _scope_grants(target, grants, path, machine)
 
-    async def change(rights: Access) -> list[Grant]:
-        told = await rights.everything()
-        first = not told.rights.grants
-        if first and grants[0] != Grant(told.me, ADMINISTER):
+    async def change(acl: Access) -> list[Grant]:
+        listing = await acl.get_acl()
+        is_first = not listing.rights.grants
+        if is_first and grants[0] != Grant(listing.me, ADMINISTER):
             raise CommandError(
                 Exit.REFUSED,
                 "the ACL is empty, so every client that can connect has full access",
                 "Make yourself an administrator first: paxos access grant "
-                f"{Grant(told.me, ADMINISTER)}",
+                f"{Grant(listing.me, ADMINISTER)}",
             )
-        kept = [Grant(EVERYONE, right) for right in PLAIN_RIGHTS] if first else []
-        with _upgrade_needed(grants):
-            await rights.grant(*grants, *kept)
-        return kept
+        default_grants = [Grant(EVERYONE, right) for right in PLAIN_RIGHTS] if is_first else []
+        with _translate_feature_error(grants):
+            await acl.grant(*grants, *default_grants)
+        return default_grants
 
-    kept = _ask(target, change)
-    _report(target, "granted", [*grants, *kept])
-    if kept:
+    default_grants = _run_with_access(target, change)
+    _report(target, "granted", [*grants, *default_grants])
+    if default_grants:
         warn(
             "everyone still has every permission except administer; remove them with `paxos "
             "access revoke everyone`"
@@ -198,23 +211,23 @@ def revoke(target: Target, *, who: str, rights: str, path: str, machine: str | N
     WHO has through a group or through everyone are not affected; `paxos access explain` shows which
     grant applies.
     """
-    wanted = _meant(who, rights, path, machine) if rights else []
-    scoped = _scoped(target, wanted, path, machine)
+    requested = _parse_grants(who, rights, path, machine) if rights else []
+    scoped = _scope_grants(target, requested, path, machine)
 
-    async def change(rights: Access) -> list[Grant]:
-        existing = (await rights.everything()).rights.grants
-        gone = [] if wanted else sorted(each for each in existing if each.who == who)
-        for wide, narrow in zip(wanted, scoped, strict=True):
+    async def change(acl: Access) -> list[Grant]:
+        existing = (await acl.get_acl()).rights.grants
+        revoked = [] if requested else sorted(each for each in existing if each.who == who)
+        for wide, narrow in zip(requested, scoped, strict=True):
             # Either one would keep the permission in effect.
-            gone += sorted(existing.keys() & {wide, narrow}) or [narrow]
-        if not gone:
+            revoked += sorted(existing.keys() & {wide, narrow}) or [narrow]
+        if not revoked:
             raise CommandError(
                 Exit.REFUSED, f"{who} has no grants", "`paxos access list` shows all grants."
             )
-        await rights.revoke(*gone)
-        return gone
+        await acl.revoke(*revoked)
+        return revoked
 
-    _report(target, "revoked", _ask(target, change))
+    _report(target, "revoked", _run_with_access(target, change))
 
 
 @access.command(
@@ -235,19 +248,19 @@ def token(target: Target, *, name: str) -> None:
     cluster.toml and tls/authority.pem; neither is secret. The token is valid until `paxos access
     revoke NAME`.
     """
-    made = new_token()
-    granted = Grant(name, BEARER, "", hash_of(made))
-    if fault := grant_fault(granted):
+    secret = new_token()
+    token_grant = Grant(name, BEARER, "", hash_of(secret))
+    if fault := grant_fault(token_grant):
         raise click.UsageError(fault)
 
-    async def grant_it(rights: Access) -> None:
-        await rights.grant(granted)
+    async def grant_token(acl: Access) -> None:
+        await acl.grant(token_grant)
 
-    _ask(target, grant_it)
+    _run_with_access(target, grant_token)
     if target.json:
-        print_json({"who": name, "token": made})
+        print_json({"who": name, "token": secret})
     else:
-        print_line(made)
+        print_line(secret)
 
 
 @access.command(
@@ -269,21 +282,21 @@ def list_(target: Target, *, mine: bool) -> None:
 
     Administrators see all grants. Other clients see only their own.
     """
-    told = _ask(target, Access.mine if mine else Access.everything)
-    grants = sorted(told.rights.grants)
+    listing = _run_with_access(target, Access.get_own_grants if mine else Access.get_acl)
+    grants = sorted(listing.rights.grants)
     if target.json:
         for each in grants:
             print_json(_fields(each))
         return
     if not grants:
         warn(
-            f"{told.me} has no permissions"
+            f"{listing.me} has no permissions"
             if mine
             else "the ACL is empty: every client has full access"
         )
         return
     rows = [[each.who, each.right, each.path or "-", each.machine or "-"] for each in grants]
-    print_table(("who", "right", "path", "machine"), rows, spare=("machine",))
+    print_table(("who", "right", "path", "machine"), rows, optional=("machine",))
 
 
 @access.command(
@@ -309,39 +322,40 @@ def explain(target: Target, *, who: str, right: str, path: str, machine: str | N
     """
     # Any key can be checked, including one that no grant can name, such as a//b.
     is_key = right in PLAIN_RIGHTS
-    (asked,) = _meant(who, right, "" if is_key else path, machine)
+    (requested,) = _parse_grants(who, right, "" if is_key else path, machine)
     if is_key:
-        asked = asked._replace(path=path.removesuffix("/"))
+        requested = requested._replace(path=path.removesuffix("/"))
     elif right == IMPERSONATE:
-        _refuse_slips(target, asked)
+        _check_grant(target, requested)
 
-    (scoped,) = _scoped(target, [asked], path, machine)
+    (scoped,) = _scope_grants(target, [requested], path, machine)
 
     async def find() -> tuple[bool, Grant | None]:
         async with open_client(target) as client:
-            with _names_needed():
-                told = await Access(client).mine()
-                if told.me != who or not told.rights.grants or asked.right == IMPERSONATE:
-                    told = await Access(client).everything()
-            told.rights.feature = (await client.governing()).configuration.feature
-        told.rights.task_logs = task_logs(target)
-        if asked.right == IMPERSONATE:
-            return bool(told.rights.grants), told.rights.impersonation(who, asked.path)
-        need = Need(asked.right, asked.path)
-        return bool(told.rights.grants), told.rights.why(who, scoped.machine, need)
+            with _translate_auth_error():
+                listing = await Access(client).get_own_grants()
+                if listing.me != who or not listing.rights.grants or requested.right == IMPERSONATE:
+                    listing = await Access(client).get_acl()
+            listing.rights.feature = (await client.latest_configuration()).configuration.feature
+        listing.rights.task_logs = task_logs(target)
+        if requested.right == IMPERSONATE:
+            return bool(listing.rights.grants), listing.rights.impersonation(who, requested.path)
+        need = RequiredPermission(requested.right, requested.path)
+        return bool(listing.rights.grants), listing.rights.why(who, scoped.machine, need)
 
-    has_rights, found = run(find)
-    allowed = found is not None or not has_rights
+    has_grants, matching_grant = run(find)
+    allowed = matching_grant is not None or not has_grants
     if target.json:
         print_json(
-            _fields(asked) | {"allowed": allowed, "by": None if found is None else str(found)}
+            _fields(requested)
+            | {"allowed": allowed, "by": None if matching_grant is None else str(matching_grant)}
         )
-    elif found is not None:
-        print_line(f"yes: {found}")
+    elif matching_grant is not None:
+        print_line(f"yes: {matching_grant}")
     elif allowed:
         print_line("yes: the ACL is empty, so every client has full access")
     else:
-        print_line(f"no: {grant_command(grantable(asked))} would allow it")
+        print_line(f"no: {grant_command(narrowest_grant(requested))} would allow it")
     if not allowed:
         sys.exit(Exit.REFUSED)
 
@@ -356,29 +370,29 @@ def log(target: Target) -> None:
 
     Lists the last 1,000 changes, each with its time and author.
     """
-    told = _ask(target, Access.everything)
-    for slot, calendar, by, what in told.rights.did:
-        at = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(calendar / 1e6))
+    listing = _run_with_access(target, Access.get_acl)
+    for slot, wall_time, author, change in listing.rights.did:
+        timestamp = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(wall_time / 1e6))
         if target.json:
-            print_json({"time": at, "slot": slot, "by": by, "what": what})
+            print_json({"time": timestamp, "slot": slot, "by": author, "what": change})
         else:
-            print_line(f"{at}  {by}  {what}")
+            print_line(f"{timestamp}  {author}  {change}")
 
 
 # --- shared helpers ------------------------------------------------------------------------------
 
 
-def _ask(target: Target, work: Callable[[Access], Awaitable[T]]) -> T:
-    async def ask() -> T:
+def _run_with_access(target: Target, work: Callable[[Access], Awaitable[T]]) -> T:
+    async def request() -> T:
         async with open_client(target) as client:
-            with _names_needed():
+            with _translate_auth_error():
                 return await work(Access(client))
 
-    return run(ask)
+    return run(request)
 
 
 @contextmanager
-def _names_needed() -> Iterator[None]:
+def _translate_auth_error() -> Iterator[None]:
     """Translate the error from a replica that cannot authenticate the client."""
     try:
         yield
@@ -394,7 +408,7 @@ def _names_needed() -> Iterator[None]:
 
 
 @contextmanager
-def _upgrade_needed(grants: Iterable[Grant]) -> Iterator[None]:
+def _translate_feature_error(grants: Iterable[Grant]) -> Iterator[None]:
     """Translate the error from a cluster whose feature level is too low for one of ``grants``."""
     try:
         yield
@@ -413,9 +427,9 @@ def _fields(grant: Grant) -> dict[str, str]:
     return grant._asdict()
 
 
-def _report(target: Target, done: str, grants: Iterable[Grant]) -> None:
+def _report(target: Target, outcome: str, grants: Iterable[Grant]) -> None:
     for each in grants:
         if target.json:
-            print_json(_fields(each) | {"outcome": done})
+            print_json(_fields(each) | {"outcome": outcome})
         else:
-            print_line(f"{done}: {each}")
+            print_line(f"{outcome}: {each}")

@@ -13,7 +13,7 @@ import click
 from paxos.cli.connect import open_client
 from paxos.cli.options import Target
 from paxos.client.client import Client
-from paxos.client.grant_advice import KEY_RIGHTS, STORE
+from paxos.client.grant_advice import KEY_PERMISSIONS, STORE
 from paxos.core.acl import ACCESS, read_answer
 from paxos.core.state_machine import CommandFailed
 from paxos.errors import RequestRefused
@@ -55,7 +55,7 @@ async def key_machine(target: Target) -> str:
     return candidates[0]
 
 
-async def wide_grants(target: Target, urls: tuple[str, ...]) -> list[Diagnostic]:
+async def check_unscoped_grants(target: Target, urls: tuple[str, ...]) -> list[Diagnostic]:
     """Report the grants for a path that apply to several state machines, asking ``urls``."""
     reachable = replace(target, endpoints=urls, file=None)
     try:
@@ -68,20 +68,20 @@ async def wide_grants(target: Target, urls: tuple[str, ...]) -> list[Diagnostic]
         return [Diagnostic(f"the grants could not be checked: {error.reason}")]
     # Of the permissions for keys, a task log uses only read.
     stores = [name for name in names if name not in task_logs(target)]
-    wide = [
+    unscoped = [
         str(grant)
         for grant in sorted(acl.grants)
         if grant.path
         and not grant.machine
-        and grant.right in KEY_RIGHTS
+        and grant.right in KEY_PERMISSIONS
         and len(names if grant.right == "read" else stores) > 1
     ]
-    if not wide:
+    if not unscoped:
         return []
-    more = f"; and {len(wide) - LISTED_MAX} more" if len(wide) > LISTED_MAX else ""
+    more = f"; and {len(unscoped) - LISTED_MAX} more" if len(unscoped) > LISTED_MAX else ""
     text = (
         f"these grants apply to their path in every state machine ({', '.join(names)}):"
-        f" {'; '.join(wide[:LISTED_MAX])}{more}"
+        f" {'; '.join(unscoped[:LISTED_MAX])}{more}"
     )
     remedy = (
         "for each, run `paxos access grant WHO RIGHT PATH --machine NAME`, then"

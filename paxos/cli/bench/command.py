@@ -7,7 +7,7 @@ from typing import Any
 
 import click
 
-from paxos.cli.bench.load import COMMANDS_MADE, Workload, put_load
+from paxos.cli.bench.load import PREBUILT_COMMANDS, Workload, run_load
 from paxos.cli.bench.measure import Load, report
 from paxos.cli.connect import run
 from paxos.cli.help_examples import CommandWithExamples
@@ -114,26 +114,28 @@ def bench(
     workload = _edge_config_workload(machine, value_size)
     total = warmup + duration
 
-    async def act() -> dict[str, Any]:
+    async def execute() -> dict[str, Any]:
         with progress_bar("measuring", total) as progress:
-            measured = await put_load(target, load, workload, awaiting=awaiting, progress=progress)
-        return report(load, *measured)
+            measurement = await run_load(
+                target, load, workload, task_per_operation=awaiting, progress=progress
+            )
+        return report(load, *measurement)
 
-    result = run(act)
+    result = run(execute)
     if target.json:
         print_json(result)
     else:
-        _print_for_people(result)
+        _print_text(result)
 
 
 def _edge_config_workload(machine: str, value_size: int) -> Workload:
     value = Random(value_size).randbytes(value_size)
-    keys = [f"bench/{number % KEYS:010d}" for number in range(COMMANDS_MADE)]
+    keys = [f"bench/{number % KEYS:010d}" for number in range(PREBUILT_COMMANDS)]
     commands = [put_command(key, value) for key in keys]
     return Workload(machine, commands, [get_query(key) for key in keys])
 
 
-def _print_for_people(result: dict[str, Any]) -> None:
+def _print_text(result: dict[str, Any]) -> None:
     print_line(
         f"{result['ops']} operations in {result['seconds']} s: {result['ops_s']:,.0f} per second"
     )

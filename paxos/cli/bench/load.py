@@ -17,7 +17,7 @@ from random import Random
 import trio
 
 from paxos.cli.bench.measure import Load, Tally, Window, server_cpu
-from paxos.cli.connect import ask_statuses, open_client
+from paxos.cli.connect import fetch_statuses, open_client
 from paxos.cli.options import Target
 from paxos.client.client import Client
 from paxos.core.client_events import Done, Failed, Outcome, Refused, Unknown
@@ -26,10 +26,10 @@ from paxos.errors import OutcomeUnknown, RequestFailed, RequestRefused
 RETRY_S = 0.1
 """Delay between a failed operation and the next one."""
 
-SINGLE_MAX = 4
+UNBATCHED_MAX = 4
 """With up to this many operations in flight on a connection, each is a separate client call."""
 
-COMMANDS_MADE = 1024
+PREBUILT_COMMANDS = 1024
 """Number of commands built before the run and reused, so that encoding is not measured."""
 
 
@@ -62,7 +62,7 @@ class _Run:
     def __init__(self) -> None:
         self.tally: Tally | None = None  # None outside the measurement window
 
-    def note(self, outcome: Outcome, seconds: float) -> None:
+    def record(self, outcome: Outcome, seconds: float) -> None:
         if self.tally is None:
             return
         if type(outcome) is Done:
@@ -76,23 +76,23 @@ class _Run:
 class _ClosedLoop:
     """A callback-driven closed loop on one connection.
 
-    With up to ``SINGLE_MAX`` operations in flight, each is a separate call. Otherwise they form one
-    batch, and the next batch starts when the whole previous one has completed.
+    With up to ``UNBATCHED_MAX`` operations in flight, each is a separate call. Otherwise they form
+    one batch, and the next batch starts when the whole previous one has completed.
     """
 
     def __init__(
-        self, run: _Run, client: Client, workload: Workload, outstanding: int, *, reading: bool
+        self, run: _Run, client: Client, workload: Workload, outstanding: int, *, is_read: bool
     ) -> None:
         self._run = run
         self._client = client
         self._workload = workload
         self._outstanding = outstanding
-        self._reading = reading
+        self._is_read = is_read
         self._failed: list[int] = []  # sizes of failed calls, restarted after RETRY_S
 
     async def run(self) -> None:
         """Keep operations in flight until cancelled, and periodically restart failed calls."""
-        size = 1 if self._outstanding <= SINGLE_MAX else self._outstanding
+        size = 1 if self._outstanding <= UNBATCHED_MAX else self._outstanding
         for _ in range(self._outstanding // size):
             self._call(size)
         while True:
@@ -103,15 +103,15 @@ class _ClosedLoop:
 
     def _call(self, size: int) -> None:
         started = time.perf_counter()
-        missing, has_failed = size, False
+        remaining, has_failed = size, False
 
-        def ended(_: int, outcome: Outcome) -> None:
-            nonlocal missing, has_failed
-            self._run.note(outcome, time.perf_counter() - started)
-            missing -= 1
+        def on_outcome(_: int, outcome: Outcome) -> None:
+            nonlocal remaining, has_failed
+            self._run.record(outcome, time.perf_counter() - started)
+            remaining -= 1
             if type(outcome) is not Done:
                 has_failed = True
-            if missing:
+            if remaining:
                 return
             if has_failed:
                 self._failed.append(size)
@@ -119,18 +119,18 @@ class _ClosedLoop:
                 self._call(size)
 
         client, workload = self._client, self._workload
-        if self._reading:
-            client.read_nowait(workload.machine, workload.queries(size), ended)
+        if self._is_read:
+            client.read_nowait(workload.machine, workload.queries(size), on_outcome)
         else:
-            client.submit_nowait(workload.machine, workload.commands(size), ended)
+            client.submit_nowait(workload.machine, workload.commands(size), on_outcome)
 
 
-async def put_load(
+async def run_load(
     target: Target,
     load: Load,
     workload: Workload,
     *,
-    awaiting: bool = False,
+    task_per_operation: bool = False,
     progress: Callable[[float], None] = lambda _: None,
 ) -> tuple[Tally, Window]:
     """Run the load against the target's replicas.
@@ -139,7 +139,7 @@ async def put_load(
         target: The replicas.
         load: Concurrency, read ratio and duration.
         workload: The commands and queries to send.
-        awaiting: Whether to use one task per operation. Mixed loads always do.
+        task_per_operation: Whether to use one task per operation. Mixed loads always do.
         progress: Called periodically with the elapsed seconds.
 
     Returns:
@@ -161,11 +161,11 @@ async def put_load(
                 (first,) = workload.commands(1)
                 nursery.start_soon(client.submit, workload.machine, first)
         async with trio.open_nursery() as nursery:
-            _start(run, clients, load, workload, nursery, awaiting)
+            _start(run, clients, load, workload, nursery, task_per_operation)
             await _run_for(load.warmup_s, 0.0, progress)
-            measured = await _measure(target, load, run, progress)
+            measurement = await _measure(target, load, run, progress)
             nursery.cancel_scope.cancel()
-    return measured
+    return measurement
 
 
 def _start(
@@ -174,20 +174,20 @@ def _start(
     load: Load,
     workload: Workload,
     nursery: trio.Nursery,
-    awaiting: bool,
+    task_per_operation: bool,
 ) -> None:
     """Start the outstanding operations, spread evenly over the connections."""
     seeds = count()
-    each, more = divmod(load.outstanding, len(clients))
+    per_client, remainder = divmod(load.outstanding, len(clients))
     for number, client in enumerate(clients):
-        outstanding = each + (number < more)
-        if awaiting or 0 < load.read_ratio < 1:
+        outstanding = per_client + (number < remainder)
+        if task_per_operation or 0 < load.read_ratio < 1:
             for _ in range(outstanding):
                 rng = Random(next(seeds))
                 nursery.start_soon(_await_operations, run, client, load, workload, rng)
         else:
-            reading = load.read_ratio == 1
-            loop = _ClosedLoop(run, client, workload, outstanding, reading=reading)
+            is_read = load.read_ratio == 1
+            loop = _ClosedLoop(run, client, workload, outstanding, is_read=is_read)
             nursery.start_soon(loop.run)
 
 
@@ -196,15 +196,15 @@ async def _await_operations(
 ) -> None:
     while True:
         started = time.perf_counter()
-        outcome = await _operate(client, workload, reading=rng.random() < load.read_ratio)
-        run.note(outcome, time.perf_counter() - started)
+        outcome = await _run_operation(client, workload, is_read=rng.random() < load.read_ratio)
+        run.record(outcome, time.perf_counter() - started)
         if type(outcome) is not Done:
             await trio.sleep(RETRY_S)
 
 
-async def _operate(client: Client, workload: Workload, *, reading: bool) -> Outcome:
+async def _run_operation(client: Client, workload: Workload, *, is_read: bool) -> Outcome:
     try:
-        if reading:
+        if is_read:
             return Done(*await client.read(workload.machine, *workload.queries(1)))
         return await client.submit(workload.machine, *workload.commands(1))
     except OutcomeUnknown as error:
@@ -218,31 +218,31 @@ async def _operate(client: Client, workload: Workload, *, reading: bool) -> Outc
 async def _measure(
     target: Target, load: Load, run: _Run, progress: Callable[[float], None]
 ) -> tuple[Tally, Window]:
-    before, leader_before = await _cpu_of_replicas(target)
+    before, leader_before = await _replica_cpu_times(target)
     run.tally = tally = Tally()
     started, cpu_before = time.perf_counter(), time.process_time()
     await _run_for(load.duration_s, load.warmup_s, progress)
     run.tally = None
     seconds, cpu = time.perf_counter() - started, time.process_time() - cpu_before
-    after, leader = await _cpu_of_replicas(target)
+    after, leader = await _replica_cpu_times(target)
     if leader != leader_before:
         leader = None
     return tally, Window(seconds, cpu, server_cpu(before, after), leader)
 
 
-async def _run_for(seconds: float, over: float, progress: Callable[[float], None]) -> None:
+async def _run_for(seconds: float, elapsed: float, progress: Callable[[float], None]) -> None:
     deadline = trio.current_time() + seconds
-    while (left := deadline - trio.current_time()) > 0:
-        progress(over + seconds - left)
-        await trio.sleep(min(left, RETRY_S))
+    while (remaining := deadline - trio.current_time()) > 0:
+        progress(elapsed + seconds - remaining)
+        await trio.sleep(min(remaining, RETRY_S))
 
 
-async def _cpu_of_replicas(target: Target) -> tuple[dict[str, float | None], str | None]:
+async def _replica_cpu_times(target: Target) -> tuple[dict[str, float | None], str | None]:
     """Return each replica's CPU seconds by URL, and the leader's URL."""
-    documents = {answer.url: answer.document for answer in await ask_statuses(target)}
+    documents = {answer.url: answer.document for answer in await fetch_statuses(target)}
     used = {
         url: None if document is None else float(document["cpu_s"])
         for url, document in documents.items()
     }
-    leaders = [url for url, told in documents.items() if told and told["role"] == "leader"]
+    leaders = [url for url, status in documents.items() if status and status["role"] == "leader"]
     return used, leaders[0] if len(leaders) == 1 else None

@@ -84,11 +84,11 @@ def report(load: Load, tally: Tally, window: Window) -> dict[str, Any]:
     }
 
 
-def percentile(ordered: Sequence[float], share: float) -> float | None:
-    """Return a nearest-rank percentile of sorted values. ``share`` is a fraction, such as 0.99."""
+def percentile(ordered: Sequence[float], fraction: float) -> float | None:
+    """Return a nearest-rank percentile of sorted values, for a ``fraction`` such as 0.99."""
     if not ordered:
         return None
-    return ordered[max(math.ceil(len(ordered) * share), 1) - 1]
+    return ordered[max(math.ceil(len(ordered) * fraction), 1) - 1]
 
 
 def server_cpu(
@@ -99,23 +99,23 @@ def server_cpu(
     A counter that decreased means that the process restarted, so its usage is unknown.
     """
     used = {}
-    for url, started in before.items():
-        ended = after.get(url)
-        if started is None or ended is None or ended < started:
+    for url, start in before.items():
+        end = after.get(url)
+        if start is None or end is None or end < start:
             return None
-        used[url] = ended - started
+        used[url] = end - start
     return used
 
 
 def _server_cpu_fields(window: Window, ops: int) -> dict[str, float | None]:
     used_s = window.server_cpu_s or {}
-    led_s = used_s.get(window.leader or "")
-    followed_s = [seconds for url, seconds in used_s.items() if url != window.leader]
+    leader_s = used_s.get(window.leader or "")
+    followers_s = [seconds for url, seconds in used_s.items() if url != window.leader]
     return {
         "srv_cpu_s_per_1000": _per_1000(sum(used_s.values()) if used_s else None, ops),
-        "leader_cpu_s_per_1000": _per_1000(led_s, ops),
+        "leader_cpu_s_per_1000": _per_1000(leader_s, ops),
         "follower_cpu_s_per_1000": _per_1000(
-            fmean(followed_s) if followed_s and led_s is not None else None, ops
+            fmean(followers_s) if followers_s and leader_s is not None else None, ops
         ),
     }
 

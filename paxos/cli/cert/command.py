@@ -19,8 +19,8 @@ import click
 
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples, GroupWithExamples
-from paxos.cli.options import ENVIRONMENT, config_option, json_option, read_cluster
-from paxos.cli.output import TROUBLE, Marked, print_json, print_line, print_table, warn
+from paxos.cli.options import CONFIG_ENV_VAR, config_option, json_option, read_cluster
+from paxos.cli.output import ERROR_STYLE, StyledCell, print_json, print_line, print_table, warn
 from paxos.cluster import FILE_NAME, ClusterFile, dump, with_tls, write_durably
 from paxos.core.errors import ConfigurationInvalid
 from paxos.input.text import read_text
@@ -30,11 +30,11 @@ from paxos.security.authority import (
     UPGRADE_SETTINGS,
     Authority,
     AuthorityRefused,
-    Issued,
+    IssuedCertificate,
     settings_for,
 )
 from paxos.security.certificates import DAYS, check_host
-from paxos.security.credentials import ENDS_SOON_S, day
+from paxos.security.credentials import EXPIRY_WARNING_S, format_date
 
 EXAMPLES = [
     (
@@ -81,10 +81,12 @@ def authority_options(command: Callable[..., Any]) -> Callable[..., Any]:
             raise click.UsageError("give --config or --shared, not both")
         if shared is not None:
             return command(ca=_Ca(Authority(shared, ANY), None), **options)
-        if not (named := config_file or os.environ.get(ENVIRONMENT)):
-            raise click.UsageError(f"give --config FILE or --shared DIR, or set {ENVIRONMENT}")
-        cluster = read_cluster(Path(named))
-        return command(ca=_Ca(Authority(Path(named).parent, cluster.cluster), cluster), **options)
+        if not (config_path := config_file or os.environ.get(CONFIG_ENV_VAR)):
+            raise click.UsageError(f"give --config FILE or --shared DIR, or set {CONFIG_ENV_VAR}")
+        cluster = read_cluster(Path(config_path))
+        return command(
+            ca=_Ca(Authority(Path(config_path).parent, cluster.cluster), cluster), **options
+        )
 
     return with_ca
 
@@ -121,7 +123,7 @@ def found(*, ca: _Ca) -> None:
             "Use `paxos cert issue` to issue more certificates.",
         )
     with _exit_statuses():
-        authority.found(cluster.urls)
+        authority.create(cluster.urls)
         text = with_tls(read_text(config_file), UPGRADE_SETTINGS)
         write_durably(config_file, text)
     print_line(
@@ -140,7 +142,7 @@ def _create_shared(authority: Authority) -> None:
             "Use `paxos cert issue` to issue more certificates, or choose another directory.",
         )
     with _exit_statuses():
-        authority.found([ANY])
+        authority.create([ANY])
     print_line(f"for every node:  PAXOS_TLS_CERT={authority.path(Role.NODE, ANY)}")
     admin = authority.path(Role.ADMINISTRATOR, ADMINISTRATOR)
     print_line(f"for your commands:  PAXOS_TLS_CERT={admin}")
@@ -149,7 +151,7 @@ def _create_shared(authority: Authority) -> None:
     )
 
 
-def _whom(command: Callable[..., Any]) -> Callable[..., Any]:
+def _subject_arguments(command: Callable[..., Any]) -> Callable[..., Any]:
     role = click.argument("role", type=click.Choice([each.value for each in Role]))
     return role(click.argument("name", metavar="NAME")(command))
 
@@ -185,7 +187,7 @@ days_option = click.option(
         ),
     ],
 )
-@_whom
+@_subject_arguments
 @click.argument("directory", metavar="DIR", type=click.Path(file_okay=False, path_type=Path))
 @click.option(
     "--host",
@@ -224,17 +226,17 @@ def issue(
             authority.require_valid()
             authority.path(Role(role), name, directory).parent.mkdir(parents=True, exist_ok=True)
         elif not (directory / FILE_NAME).exists():
-            _hand_over(ca.cluster, authority, directory, Role(role), name)
-        made = authority.issue(Role(role), name, days, directory, hosts)
-        if made.ends == authority.expiry():
+            _create_holder_directory(ca.cluster, authority, directory, Role(role), name)
+        certificate = authority.issue(Role(role), name, days, directory, hosts)
+        if certificate.expires_at == authority.expiry():
             warn(
-                f"this certificate expires with its CA, on {day(made.ends)}",
+                f"this certificate expires with its CA, on {format_date(certificate.expires_at)}",
                 remedy="`paxos cert renew` also renews the CA.",
             )
-    _report(made, authority.path(made.role, name, directory), as_json)
+    _report(certificate, authority.path(certificate.role, name, directory), as_json)
 
 
-def _hand_over(
+def _create_holder_directory(
     cluster: ClusterFile, authority: Authority, directory: Path, role: Role, name: str
 ) -> None:
     """Create a directory with a cluster file and the trust files for a certificate holder."""
@@ -242,7 +244,7 @@ def _hand_over(
     authority.require_valid()
     settings = settings_for(role, name)
     directory.mkdir(parents=True, exist_ok=True)
-    authority.equip(settings, directory)
+    authority.copy_trust_files(settings, directory)
     # The outbound proxy is specific to this machine, and its URL may contain a secret.
     serving = replace(cluster.serving, connect_proxy="")
     write_durably(directory / FILE_NAME, dump(replace(cluster, tls=settings, serving=serving)))
@@ -277,8 +279,8 @@ def renew(*, directory: Path | None, days: int, ca: _Ca, as_json: bool) -> None:
     """
     authority = ca.authority
     with _exit_statuses():
-        known = dict.fromkeys((each.role, each.name) for each in authority.issued())
-        present = [whom for whom in known if authority.path(*whom, directory).exists()]
+        subjects = dict.fromkeys((each.role, each.name) for each in authority.list_issued())
+        present = [subject for subject in subjects if authority.path(*subject, directory).exists()]
         if not present:
             raise CommandError(
                 Exit.USAGE,
@@ -288,20 +290,21 @@ def renew(*, directory: Path | None, days: int, ca: _Ca, as_json: bool) -> None:
         if authority.expiry() < time.time() + days * 86_400:
             authority.extend()
             warn(
-                f"renewed the CA in {authority.certificate}, until {day(authority.expiry())}",
+                f"renewed the CA in {authority.certificate}, until"
+                f" {format_date(authority.expiry())}",
                 remedy="Every node and client needs it: copy that file or a renewed bundle, or run "
                 "`paxos cert renew --in DIR`.",
             )
         for role, name in present:
-            made = authority.issue(role, name, days, directory)
-            _report(made, authority.path(role, name, directory), as_json)
+            certificate = authority.issue(role, name, days, directory)
+            _report(certificate, authority.path(role, name, directory), as_json)
 
 
 @cert.command(
     cls=CommandWithExamples,
     examples=[("revoke a compromised certificate", "paxos cert revoke client al")],
 )
-@_whom
+@_subject_arguments
 @authority_options
 @json_option
 def revoke(*, role: str, name: str, ca: _Ca, as_json: bool) -> None:
@@ -313,18 +316,18 @@ def revoke(*, role: str, name: str, ca: _Ca, as_json: bool) -> None:
     """
     authority = ca.authority
     with _exit_statuses():
-        gone = authority.revoke(Role(role), name)
-    if not gone:
+        revoked = authority.revoke(Role(role), name)
+    if not revoked:
         raise CommandError(
             Exit.REFUSED,
             f"{role} {name} has no valid certificate",
             "`paxos cert list` shows all certificates.",
         )
-    for each in gone:
+    for each in revoked:
         if as_json:
             print_json(_fields(each) | {"state": "revoked"})
         else:
-            print_line(f"revoked: {each} (was valid until {day(each.ends)})")
+            print_line(f"revoked: {each} (was valid until {format_date(each.expires_at)})")
     if not as_json:
         print_line(f"copy {authority.revoked} to the machine of every node and gateway")
 
@@ -345,42 +348,52 @@ def list_(*, ca: _Ca, as_json: bool) -> None:
     The state "counts" means valid, "ends soon" means close to expiry, and "ended" means expired.
     """
     with _exit_statuses():
-        found = ca.authority.issued()
+        certificates = ca.authority.list_issued()
     if as_json:
-        for each in found:
+        for each in certificates:
             print_json(_fields(each))
         return
     rows = [
-        [each.role.value, each.name, day(each.ends), _shown(_state(each)), each.serial]
-        for each in found
+        [
+            each.role.value,
+            each.name,
+            format_date(each.expires_at),
+            _styled_state(_state(each)),
+            each.serial,
+        ]
+        for each in certificates
     ]
-    print_table(("role", "name", "ends", "state", "serial"), rows, spare=("serial",))
+    print_table(("role", "name", "ends", "state", "serial"), rows, optional=("serial",))
 
 
-def _state(each: Issued) -> str:
-    left_s = each.ends - time.time()
-    if each.revoked:
+def _state(certificate: IssuedCertificate) -> str:
+    remaining_s = certificate.expires_at - time.time()
+    if certificate.revoked:
         return "revoked"
-    if left_s <= 0:
+    if remaining_s <= 0:
         return "ended"
-    return "ends soon" if left_s < ENDS_SOON_S else "counts"
+    return "ends soon" if remaining_s < EXPIRY_WARNING_S else "counts"
 
 
-def _shown(state: str) -> str:
-    return Marked(state, TROUBLE) if state == "ends soon" else state
+def _styled_state(state: str) -> str:
+    return StyledCell(state, ERROR_STYLE) if state == "ends soon" else state
 
 
-def _fields(each: Issued) -> dict[str, Any]:
-    ends = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(each.ends))
-    named = {"role": each.role.value, "name": each.name, "serial": each.serial}
-    return named | {"ends": ends, "state": _state(each)}
+def _fields(certificate: IssuedCertificate) -> dict[str, Any]:
+    expiry = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(certificate.expires_at))
+    fields = {
+        "role": certificate.role.value,
+        "name": certificate.name,
+        "serial": certificate.serial,
+    }
+    return fields | {"ends": expiry, "state": _state(certificate)}
 
 
-def _report(made: Issued, path: Path, as_json: bool) -> None:
+def _report(certificate: IssuedCertificate, path: Path, as_json: bool) -> None:
     if as_json:
-        print_json(_fields(made) | {"file": str(path)})
+        print_json(_fields(certificate) | {"file": str(path)})
     else:
-        print_line(f"{path}: {made}, until {day(made.ends)}")
+        print_line(f"{path}: {certificate}, until {format_date(certificate.expires_at)}")
 
 
 @contextmanager

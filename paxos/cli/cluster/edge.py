@@ -12,12 +12,12 @@ from pathlib import Path
 import click
 import trio
 
-from paxos.cli.cluster.serve import exit_statuses, is_open, log_options, stop_on_signal
+from paxos.cli.cluster.serve import exit_statuses, is_exposed, log_options, stop_on_signal
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import read_cluster, use_certificate, use_certificate_for
 from paxos.cli.output import print_json
-from paxos.cli.service_streams import serve_streams
+from paxos.cli.service_streams import use_nonblocking_streams
 from paxos.cli.task.options import SIZE
 from paxos.edge import site
 from paxos.logging import setup as log_setup
@@ -154,10 +154,10 @@ def edge(
     ("ready"), "listen" (its URL), "scope" and "site". On SIGTERM or SIGINT, it exits with status 0
     within 5 seconds.
     """
-    serve_streams(
-        lambda lines, why: json.dumps({"event": "lost", "lines": lines, "detail": why}),
-        lambda lines, why: log_setup.log_line(
-            log_format, "log lines were lost", lines=lines, why=why
+    use_nonblocking_streams(
+        lambda lines, reason: json.dumps({"event": "lost", "lines": lines, "detail": reason}),
+        lambda lines, reason: log_setup.log_line(
+            log_format, "log lines were lost", lines=lines, why=reason
         ),
     )
     log_setup.configure(log_format, log_level)
@@ -170,7 +170,7 @@ def edge(
             use_certificate_for(url.strip() for url in upstream.split(","))
         else:
             use_certificate(read_cluster(Path(upstream)))
-        opening = partial(
+        edge_factory = partial(
             site.open_edge,
             upstream,
             data,
@@ -181,12 +181,12 @@ def edge(
             pass_on=pass_on,
             via=via,
             rate=rate,
-            rules=_named(rules),
+            rules=_parse_rules(rules),
         )
-        trio.run(_run_until_stopped, opening, scopes, pass_on)
+        trio.run(_run_until_stopped, edge_factory, scopes, pass_on)
 
 
-def _named(rules: tuple[str, ...]) -> dict[str, str]:
+def _parse_rules(rules: tuple[str, ...]) -> dict[str, str]:
     """Parse ``PREFIX=RULE`` arguments into a mapping from prefix to rule."""
     for rule in rules:
         if "=" not in rule:
@@ -196,28 +196,30 @@ def _named(rules: tuple[str, ...]) -> dict[str, str]:
     return {prefix: rule for prefix, _, rule in (each.rpartition("=") for each in rules)}
 
 
-def _warn_of_open_ports(listen: str, pass_on: str) -> None:
+def _warn_if_exposed(listen: str, relay_listen: str) -> None:
     """Warn about ports that other machines can reach, because an edge's listeners have no TLS."""
-    for url, may in (
+    for url, exposure in (
         (listen, "read and write with this edge's permissions"),
-        (pass_on, "read this edge's copy"),
+        (relay_listen, "read this edge's copy"),
     ):
-        if is_open(url):
+        if is_exposed(url):
             log_setup.logger().warning(
-                f"NOT ENCRYPTED: any client that reaches this port can {may}",
+                f"NOT ENCRYPTED: any client that reaches this port can {exposure}",
                 url=url,
                 advice="listen on loopback, or restrict the port with a firewall or a VPN",
             )
 
 
 async def _run_until_stopped(
-    opening: Callable[[], AbstractAsyncContextManager[Node]], scopes: tuple[str, ...], pass_on: str
+    edge_factory: Callable[[], AbstractAsyncContextManager[Node]],
+    scopes: tuple[str, ...],
+    relay_listen: str,
 ) -> None:
     with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(stop_on_signal, signals, nursery.cancel_scope)
-            async with opening() as node:
-                _warn_of_open_ports(node.url, pass_on)
+            async with edge_factory() as node:
+                _warn_if_exposed(node.url, relay_listen)
                 name = node.status()["edge"]["site"]
                 print_json(
                     {"event": "ready", "listen": node.url, "scope": list(scopes), "site": name}

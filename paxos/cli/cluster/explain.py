@@ -7,14 +7,14 @@ from dataclasses import asdict
 
 import click
 
-from paxos.cli.connect import ask_statuses, run, status_client
+from paxos.cli.connect import fetch_statuses, run, status_client
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target, client_options
 from paxos.cli.output import print_json, print_line
 from paxos.client.admin.explain import Explanation, waiting_lines
 from paxos.core.ids import RequestName
-from paxos.operations.diagnostics import findings
+from paxos.operations.diagnostics import diagnose
 from paxos.operations.status import cluster_document
 
 EXAMPLES = [
@@ -37,9 +37,9 @@ def explain(target: Target, request: str | None) -> None:
     progress or outcome, and exits with status 3 if no replica knows the request.
     """
     if request is not None:
-        _explain_one(target, request)
+        _explain_request(target, request)
         return
-    answers = run(ask_statuses, target)
+    answers = run(fetch_statuses, target)
     if all(answer.document is None for answer in answers):
         raise CommandError(
             Exit.UNREACHABLE, "no replica responded", "Run `paxos status` for details."
@@ -50,7 +50,7 @@ def explain(target: Target, request: str | None) -> None:
         node, waiting = (None, None) if leader is None else (leader["node"], leader["waiting"])
         print_json({"leader": node, "waiting": waiting})
     elif leader is None:
-        for finding in findings(document, answers):
+        for finding in diagnose(document, answers):
             print_line(finding.text)
     elif leader["waiting"] is None:
         print_line(
@@ -58,24 +58,24 @@ def explain(target: Target, request: str | None) -> None:
             "decided"
         )
     else:
-        needed = document["configuration"]["quorums"]["phase2"]
-        for line in waiting_lines(leader["waiting"], needed):
+        quorum = document["configuration"]["quorums"]["phase2"]
+        for line in waiting_lines(leader["waiting"], quorum):
             print_line(line)
 
 
-def _explain_one(target: Target, request: str) -> None:
+def _explain_request(target: Target, request: str) -> None:
     try:
         name = RequestName.read(request)
     except ValueError as error:
         raise CommandError(Exit.USAGE, str(error)) from error
     live = status_client(target)
-    found: Explanation = run(live.explain, name)
+    explanation: Explanation = run(live.explain, name)
     if target.json:
-        fields = asdict(found)
+        fields = asdict(explanation)
         del fields["lines"]
         print_json(fields)
     else:
-        for line in found.lines:
+        for line in explanation.lines:
             print_line(line)
-    if found.state == "unknown":
+    if explanation.state == "unknown":
         sys.exit(Exit.UNKNOWN)

@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 import click
 import trio
 
-from paxos.cli.cluster.serve import is_open, log_options, stop_on_signal
+from paxos.cli.cluster.serve import is_exposed, log_options, stop_on_signal
 from paxos.cli.connect import exit_statuses
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
@@ -25,10 +25,10 @@ from paxos.cli.options import (
     split_endpoints,
 )
 from paxos.cli.output import print_json
-from paxos.cli.service_streams import serve_streams
-from paxos.exception_groups import plain_errors
+from paxos.cli.service_streams import use_nonblocking_streams
+from paxos.exception_groups import unwrap_groups
 from paxos.logging import setup as log_setup
-from paxos.monitoring.systemd import tell_service_manager
+from paxos.monitoring.systemd import sd_notify
 from paxos.transport import TransportError
 from transports import address
 
@@ -60,7 +60,10 @@ def _check_advertise(
         addresses = [address.parse(url, "http", "https") for url in urls]
     except TransportError as error:
         raise click.BadParameter(str(error)) from None
-    return tuple(f"{urlsplit(url).scheme}://{at}" for url, at in zip(urls, addresses, strict=True))
+    return tuple(
+        f"{urlsplit(url).scheme}://{host_port}"
+        for url, host_port in zip(urls, addresses, strict=True)
+    )
 
 
 @click.command(cls=CommandWithExamples, examples=EXAMPLES)
@@ -118,14 +121,14 @@ def gateway(
     """
     _require_extra()
     target = resolve_target(config_file, endpoints, timeout_s, as_json=False)
-    serve_streams(
-        lambda lines, why: json.dumps({"event": "lost", "lines": lines, "detail": why}),
-        lambda lines, why: log_setup.log_line(
-            log_format, "log lines were lost", lines=lines, why=why
+    use_nonblocking_streams(
+        lambda lines, reason: json.dumps({"event": "lost", "lines": lines, "detail": reason}),
+        lambda lines, reason: log_setup.log_line(
+            log_format, "log lines were lost", lines=lines, why=reason
         ),
     )
     log_setup.configure(log_format, log_level)
-    with exit_statuses(), plain_errors():
+    with exit_statuses(), unwrap_groups():
         trio.run(_run_until_stopped, target, listen, advertise)
 
 
@@ -142,21 +145,21 @@ def _require_extra() -> None:
 async def _run_until_stopped(target: Target, listen: str, advertise: Sequence[str]) -> None:
     from paxos.gateway import server  # lazy: `--help` works without the extra
 
-    opening = server.open_gateway(
+    gateway_context = server.open_gateway(
         target.source, listen, advertise=advertise, timeout_s=target.timeout_s
     )
     with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(stop_on_signal, signals, nursery.cancel_scope)
             try:
-                async with opening as url:
-                    _warn_if_open(url)
+                async with gateway_context as url:
+                    _warn_if_exposed(url)
                     print_json({"event": "ready", "listen": url})
-                    tell_service_manager("READY=1", f"STATUS=listens on {url}")
+                    sd_notify("READY=1", f"STATUS=listens on {url}")
                     try:
                         await trio.sleep_forever()
                     finally:
-                        tell_service_manager("STOPPING=1")
+                        sd_notify("STOPPING=1")
             except server.FeatureLevelTooLow as error:
                 raise CommandError(
                     Exit.REFUSED,
@@ -165,8 +168,8 @@ async def _run_until_stopped(target: Target, listen: str, advertise: Sequence[st
                 ) from error
 
 
-def _warn_if_open(url: str) -> None:
-    if is_open(url.replace("http://", "tcp://")):
+def _warn_if_exposed(url: str) -> None:
+    if is_exposed(url.replace("http://", "tcp://")):
         log_setup.logger().warning(
             "NOT ENCRYPTED: any client that reaches this port can read and change every key",
             url=url,

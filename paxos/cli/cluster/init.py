@@ -16,7 +16,7 @@ from paxos.cli.options import (
     storage_option,
     transport_option,
 )
-from paxos.cli.output import print_json, print_line, serve_line
+from paxos.cli.output import print_json, print_line, serve_command_line
 
 EXAMPLES = [
     ("three replicas on this machine, ports 7001 to 7003", "paxos init ./cluster --replicas 3"),
@@ -90,13 +90,13 @@ def init(
     from paxos import cluster
     from paxos.cluster.machines import DEFAULT_MACHINES
     from paxos.core.errors import ConfigurationInvalid
-    from paxos.operations.host_bundles import part_by_machine
+    from paxos.operations.host_bundles import split_by_host
     from paxos.storage.base import StorageError
 
     if (replicas is None) is not bool(hosts):
         raise click.UsageError("give --replicas for this machine, or --host for each of several")
     try:
-        made = cluster.found(
+        cluster_file = cluster.bootstrap_cluster(
             directory,
             replicas=replicas or len(hosts),
             machines={**DEFAULT_MACHINES, **machines},
@@ -107,7 +107,7 @@ def init(
             hosts=hosts,
             http=http,
         )
-        parts = part_by_machine(made) if hosts else {}
+        bundles = split_by_host(cluster_file) if hosts else {}
     except (ConfigurationInvalid, StorageError) as error:
         raise CommandError(Exit.USAGE, str(error)) from error
     except OSError as error:
@@ -115,19 +115,21 @@ def init(
     if as_json:
         nodes = [
             {"node": entry.id, "url": entry.url, "data": entry.data}
-            | ({"machine": str(parts[entry.id])} if parts else {})
-            for entry in made.nodes
+            | ({"machine": str(bundles[entry.id])} if bundles else {})
+            for entry in cluster_file.nodes
         ]
-        print_json({"cluster_id": made.cluster, "config": str(made.path), "nodes": nodes})
+        print_json(
+            {"cluster_id": cluster_file.cluster, "config": str(cluster_file.path), "nodes": nodes}
+        )
         return
-    print_line(f"created cluster {made.cluster} in {made.path}")
-    for node, path in parts.items():
-        start = serve_line("cluster.toml", node)
+    print_line(f"created cluster {cluster_file.cluster} in {cluster_file.path}")
+    for node, path in bundles.items():
+        start = serve_command_line("cluster.toml", node)
         print_line(f"  {path}: move it to {hosts[node - 1]}; in it: {start}")
-    for entry in made.nodes if not parts else ():
-        print_line(f"  {serve_line(made.path, entry.id)}    # {entry.url}")
+    for entry in cluster_file.nodes if not bundles else ():
+        print_line(f"  {serve_command_line(cluster_file.path, entry.id)}    # {entry.url}")
     if secure:
-        key = made.path.parent / "tls" / "authority.key"
+        key = cluster_file.path.parent / "tls" / "authority.key"
         print_line(
             f"connections are encrypted; anyone with {key} can join, so keep it off the nodes"
         )

@@ -39,26 +39,28 @@ def transfer_leader(target: Target, to: int | None) -> None:
     """
 
     async def work(cluster: LiveCluster) -> int:
-        found = await cluster.survey()
-        before = found.leader
+        discovery = await cluster.survey()
+        old_leader = discovery.leader
         if to is not None:
-            member = plans.the_member(found.governing.configuration, to)
+            member = plans.require_member(discovery.governing.configuration, to)
             if member.part is not Part.VOTER:
                 raise PlanRefused(
                     f"node {to} is a {member.part.name.lower()}: only voters lead",
                     f"`paxos member promote {to}` makes a learner a voter.",
                 )
-        if to is None or before != to:
+        if to is None or old_leader != to:
             await cluster.transfer_leader(to or 0)
         with trio.move_on_after(target.timeout_s):
             while True:
-                now = (await cluster.survey()).leader
-                if now is not None and (now == to if to is not None else now != before):
-                    return now
+                new_leader = (await cluster.survey()).leader
+                if new_leader is not None and (
+                    new_leader == to if to is not None else new_leader != old_leader
+                ):
+                    return new_leader
                 await trio.sleep(POLL_S)
         raise CommandError(
             Exit.UNKNOWN,
-            f"node {before} was asked to transfer leadership, but "
+            f"node {old_leader} was asked to transfer leadership, but "
             + (f"node {to} is not the leader" if to else "no other node is the leader")
             + f" after {target.timeout_s:g} s",
             "`paxos status` shows the current leader. It is safe to retry.",

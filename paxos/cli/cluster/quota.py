@@ -8,7 +8,7 @@ from paxos.cli.connect import open_client, run
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target, client_options
-from paxos.cli.outcomes import changes
+from paxos.cli.outcomes import report_write_errors
 from paxos.cli.output import bytes_text, print_json, print_table
 from paxos.cli.task.options import SIZE
 from paxos.core.config import FEATURE_QUOTAS
@@ -46,7 +46,7 @@ def quota(target: Target, *, machine: str, state: int | None, history: int | Non
     if 0 in (state, history):
         raise click.UsageError("a limit must be at least 1 byte")
 
-    async def ask() -> Usage:
+    async def request() -> Usage:
         async with open_client(target) as client:
             try:
                 if state is None and history is None:
@@ -64,8 +64,8 @@ def quota(target: Target, *, machine: str, state: int | None, history: int | Non
                 ) from error
             return decode_usage(answer)
 
-    with changes(target):
-        usage = run(ask)
+    with report_write_errors(target):
+        usage = run(request)
     if target.json:
         print_json({"machine": machine, **usage._asdict()})
         return

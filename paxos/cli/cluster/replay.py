@@ -10,7 +10,7 @@ from pathlib import Path
 
 import click
 
-from paxos.cli.data.backup import bar
+from paxos.cli.data.backup import show_progress
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Seconds, json_option
@@ -29,9 +29,9 @@ EXAMPLES = [
 ]
 
 
-def _utc(moment: float) -> str:
+def _utc(timestamp: float) -> str:
     return (
-        datetime.fromtimestamp(moment, UTC)
+        datetime.fromtimestamp(timestamp, UTC)
         .isoformat(timespec="milliseconds")
         .replace("+00:00", "Z")
     )
@@ -71,38 +71,38 @@ def replay(directories: tuple[Path, ...], last_s: float, save: Path | None, as_j
     from jepsen_like.sim import replay as cases
 
     try:
-        happened = incident.understand([read_events(each) for each in directories], last_s)
-    except (OSError, incident.IncidentUnclear) as error:
+        timeline = incident.reconstruct([read_events(each) for each in directories], last_s)
+    except (OSError, incident.InsufficientEvents) as error:
         raise CommandError(
             Exit.USAGE, str(error), "Pass the data directory of every node, or a copy of it."
         ) from error
     if not as_json:
-        for fault in happened.faults:
-            print_line(f"{_utc(fault.began)} {fault}")
-        print_line(f"leaders: node {', then '.join(map(str, happened.leaders))}")
-    with bar("simulating", as_json) as progress:
-        found = incident.find(happened, progress)
-    if found is not None and save is not None:
-        cases.save(found.case, save)
+        for fault in timeline.faults:
+            print_line(f"{_utc(fault.start)} {fault}")
+        print_line(f"leaders: node {', then '.join(map(str, timeline.leaders))}")
+    with show_progress("simulating", as_json) as progress:
+        reproduction = incident.reproduce(timeline, progress)
+    if reproduction is not None and save is not None:
+        cases.save(reproduction.case, save)
     if as_json:
         print_json(
             {
-                "faults": [str(fault) for fault in happened.faults],
-                "fault_times": [_utc(fault.began) for fault in happened.faults],
-                "leaders": list(happened.leaders),
-                "found": found is not None,
-                "seed": None if found is None else found.case.seed,
-                "needed": None if found is None else found.spells,
+                "faults": [str(fault) for fault in timeline.faults],
+                "fault_times": [_utc(fault.start) for fault in timeline.faults],
+                "leaders": list(timeline.leaders),
+                "found": reproduction is not None,
+                "seed": None if reproduction is None else reproduction.case.seed,
+                "needed": None if reproduction is None else reproduction.fault_count,
             }
         )
-    if found is None:
+    if reproduction is None:
         raise CommandError(
             Exit.REFUSED,
-            f"no simulated run of {incident.TRIES} had the same elections",
+            f"no simulated run of {incident.SEEDS_MAX} had the same elections",
             "Use a shorter --last, so that it covers fewer elections.",
         )
     if not as_json:
-        count = f"{found.spells} of {len(happened.faults)} faults"
-        print_line(f"simulated: the same elections with seed {found.case.seed} and {count}")
+        count = f"{reproduction.fault_count} of {len(timeline.faults)} faults"
+        print_line(f"simulated: the same elections with seed {reproduction.case.seed} and {count}")
         if save is not None:
             print_line(f"to repeat it: python -m jepsen_like simulate --replay {save}")

@@ -26,16 +26,16 @@ from paxos import peer_node, service
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import (
-    ENVIRONMENT,
+    CONFIG_ENV_VAR,
     config_option,
     machines_option,
     read_cluster,
     use_certificate,
 )
 from paxos.cli.output import print_json
-from paxos.cli.service_streams import serve_streams
+from paxos.cli.service_streams import use_nonblocking_streams
 from paxos.core.errors import ConfigurationInvalid, InvariantBroken, StatesDiffer
-from paxos.exception_groups import plain_errors
+from paxos.exception_groups import unwrap_groups
 from paxos.formation.settings import read_settings
 from paxos.logging import setup as log_setup
 from paxos.runtime.node import Node
@@ -46,7 +46,7 @@ from transports import ENCRYPTED_AS
 
 F = TypeVar("F", bound=Callable[..., Any])
 
-Run = Callable[[], Awaitable[tuple[int, Removal]]]
+NodeRunner = Callable[[], Awaitable[tuple[int, Removal]]]
 """Runs a node until it is removed, and returns its ID and its removal."""
 
 STOP_TIMEOUT_S = 4.0
@@ -188,25 +188,27 @@ def serve(
     """
     if node is None:
         run = _from_peers(config_file, url, machines, peer_options)
-        damaged = lost = ""
+        corrupt_hint = lost_hint = ""
     else:
         if machines or any(peer_options.values()):
-            given = next((name for name, value in peer_options.items() if value), "machine")
-            raise click.UsageError(f"give --node or --{given.replace('_', '-')}, not both")
+            option = next((name for name, value in peer_options.items() if value), "machine")
+            raise click.UsageError(f"give --node or --{option.replace('_', '-')}, not both")
         run = _from_file(config_file, node, url)
         replace = f"paxos member replace {node} --url URL NEW_DIR"
-        damaged = f"`paxos inspect DATA_DIR` shows the remaining data. Replace the node: {replace}"
-        lost = (
+        corrupt_hint = (
+            f"`paxos inspect DATA_DIR` shows the remaining data. Replace the node: {replace}"
+        )
+        lost_hint = (
             f"If this node's data is lost, replace the node, on this machine or another: {replace}"
         )
-    serve_streams(
-        lambda lines, why: json.dumps({"event": "lost", "lines": lines, "detail": why}),
-        lambda lines, why: log_setup.log_line(
-            log_format, "log lines were lost", lines=lines, why=why
+    use_nonblocking_streams(
+        lambda lines, reason: json.dumps({"event": "lost", "lines": lines, "detail": reason}),
+        lambda lines, reason: log_setup.log_line(
+            log_format, "log lines were lost", lines=lines, why=reason
         ),
     )
     log_setup.configure(log_format, log_level)
-    with exit_statuses(damaged, lost):
+    with exit_statuses(corrupt_hint, lost_hint):
         trio.run(_serve_until_stopped, run)
 
 
@@ -215,9 +217,9 @@ def _from_peers(
     url: str | None,
     machines: dict[str, str],
     options: dict[str, str | None],
-) -> Run:
+) -> NodeRunner:
     has_data = options["data"] or os.environ.get("PAXOS_DATA")
-    if config_file is not None or (os.environ.get(ENVIRONMENT) and not has_data):
+    if config_file is not None or (os.environ.get(CONFIG_ENV_VAR) and not has_data):
         raise click.UsageError("a cluster file needs --node N; a peer list needs --data instead")
     try:
         settings = read_settings(url=url, **options)
@@ -226,13 +228,14 @@ def _from_peers(
     return partial(peer_node.serve, dataclasses.replace(settings, classes=machines), _print_ready)
 
 
-def _from_file(config_file: Path | None, node: int, url: str | None) -> Run:
-    named = config_file or os.environ.get(ENVIRONMENT)
-    if not named:
+def _from_file(config_file: Path | None, node: int, url: str | None) -> NodeRunner:
+    config_path = config_file or os.environ.get(CONFIG_ENV_VAR)
+    if not config_path:
         raise click.UsageError(
-            f"--node needs a cluster file: give --config, or set {ENVIRONMENT} to the cluster.toml"
+            f"--node needs a cluster file: give --config, or set {CONFIG_ENV_VAR} to the"
+            " cluster.toml"
         )
-    cluster = read_cluster(Path(named))
+    cluster = read_cluster(Path(config_path))
     use_certificate(cluster, node)
 
     async def run() -> tuple[int, Removal]:
@@ -241,7 +244,7 @@ def _from_file(config_file: Path | None, node: int, url: str | None) -> Run:
     return run
 
 
-async def _serve_until_stopped(run: Run) -> None:
+async def _serve_until_stopped(run: NodeRunner) -> None:
     with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(stop_on_signal, signals, nursery.cancel_scope)
@@ -257,20 +260,20 @@ async def _serve_until_stopped(run: Run) -> None:
             nursery.cancel_scope.cancel()
 
 
-async def stop_on_signal(signals: Any, serving: trio.CancelScope) -> None:
-    """Cancel ``serving`` on a signal, and force an exit after ``STOP_TIMEOUT_S``."""
+async def stop_on_signal(signals: Any, cancel_scope: trio.CancelScope) -> None:
+    """Cancel ``cancel_scope`` on a signal, and force an exit after ``STOP_TIMEOUT_S``."""
     async for number in signals:
         log_setup.logger().info("stopping", signal=signal.Signals(number).name)
-        signal.signal(signal.SIGALRM, _end_now)
+        signal.signal(signal.SIGALRM, _force_exit)
         signal.setitimer(signal.ITIMER_REAL, STOP_TIMEOUT_S)
-        serving.cancel()
+        cancel_scope.cancel()
 
 
-def _end_now(*_: object) -> None:
+def _force_exit(*_: object) -> None:
     os._exit(Exit.DONE)
 
 
-def is_open(url: str) -> bool:
+def is_exposed(url: str) -> bool:
     """Whether ``url`` is a plaintext port that other machines can reach."""
     parts = urlsplit(url)
     if parts.scheme not in ENCRYPTED_AS or not parts.hostname:
@@ -281,9 +284,9 @@ def is_open(url: str) -> bool:
         return True
 
 
-def warn_if_open(url: str) -> None:
+def warn_if_exposed(url: str) -> None:
     """Log a warning if other machines can reach the node without authentication."""
-    if is_open(url):
+    if is_exposed(url):
         log_setup.logger().warning(
             "NOT ENCRYPTED: whoever reaches this port can read and change everything, and join as"
             " a node",
@@ -293,33 +296,33 @@ def warn_if_open(url: str) -> None:
         )
 
 
-def _print_ready(running: Node) -> None:
-    warn_if_open(running.url)
+def _print_ready(node: Node) -> None:
+    warn_if_exposed(node.url)
     print_json(
         {
             "event": "ready",
-            "node": running.id,
-            "listen": running.url,
-            "applied_through": running.applied_through,
+            "node": node.id,
+            "listen": node.url,
+            "applied_through": node.applied_through,
         }
     )
 
 
 @contextmanager
-def exit_statuses(damaged: str, lost: str) -> Iterator[None]:
+def exit_statuses(corrupt_hint: str, lost_hint: str) -> Iterator[None]:
     """Translate a fatal node error into a message, a hint and an exit status.
 
     Args:
-        damaged: The hint for corrupt data.
-        lost: The hint for a data directory with the wrong identity.
+        corrupt_hint: The hint for corrupt data.
+        lost_hint: The hint for a data directory with the wrong identity.
     """
     try:
-        with plain_errors():
+        with unwrap_groups():
             yield
     except DataDamaged as error:
-        raise CommandError(Exit.DAMAGED, str(error), damaged) from error
+        raise CommandError(Exit.CORRUPT, str(error), corrupt_hint) from error
     except WrongIdentity as error:
-        raise CommandError(Exit.USAGE, str(error), lost) from error
+        raise CommandError(Exit.USAGE, str(error), lost_hint) from error
     except StorageFailed as error:
         raise CommandError(
             Exit.REFUSED,

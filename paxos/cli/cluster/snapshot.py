@@ -35,28 +35,28 @@ def snapshot(target: Target, node: int | None) -> None:
     """
 
     async def work(cluster: LiveCluster) -> list[tuple[Member, SnapshotName | str]]:
-        found = await cluster.survey()
-        configuration = found.governing.configuration
-        asked = [each for each in configuration.members if each.part is not Part.WITNESS]
+        discovery = await cluster.survey()
+        configuration = discovery.governing.configuration
+        members = [each for each in configuration.members if each.part is not Part.WITNESS]
         if node is not None:
-            asked = [plans.the_member(configuration, node)]
-        taken: list[tuple[Member, SnapshotName | str]] = []
+            members = [plans.require_member(configuration, node)]
+        results: list[tuple[Member, SnapshotName | str]] = []
         # One node at a time, so that the other nodes' disks stay free for writes.
-        for member in asked:
+        for member in members:
             try:
-                taken.append((member, await cluster.take_snapshot(found.url_of(member))))
+                results.append((member, await cluster.take_snapshot(discovery.url_of(member))))
             except AdminRefused as error:
-                taken.append((member, error.reason))
+                results.append((member, error.reason))
             except NoReplicaReachable as error:
                 if node is not None:
                     raise
-                taken.append((member, error.reason))
-        return taken
+                results.append((member, error.reason))
+        return results
 
-    taken = operate(target, work)
-    for member, name in taken:
+    results = operate(target, work)
+    for member, name in results:
         _report(target, member, name)
-    if not any(isinstance(name, SnapshotName) for _, name in taken):
+    if not any(isinstance(name, SnapshotName) for _, name in results):
         raise CommandError(
             Exit.REFUSED, "no node took a snapshot", "Check the nodes with `paxos status`."
         )

@@ -16,15 +16,15 @@ from typing import Any
 import click
 
 import transports
-from paxos.cli.access.scope import wide_grants
-from paxos.cli.connect import ask_statuses, run
+from paxos.cli.access.scope import check_unscoped_grants
+from paxos.cli.connect import fetch_statuses, run
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target, client_options
 from paxos.cli.output import (
-    LEADING,
-    TROUBLE,
-    Marked,
+    ERROR_STYLE,
+    LEADER_STYLE,
+    StyledCell,
     bytes_text,
     print_json,
     print_line,
@@ -33,11 +33,11 @@ from paxos.cli.output import (
 )
 from paxos.input.quantities import duration_text
 from paxos.net.handshake import WAITING
-from paxos.net.urls import troubles_text
-from paxos.operations.diagnostics import Diagnostic, different_states, findings
-from paxos.operations.machine_versions import HELD, machine_versions
+from paxos.net.urls import format_url_errors
+from paxos.operations.diagnostics import Diagnostic, check_divergence, diagnose
+from paxos.operations.machine_versions import ON_HOLD_MESSAGE, machine_versions
 from paxos.operations.status import cluster_document
-from paxos.security.credentials import warning
+from paxos.security.credentials import expiry_warning
 
 COLUMNS = (
     *("node", "url", "role", "ballot", "decided", "applied", "lag"),
@@ -46,7 +46,7 @@ COLUMNS = (
 
 EDGE_COLUMNS = ("edge", "url", "uplink", "revision", "staleness", "pending", "disk")
 
-SPARE = ("clients", "snapshot", "ballot", "decided", "digest")
+OPTIONAL_COLUMNS = ("clients", "snapshot", "ballot", "decided", "digest")
 """Columns to drop on a narrow terminal, in this order."""
 
 EXAMPLES = [
@@ -79,12 +79,12 @@ def status(target: Target, check: bool) -> None:
     Problems and operations in progress are printed first, to standard error, with suggested fixes.
     Exits with status 7 if replica states have diverged.
     """
-    answers = run(ask_statuses, target)
+    answers = run(fetch_statuses, target)
     document = cluster_document(target.cluster, answers)
     if not any(node["reachable"] for node in document["nodes"]):
         if target.json:
             print_json(document)
-        reasons = troubles_text({answer.url: answer.reason for answer in answers})
+        reasons = format_url_errors({answer.url: answer.reason for answer in answers})
         raise CommandError(
             Exit.UNREACHABLE,
             f"no replica responded ({reasons})",
@@ -92,41 +92,41 @@ def status(target: Target, check: bool) -> None:
             if any(WAITING in answer.reason for answer in answers)
             else "Are they running? Start each with `paxos serve`.",
         )
-    found = findings(document, answers)
-    different = different_states(document)
+    diagnostics = diagnose(document, answers)
+    divergence = check_divergence(document)
     if target.json:
         print_json(document)
-        if different:
-            raise CommandError(Exit.DIFFERENT, different.text, different.remedy)
+        if divergence:
+            raise CommandError(Exit.DIVERGED, divergence.text, divergence.remedy)
     else:
         secure = tuple(each.url for each in answers if (each.document or {}).get("certificate"))
         if secure:
-            found += run(wide_grants, target, secure)
-        _print_for_people(document, [different, *found] if different else found)
-        if different:
-            sys.exit(Exit.DIFFERENT)
-    urgent = [finding.text for finding in found if finding.is_urgent]
+            diagnostics += run(check_unscoped_grants, target, secure)
+        _print_text(document, [divergence, *diagnostics] if divergence else diagnostics)
+        if divergence:
+            sys.exit(Exit.DIVERGED)
+    urgent = [finding.text for finding in diagnostics if finding.is_urgent]
     if check and urgent:
         raise CommandError(Exit.REFUSED, f"the cluster needs attention: {'; '.join(urgent)}")
 
 
-def _print_for_people(document: dict[str, Any], found: Sequence[Diagnostic]) -> None:
-    for finding in found:
-        style = TROUBLE if finding.is_urgent or finding.remedy else ""
+def _print_text(document: dict[str, Any], diagnostics: Sequence[Diagnostic]) -> None:
+    for finding in diagnostics:
+        style = ERROR_STYLE if finding.is_urgent or finding.remedy else ""
         warn(finding.text, style, finding.remedy)
-    shown = transports.shown()
-    own = warning(shown.own, time.time()) if shown else ""
-    if own:
-        warn(f"this command: {own}", TROUBLE)
+    credentials = transports.default_credentials()
+    cert_warning = expiry_warning(credentials.own, time.time()) if credentials else ""
+    if cert_warning:
+        warn(f"this command: {cert_warning}", ERROR_STYLE)
     if all(node["edge"] for node in document["nodes"]):
         print_table(EDGE_COLUMNS, [_edge_row(node) for node in document["nodes"]])
         return
     rows = [_row(node) for node in document["nodes"]]
-    print_table(COLUMNS, rows, f"cluster {document['cluster_id']}", SPARE)
+    print_table(COLUMNS, rows, f"cluster {document['cluster_id']}", OPTIONAL_COLUMNS)
     for machine in machine_versions(document):
         print_line(str(machine))
     if (document["configuration"] or {}).get("holds_versions"):
-        print_line(HELD)
+        print_line(ON_HOLD_MESSAGE)
 
 
 def _edge_row(node: dict[str, Any]) -> list[str]:
@@ -135,7 +135,7 @@ def _edge_row(node: dict[str, Any]) -> list[str]:
     return [
         edge["site"] or "(all)",
         node["url"],
-        "up" if edge["connected"] else Marked(f"down ({cause})", TROUBLE),
+        "up" if edge["connected"] else StyledCell(f"down ({cause})", ERROR_STYLE),
         str(edge["revision"]),
         "unknown" if edge["age_s"] is None else duration_text(math.ceil(edge["age_s"]) * 1_000_000),
         str(edge["pending_writes"]),
@@ -145,20 +145,20 @@ def _edge_row(node: dict[str, Any]) -> list[str]:
 
 def _disk_text(node: dict[str, Any]) -> str:
     disk = bytes_text(node["disk_bytes"])
-    return Marked(f"{disk} FULL", TROUBLE) if node["disk_full"] else disk
+    return StyledCell(f"{disk} FULL", ERROR_STYLE) if node["disk_full"] else disk
 
 
 def _row(node: dict[str, Any]) -> list[str]:
     if not node["reachable"]:
         name = "?" if node["node"] is None else str(node["node"])
-        unreachable = Marked("unreachable", TROUBLE)
+        unreachable = StyledCell("unreachable", ERROR_STYLE)
         return [name, node["url"], unreachable, *["-"] * (len(COLUMNS) - 3)]
     role = node["role"] if node["part"] in (None, "voter") else node["part"]
     snapshot = node["snapshot"]
     return [
         str(node["node"]),
         node["url"],
-        Marked(role, LEADING) if role == "leader" else role,
+        StyledCell(role, LEADER_STYLE) if role == "leader" else role,
         node["ballot"],
         str(node["decided_through"]),
         "-" if role == "witness" else str(node["applied_through"]),

@@ -12,11 +12,11 @@ from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target, operator_options
 from paxos.cli.output import print_json, print_line, print_table
-from paxos.client.admin.discovery import Survey
+from paxos.client.admin.discovery import DiscoveryResult
 from paxos.core.config import Configuration
 from paxos.operations import membership_plans as plans
 from paxos.operations.live import LiveCluster
-from paxos.operations.machine_versions import HELD
+from paxos.operations.machine_versions import ON_HOLD_MESSAGE
 
 EXAMPLES = [
     ("show each member's release and supported feature level", "paxos upgrade --show"),
@@ -56,64 +56,71 @@ def upgrade(target: Target, *, show: bool, to: int | None, hold: bool | None) ->
     if show and hold is not None:
         raise click.UsageError("--show changes nothing: use it without --hold and --release.")
 
-    async def work(cluster: LiveCluster) -> tuple[Survey, Configuration]:
-        found = await cluster.survey()
-        latest = found.governing.configuration
-        wanted = latest.feature if show else to or latest.feature
+    async def work(cluster: LiveCluster) -> tuple[DiscoveryResult, Configuration]:
+        discovery = await cluster.survey()
+        latest = discovery.governing.configuration
+        target_level = latest.feature if show else to or latest.feature
         if not show and to is None and hold is None:
-            wanted = _understood_by_all(found)
+            target_level = _common_feature_level(discovery)
         if hold is not None:
-            await cluster.reconfigure(plans.with_hold(plans.with_feature(latest, wanted), hold))
-            found = await cluster.survey()
-        elif wanted != latest.feature:
-            await cluster.reconfigure(plans.with_feature(latest, wanted))
-            found = await cluster.survey()
-        return found, latest
+            await cluster.reconfigure(
+                plans.with_hold(plans.with_feature(latest, target_level), hold)
+            )
+            discovery = await cluster.survey()
+        elif target_level != latest.feature:
+            await cluster.reconfigure(plans.with_feature(latest, target_level))
+            discovery = await cluster.survey()
+        return discovery, latest
 
-    found, before = operate(target, work)
-    now = max(found.governing.configuration.feature, before.feature)
-    rows = [_row(found, node.node) for node in found.governing.configuration.members]
+    discovery, before = operate(target, work)
+    level = max(discovery.governing.configuration.feature, before.feature)
+    rows = [_row(discovery, node.node) for node in discovery.governing.configuration.members]
     is_held = before.holds_versions if hold is None else hold
     if target.json:
-        levels = {"feature": now, "feature_before": before.feature}
+        levels = {"feature": level, "feature_before": before.feature}
         print_json({**levels, "holds_versions": is_held, "members": rows})
         return
     print_table(("node", "release", "understands"), [_text(row) for row in rows])
-    if now != before.feature:
-        print_line(f"raised from feature level {before.feature} to {now}")
+    if level != before.feature:
+        print_line(f"raised from feature level {before.feature} to {level}")
     elif hold is None:
-        print_line(f"the cluster is at feature level {now}; nothing was changed")
+        print_line(f"the cluster is at feature level {level}; nothing was changed")
     if is_held:
-        print_line(HELD)
+        print_line(ON_HOLD_MESSAGE)
     elif hold is not None:
         print_line("new state machine versions take effect once every member has rehearsed them")
-    known = {row["node"]: row["feature_known"] for row in rows if row["feature_known"] is not None}
-    behind = [str(node) for node, feature in known.items() if feature < max(known.values())]
-    if behind:
-        print_line(f"to raise it further, upgrade node {', '.join(behind)} first")
+    supported = {
+        row["node"]: row["feature_known"] for row in rows if row["feature_known"] is not None
+    }
+    outdated = [
+        str(node) for node, feature in supported.items() if feature < max(supported.values())
+    ]
+    if outdated:
+        print_line(f"to raise it further, upgrade node {', '.join(outdated)} first")
 
 
-def _understood_by_all(found: Survey) -> int:
-    configuration = found.governing.configuration
-    rows = [_row(found, member.node) for member in configuration.members]
-    silent = [str(row["node"]) for row in rows if row["feature_known"] is None]
-    if silent:
+def _common_feature_level(discovery: DiscoveryResult) -> int:
+    configuration = discovery.governing.configuration
+    rows = [_row(discovery, member.node) for member in configuration.members]
+    unreachable = [str(row["node"]) for row in rows if row["feature_known"] is None]
+    if unreachable:
         raise CommandError(
             Exit.REFUSED,
-            f"node {', '.join(silent)} did not respond, so its supported feature level is unknown",
+            f"node {', '.join(unreachable)} did not respond, so its supported feature level"
+            " is unknown",
             "Start it, or remove it with `paxos member remove`, then retry.",
         )
     return max(configuration.feature, min(int(row["feature_known"]) for row in rows))
 
 
-def _row(found: Survey, node: int) -> dict[str, Any]:
-    document: Mapping[str, Any] | None = found.of(
-        plans.the_member(found.governing.configuration, node)
+def _row(discovery: DiscoveryResult, node: int) -> dict[str, Any]:
+    document: Mapping[str, Any] | None = discovery.of(
+        plans.require_member(discovery.governing.configuration, node)
     )
     if document is None:
         return {"node": node, "version": None, "feature_known": None}
-    known = document["feature_known"]
-    return {"node": node, "version": document.get("version"), "feature_known": known}
+    supported = document["feature_known"]
+    return {"node": node, "version": document.get("version"), "feature_known": supported}
 
 
 def _text(row: Mapping[str, Any]) -> list[str]:

@@ -12,18 +12,18 @@ import click
 
 from paxos.cli.config.common import (
     item_fields,
-    open_checked_store,
     open_store,
+    open_validating_store,
     store_options,
 )
 from paxos.cli.config.key_arguments import key_argument, key_hint
 from paxos.cli.config.transaction_document import parse_transaction
-from paxos.cli.config.typed_values import difference, is_as_typed, other_spellings
+from paxos.cli.config.typed_values import describe_mismatch, encoding_hints, matches_input
 from paxos.cli.connect import run
 from paxos.cli.document_file import read_document, read_value
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target
-from paxos.cli.outcomes import Outcome, changes, report_change
+from paxos.cli.outcomes import Outcome, report_change, report_write_errors
 from paxos.cli.output import print_json, print_line, warn
 from paxos.core.errors import PaxosError
 from statemachines.edge_config.client import (
@@ -37,7 +37,7 @@ from statemachines.edge_config.client import (
 from statemachines.edge_config.format import BYTES, DEFAULT_LIMITS, TEXT
 from statemachines.edge_config.keys import printable_key
 
-TAKE_IF_FREE = (
+PUT_IF_ABSENT_EXAMPLE = (
     """echo '{"if": [{"key": "owner", "absent": true}],"""
     """ "then": [{"put": "owner", "value": "me"}], "else": [{"get": "owner"}]}'"""
     " | paxos config txn -"
@@ -59,7 +59,7 @@ TAKE_IF_FREE = (
         ),
         ("write only if the key does not exist", "paxos config put site-7/owner alice --if-absent"),
     ],
-    any_text=2,
+    free_text_args=2,
 )
 @click.argument("key", callback=key_argument)
 @click.argument("value", required=False)
@@ -116,26 +116,31 @@ def put(
     data = b"" if value is None else _argument_bytes(value)
     if file is not None:
         data = read_value(file, DEFAULT_LIMITS.value_bytes_max, "value")
-    kind = content_type or _usual_type(data)
-    typed = None if if_value is None else _argument_bytes(if_value)
-    expected = if_revision if typed is None else typed
+    kind = content_type or _default_content_type(data)
+    expected_value = None if if_value is None else _argument_bytes(if_value)
+    expected = if_revision if expected_value is None else expected_value
 
-    async def act() -> PutResult | CompareAndSetResult:
-        async with open_checked_store(target, machine) as store:
+    async def execute() -> PutResult | CompareAndSetResult:
+        async with open_validating_store(target, machine) as store:
             if not any(conditions):
                 return await store.put(key, data, kind)
             result = await store.compare_and_set(key, expected, data, kind)
-            now = result.current
-            if typed is None or result.succeeded or now is None or not is_as_typed(now, typed):
+            current = result.current
+            if (
+                expected_value is None
+                or result.succeeded
+                or current is None
+                or not matches_input(current, expected_value)
+            ):
                 return result
             # The stored JSON is equivalent but encoded differently: retry with its exact bytes.
-            return await store.compare_and_set(key, now.value, data, kind)
+            return await store.compare_and_set(key, current.value, data, kind)
 
-    with changes(target):
-        result = run(act)
+    with report_write_errors(target):
+        result = run(execute)
     if isinstance(result, CompareAndSetResult) and not result.succeeded:
-        now = difference(printable_key(key), result.current, typed)
-        text = f"the condition is false: {now}; nothing was changed"
+        current = describe_mismatch(printable_key(key), result.current, expected_value)
+        text = f"the condition is false: {current}; nothing was changed"
         report_change(target, "condition_false", result.revision, result.slot, text)
     report_change(target, "done", result.revision, result.slot, f"put {printable_key(key)}")
 
@@ -143,7 +148,7 @@ def put(
 @click.command(
     cls=CommandWithExamples,
     examples=[("delete a key", "paxos config delete site-7/cam-3/fps")],
-    any_text=1,
+    free_text_args=1,
 )
 @click.argument("key", callback=key_argument)
 @store_options
@@ -153,13 +158,13 @@ def delete(target: Target, *, machine: str, key: str) -> None:
     Exits with status 1 if the key does not exist.
     """
 
-    async def act() -> tuple[DeleteResult, str]:
+    async def execute() -> tuple[DeleteResult, str]:
         async with open_store(target, machine) as store:
             result = await store.delete(key)
             return result, "" if result else await key_hint(store, key)
 
-    with changes(target):
-        result, hint = run(act)
+    with report_write_errors(target):
+        result, hint = run(execute)
     if not result.deleted:
         text = f"there is no key {printable_key(key)}; nothing was changed"
         text = f"{text}. {hint}" if hint else text
@@ -172,7 +177,7 @@ def delete(target: Target, *, machine: str, key: str) -> None:
     examples=[
         (
             "claim a key if it is absent; otherwise read its value",
-            TAKE_IF_FREE,
+            PUT_IF_ABSENT_EXAMPLE,
         ),
         ("run a transaction from a file", "paxos config txn roll-out.json"),
     ],
@@ -194,25 +199,25 @@ def txn(target: Target, *, machine: str, file: BinaryIO) -> None:
     """
     transaction = read_document(file, parse_transaction)
 
-    async def act() -> tuple[TransactionResult, list[str]]:
-        async with open_checked_store(target, machine) as store:
+    async def execute() -> tuple[TransactionResult, list[str]]:
+        async with open_validating_store(target, machine) as store:
             result = await store.transaction(*transaction)
             if result.succeeded:
                 return result, []
             try:
-                return result, await other_spellings(store, transaction.conditions, result)
+                return result, await encoding_hints(store, transaction.conditions, result)
             except PaxosError:
                 return result, []  # still report the result, without the hints
 
-    with changes(target):
-        result, remarks = run(act)
-    for remark in remarks:
-        warn(remark)
-    results = [_transaction_result(one) for one in result.results]
+    with report_write_errors(target):
+        result, warnings = run(execute)
+    for warning in warnings:
+        warn(warning)
+    results = [_transaction_result(item) for item in result.results]
     outcome: Outcome = "done" if result.succeeded else "condition_false"
     if not target.json:
-        for one in results:
-            print_line(json.dumps(one, ensure_ascii=False))
+        for item in results:
+            print_line(json.dumps(item, ensure_ascii=False))
     text = "the transaction is done" if result.succeeded else 'a condition is false: "else" ran'
     report_change(target, outcome, result.revision, result.slot, text, results=results)
 
@@ -245,15 +250,15 @@ def compact(target: Target, *, machine: str, revision: int | None, keep: int | N
     if (revision is None) == (keep is None):
         raise click.UsageError("give either a REVISION or --keep")
 
-    async def act() -> RetentionResult:
+    async def execute() -> RetentionResult:
         async with open_store(target, machine) as store:
             if keep is not None:
                 return await store.retain(keep)
             assert revision is not None
             return await store.compact(revision)
 
-    with changes(target):
-        result = run(act)
+    with report_write_errors(target):
+        result = run(execute)
     oldest = result.oldest_revision
     if target.json:
         print_json({"outcome": "done", "oldest_revision": oldest, "slot": result.slot})
@@ -266,7 +271,7 @@ def _argument_bytes(text: str) -> bytes:
     return text.encode("utf-8", "surrogateescape")
 
 
-def _usual_type(data: bytes) -> str:
+def _default_content_type(data: bytes) -> str:
     try:
         data.decode("utf-8")
     except UnicodeDecodeError:

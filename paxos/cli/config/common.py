@@ -18,7 +18,7 @@ from paxos.client.freshness import MAX_AGE_S
 from paxos.errors import RequestRefused
 from statemachines.common.client import Level
 from statemachines.edge_config.client import EdgeConfigClient, KeyValue
-from statemachines.edge_config.format import WAITING
+from statemachines.edge_config.format import PENDING_REVISION_BASE
 from statemachines.edge_config.keys import printable_key
 
 
@@ -34,7 +34,7 @@ def store_options(command: Callable[..., Any]) -> Callable[..., Any]:
     return machine(client_options(command))
 
 
-LOCAL_READS = (
+LOCAL_READ_HINT = (
     "`--level local` reads from a single replica without a quorum; the result may be stale."
 )
 
@@ -48,7 +48,7 @@ def level_option(command: Callable[..., Any]) -> Callable[..., Any]:
             return command(*args, level=level, **kwargs)
         except CommandError as error:
             if level != "local" and isinstance(error.__cause__, RequestRefused):
-                error.hint = f"{error.hint} {LOCAL_READS}".strip()
+                error.hint = f"{error.hint} {LOCAL_READ_HINT}".strip()
             raise
 
     return click.option(
@@ -90,15 +90,15 @@ def at_revision_option(command: Callable[..., Any]) -> Callable[..., Any]:
 
 @asynccontextmanager
 async def open_store(
-    target: Target, machine: str, silence_s: float | None = None
+    target: Target, machine: str, idle_timeout_s: float | None = None
 ) -> AsyncIterator[EdgeConfigClient]:
     """Open a configuration store client for the duration of the context."""
-    async with open_client(target, silence_s=silence_s) as client:
+    async with open_client(target, idle_timeout_s=idle_timeout_s) as client:
         yield EdgeConfigClient(client, machine)
 
 
 @asynccontextmanager
-async def open_checked_store(target: Target, machine: str) -> AsyncIterator[EdgeConfigClient]:
+async def open_validating_store(target: Target, machine: str) -> AsyncIterator[EdgeConfigClient]:
     """Like ``open_store``, but validate values against their schemas before sending them."""
     from paxos.fleet.validating_store import ValidatingStore, ValueRefused
 
@@ -106,11 +106,11 @@ async def open_checked_store(target: Target, machine: str) -> AsyncIterator[Edge
         try:
             yield ValidatingStore(client, machine)
         except ValueRefused as error:
-            *before, last = error.misfits
-            for misfit in before:
-                warn(str(misfit))
-            way = f"`paxos config schema show {shlex.quote(last.prefix)}` prints the schema."
-            raise CommandError(Exit.USAGE, f"{last}; nothing was changed", way) from error
+            *earlier, last = error.misfits
+            for violation in earlier:
+                warn(str(violation))
+            hint = f"`paxos config schema show {shlex.quote(last.prefix)}` prints the schema."
+            raise CommandError(Exit.USAGE, f"{last}; nothing was changed", hint) from error
 
 
 def item_fields(item: KeyValue) -> dict[str, Any]:
@@ -122,4 +122,4 @@ def item_fields(item: KeyValue) -> dict[str, Any]:
         "revision": item.mod_revision,
     }
     # "waiting" marks a pending write at an edge that has not been uploaded yet.
-    return fields | ({"waiting": True} if item.mod_revision >= WAITING else {})
+    return fields | ({"waiting": True} if item.mod_revision >= PENDING_REVISION_BASE else {})

@@ -15,12 +15,12 @@ from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target
 from paxos.cli.output import print_json, print_line, value_fields, value_text
 from paxos.cli.standard_streams import stdout_ok
-from paxos.edge.saved_conflicts import read_saved
+from paxos.edge.saved_conflicts import read_conflict
 from statemachines.edge_config.client import Delete, EdgeConfigClient
 from statemachines.edge_config.keys import printable_key
 from statemachines.edge_config.listing import read_listing
 
-DELETES = 100
+DELETE_BATCH_SIZE = 100
 """The maximum number of keys deleted in one transaction."""
 
 _is_conflict = re.compile(r"(?:.*/)?\.edge/[^/]+/conflicts/\d+-[0-9a-f]{8}").fullmatch
@@ -50,35 +50,37 @@ def conflicts(target: Target, *, machine: str, prefix: str, follow: bool, forget
     if follow and forget:
         raise click.UsageError("give --follow or --forget, not both")
 
-    async def act() -> None:
+    async def execute() -> None:
         async with open_store(target, machine) as store:
-            listed = await read_listing(store, [prefix], keys_only=True)
-            for each in listed.items:
+            listing = await read_listing(store, [prefix], keys_only=True)
+            for each in listing.items:
                 if _is_conflict(each.key):
-                    await _show(target, store, each.key, forget=forget)
+                    await _show(target, store, each.key, delete=forget)
             if not follow:
                 return
-            async for event in store.watch(prefix, after=listed.revision):
+            async for event in store.watch(prefix, after=listing.revision):
                 if event.type == "put" and _is_conflict(event.key):
-                    await _show(target, store, event.key, forget=False)
+                    await _show(target, store, event.key, delete=False)
                 if not stdout_ok():
                     return
 
-    run(act)
+    run(execute)
 
 
-async def _show(target: Target, store: EdgeConfigClient, kept_as: str, *, forget: bool) -> None:
+async def _show(target: Target, store: EdgeConfigClient, record_key: str, *, delete: bool) -> None:
     """Print a conflict, unless its record has been deleted since it was listed."""
-    for key, site in (await read_saved(store, kept_as)).items():
+    for key, site in (await read_conflict(store, record_key)).items():
         item = (await store.get(key)).item
         cluster = None if item is None else item.value
         name = printable_key(key)
         if target.json:
-            both = {"site": value_fields(site), "cluster": value_fields(cluster)}
-            print_json({"key": name, **both, "kept_as": printable_key(kept_as)})
+            values = {"site": value_fields(site), "cluster": value_fields(cluster)}
+            print_json({"key": name, **values, "kept_as": printable_key(record_key)})
         else:
             print_line(f"{name}  site: {value_text(site)}  cluster: {value_text(cluster)}")
-    if forget:
-        keys = [kept_as, *[item.key async for item in store.items(f"{kept_as}/")]]
-        for start in range(0, len(keys), DELETES):
-            await store.transaction([], [Delete(key) for key in keys[start : start + DELETES]])
+    if delete:
+        keys = [record_key, *[item.key async for item in store.items(f"{record_key}/")]]
+        for start in range(0, len(keys), DELETE_BATCH_SIZE):
+            await store.transaction(
+                [], [Delete(key) for key in keys[start : start + DELETE_BATCH_SIZE]]
+            )

@@ -53,22 +53,23 @@ def effective(
     eu/defaults/, then defaults/. Exits with status 1 if the device has no settings.
     """
 
-    async def act() -> tuple[int, dict[str, KeyValue]]:
+    async def execute() -> tuple[int, dict[str, KeyValue]]:
         async with open_store(target, machine) as store:
             return await read_effective(store, device, level, max_age)
 
-    revision, settings = run(act)
-    found = {printable_key(name): item for name, item in settings.items()}
+    revision, settings = run(execute)
+    by_name = {printable_key(name): item for name, item in settings.items()}
     if target.json:
-        for name, item in found.items():
+        for name, item in by_name.items():
             print_json({"name": name, **item_fields(item), "store_revision": revision})
-    elif explain and found:
+    elif explain and by_name:
         rows = [
-            (name, value_text(item.value), printable_key(item.key)) for name, item in found.items()
+            (name, value_text(item.value), printable_key(item.key))
+            for name, item in by_name.items()
         ]
-        print_table(("setting", "value", "from"), rows, device, folds="value")
+        print_table(("setting", "value", "from"), rows, device, wrap="value")
     else:
-        for name, item in found.items():
+        for name, item in by_name.items():
             print_line(f"{name} = {value_text(item.value)}")
-    if not found:
+    if not by_name:
         raise CommandError(Exit.REFUSED, f"there are no settings for {device}")

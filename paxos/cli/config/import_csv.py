@@ -15,7 +15,7 @@ from itertools import islice
 from typing import NamedTuple
 
 from paxos.cli.config import import_csv_headers as headers
-from paxos.cli.config.import_exports import Found, text_entry
+from paxos.cli.config.import_exports import ParsedImport, text_entry
 from paxos.input.text import InputInvalid
 from statemachines.edge_config.client import Put
 
@@ -37,7 +37,7 @@ class Row(NamedTuple):
     text: str
 
     @property
-    def shown(self) -> str:
+    def excerpt(self) -> str:
         """The start of the row's text, for an error message."""
         return repr(self.text.strip()[:60])
 
@@ -46,7 +46,7 @@ class Row(NamedTuple):
         return self.text.lstrip().startswith(start)
 
 
-def read_csv(text: str) -> Found:
+def read_csv(text: str) -> ParsedImport:
     """Return the keys of a table.
 
     Raises:
@@ -56,11 +56,11 @@ def read_csv(text: str) -> Found:
     delimiters = _DELIMITERS
     if hint := _SEP_LINE.match(text):  # Excel's way to declare the delimiter
         delimiters, text = hint[1], "\n" * hint[0].count("\n") + text[hint.end() :]
-    found = [(row, each) for each in delimiters if (row := _header(text, each)) is not None]
-    if found:
-        header, delimiter = min(found, key=lambda pair: pair[0].line)
-        return _with_header(_Table(text, delimiter, header.text), header.line)
-    return _without_header(text, delimiters)
+    matches = [(row, each) for each in delimiters if (row := _header(text, each)) is not None]
+    if matches:
+        header, delimiter = min(matches, key=lambda pair: pair[0].line)
+        return _read_with_header(_Table(text, delimiter, header.text), header.line)
+    return _read_without_header(text, delimiters)
 
 
 class _Table:
@@ -69,18 +69,18 @@ class _Table:
     Args:
         text: The whole file.
         delimiter: Separates cells.
-        model: A row that shows whether a space follows the delimiter; the first row if empty.
+        sample_row: A row that shows whether a space follows the delimiter; the first row if empty.
 
     Attributes:
         comments: Line numbers of the comments that iteration has skipped.
     """
 
-    def __init__(self, text: str, delimiter: str, model: str = "") -> None:
+    def __init__(self, text: str, delimiter: str, sample_row: str = "") -> None:
         self.delimiter = delimiter
         self.comments: list[int] = []
         self._text = text
         lines = (line for line in io.StringIO(text) if line.strip() and not _COMMENT.match(line))
-        self._spaced = (model or next(lines, "")).partition(delimiter)[2].startswith(" ")
+        self._has_space = (sample_row or next(lines, "")).partition(delimiter)[2].startswith(" ")
 
     def __iter__(self) -> Iterator[Row]:
         source: list[str] = []  # the lines of the current row
@@ -98,25 +98,25 @@ class _Table:
                 yield line
 
         reader = csv.reader(
-            lines(), delimiter=self.delimiter, skipinitialspace=self._spaced, strict=True
+            lines(), delimiter=self.delimiter, skipinitialspace=self._has_space, strict=True
         )
-        begins = 1
+        start_line = 1
         try:
             for cells in reader:
                 if any(cell.strip() for cell in cells):
-                    yield Row(begins, cells, "".join(source))
-                begins = reader.line_num + 1
+                    yield Row(start_line, cells, "".join(source))
+                start_line = reader.line_num + 1
                 source.clear()
         except csv.Error as error:
             raise InputInvalid(
                 f"not CSV: {error}; put the whole cell in quotes, and double each quote in it",
-                begins,
+                start_line,
             ) from None
 
     def _is_header(self, line: str) -> bool:
         return headers.named_columns(line.strip().split(self.delimiter)) is not None
 
-    def remarks(self) -> list[str]:
+    def warnings(self) -> list[str]:
         """Return a note about the skipped comments, if there were any."""
         count = len(self.comments)
         if not count:
@@ -127,9 +127,9 @@ class _Table:
 def _header(text: str, delimiter: str) -> Row | None:
     # With the wrong delimiter, valid quoting can fail to parse, so errors are ignored here. Real
     # errors are reported later, when the table is parsed with the chosen delimiter.
-    for model in ("", f"{delimiter} "):
+    for sample_row in ("", f"{delimiter} "):
         with suppress(InputInvalid):
-            for row in islice(_Table(text, delimiter, model), TITLE_ROWS_MAX):
+            for row in islice(_Table(text, delimiter, sample_row), TITLE_ROWS_MAX):
                 if headers.named_columns(row.cells) is not None:
                     return row
     return None
@@ -138,7 +138,7 @@ def _header(text: str, delimiter: str) -> Row | None:
 # --- with a header --------------------------------------------------------------------------------
 
 
-def _with_header(table: _Table, header_line: int) -> Found:
+def _read_with_header(table: _Table, header_line: int) -> ParsedImport:
     rows = list(table)
     titles = [row for row in rows if row.line < header_line]
     header, *body = rows[len(titles) :]
@@ -149,7 +149,7 @@ def _with_header(table: _Table, header_line: int) -> Found:
     for row in titles:
         if sum(bool(cell.strip()) for cell in row.cells) > 1:
             raise InputInvalid(
-                f"is {row.shown} a title or a key? Line {header.line} names the columns: remove"
+                f"is {row.excerpt} a title or a key? Line {header.line} names the columns: remove"
                 " this line, or move it below that one",
                 row.line,
             )
@@ -158,29 +158,32 @@ def _with_header(table: _Table, header_line: int) -> Found:
     if table.delimiter == ",":
         for row in body:
             _check_decimal_comma(row, header.cells, columns)
-    remarks = table.remarks()
-    others = [name.strip() for at, name in enumerate(header.cells) if at not in columns]
+    warnings = table.warnings()
+    others = [name.strip() for index, name in enumerate(header.cells) if index not in columns]
     if any(others):
-        remarks.append(f"ignored columns: {', '.join(filter(None, others))}")
-    what = f"a table in CSV from line {header.line} on" if titles else "a table in CSV"
-    return Found(what, _entries(body, columns, len(header.cells)), "; ".join(remarks))
+        warnings.append(f"ignored columns: {', '.join(filter(None, others))}")
+    description = f"a table in CSV from line {header.line} on" if titles else "a table in CSV"
+    return ParsedImport(
+        description, _entries(body, columns, len(header.cells)), "; ".join(warnings)
+    )
 
 
 def _check_decimal_comma(row: Row, names: Sequence[str], columns: tuple[int, int]) -> None:
     """Refuse a row in which the delimiter seems to have split a number such as 1,5."""
-    key_at, value_at = columns
+    key_index, value_index = columns
     if len(row.cells) <= max(columns):
         return
-    key, value = row.cells[key_at], row.cells[value_at]
+    key, value = row.cells[key_index], row.cells[value_index]
     if re.search(r";\s*[-+]?\d+$", key) and value.isdigit() and f"{key},{value}" in row.text:
         raise InputInvalid(
-            f"{row.shown} seems to use ';' as its delimiter, but the header uses ','; use the same"
+            f"{row.excerpt} seems to use ';' as its delimiter, but the header uses ','; use"
+            " the same"
             " delimiter in every line, or put the key in quotes",
             row.line,
         )
-    number = ",".join(row.cells[value_at : value_at + 2])
-    if value_at + 1 < len(names) and _DECIMAL_COMMA.fullmatch(number) and number in row.text:
-        is_split = len(row.cells) > len(names) or headers.holds_text(names[value_at + 1])
+    number = ",".join(row.cells[value_index : value_index + 2])
+    if value_index + 1 < len(names) and _DECIMAL_COMMA.fullmatch(number) and number in row.text:
+        is_split = len(row.cells) > len(names) or headers.is_text_column(names[value_index + 1])
         if is_split and "," not in value:
             raise InputInvalid(
                 f"is the value {number} with a decimal comma, or {value}? Put it in quotes",
@@ -191,7 +194,7 @@ def _check_decimal_comma(row: Row, names: Sequence[str], columns: tuple[int, int
 # --- without a header -----------------------------------------------------------------------------
 
 
-def _without_header(text: str, delimiters: str) -> Found:
+def _read_without_header(text: str, delimiters: str) -> ParsedImport:
     table = _Table(text, _delimiter(text, delimiters))
     rows = list(table)
     if not rows:
@@ -200,7 +203,7 @@ def _without_header(text: str, delimiters: str) -> Found:
     header = repr(f"key{table.delimiter}value")
     if len(first.cells) == 1:
         raise InputInvalid(
-            f"{first.shown} has 1 column; if it is a title, remove it or add the header {header}"
+            f"{first.excerpt} has 1 column; if it is a title, remove it or add the header {header}"
             " below it. Columns are separated by a comma, a semicolon, a tab or '|'",
             first.line,
         )
@@ -214,16 +217,17 @@ def _without_header(text: str, delimiters: str) -> Found:
         _check_keys(rows, table.delimiter)
     entries = _entries(rows, (0, 1), 2)
     key, value = first.cells[0].strip(), first.cells[1].strip()
-    remarks = table.remarks()
+    warnings = table.warnings()
     if headers.could_be_heading(key, value):
         if headers.looks_like_heading(key, value, [entry.key for entry in entries[1:]]):
             raise InputInvalid(
-                f"is {first.shown} a {'header' if value else 'title'} or a key? If it is a key, add"
+                f"is {first.excerpt} a {'header' if value else 'title'} or a key? If it is a"
+                " key, add"
                 f" the line {header} above it; otherwise replace it with that line",
                 first.line,
             )
-        remarks.append(f"no header found: line {first.line} is imported as the key {key!r}")
-    return Found("a table in CSV", entries, "; ".join(remarks))
+        warnings.append(f"no header found: line {first.line} is imported as the key {key!r}")
+    return ParsedImport("a table in CSV", entries, "; ".join(warnings))
 
 
 def _delimiter(text: str, delimiters: str) -> str:
@@ -232,20 +236,22 @@ def _delimiter(text: str, delimiters: str) -> str:
     Raises:
         InputInvalid: Several delimiters give two columns, and none is clearly the right one.
     """
-    fitting: dict[str, list[Row]] = {}
+    candidates: dict[str, list[Row]] = {}
     for delimiter in delimiters:
         with suppress(InputInvalid):  # the quoting may be valid for another delimiter
             rows = list(_Table(text, delimiter))
             if rows and all(map(_is_pair, rows)):
-                fitting[delimiter] = rows
-    if not fitting:  # any delimiter will fail; the first one in the text gives the clearest error
+                candidates[delimiter] = rows
+    if (
+        not candidates
+    ):  # any delimiter will fail; the first one in the text gives the clearest error
         lines = (line for line in io.StringIO(text) if not _COMMENT.match(line))
         used = (each for line in lines for each in line if each in delimiters)
         return next(used, delimiters[0])
     # Prefer the delimiter that comes first in the row, so that the other candidates become part of
     # the value, not of the key.
-    first, *others = sorted(fitting, key=lambda each: len(fitting[each][0].cells[0]))
-    rows = fitting[first]
+    first, *others = sorted(candidates, key=lambda each: len(candidates[each][0].cells[0]))
+    rows = candidates[first]
     if first == "\t" or not others:
         return first  # a key cannot contain a tab
     if first == ";" and all(_DECIMAL_COMMA.fullmatch(row.cells[1].strip()) for row in rows):
@@ -258,15 +264,16 @@ def _delimiter(text: str, delimiters: str) -> str:
 def _check_keys(rows: Sequence[Row], delimiter: str) -> None:
     """Refuse keys that suggest a wrong delimiter, such as ``gain;1`` in ``gain;1,5;dB``."""
     for other in ";|".replace(delimiter, ""):
-        found = [row for row in rows if other in row.cells[0] and not row.has_unquoted('"')]
-        if found and (other == ";" or len(found) == len(rows)):
-            raise _ambiguous_delimiter(found[0], other, delimiter)
+        matches = [row for row in rows if other in row.cells[0] and not row.has_unquoted('"')]
+        if matches and (other == ";" or len(matches) == len(rows)):
+            raise _ambiguous_delimiter(matches[0], other, delimiter)
 
 
-def _ambiguous_delimiter(row: Row, one: str, other: str) -> InputInvalid:
+def _ambiguous_delimiter(row: Row, delimiter: str, other: str) -> InputInvalid:
     return InputInvalid(
-        f"is the delimiter in {row.shown} {one!r} or {other!r}? Add a header as the first line:"
-        f" {f'key{one}value'!r} or {f'key{other}value'!r}",
+        f"is the delimiter in {row.excerpt} {delimiter!r} or {other!r}? Add a header as the"
+        " first line:"
+        f" {f'key{delimiter}value'!r} or {f'key{other}value'!r}",
         row.line,
     )
 
@@ -284,13 +291,13 @@ def _entries(rows: Sequence[Row], columns: tuple[int, int], width: int) -> list[
         line, cells, _ = row
         if columns[0] == 0 and row.has_unquoted("#"):
             raise InputInvalid(
-                f"is {row.shown} a comment or a key? Put a space after the '#' of a comment, or"
+                f"is {row.excerpt} a comment or a key? Put a space after the '#' of a comment, or"
                 " put the key in quotes",
                 line,
             )
         if len(cells) <= max(columns):
             raise InputInvalid(
-                f"{len(cells)} columns instead of {width} in {row.shown}; add the missing"
+                f"{len(cells)} columns instead of {width} in {row.excerpt}; add the missing"
                 " delimiter, or start a comment with '# '",
                 line,
             )
@@ -302,7 +309,9 @@ def _entries(rows: Sequence[Row], columns: tuple[int, int], width: int) -> list[
             )
         key, value = cells[columns[0]].strip(), cells[columns[1]]
         if not key:
-            raise InputInvalid(f"the key is empty in {row.shown}; add it, or remove the row", line)
+            raise InputInvalid(
+                f"the key is empty in {row.excerpt}; add it, or remove the row", line
+            )
         if key in entries:
             raise InputInvalid(f"duplicate key {key}; remove one", line)
         entries[key] = text_entry(key, value)

@@ -43,17 +43,17 @@ _NOTE_NAMES = frozenset(
 def named_columns(cells: Sequence[str]) -> tuple[int, int] | None:
     """Return the positions of the key column and the value column, if ``cells`` names both."""
     names = [_normalized(cell) for cell in cells]
-    key, value = _only(names, "key", _KEY_NAMES), _only(names, "value", _VALUE_NAMES)
+    key, value = _find_column(names, "key", _KEY_NAMES), _find_column(names, "value", _VALUE_NAMES)
     return None if key is None or value is None else (key, value)
 
 
-def _only(names: Sequence[str], preferred: str, known: frozenset[str]) -> int | None:
-    wanted = {preferred} if preferred in names else known
-    found = [position for position, name in enumerate(names) if name in wanted]
-    return found[0] if len(found) == 1 else None
+def _find_column(names: Sequence[str], preferred: str, known: frozenset[str]) -> int | None:
+    candidates = {preferred} if preferred in names else known
+    positions = [position for position, name in enumerate(names) if name in candidates]
+    return positions[0] if len(positions) == 1 else None
 
 
-def holds_text(column: str) -> bool:
+def is_text_column(column: str) -> bool:
     """Whether a column with this name normally holds text, such as a unit or a comment."""
     return _normalized(column) in _NOTE_NAMES
 

@@ -26,7 +26,7 @@ from statemachines.edge_config.keys import (
 )
 from statemachines.edge_config.kv.keys import key_to_text, text_to_key
 
-_OWN_FIELDS = {"key", "content_type", "revision"}
+_NATIVE_FIELDS = {"key", "content_type", "revision"}
 _ETCD_HEADER = {"cluster_id", "member_id", "revision", "raft_term"}
 _LISTED_MAX = 5
 _TYPE_NAMES = {str: "a string", int: "a whole number", list: "a list", dict: "an object"}
@@ -35,20 +35,20 @@ T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
-class Found:
+class ParsedImport:
     """The result of parsing an import file.
 
     Attributes:
-        what: A description of the detected format.
+        description: A description of the detected format.
         entries: The keys and values.
-        remark: An optional note for the user.
+        warning: An optional note for the user.
         slash_is_optional: Whether the keys come from a store in which a leading slash is only a
             convention.
     """
 
-    what: str
+    description: str
     entries: list[Put]
-    remark: str = ""
+    warning: str = ""
     slash_is_optional: bool = False
 
 
@@ -57,13 +57,13 @@ def text_entry(key: str, value: str) -> Put:
     return Put(key, value.encode("utf-8", "surrogatepass"), TEXT)
 
 
-def listed(items: Sequence[object]) -> str:
+def format_list(items: Sequence[object]) -> str:
     """Join the first few items for a remark."""
     more = len(items) - _LISTED_MAX
     return ", ".join(map(str, items[:_LISTED_MAX])) + (f" and {more} more" if more > 0 else "")
 
 
-def known_export(documents: Sequence[Any]) -> Found | None:
+def parse_export(documents: Sequence[Any]) -> ParsedImport | None:
     """Parse a known export format; return None if the documents match none.
 
     Args:
@@ -74,21 +74,21 @@ def known_export(documents: Sequence[Any]) -> Found | None:
     """
     objects = [each for each in documents if isinstance(each, dict)]
     if objects and len(objects) == len(documents):
-        if all(each.keys() >= _OWN_FIELDS for each in objects):
-            return _own(objects)
+        if all(each.keys() >= _NATIVE_FIELDS for each in objects):
+            return _parse_native(objects)
         if all({"apiVersion", "kind"} <= each.keys() for each in objects):
-            return _kubernetes(objects)
+            return _parse_kubernetes(objects)
     if len(documents) != 1:
         return None
     (document,) = documents
     if isinstance(document, dict) and _is_etcd(document):
-        return _etcd(document)
+        return _parse_etcd(document)
     if isinstance(document, list) and document and all(map(_is_consul, document)):
-        return _consul(document)
+        return _parse_consul(document)
     return None
 
 
-def _own(rows: Sequence[dict[str, Any]]) -> Found:
+def _parse_native(rows: Sequence[dict[str, Any]]) -> ParsedImport:
     entries = []
     for row in rows:
         key, content_type = _field(row, "key", str), _field(row, "content_type", str)
@@ -98,15 +98,15 @@ def _own(rows: Sequence[dict[str, Any]]) -> Found:
                 "of `paxos config export` or `list --json` instead"
             )
         if isinstance(row.get("value_base64"), str):
-            value = _decoded(row["value_base64"], key)
+            value = _decode_base64(row["value_base64"], key)
         elif isinstance(row.get("value"), str):
             value = row["value"].encode()
         elif "size" in row:
             raise InputInvalid("it lists keys without their values; leave out --keys-only")
         else:
             raise InputInvalid(f"{key}: it has no value")
-        entries.append(_exact(Put(stored_key(parse_key(key)), value, content_type)))
-    return Found("keys as `paxos config get --json` and `list --json` print them", entries)
+        entries.append(_mark_verbatim(Put(stored_key(parse_key(key)), value, content_type)))
+    return ParsedImport("keys as `paxos config get --json` and `list --json` print them", entries)
 
 
 def _is_etcd(document: dict[str, Any]) -> bool:
@@ -119,73 +119,83 @@ def _is_etcd(document: dict[str, Any]) -> bool:
     )
 
 
-def _etcd(document: dict[str, Any]) -> Found:
+def _parse_etcd(document: dict[str, Any]) -> ParsedImport:
     entries = []
     for row in _field(document, "kvs", list, []):
-        key = key_to_text(_decoded(_field(row, "key", str), "a key"))
-        value = _decoded(row.get("value") or "", printable_key(key))
-        entries.append(_exact(_any_entry(key, value)))
+        key = key_to_text(_decode_base64(_field(row, "key", str), "a key"))
+        value = _decode_base64(row.get("value") or "", printable_key(key))
+        entries.append(_mark_verbatim(_entry_from_bytes(key, value)))
     missing = _field(document, "count", int, 0) - len(entries)
     options = "--limit" if entries else "--count-only"
-    remark = (
+    warning = (
         f"{missing} more keys are not in it: it was taken with {options}" if missing > 0 else ""
     )
-    return Found("an export of etcd (etcdctl get -w json)", entries, remark, slash_is_optional=True)
+    return ParsedImport(
+        "an export of etcd (etcdctl get -w json)", entries, warning, slash_is_optional=True
+    )
 
 
 def _is_consul(row: object) -> bool:
     return isinstance(row, dict) and {"key", "flags", "value"} <= row.keys()
 
 
-def _consul(rows: Sequence[dict[str, Any]]) -> Found:
+def _parse_consul(rows: Sequence[dict[str, Any]]) -> ParsedImport:
     entries = []
     for row in rows:
         key = _field(row, "key", str)
-        value = _decoded(row["value"] or "", key)
+        value = _decode_base64(row["value"] or "", key)
         if value or not key.endswith("/"):
-            entries.append(_any_entry(key, value))
+            entries.append(_entry_from_bytes(key, value))
     folders = len(rows) - len(entries)
-    remark = f"{folders} empty folder{'s' * (folders > 1)} left out" if folders else ""
-    return Found("an export of Consul (consul kv export)", entries, remark, slash_is_optional=True)
+    warning = f"{folders} empty folder{'s' * (folders > 1)} left out" if folders else ""
+    return ParsedImport(
+        "an export of Consul (consul kv export)", entries, warning, slash_is_optional=True
+    )
 
 
-def without_slash(found: Found) -> Found:
+def strip_leading_slashes(parsed: ParsedImport) -> ParsedImport:
     """Strip the conventional leading slash of etcd and Consul keys."""
-    begun = [entry for entry in found.entries if entry.key.startswith("/") and entry.key != "/"]
+    with_slash = [
+        entry for entry in parsed.entries if entry.key.startswith("/") and entry.key != "/"
+    ]
     # If only some keys have a leading slash, stripping it could make two keys collide.
-    if not begun or len(begun) < len(found.entries):
-        return found
-    entries = [replace(entry, key=_after_slash(entry.key)) for entry in begun]
-    remark = "removed the leading slash from each key (to keep it, add --keep-slash)"
-    return Found(found.what, entries, "; ".join(filter(None, (found.remark, remark))))
+    if not with_slash or len(with_slash) < len(parsed.entries):
+        return parsed
+    entries = [replace(entry, key=_strip_slash(entry.key)) for entry in with_slash]
+    warning = "removed the leading slash from each key (to keep it, add --keep-slash)"
+    return ParsedImport(
+        parsed.description, entries, "; ".join(filter(None, (parsed.warning, warning)))
+    )
 
 
-def _after_slash(key: str) -> str:
+def _strip_slash(key: str) -> str:
     if isinstance(key, VerbatimKey):
         return VerbatimKey(key_to_text(text_to_key(key)[1:]))
     return key[1:]
 
 
-def _kubernetes(documents: Sequence[dict[str, Any]]) -> Found:
-    found: list[dict[str, Any]] = []
+def _parse_kubernetes(documents: Sequence[dict[str, Any]]) -> ParsedImport:
+    config_maps: list[dict[str, Any]] = []
     for document in documents:
         is_list = _field(document, "kind", str).endswith("List")
-        found += _field(document, "items", list, []) if is_list else [document]
+        config_maps += _field(document, "items", list, []) if is_list else [document]
     entries = []
-    for each in found:
+    for each in config_maps:
         if _field(each, "kind", str, "ConfigMap") != "ConfigMap":
             raise InputInvalid(f"it holds a {each['kind']} of Kubernetes; only ConfigMaps are read")
         # Prefix each ConfigMap's keys with its name, so that they cannot collide.
-        below = ""
-        if len(found) > 1:
-            below = f"{_scalar_text('name', _field(each, 'metadata', dict).get('name'))}/"
+        prefix = ""
+        if len(config_maps) > 1:
+            prefix = f"{_scalar_text('name', _field(each, 'metadata', dict).get('name'))}/"
         for key, value in _field(each, "data", dict, {}).items():
-            entries.append(text_entry(f"{below}{key}", _scalar_text(key, value)))
+            entries.append(text_entry(f"{prefix}{key}", _scalar_text(key, value)))
         for key, value in _field(each, "binaryData", dict, {}).items():
-            entries.append(Put(f"{below}{key}", _decoded(value, key), BYTES))
-    if len(found) == 1:
-        return Found("a ConfigMap of Kubernetes", entries)
-    return Found(f"{len(found)} ConfigMaps of Kubernetes, each below its name", entries)
+            entries.append(Put(f"{prefix}{key}", _decode_base64(value, key), BYTES))
+    if len(config_maps) == 1:
+        return ParsedImport("a ConfigMap of Kubernetes", entries)
+    return ParsedImport(
+        f"{len(config_maps)} ConfigMaps of Kubernetes, each below its name", entries
+    )
 
 
 def _scalar_text(key: str, value: object) -> str:
@@ -210,14 +220,14 @@ def _field(row: object, name: str, kind: type[T], default: T | None = None) -> T
     return value
 
 
-def _exact(entry: Put) -> Put:
+def _mark_verbatim(entry: Put) -> Put:
     """Exempt an entry that a store has exported from the checks for typed input."""
     if is_native(entry.key, entry.value) or not entry.key:
         return entry
     return replace(entry, key=VerbatimKey(entry.key))
 
 
-def _any_entry(key: str, value: bytes) -> Put:
+def _entry_from_bytes(key: str, value: bytes) -> Put:
     try:
         value.decode()
     except UnicodeDecodeError:
@@ -225,10 +235,10 @@ def _any_entry(key: str, value: bytes) -> Put:
     return Put(key, value, TEXT)
 
 
-def _decoded(text: object, where: str) -> bytes:
+def _decode_base64(text: object, location: str) -> bytes:
     if isinstance(text, str):
         try:
             return base64.b64decode(text, validate=True)
         except (binascii.Error, ValueError):
             pass
-    raise InputInvalid(f"{where}: not base64, which this export format requires")
+    raise InputInvalid(f"{location}: not base64, which this export format requires")

@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass, field
 
-from paxos.cli.config.import_exports import Found, listed, text_entry
+from paxos.cli.config.import_exports import ParsedImport, format_list, text_entry
 from paxos.input.text import InputInvalid
 
 _SECTION = re.compile(r"\[(.+?)\]\s*(?:[;#].*)?").fullmatch
@@ -21,7 +21,7 @@ _QUOTED = re.compile(r"""("[^"]*"|'[^']*')\s*([;#].*)?""").fullmatch
 _QUOTES_OR_COMMENT = re.compile(r""""[^"]*"|(?<!\S)'[^']*'|(?<!\S)(?P<comment>[;#]+)""")
 
 
-def read_ini(text: str) -> Found:
+def read_ini(text: str) -> ParsedImport:
     """Return an entry ``section/name`` for each value. ``[DEFAULT]`` is an ordinary section.
 
     Raises:
@@ -33,25 +33,27 @@ def read_ini(text: str) -> Found:
     entries = [
         text_entry(key, "\n".join(lines).rstrip("\n")) for key, lines in reader.values.items()
     ]
-    remarks = []
-    if reader.commented:
-        remarks.append(
-            f"removed the inline comment on line {listed(reader.commented)}; quote a value to keep"
+    warnings = []
+    if reader.comment_lines:
+        warnings.append(
+            f"removed the inline comment on line {format_list(reader.comment_lines)}; quote a"
+            " value to keep"
             " ; or # in it"
         )
-    if reader.continued:
-        remarks.append(
-            f"read line {listed(reader.continued)} as part of the value above; remove the"
+    if reader.continuation_lines:
+        warnings.append(
+            f"read line {format_list(reader.continuation_lines)} as part of the value above;"
+            " remove the"
             " indentation to make it a key"
         )
-    return Found("an INI file", entries, "; ".join(remarks))
+    return ParsedImport("an INI file", entries, "; ".join(warnings))
 
 
 @dataclass
 class _Reader:
     values: dict[str, list[str]] = field(default_factory=dict)
-    commented: list[int] = field(default_factory=list)
-    continued: list[int] = field(default_factory=list)
+    comment_lines: list[int] = field(default_factory=list)
+    continuation_lines: list[int] = field(default_factory=list)
     _sections: set[str] = field(default_factory=set)
     _section: str | None = None
     _lines: list[str] = field(default_factory=list)
@@ -78,7 +80,7 @@ class _Reader:
                     " the indentation, or start a multi-line value on the line after its name",
                     number,
                 )
-            self.continued.append(number)
+            self.continuation_lines.append(number)
         self._lines.append(line)
 
     def _open(self, name: str, number: int) -> None:
@@ -90,34 +92,34 @@ class _Reader:
         self._section, self._lines = section, []
 
     def _assign(self, line: str, number: int) -> None:
-        found = _ASSIGNMENT(line)
-        if found is None or line.startswith("["):
+        match = _ASSIGNMENT(line)
+        if match is None or line.startswith("["):
             raise InputInvalid(f"neither [section] nor NAME = VALUE: {line!r}", number)
         if self._section is None:
             raise InputInvalid(
                 "a line before the first [section]; are these NAME=VALUE lines? Add --format env",
                 number,
             )
-        name = _unquoted(found[1].strip())
+        name = _unquoted(match[1].strip())
         key = f"{self._section}/{name}"
         if key in self.values:
             raise InputInvalid(f"duplicate name {name}; remove one", number)
-        self._lines = self.values[key] = [self._value(found[2].strip(), number)]
+        self._lines = self.values[key] = [self._value(match[2].strip(), number)]
 
     def _value(self, text: str, number: int) -> str:
         if quoted := _QUOTED(text):
             return quoted[1][1:-1]
-        for found in _QUOTES_OR_COMMENT.finditer(text):
-            if not found["comment"]:
+        for match in _QUOTES_OR_COMMENT.finditer(text):
+            if not match["comment"]:
                 continue
-            before, after = text[: found.start()], text[found.end() :]
+            before, after = text[: match.start()], text[match.end() :]
             if after[:1].isspace() or (before and not after):
-                self.commented.append(number)
+                self.comment_lines.append(number)
                 return before.rstrip()
             if before:  # otherwise it is a value such as #ff0000
                 raise InputInvalid(
-                    f"{text[found.start() :][:30]!r} could be a comment or part of the value; put"
-                    f" the value in quotes, or a space after {found['comment']}",
+                    f"{text[match.start() :][:30]!r} could be a comment or part of the value; put"
+                    f" the value in quotes, or a space after {match['comment']}",
                     number,
                 )
         return text

@@ -17,20 +17,20 @@ from typing import Any, Final
 
 import yaml
 
-from paxos.input.json_document import DEPTH_MAX, too_deep, written_number
+from paxos.input.json_document import DEPTH_MAX, depth_error, exact_number
 from paxos.input.text import MEBIBYTE, TEXT_BYTES_MAX, InputInvalid
 
 VALUES_MAX: Final = 5_000_000
 """Maximum number of values in a file after aliases are expanded."""
 
-_WHOLE = re.compile(r"-?(0|[1-9][0-9]{0,999})").fullmatch
-_FRACTION = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][-+]?[0-9]+)?").fullmatch
+_INTEGER = re.compile(r"-?(0|[1-9][0-9]{0,999})").fullmatch
+_FLOAT = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][-+]?[0-9]+)?").fullmatch
 _TAGGED_INT = re.compile(r"([-+]?[0-9]{1,999})|0o[0-7]{1,999}|0x[0-9a-fA-F]{1,999}").fullmatch
 _TAGGED_FLOAT = re.compile(
     r"(?:\+|(-))?(?=\.?[0-9])([0-9]*)\.?([0-9]*)([eE][-+]?[0-9]+)?"
 ).fullmatch
-_WORDS = {"true": True, "false": False, "null": None, "~": None, "": None}
-_CORE = "tag:yaml.org,2002:"
+_LITERALS = {"true": True, "false": False, "null": None, "~": None, "": None}
+_CORE_TAG_PREFIX = "tag:yaml.org,2002:"
 _MERGE = "<<"
 
 
@@ -96,33 +96,33 @@ class _Reader:
         if isinstance(event, yaml.DocumentStartEvent):
             self._anchors.clear()
         elif isinstance(event, yaml.AliasEvent):
-            self._add(self._counted(self._aliased(event)))
+            self._add(self._check_limits(self._resolve_alias(event)))
         elif isinstance(event, yaml.ScalarEvent):
             self._add(self._new(_Node(event, _scalar(event), characters=len(event.value))))
         elif isinstance(event, yaml.CollectionStartEvent):
             own_tag = "map" if isinstance(event, yaml.MappingStartEvent) else "seq"
-            if event.tag not in (None, "!", _CORE + own_tag):
+            if event.tag not in (None, "!", _CORE_TAG_PREFIX + own_tag):
                 raise _unsupported(event)
             self._open.append(self._new(_Node(event, None, children=[])))
         elif isinstance(event, yaml.CollectionEndEvent):
-            self._add(_closed(self._open.pop()))
+            self._add(_close_collection(self._open.pop()))
 
     def _new(self, node: _Node) -> _Node:
         if node.event.anchor:
             self._anchors[node.event.anchor] = node
-        return self._counted(node)
+        return self._check_limits(node)
 
-    def _aliased(self, event: Any) -> _Node:
+    def _resolve_alias(self, event: Any) -> _Node:
         node = self._anchors.get(event.anchor)
         if node is None:
-            raise _at(
+            raise _error_at(
                 event, f"the alias *{event.anchor} has no anchor; quote text that starts with *"
             )
         if node.children is not None:
-            raise _at(event, "an alias refers to a node that contains it")
+            raise _error_at(event, "an alias refers to a node that contains it")
         return node
 
-    def _counted(self, node: _Node) -> _Node:
+    def _check_limits(self, node: _Node) -> _Node:
         self._count += node.count
         self._characters += node.characters
         if self._count > self._values_max:
@@ -130,7 +130,7 @@ class _Reader:
         if self._characters > self._characters_max:
             raise InputInvalid(f"its aliases expand to more than {self._characters_max} characters")
         if len(self._open) + node.depth > DEPTH_MAX:
-            raise too_deep()
+            raise depth_error()
         return node
 
     def _add(self, node: _Node) -> None:
@@ -141,7 +141,7 @@ class _Reader:
             self.documents.append(node.value)
 
 
-def _closed(node: _Node) -> _Node:
+def _close_collection(node: _Node) -> _Node:
     children, node.children = node.children or [], None
     for child in children:
         node.count += child.count
@@ -158,15 +158,19 @@ def _members(children: list[_Node]) -> dict[str, Any]:
     for key, inner in zip(children[::2], children[1::2], strict=True):
         name = key.event
         if not isinstance(name, yaml.ScalarEvent):
-            raise _at(name, "a mapping key must be a scalar")
-        if name.value == _MERGE and not name.style and name.tag in (None, f"{_CORE}merge"):
+            raise _error_at(name, "a mapping key must be a scalar")
+        if (
+            name.value == _MERGE
+            and not name.style
+            and name.tag in (None, f"{_CORE_TAG_PREFIX}merge")
+        ):
             for each in inner.value if isinstance(inner.value, list) else [inner.value]:
                 if not isinstance(each, dict):
-                    raise _at(name, "<< can only merge mappings")
+                    raise _error_at(name, "<< can only merge mappings")
                 for merged_name, value in each.items():
                     merged.setdefault(merged_name, value)  # the first mapping takes precedence
         elif name.value in members:
-            raise _at(name, f"duplicate key {name.value}; remove one")
+            raise _error_at(name, f"duplicate key {name.value}; remove one")
         else:
             members[name.value] = inner.value
     return merged | members
@@ -175,46 +179,49 @@ def _members(children: list[_Node]) -> dict[str, Any]:
 def _scalar(event: Any) -> Any:
     text: str = event.value
     if event.tag is None:
-        return text if event.style else _plain(text)
-    tag = _short(event.tag)
+        return text if event.style else _plain_scalar(text)
+    tag = _short_tag(event.tag)
     if tag in ("!", "!!str", "!!timestamp", "!!merge"):
         return text
     if tag == "!!binary":
         return {"$base64": "".join(text.split())}
     if tag not in ("!!int", "!!float", "!!bool", "!!null"):
         raise _unsupported(event)
-    if tag == "!!int" and (found := _TAGGED_INT(text)):
-        return int(text, 10 if found[1] else 0)
-    if tag == "!!float" and (found := _TAGGED_FLOAT(text)):
-        sign, whole, fraction, exponent = found.groups("")
+    if tag == "!!int" and (match := _TAGGED_INT(text)):
+        return int(text, 10 if match[1] else 0)
+    if tag == "!!float" and (match := _TAGGED_FLOAT(text)):
+        sign, integer, fraction, exponent = match.groups("")
         fraction = f".{fraction or 0}" if fraction or not exponent else ""
-        return written_number(f"{sign}{whole.lstrip('0') or 0}{fraction}{exponent}")
-    value = _plain(text)
+        return exact_number(f"{sign}{integer.lstrip('0') or 0}{fraction}{exponent}")
+    value = _plain_scalar(text)
     if (tag == "!!bool" and isinstance(value, bool)) or (tag == "!!null" and value is None):
         return value
-    raise _at(event, f"{text[:40]!r} is not a valid {tag} in JSON; correct it, or remove the tag")
+    raise _error_at(
+        event, f"{text[:40]!r} is not a valid {tag} in JSON; correct it, or remove the tag"
+    )
 
 
-def _plain(text: str) -> Any:
-    if _WHOLE(text):
+def _plain_scalar(text: str) -> Any:
+    if _INTEGER(text):
         return int(text)
-    if _FRACTION(text):
-        return written_number(text)
+    if _FLOAT(text):
+        return exact_number(text)
     word = text.lower() if text in (text.lower(), text.upper(), text.capitalize()) else text
-    return _WORDS.get(word, text)
+    return _LITERALS.get(word, text)
 
 
-def _short(tag: str) -> str:
-    return f"!!{tag.removeprefix(_CORE)}" if tag.startswith(_CORE) else tag
+def _short_tag(tag: str) -> str:
+    return f"!!{tag.removeprefix(_CORE_TAG_PREFIX)}" if tag.startswith(_CORE_TAG_PREFIX) else tag
 
 
 def _unsupported(event: Any) -> InputInvalid:
-    return _at(
+    return _error_at(
         event,
-        f"the tag {_short(event.tag)} is not supported here; write the value that it stands for, or"
+        f"the tag {_short_tag(event.tag)} is not supported here; write the value that it"
+        " stands for, or"
         " put the tag and its text in quotes",
     )
 
 
-def _at(event: Any, reason: str) -> InputInvalid:
+def _error_at(event: Any, reason: str) -> InputInvalid:
     return InputInvalid(reason, event.start_mark.line + 1, event.start_mark.column + 1)

@@ -13,15 +13,15 @@ from typing import Any, BinaryIO
 import click
 
 from paxos.cli import screen
-from paxos.cli.config.common import open_checked_store, open_store, store_options
-from paxos.cli.config.import_exports import Found
+from paxos.cli.config.common import open_store, open_validating_store, store_options
+from paxos.cli.config.import_exports import ParsedImport
 from paxos.cli.config.import_formats import FORMATS, read_entries
 from paxos.cli.connect import run
 from paxos.cli.document_file import read_document
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target
-from paxos.cli.outcomes import changes, report_change
+from paxos.cli.outcomes import report_change, report_write_errors
 from paxos.cli.output import print_json, print_line, value_text, warn
 from statemachines.edge_config.client import (
     ImportResult,
@@ -31,7 +31,7 @@ from statemachines.edge_config.client import (
     import_commands,
 )
 from statemachines.edge_config.format import DEFAULT_LIMITS
-from statemachines.edge_config.keys import VerbatimKey, prefix_fault, printable_key
+from statemachines.edge_config.keys import VerbatimKey, prefix_problem, printable_key
 from statemachines.edge_config.kv.keys import key_to_text, text_to_key
 
 
@@ -100,27 +100,29 @@ def import_(
     It is safe to repeat an import.
     """
     name = os.fspath(getattr(file, "name", ""))
-    found = read_document(
+    parsed = read_document(
         file,
-        lambda text: _checked(read_entries(text, name, as_format, keep_slash=keep_slash), below),
+        lambda text: _prefix_and_validate(
+            read_entries(text, name, as_format, keep_slash=keep_slash), below
+        ),
     )
-    count = len(found.entries)
-    warn(f"read as {found.what}: {count} key{'s' * (count != 1)}")
-    if found.remark:
-        warn(found.remark)
+    count = len(parsed.entries)
+    warn(f"read as {parsed.description}: {count} key{'s' * (count != 1)}")
+    if parsed.warning:
+        warn(parsed.warning)
     if not count:
         raise CommandError(Exit.USAGE, "there is nothing to import")
     if dry_run:
-        _show_changes(target, machine, found.entries)
+        _show_changes(target, machine, parsed.entries)
         return
 
-    async def act() -> ImportResult:
-        async with open_checked_store(target, machine) as store:
+    async def execute() -> ImportResult:
+        async with open_validating_store(target, machine) as store:
             with screen.progress_bar("importing", count, "keys") as progress:
-                return await store.import_entries(found.entries, progress)
+                return await store.import_entries(parsed.entries, progress)
 
-    with changes(target):
-        result = run(act)
+    with report_write_errors(target):
+        result = run(execute)
     report_change(
         target,
         "done",
@@ -131,20 +133,20 @@ def import_(
     )
 
 
-def _checked(found: Found, below: str) -> Found:
+def _prefix_and_validate(parsed: ParsedImport, prefix: str) -> ParsedImport:
     """Prepend the prefix and validate the entries now, so that an error can name the file."""
-    below = f"{below.rstrip('/')}/" if below.strip("/") else ""
-    entries = found.entries
-    if below:
-        if fault := prefix_fault(below, DEFAULT_LIMITS):
+    prefix = f"{prefix.rstrip('/')}/" if prefix.strip("/") else ""
+    entries = parsed.entries
+    if prefix:
+        if fault := prefix_problem(prefix, DEFAULT_LIMITS):
             raise RequestInvalid(f"--below: {fault}")
-        entries = [replace(entry, key=_below(below, entry.key)) for entry in entries]
+        entries = [replace(entry, key=_add_prefix(prefix, entry.key)) for entry in entries]
     for _ in import_commands(entries):
         pass
-    return replace(found, entries=entries)
+    return replace(parsed, entries=entries)
 
 
-def _below(prefix: str, key: str) -> str:
+def _add_prefix(prefix: str, key: str) -> str:
     if isinstance(key, VerbatimKey):
         return VerbatimKey(key_to_text(prefix.encode() + text_to_key(key).removeprefix(b"/")))
     return prefix + key.removeprefix("/")
@@ -154,31 +156,31 @@ def _below(prefix: str, key: str) -> str:
 
 
 def _show_changes(target: Target, machine: str, entries: Sequence[Put]) -> None:
-    async def act() -> tuple[dict[str, KeyValue], int]:
-        wanted = {entry.key for entry in entries}
+    async def execute() -> tuple[dict[str, KeyValue], int]:
+        keys = {entry.key for entry in entries}
         common = os.path.commonprefix(  # noqa: RUF071 - a prefix may end within a segment
-            [min(wanted), max(wanted)]
+            [min(keys), max(keys)]
         )
         async with open_store(target, machine) as store:
             items = store.items(common)
-            present = {item.key: item async for item in items if item.key in wanted}
-            return present, items.revision
+            existing = {item.key: item async for item in items if item.key in keys}
+            return existing, items.revision
 
-    present, revision = run(act)
-    told = {"new": 0, "changed": 0, "unchanged": 0}
+    existing, revision = run(execute)
+    counts = {"new": 0, "changed": 0, "unchanged": 0}
     for entry in entries:
-        old = present.get(entry.key)
+        old = existing.get(entry.key)
         change = "new" if old is None else "changed"
         if old is not None and (old.value, old.content_type) == (entry.value, entry.content_type):
             change = "unchanged"
-        told[change] += 1
+        counts[change] += 1
         if change != "unchanged":
             _print_change(target, change, entry, old)
     if target.json:
-        print_json({"outcome": "dry_run", **told, "revision": revision})
+        print_json({"outcome": "dry_run", **counts, "revision": revision})
     else:
         print_line(
-            f"{told['new']} new, {told['changed']} changed, {told['unchanged']} unchanged;"
+            f"{counts['new']} new, {counts['changed']} changed, {counts['unchanged']} unchanged;"
             " nothing was written"
         )
 

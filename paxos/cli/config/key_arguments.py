@@ -47,8 +47,10 @@ async def prefix_hint(store: EdgeConfigClient, prefix: str) -> str:
     for other in similar:
         with suppress(PaxosError, RequestInvalid):  # optional, as in ``key_hint``
             if await _has_keys(store, other) and not await _has_keys(store, prefix):
-                typed, meant = (shlex.quote(printable_key(each)) for each in (prefix, other))
-                return f"no key begins with {typed}; did you mean {meant}?"
+                original, suggestion = (
+                    shlex.quote(printable_key(each)) for each in (prefix, other)
+                )
+                return f"no key begins with {original}; did you mean {suggestion}?"
     return ""
 
 

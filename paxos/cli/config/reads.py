@@ -18,7 +18,7 @@ from paxos.cli.config.common import (
     store_options,
 )
 from paxos.cli.config.key_arguments import key_argument, key_hint, prefix_argument, prefix_hint
-from paxos.cli.connect import run, silence_option
+from paxos.cli.connect import idle_timeout_option, run
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target
@@ -42,7 +42,7 @@ from statemachines.edge_config.client import (
 )
 from statemachines.edge_config.import_export import export_document
 from statemachines.edge_config.keys import printable_key
-from statemachines.edge_config.listing import Listed, read_listing
+from statemachines.edge_config.listing import ListingResult, read_listing
 
 
 @click.command(
@@ -57,7 +57,7 @@ from statemachines.edge_config.listing import Listed, read_listing
             "paxos config get site-7/fps --max-age 500ms",
         ),
     ],
-    any_text=1,
+    free_text_args=1,
 )
 @level_option
 @max_age_option
@@ -87,24 +87,24 @@ def get(
     if raw and target.json:
         raise click.UsageError("give --raw or --json, not both")
 
-    async def act() -> tuple[GetResult, str]:
+    async def execute() -> tuple[GetResult, str]:
         async with open_store(target, machine) as store:
             result = await store.get(key, at_revision, level, max_age)
             return result, "" if result else await key_hint(store, key)
 
-    result, hint = run(act)
+    result, hint = run(execute)
     item: KeyValue | None = result.item
     if target.json:
-        print_json(_get_fields(key, item) | _read_at(result))
+        print_json(_get_fields(key, item) | _position_fields(result))
     elif item is not None:
         print_value(item.value, exact=raw)
     if item is None:
         raise CommandError(Exit.REFUSED, f"there is no key {printable_key(key)}", hint)
 
 
-def _read_at(answer: GetResult | Listed) -> dict[str, int | float]:
-    read_at: dict[str, int | float] = {"slot": answer.slot, "store_revision": answer.revision}
-    return read_at if answer.age is None else {**read_at, "age": round(answer.age, 6)}
+def _position_fields(answer: GetResult | ListingResult) -> dict[str, int | float]:
+    position: dict[str, int | float] = {"slot": answer.slot, "store_revision": answer.revision}
+    return position if answer.age is None else {**position, "age": round(answer.age, 6)}
 
 
 def _get_fields(key: str, item: KeyValue | None) -> dict[str, Any]:
@@ -161,9 +161,9 @@ def list_(
     All commands accept that form.
     """
 
-    async def act() -> Listed:
+    async def execute() -> ListingResult:
         async with open_store(target, machine) as store:
-            listed = await read_listing(
+            listing = await read_listing(
                 store,
                 [prefix],
                 start=start,
@@ -174,32 +174,32 @@ def list_(
                 level=level,
                 max_age=max_age,
             )
-            if not listed.items and (hint := await prefix_hint(store, prefix)):
+            if not listing.items and (hint := await prefix_hint(store, prefix)):
                 warn(hint)
-            return listed
+            return listing
 
     # Read everything before printing, so that a slow consumer does not prolong the read.
-    listed = run(act)
-    for item in listed.items:
-        _print_item(target, item, _read_at(listed))
+    listing = run(execute)
+    for item in listing.items:
+        _print_item(target, item, _position_fields(listing))
         if not stdout_ok():
             return
 
 
 def _print_item(
-    target: Target, item: KeyValue | KeySummary, read_at: Mapping[str, int | float]
+    target: Target, item: KeyValue | KeySummary, position: Mapping[str, int | float]
 ) -> None:
     key = printable_key(item.key)
     if isinstance(item, KeyValue):
         if target.json:
-            print_json({**item_fields(item), **read_at})
+            print_json({**item_fields(item), **position})
         else:
             print_line(f"{key} = {value_text(item.value)}")
     elif target.json:
         revision = item.mod_revision
         size = {"size": item.size, "content_type": item.content_type}
         waiting = {"waiting": True} if item.pending else {}
-        print_json({"key": key, **size, "revision": revision, **waiting, **read_at})
+        print_json({"key": key, **size, "revision": revision, **waiting, **position})
     else:
         print_line(key)
 
@@ -207,7 +207,7 @@ def _print_item(
 @click.command(
     cls=CommandWithExamples,
     examples=[("show every retained change of a key", "paxos config history site-7/cam-3/fps")],
-    any_text=1,
+    free_text_args=1,
 )
 @level_option
 @click.argument("key", callback=key_argument)
@@ -225,23 +225,23 @@ def history(target: Target, *, machine: str, key: str, level: Level, after: int)
     Exits with status 1 if there are none.
     """
 
-    async def act() -> tuple[list[Event], str]:
-        found: list[Event] = []
+    async def execute() -> tuple[list[Event], str]:
+        collected: list[Event] = []
         start: int | None = after
         async with open_store(target, machine) as store:
             while start is not None:
                 page = await store.history(key, start, level=level)
-                found += page.events
+                collected += page.events
                 start = page.next_after
-            return found, "" if found else await key_hint(store, key)
+            return collected, "" if collected else await key_hint(store, key)
 
-    events, hint = run(act)
+    events, hint = run(execute)
     if target.json:
         for event in events:
             print_json(_event_fields(event))
     elif events:
-        rows = [(str(one.revision), one.type, value_text(one.value)) for one in events]
-        print_table(("revision", "change", "value"), rows, printable_key(key), folds="value")
+        rows = [(str(change.revision), change.type, value_text(change.value)) for change in events]
+        print_table(("revision", "change", "value"), rows, printable_key(key), wrap="value")
     if not events:
         raise CommandError(Exit.REFUSED, f"{printable_key(key)} has no retained history", hint)
 
@@ -281,7 +281,7 @@ def history(target: Target, *, machine: str, key: str, level: Level, after: int)
     help="Exit after N changes, not counting those from --present. The changes of one revision "
     "are always printed together, even if that exceeds N.",
 )
-@silence_option
+@idle_timeout_option
 @store_options
 def watch(
     target: Target,
@@ -303,40 +303,42 @@ def watch(
     if present and from_revision is not None:
         raise click.UsageError("give --present or --from-revision, not both")
 
-    async def act() -> None:
+    async def execute() -> None:
         async with open_store(target, machine, silence_s) as store:
             # This read also checks, within the timeout, that a replica is reachable.
             after = (await store.stats()).revision
             if from_revision is not None:
                 after = from_revision - 1
             if present:
-                after = await _show_present(target, store, prefix, exact)
+                after = await _print_existing(target, store, prefix, exact)
             if hint := await prefix_hint(store, prefix):
                 warn(hint)
-            shown = last = 0
+            count = last = 0
             async for batch in store.watch_batches(prefix, after=after, exact=exact):
                 for event in batch.events:
-                    if events is not None and shown >= events and event.revision > last:
+                    if events is not None and count >= events and event.revision > last:
                         return
                     _print_event(target, event)
-                    shown, last = shown + 1, event.revision
+                    count, last = count + 1, event.revision
                 if not stdout_ok():
                     return
-                if events is not None and shown >= events:
+                if events is not None and count >= events:
                     return
 
-    run(act)
+    run(execute)
 
 
-async def _show_present(target: Target, store: EdgeConfigClient, prefix: str, exact: bool) -> int:
+async def _print_existing(target: Target, store: EdgeConfigClient, prefix: str, exact: bool) -> int:
     """Print the last change of each existing key, and return the revision of the read."""
-    listed = await read_listing(store, [prefix])
-    for item in listed.items:
+    listing = await read_listing(store, [prefix])
+    for item in listing.items:
         if not exact or item.key == prefix:
-            made = item.create_revision, item.version, item.time
-            event = Event("put", item.key, item.value, item.content_type, item.mod_revision, *made)
+            metadata = item.create_revision, item.version, item.time
+            event = Event(
+                "put", item.key, item.value, item.content_type, item.mod_revision, *metadata
+            )
             _print_event(target, event)
-    return listed.revision
+    return listing.revision
 
 
 def _print_event(target: Target, event: Event) -> None:
@@ -384,14 +386,14 @@ def export(
     `paxos config import` reads the document back into the same keys, bytes and content types.
     """
 
-    async def act() -> list[KeyValue]:
+    async def execute() -> list[KeyValue]:
         async with open_store(target, machine) as store:
-            listed = await read_listing(store, [prefix], revision=at_revision, level=level)
-            if not listed.items and (hint := await prefix_hint(store, prefix)):
+            listing = await read_listing(store, [prefix], revision=at_revision, level=level)
+            if not listing.items and (hint := await prefix_hint(store, prefix)):
                 warn(hint)
-            return list(listed.items)
+            return list(listing.items)
 
-    document = export_document(run(act))
+    document = export_document(run(execute))
     text = json.dumps(document, ensure_ascii=False, indent=None if target.json else 2) + "\n"
     if output is None:
         print_value(text.encode())

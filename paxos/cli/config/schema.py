@@ -21,13 +21,13 @@ from paxos.fleet.validating_store import SchemaViolation
 from paxos.input.json_document import parse_json
 from statemachines.edge_config.keys import printable_key
 
-WHOLE_NUMBER = """echo '{"type": "integer", "minimum": 1}' | paxos config schema set"""
+INTEGER_EXAMPLE = """echo '{"type": "integer", "minimum": 1}' | paxos config schema set"""
 
 
 @click.group(
     cls=GroupWithExamples,
     examples=[
-        ("require every camera's fps to be a positive integer", f"{WHOLE_NUMBER} '*/*/fps' -"),
+        ("require every camera's fps to be a positive integer", f"{INTEGER_EXAMPLE} '*/*/fps' -"),
         ("list the prefixes that have a schema", "paxos config schema show"),
     ],
 )
@@ -50,10 +50,10 @@ async def _schemas(target: Target, machine: str) -> AsyncIterator[Schemas]:
     "set",
     cls=CommandWithExamples,
     examples=[
-        ("read the schema from standard input", f"{WHOLE_NUMBER} '*/*/fps' -"),
+        ("read the schema from standard input", f"{INTEGER_EXAMPLE} '*/*/fps' -"),
         (
             "preview which values would violate the schema",
-            f"{WHOLE_NUMBER} site-7/cam-3/fps - --dry-run",
+            f"{INTEGER_EXAMPLE} site-7/cam-3/fps - --dry-run",
         ),
     ],
 )
@@ -74,23 +74,23 @@ def set_(target: Target, *, machine: str, prefix: str, file: BinaryIO, dry_run: 
     """
     document = read_document(file, parse_json)
 
-    async def act() -> tuple[int | None, Sequence[SchemaViolation]]:
+    async def execute() -> tuple[int | None, Sequence[SchemaViolation]]:
         async with _schemas(target, machine) as schemas:
             if dry_run:
-                return None, await schemas.try_out(prefix, document)
-            done = await schemas.set(prefix, document)
-            return done.revision, done.misfits
+                return None, await schemas.dry_run(prefix, document)
+            result = await schemas.set(prefix, document)
+            return result.revision, result.violations
 
-    revision, misfits = run(act)
-    _report_violations(target, misfits)
+    revision, violations = run(execute)
+    _report_violations(target, violations)
     if target.json:
         outcome = "dry_run" if revision is None else "done"
-        print_json({"outcome": outcome, "revision": revision, "misfits": len(misfits)})
+        print_json({"outcome": outcome, "revision": revision, "misfits": len(violations)})
     elif revision is None:
-        print_line(f"values that would violate the schema: {len(misfits)}; nothing was changed")
+        print_line(f"values that would violate the schema: {len(violations)}; nothing was changed")
     else:
-        there = f"; existing values that violate it: {len(misfits)}" if misfits else ""
-        print_line(f"set the schema of {prefix} (revision {revision}){there}")
+        suffix = f"; existing values that violate it: {len(violations)}" if violations else ""
+        print_line(f"set the schema of {prefix} (revision {revision}){suffix}")
 
 
 @schema.command(
@@ -117,11 +117,11 @@ def show(target: Target, *, machine: str, prefix: str | None, misfits: bool) -> 
         _list(target, machine)
         return
 
-    async def act() -> tuple[object, Sequence[SchemaViolation]]:
+    async def execute() -> tuple[object, Sequence[SchemaViolation]]:
         async with _schemas(target, machine) as schemas:
-            return await schemas.get(prefix), await schemas.misfits(prefix) if misfits else ()
+            return await schemas.get(prefix), await schemas.violations(prefix) if misfits else ()
 
-    document, found = run(act)
+    document, violations = run(execute)
     if document is None:
         raise CommandError(
             Exit.REFUSED,
@@ -129,10 +129,10 @@ def show(target: Target, *, machine: str, prefix: str | None, misfits: bool) -> 
             "`paxos config schema show` lists the prefixes that have one.",
         )
     if misfits:
-        _report_violations(target, found)
-        if found:
+        _report_violations(target, violations)
+        if violations:
             raise CommandError(
-                Exit.REFUSED, f"values that violate the schema of {prefix}: {len(found)}"
+                Exit.REFUSED, f"values that violate the schema of {prefix}: {len(violations)}"
             )
     elif target.json:
         print_json({"prefix": prefix, "schema": document})
@@ -141,11 +141,11 @@ def show(target: Target, *, machine: str, prefix: str | None, misfits: bool) -> 
 
 
 def _list(target: Target, machine: str) -> None:
-    async def act() -> Sequence[str]:
+    async def execute() -> Sequence[str]:
         async with _schemas(target, machine) as schemas:
             return await schemas.list()
 
-    for each in run(act):
+    for each in run(execute):
         if target.json:
             print_json({"prefix": each})
         else:
@@ -164,11 +164,11 @@ def remove(target: Target, *, machine: str, prefix: str) -> None:
     Exits with status 1 if PREFIX has no schema.
     """
 
-    async def act() -> bool:
+    async def execute() -> bool:
         async with _schemas(target, machine) as schemas:
             return await schemas.remove(prefix)
 
-    removed = run(act)
+    removed = run(execute)
     if target.json:
         print_json({"outcome": "done" if removed else "absent"})
     if not removed:
@@ -177,12 +177,12 @@ def remove(target: Target, *, machine: str, prefix: str) -> None:
         print_line(f"removed the schema of {prefix}")
 
 
-def _report_violations(target: Target, misfits: Sequence[SchemaViolation]) -> None:
-    for misfit in misfits:
+def _report_violations(target: Target, violations: Sequence[SchemaViolation]) -> None:
+    for violation in violations:
         if target.json:
-            faults = [{"place": fault.place, "text": fault.text} for fault in misfit.faults]
+            faults = [{"place": fault.place, "text": fault.text} for fault in violation.faults]
             print_json(
-                {"key": printable_key(misfit.key), "prefix": misfit.prefix, "faults": faults}
+                {"key": printable_key(violation.key), "prefix": violation.prefix, "faults": faults}
             )
         else:
-            warn(str(misfit))
+            warn(str(violation))

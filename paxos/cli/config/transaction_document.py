@@ -27,7 +27,7 @@ from statemachines.edge_config.format import BYTES, JSON, TEXT
 from statemachines.edge_config.keys import parse_key
 
 SECTIONS = ("if", "then", "else")
-NUMBERS = ("revision", "created", "version")
+NUMERIC_FIELDS = ("revision", "created", "version")
 T = TypeVar("T")
 
 
@@ -56,28 +56,28 @@ def parse_transaction(text: str | bytes) -> Transaction:
         if section not in SECTIONS:
             raise RequestInvalid(f'unknown member {section!r}: expected "if", "then" or "else"')
     return Transaction(
-        _each(text, document, "if", _condition),
-        _each(text, document, "then", _operation),
-        _each(text, document, "else", _operation),
+        _parse_section(text, document, "if", _condition),
+        _parse_section(text, document, "then", _operation),
+        _parse_section(text, document, "else", _operation),
     )
 
 
-def _each(
+def _parse_section(
     text: str, document: dict[str, Any], section: str, read: Callable[[dict[str, Any]], T]
 ) -> list[T]:
     entries = document.get(section, [])
     if not isinstance(entries, list):
         raise RequestInvalid(f'"{section}" is not a list')
-    found = []
+    items = []
     for number, entry in enumerate(entries, 1):
         try:
             if not isinstance(entry, dict):
                 raise RequestInvalid("not an object")
-            found.append(read(dict(entry)))
+            items.append(read(dict(entry)))
         except RequestInvalid as error:
             line = line_of(text, (section, number - 1))
             raise RequestInvalid(f'line {line}: "{section}" entry {number}: {error}') from None
-    return found
+    return items
 
 
 def _condition(entry: dict[str, Any]) -> Condition:
@@ -97,7 +97,7 @@ def _condition(entry: dict[str, Any]) -> Condition:
         return Condition(key, "value", comparison, _value({field: operand}))
     if field == "json":
         return Condition(key, "value", comparison, json_value(operand))
-    if field not in NUMBERS:
+    if field not in NUMERIC_FIELDS:
         raise RequestInvalid(f"unknown field {field!r}")
     try:
         return Condition(key, field, comparison, parse_count(operand))
@@ -120,8 +120,8 @@ def _operation(entry: dict[str, Any]) -> Operation:
 def _put(key: str, entry: dict[str, Any]) -> Put:
     if entry.keys() == {"json"}:
         return Put(key, json_value(entry["json"]), JSON)
-    usual = BYTES if "value_base64" in entry else TEXT
-    content_type = _text(entry, "content_type") if "content_type" in entry else usual
+    default_type = BYTES if "value_base64" in entry else TEXT
+    content_type = _text(entry, "content_type") if "content_type" in entry else default_type
     return Put(key, _value(entry), content_type)
 
 

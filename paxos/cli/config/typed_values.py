@@ -21,13 +21,13 @@ from statemachines.edge_config.client import (
 from statemachines.edge_config.format import JSON
 from statemachines.edge_config.keys import printable_key
 
-SHOWN_MAX = 80
+EXCERPT_MAX = 80
 """Maximum number of characters of a value to quote in a message."""
 
 
-def is_as_typed(item: KeyValue, typed: bytes) -> bool:
+def matches_input(item: KeyValue, expected: bytes) -> bool:
     """Whether the user's input equals the item's value, byte for byte or as equivalent JSON."""
-    if item.value == typed:
+    if item.value == expected:
         return True
     if item.content_type != JSON:
         return False
@@ -35,30 +35,32 @@ def is_as_typed(item: KeyValue, typed: bytes) -> bool:
         stored = parse_json(item.value)
     except InputInvalid:
         return False  # another client stored invalid JSON under the JSON content type
-    if isinstance(stored, str) and stored.encode("utf-8", "surrogatepass") == typed:
+    if isinstance(stored, str) and stored.encode("utf-8", "surrogatepass") == expected:
         return True
     try:
-        return json_text(parse_json(typed)) == json_text(stored)
+        return json_text(parse_json(expected)) == json_text(stored)
     except InputInvalid:
         return False
 
 
-def shown(value: bytes) -> str:
-    """Format a value for a message, truncated to ``SHOWN_MAX`` characters."""
+def excerpt(value: bytes) -> str:
+    """Format a value for a message, truncated to ``EXCERPT_MAX`` characters."""
     text = value_text(value)
-    return text if len(text) <= SHOWN_MAX else f"{text[:SHOWN_MAX]}... ({len(value)} bytes)"
+    return text if len(text) <= EXCERPT_MAX else f"{text[:EXCERPT_MAX]}... ({len(value)} bytes)"
 
 
-def difference(key: str, item: KeyValue | None, typed: bytes | None) -> str:
+def describe_mismatch(key: str, item: KeyValue | None, expected: bytes | None) -> str:
     """Describe a key's current state, and the expected value if one was given."""
     if item is None:
         return f"{key} is absent"
-    if typed is None:
+    if expected is None:
         return f"{key} is at revision {item.mod_revision}"
-    return f"{key} is {shown(item.value)} at revision {item.mod_revision}, not {shown(typed)}"
+    return (
+        f"{key} is {excerpt(item.value)} at revision {item.mod_revision}, not {excerpt(expected)}"
+    )
 
 
-async def other_spellings(
+async def encoding_hints(
     store: EdgeConfigClient, conditions: Iterable[Condition], result: TransactionResult
 ) -> list[str]:
     """Return a hint for each value condition that failed only because of its JSON encoding.
@@ -69,14 +71,14 @@ async def other_spellings(
         result: The transaction's result.
     """
     before = result.revision - any(each is True for each in result.results)
-    told = []
+    hints = []
     for key, field, comparison, operand in map(astuple, conditions):
         if field == "value" and comparison == "==" and isinstance(operand, bytes):
             item = (await store.get(key, before)).item
-            if item is not None and item.value != operand and is_as_typed(item, operand):
+            if item is not None and item.value != operand and matches_input(item, operand):
                 name = printable_key(key)
-                told.append(
-                    f"{name} is {shown(item.value)}, not {shown(operand)}: write"
+                hints.append(
+                    f"{name} is {excerpt(item.value)}, not {excerpt(operand)}: write"
                     f' {{"key": {json_text(name)}, "json": {item.value.decode()}}} to compare it'
                 )
-    return told
+    return hints

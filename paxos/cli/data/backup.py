@@ -11,7 +11,7 @@ from typing import Any
 import click
 
 from paxos.cli.admin_common import operate, operator_errors
-from paxos.cli.data.bootstrap_options import Wanted, new_cluster_options, print_new_cluster
+from paxos.cli.data.bootstrap_options import ClusterSpec, new_cluster_options, print_new_cluster
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import (
@@ -30,7 +30,7 @@ from paxos.core.snapshot import SESSIONS, Snapshot
 from paxos.core.versions import VERSIONS
 from paxos.input.text import read_text
 from paxos.operations.backups import (
-    BackupHead,
+    BackupHeader,
     BackupInvalid,
     backup_fields,
     open_backup,
@@ -60,7 +60,7 @@ VERIFY_EXAMPLE = "paxos backup --verify monday.backup"
     "--node", type=click.IntRange(min=1), metavar="N", help="Take the backup from this node."
 )
 @unresolved_options(OPERATOR_TIMEOUT_S)
-def backup(asked: UnresolvedOptions, *, file: Path, verify: bool, node: int | None) -> None:
+def backup(options: UnresolvedOptions, *, file: Path, verify: bool, node: int | None) -> None:
     """Back up the replicated state to a file.
 
     The cluster keeps serving during the backup. FILE contains the state at one slot, including
@@ -71,38 +71,42 @@ def backup(asked: UnresolvedOptions, *, file: Path, verify: bool, node: int | No
     --verify needs no cluster. It exits with status 5 if FILE is corrupt or truncated.
     """
     if verify:
-        _verify(file, asked.json)
+        _verify(file, options.json)
         return
-    target = asked.target()
+    target = options.target()
     text = None if target.file is None else read_text(target.file.path)
 
-    async def work(cluster: LiveCluster) -> BackupHead:
-        with bar("backing up", asked.json) as progress, damaged(file):
+    async def work(cluster: LiveCluster) -> BackupHeader:
+        with show_progress("backing up", options.json) as progress, corruption_errors(file):
             return await take_backup(
                 cluster, file, node=node, cluster_file=text, version=version(), progress=progress
             )
 
-    _report(file, operate(target, work), asked.json, "backed up")
+    _report(file, operate(target, work), options.json, "backed up")
 
 
 def _verify(file: Path, as_json: bool) -> None:
-    with bar("verifying", as_json) as progress, damaged(file), operator_errors():
-        found, _ = verify_backup(file, progress)
-    _report(file, found.head, as_json, "sound")
+    with (
+        show_progress("verifying", as_json) as progress,
+        corruption_errors(file),
+        operator_errors(),
+    ):
+        verified, _ = verify_backup(file, progress)
+    _report(file, verified.head, as_json, "sound")
 
 
-def _report(file: Path, head: BackupHead, as_json: bool, what: str) -> None:
+def _report(file: Path, head: BackupHeader, as_json: bool, outcome: str) -> None:
     if as_json:
         print_json({"file": str(file), **backup_fields(head)})
         return
     print_line(
-        f"{file}: {what}: cluster {head.cluster_id} through slot {head.through},"
+        f"{file}: {outcome}: cluster {head.cluster_id} through slot {head.through},"
         f" {bytes_text(head.size)}, from node {head.node}"
     )
 
 
 @contextmanager
-def damaged(file: Path) -> Iterator[None]:
+def corruption_errors(file: Path) -> Iterator[None]:
     """Translate the errors for a corrupt backup.
 
     Raises:
@@ -111,25 +115,25 @@ def damaged(file: Path) -> Iterator[None]:
     try:
         yield
     except BackupInvalid as error:
-        raise CommandError(Exit.DAMAGED, str(error), "Use another backup.") from error
+        raise CommandError(Exit.CORRUPT, str(error), "Use another backup.") from error
     except SnapshotInvalid as error:
-        raise CommandError(Exit.DAMAGED, f"{file}: {error}", "Use another backup.") from error
+        raise CommandError(Exit.CORRUPT, f"{file}: {error}", "Use another backup.") from error
 
 
 @contextmanager
-def bar(label: str, as_json: bool) -> Iterator[Callable[[int, int], None]]:
+def show_progress(label: str, as_json: bool) -> Iterator[Callable[[int, int], None]]:
     """Show a progress bar on standard error if it is a terminal and ``as_json`` is false."""
     if as_json or not sys.stderr.isatty():
         yield lambda _done, _total: None
         return
-    with click.progressbar(length=1, label=label, file=sys.stderr) as drawn:
-        shown: Any = drawn
+    with click.progressbar(length=1, label=label, file=sys.stderr) as click_bar:
+        progress_bar: Any = click_bar
 
-        def move(done: int, total: int) -> None:
-            shown.length = total
-            shown.update(done - shown.pos)
+        def update(done: int, total: int) -> None:
+            progress_bar.length = total
+            progress_bar.update(done - progress_bar.pos)
 
-        yield move
+        yield update
 
 
 @click.command(
@@ -154,7 +158,7 @@ def bar(label: str, as_json: bool) -> Iterator[Callable[[int, int], None]]:
     help="Take state machines and limits from this cluster.toml instead of the one in the backup.",
 )
 @json_option
-def restore(wanted: Wanted, *, file: Path, like: Path | None, as_json: bool) -> None:
+def restore(spec: ClusterSpec, *, file: Path, like: Path | None, as_json: bool) -> None:
     """Bootstrap a new cluster from a backup.
 
     Creates the cluster in DIR from the backup FILE. The new cluster has its own ID and data
@@ -166,24 +170,24 @@ def restore(wanted: Wanted, *, file: Path, like: Path | None, as_json: bool) -> 
     """
     from paxos import cluster as cluster_file
 
-    with damaged(file), operator_errors():
-        found, _ = verify_backup(file)
+    with corruption_errors(file), operator_errors():
+        verified, _ = verify_backup(file)
         text = open_backup(file).head.cluster_file
         if like is not None:
-            model = read_cluster(like)
+            template = read_cluster(like)
         elif text is not None:
-            model = cluster_file.parse(text, file)
+            template = cluster_file.parse(text, file)
         else:
-            model = _default_model(file, found.snapshot, wanted)
-        with bar("restoring", as_json) as progress:
-            made = wanted.create(found.snapshot, wanted.with_machines(model), progress)
-    print_new_cluster(made, found.head.through, as_json)
+            template = _default_template(file, verified.snapshot, spec)
+        with show_progress("restoring", as_json) as progress:
+            new_cluster = spec.create(verified.snapshot, spec.with_machines(template), progress)
+    print_new_cluster(new_cluster, verified.head.through, as_json)
 
 
-def _default_model(file: Path, state: Snapshot, wanted: Wanted) -> ClusterFile:
+def _default_template(file: Path, state: Snapshot, spec: ClusterSpec) -> ClusterFile:
     """Return default settings for a backup without a cluster file, if its classes are given."""
     names = {part.section for part in state.parts()} - {SESSIONS, ACCESS, VERSIONS}
-    if not wanted.machines or not names <= wanted.machines.keys():
+    if not spec.machines or not names <= spec.machines.keys():
         options = (
             f"--machine {n}={DEFAULT_MACHINES.get(n, 'MODULE:CLASS')}" for n in sorted(names)
         )
@@ -193,4 +197,4 @@ def _default_model(file: Path, state: Snapshot, wanted: Wanted) -> ClusterFile:
             "Give --like FILE, a cluster.toml with the same state machines. Or, for default"
             f" settings without TLS, name every state machine: {' '.join(options)}",
         )
-    return ClusterFile(file, "", (NodeEntry(1, wanted.urls[0], "", 0),), {})
+    return ClusterFile(file, "", (NodeEntry(1, spec.urls[0], "", 0),), {})

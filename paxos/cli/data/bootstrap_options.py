@@ -13,7 +13,7 @@ import click
 
 from paxos.cli.hosts import hosts_option
 from paxos.cli.options import base_port_option, machines_option
-from paxos.cli.output import print_json, print_line, serve_line
+from paxos.cli.output import print_json, print_line, serve_command_line
 
 if TYPE_CHECKING:
     from paxos.cluster import ClusterFile, StorageKind
@@ -26,7 +26,7 @@ REPLICAS_MAX = 9
 
 
 @dataclass(frozen=True, slots=True)
-class Wanted:
+class ClusterSpec:
     """The options that describe the new cluster.
 
     Attributes:
@@ -45,32 +45,32 @@ class Wanted:
     by_host: bool = False
     machines: Mapping[str, str] = field(default_factory=dict)
 
-    def with_machines(self, like: ClusterFile) -> ClusterFile:
+    def with_machines(self, template: ClusterFile) -> ClusterFile:
         """Return the old cluster file, with the classes that ``--machine`` names."""
-        return replace(like, machines={**like.machines, **self.machines})
+        return replace(template, machines={**template.machines, **self.machines})
 
-    def founding(self, like: ClusterFile) -> BootstrapPlan:
-        """Return a ``BootstrapPlan`` with the settings of the cluster file ``like``."""
+    def bootstrap_plan(self, template: ClusterFile) -> BootstrapPlan:
+        """Return a ``BootstrapPlan`` with the settings of the cluster file ``template``."""
         from paxos.operations.bootstrap import BootstrapPlan
-        from transports.tls_only import encrypted
+        from transports.tls_only import to_tls_url
 
-        scheme = "ws" if urlsplit(like.entries[-1].url).scheme in ("ws", "wss") else "tcp"
+        scheme = "ws" if urlsplit(template.entries[-1].url).scheme in ("ws", "wss") else "tcp"
         urls = tuple(scheme + url if url.startswith("://") else url for url in self.urls)
-        if like.tls is not None:
-            urls = tuple(encrypted(url) for url in urls)
+        if template.tls is not None:
+            urls = tuple(to_tls_url(url) for url in urls)
         storage: StorageKind = (
-            "sqlite" if (self.storage or like.storage) == "sqlite" else "segments"
+            "sqlite" if (self.storage or template.storage) == "sqlite" else "segments"
         )
-        return BootstrapPlan(self.directory, urls, like, storage, http=self.http)
+        return BootstrapPlan(self.directory, urls, template, storage, http=self.http)
 
-    def create(self, state: Snapshot, like: ClusterFile, progress: Progress) -> NewCluster:
+    def create(self, state: Snapshot, template: ClusterFile, progress: Progress) -> NewCluster:
         """Bootstrap the cluster. It raises the errors of ``bootstrap_from``."""
         from paxos.operations.bootstrap import bootstrap_from
-        from paxos.operations.host_bundles import part_by_machine
+        from paxos.operations.host_bundles import split_by_host
 
-        plan = self.founding(like)
-        made = bootstrap_from(state, plan, progress)
-        return NewCluster(made, plan.rights, part_by_machine(made) if self.by_host else {})
+        plan = self.bootstrap_plan(template)
+        file = bootstrap_from(state, plan, progress)
+        return NewCluster(file, plan.acl, split_by_host(file) if self.by_host else {})
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,12 +78,12 @@ class NewCluster:
     """A cluster that was just created, its restored ACL, and each node's directory for its host."""
 
     file: ClusterFile
-    rights: AccessControlList
+    acl: AccessControlList
     bundles: Mapping[NodeId, Path]
 
 
 def new_cluster_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add ``DIR`` and the options for the new nodes, passed to the command as one ``Wanted``."""
+    """Add ``DIR`` and the options for the new nodes, which the command gets as ``ClusterSpec``."""
 
     @click.argument("directory", metavar="DIR", type=click.Path(path_type=Path))
     @click.option(
@@ -122,7 +122,7 @@ def new_cluster_options(command: Callable[..., Any]) -> Callable[..., Any]:
         "instance. Repeatable."
     )
     @wraps(command)
-    def with_wanted(
+    def with_spec(
         *args: Any,
         directory: Path,
         replicas: int | None,
@@ -135,52 +135,52 @@ def new_cluster_options(command: Callable[..., Any]) -> Callable[..., Any]:
         machines: dict[str, str],
         **kwargs: Any,
     ) -> Any:
-        from paxos.operations.bootstrap import urls_from
+        from paxos.operations.bootstrap import loopback_urls
 
         if sum(map(bool, (replicas, hosts, urls))) != 1:
             raise click.UsageError("give --replicas N, or one --url or --host for each node")
         scheme = transport or ""
-        given = urls or tuple(f"{scheme}://{host}:{base_port}" for host in hosts)
-        given = given or tuple(urls_from(scheme, base_port, replicas or 0))
-        wanted = Wanted(directory, given, storage, http, bool(hosts), machines)
-        return command(wanted, *args, **kwargs)
+        node_urls = urls or tuple(f"{scheme}://{host}:{base_port}" for host in hosts)
+        node_urls = node_urls or tuple(loopback_urls(scheme, base_port, replicas or 0))
+        spec = ClusterSpec(directory, node_urls, storage, http, bool(hosts), machines)
+        return command(spec, *args, **kwargs)
 
-    return with_wanted
+    return with_spec
 
 
-def print_new_cluster(new: NewCluster, through: int, as_json: bool) -> None:
+def print_new_cluster(cluster: NewCluster, through: int, as_json: bool) -> None:
     """Print the new cluster, the commands that start its nodes, and the restored grants."""
-    made, rights = new.file, new.rights
+    file, acl = cluster.file, cluster.acl
     if as_json:
         nodes = [
             {"node": entry.id, "url": entry.url, "data": entry.data}
-            | ({"machine": str(new.bundles[entry.id])} if new.bundles else {})
-            for entry in made.nodes
+            | ({"machine": str(cluster.bundles[entry.id])} if cluster.bundles else {})
+            for entry in file.nodes
         ]
-        fields = {"cluster_id": made.cluster, "config": str(made.path), "through": through}
-        kept = [str(each) for each in sorted(rights.grants)] if made.tls is not None else []
-        print_json(fields | {"nodes": nodes} | ({"rights": kept} if rights.grants else {}))
+        fields = {"cluster_id": file.cluster, "config": str(file.path), "through": through}
+        grants = [str(each) for each in sorted(acl.grants)] if file.tls is not None else []
+        print_json(fields | {"nodes": nodes} | ({"rights": grants} if acl.grants else {}))
         return
-    print_line(f"created cluster {made.cluster} in {made.path}; it continues after slot {through}")
-    for entry in made.nodes:
-        start = serve_line(made.path, entry.id)
-        if new.bundles:
+    print_line(f"created cluster {file.cluster} in {file.path}; it continues after slot {through}")
+    for entry in file.nodes:
+        start = serve_command_line(file.path, entry.id)
+        if cluster.bundles:
             start = (
-                f"{new.bundles[entry.id]}: move it to {urlsplit(entry.url).hostname}; in it:"
-                f" {serve_line('cluster.toml', entry.id)}"
+                f"{cluster.bundles[entry.id]}: move it to {urlsplit(entry.url).hostname}; in it:"
+                f" {serve_command_line('cluster.toml', entry.id)}"
             )
-        http = f", monitoring at http://{made.http(entry.id)}" if made.http(entry.id) else ""
+        http = f", monitoring at http://{file.http(entry.id)}" if file.http(entry.id) else ""
         print_line(f"  {start}    # {entry.url}{http}")
-    if len(made.nodes) == 1 and not new.bundles:
+    if len(file.nodes) == 1 and not cluster.bundles:
         print_line(
-            f"  with a peer list, make {made.path.parent} the data directory of"
-            f" {made.nodes[0].url}, empty those of the other nodes, and start all"
+            f"  with a peer list, make {file.path.parent} the data directory of"
+            f" {file.nodes[0].url}, empty those of the other nodes, and start all"
         )
-    if rights.grants and made.tls is None:
+    if acl.grants and file.tls is None:
         print_line(
             "  the ACL was not restored: this cluster has no TLS, so every client has full access"
         )
-    elif rights.grants:
+    elif acl.grants:
         print_line("  restored these grants (`paxos access list`):")
-        for grant in sorted(rights.grants):
+        for grant in sorted(acl.grants):
             print_line(f"    {grant}")

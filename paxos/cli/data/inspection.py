@@ -20,7 +20,7 @@ from paxos.storage.base import SLOT_UNBOUNDED, Damage, DataDamaged, StorageError
 from paxos.storage.inspection import Inspection
 from paxos.storage.inspection import inspect as inspect_directory
 
-KEEP = "Keep the directory: the other replicas hold the data."
+KEEP_HINT = "Keep the directory: the other replicas hold the data."
 REPAIR_HINT = (
     "Start the node: it repairs the affected slots from its peers, and resumes voting on them "
     "when that is safe. If the corruption recurs, replace the disk."
@@ -77,49 +77,49 @@ def inspect(
         check_replay(directory, cluster_file, machines, as_json)
         return
     try:
-        found = inspect_directory(directory)
+        report = inspect_directory(directory)
     except DataDamaged as error:
-        raise CommandError(Exit.DAMAGED, str(error), KEEP) from error
+        raise CommandError(Exit.CORRUPT, str(error), KEEP_HINT) from error
     except (StorageError, OSError) as error:
         raise CommandError(Exit.USAGE, str(error)) from error
     if as_json:
-        print_json(inspection_document(directory, found))
+        print_json(inspection_document(directory, report))
     else:
-        _print_for_people(directory, found)
-    if found.damage is not None:
+        _print_text(directory, report)
+    if report.damage is not None:
         hint = REPAIR_HINT
-        if found.damage.hides_promise:
-            hint = replace_hint(found.identity.node)
-        if found.in_use_by is not None:
+        if report.damage.hides_promise:
+            hint = replace_hint(report.identity.node)
+        if report.in_use_by is not None:
             hint = (
-                f"Process {found.in_use_by} is using the directory. Stop that node and inspect it "
+                f"Process {report.in_use_by} is using the directory. Stop that node and inspect it "
                 "again."
             )
-        raise CommandError(Exit.DAMAGED, f"{directory}: the log is corrupt", hint)
+        raise CommandError(Exit.CORRUPT, f"{directory}: the log is corrupt", hint)
 
 
-def inspection_document(directory: Path, found: Inspection) -> dict[str, Any]:
+def inspection_document(directory: Path, report: Inspection) -> dict[str, Any]:
     """Return the result as the stable ``--json`` fields."""
     return {
         "data_dir": str(directory),
-        "sound": found.sound,
-        "storage": found.storage,
-        "cluster_id": found.identity.cluster,
-        "node": found.identity.node,
-        "incarnation": found.identity.incarnation,
-        "batches": found.batches,
-        "records": found.records,
-        "slots": None if found.slots is None else list(found.slots),
-        "decided": found.decided,
-        "decided_through": found.decided_through,
-        "promised": str(found.promised),
-        "issued": str(found.issued),
-        "disk_bytes": found.disk_bytes,
-        "in_use_by": found.in_use_by,
-        "snapshot": None if found.snapshot is None else name_fields(found.snapshot),
-        "snapshots": [name_fields(name) for name in found.snapshots],
-        "compacted_through": found.compacted_through,
-        "oldest_segment": found.oldest_segment,
+        "sound": report.is_intact,
+        "storage": report.storage,
+        "cluster_id": report.identity.cluster,
+        "node": report.identity.node,
+        "incarnation": report.identity.incarnation,
+        "batches": report.batches,
+        "records": report.records,
+        "slots": None if report.slots is None else list(report.slots),
+        "decided": report.decided,
+        "decided_through": report.decided_through,
+        "promised": str(report.promised),
+        "issued": str(report.issued),
+        "disk_bytes": report.disk_bytes,
+        "in_use_by": report.in_use_by,
+        "snapshot": None if report.snapshot is None else name_fields(report.snapshot),
+        "snapshots": [name_fields(name) for name in report.snapshots],
+        "compacted_through": report.compacted_through,
+        "oldest_segment": report.oldest_segment,
         "segments": [
             {
                 "name": segment.name,
@@ -128,10 +128,10 @@ def inspection_document(directory: Path, found: Inspection) -> dict[str, Any]:
                 "first_sequence": segment.first_sequence,
                 "last_sequence": segment.last_sequence,
             }
-            for segment in found.segments
+            for segment in report.segments
         ],
-        "torn": list(found.torn),
-        "damage": None if found.damage is None else _damage_fields(found.damage),
+        "torn": list(report.torn),
+        "damage": None if report.damage is None else _corruption_fields(report.damage),
     }
 
 
@@ -140,7 +140,7 @@ def name_fields(name: SnapshotName) -> dict[str, Any]:
     return {"through": name.through, "size": name.size, "digest": name.digest.hex()}
 
 
-def _damage_fields(damage: Damage) -> dict[str, Any]:
+def _corruption_fields(damage: Damage) -> dict[str, Any]:
     return {
         "unknown": [
             [first, None if last == SLOT_UNBOUNDED else last] for first, last in damage.unknown
@@ -150,37 +150,41 @@ def _damage_fields(damage: Damage) -> dict[str, Any]:
     }
 
 
-def _print_for_people(directory: Path, found: Inspection) -> None:
-    identity = found.identity
+def _print_text(directory: Path, report: Inspection) -> None:
+    identity = report.identity
     print_line(f"{directory}: node {identity.node} of cluster {identity.cluster}")
-    slots = "none" if found.slots is None else f"{found.slots[0]} to {found.slots[1]}"
-    print_line(f"  slots      {slots}; decided without a gap through {found.decided_through}")
-    if found.snapshot is not None:
-        size = bytes_text(found.snapshot.size)
-        print_line(f"  snapshot   through slot {found.snapshot.through}, {size}")
-    if found.compacted_through:
-        print_line(f"  compacted  through slot {found.compacted_through}")
-    print_line(f"  ballots    promised {found.promised}, issued {found.issued}")
-    records = ", ".join(f"{count} {kind}" for kind, count in found.records.items()) or "none"
-    print_line(f"  records    {records}, in {found.batches} batches")
-    print_line(f"  on disk    {bytes_text(found.disk_bytes)} ({found.storage})")
-    if found.in_use_by is not None:
-        print_line(f"  in use     by process {found.in_use_by}")
-    if found.segments:
+    slots = "none" if report.slots is None else f"{report.slots[0]} to {report.slots[1]}"
+    print_line(f"  slots      {slots}; decided without a gap through {report.decided_through}")
+    if report.snapshot is not None:
+        size = bytes_text(report.snapshot.size)
+        print_line(f"  snapshot   through slot {report.snapshot.through}, {size}")
+    if report.compacted_through:
+        print_line(f"  compacted  through slot {report.compacted_through}")
+    print_line(f"  ballots    promised {report.promised}, issued {report.issued}")
+    records = ", ".join(f"{count} {kind}" for kind, count in report.records.items()) or "none"
+    print_line(f"  records    {records}, in {report.batches} batches")
+    print_line(f"  on disk    {bytes_text(report.disk_bytes)} ({report.storage})")
+    if report.in_use_by is not None:
+        print_line(f"  in use     by process {report.in_use_by}")
+    if report.segments:
         rows = [
-            (f"  {one.name}", bytes_text(one.bytes), f"{one.first_sequence}-{one.last_sequence}")
-            for one in found.segments
+            (
+                f"  {segment.name}",
+                bytes_text(segment.bytes),
+                f"{segment.first_sequence}-{segment.last_sequence}",
+            )
+            for segment in report.segments
         ]
         print_table(("  segment", "size", "batches"), rows)
-    for line in found.torn:
+    for line in report.torn:
         print_line(f"  unfinished {line}")
-    if found.damage is None:
+    if report.damage is None:
         print_line("sound: no durable write is lost")
         return
-    for first, last in found.damage.unknown:
+    for first, last in report.damage.unknown:
         end = "on" if last == SLOT_UNBOUNDED else f"to {last}"
         print_line(f"  in doubt   slots {first} {end}")
-    if found.damage.hides_promise:
+    if report.damage.hides_promise:
         print_line("  in doubt   its promises: this node must never vote again")
-    for line in found.damage.findings:
+    for line in report.damage.findings:
         print_line(f"  damage     {line}")

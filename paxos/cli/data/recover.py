@@ -16,11 +16,11 @@ from typing import Any
 import click
 
 from paxos.cli.admin_common import operator_errors
-from paxos.cli.data.backup import bar
-from paxos.cli.data.bootstrap_options import Wanted, new_cluster_options, print_new_cluster
+from paxos.cli.data.backup import show_progress
+from paxos.cli.data.bootstrap_options import ClusterSpec, new_cluster_options, print_new_cluster
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
-from paxos.cli.options import ENVIRONMENT, config_option, json_option, read_cluster
+from paxos.cli.options import CONFIG_ENV_VAR, config_option, json_option, read_cluster
 from paxos.cli.output import print_json, print_line
 from paxos.cli.standard_streams import stdout_ok
 from paxos.cluster import FILE_NAME, ClusterFile
@@ -28,12 +28,12 @@ from paxos.cluster.machines import load_machines
 from paxos.codec.snapshot import SnapshotInvalid
 from paxos.operations.disaster_recovery import (
     RecoveredState,
-    read_survivors,
-    recovered_state,
-    sum_up,
+    build_snapshot,
+    merge_sources,
+    read_sources,
 )
 from paxos.storage.base import DataDamaged
-from paxos.storage.snapshots import SnapshotSpoilt
+from paxos.storage.snapshots import SnapshotCorrupt
 
 EXAMPLES = [
     (
@@ -64,7 +64,7 @@ EXAMPLES = [
 )
 @json_option
 def recover(
-    wanted: Wanted,
+    spec: ClusterSpec,
     *,
     directories: tuple[Path, ...],
     config_file: Path | None,
@@ -81,28 +81,28 @@ def recover(
     may be missing, then asks for the old cluster's ID as confirmation. It does not modify the old
     directories. The new cluster has a new ID, so an old node that comes back cannot join it.
     """
-    file = wanted.with_machines(read_cluster(config_file or _find_cluster_file(directories)))
-    with operator_errors(), _damaged():
+    file = spec.with_machines(read_cluster(config_file or _find_cluster_file(directories)))
+    with operator_errors(), _corruption_errors():
         load_machines(file.machines)  # fail before the prompt
-        logs = [log for directory in directories for log in _logs_in(directory)]
-        remains = sum_up(file, read_survivors(file, logs))
-    print_recovered_state(file, remains, as_json)
-    if remains.has_quorum:
+        logs = [log for directory in directories for log in _find_logs(directory)]
+        recovered = merge_sources(file, read_sources(file, logs))
+    print_recovered_state(file, recovered, as_json)
+    if recovered.has_quorum:
         raise CommandError(
             Exit.REFUSED,
             "refused: a quorum of the cluster survives, so it can continue without data loss",
             "Start these nodes, then replace the lost ones with `paxos member replace`.",
         )
     _confirm(file, confirmed)
-    with operator_errors(), _damaged(), bar("recovering", as_json) as progress:
-        state = recovered_state(file, remains)
-        made = wanted.create(state, file, progress)
-    print_new_cluster(made, remains.through, as_json)
+    with operator_errors(), _corruption_errors(), show_progress("recovering", as_json) as progress:
+        state = build_snapshot(file, recovered)
+        new_cluster = spec.create(state, file, progress)
+    print_new_cluster(new_cluster, recovered.through, as_json)
 
 
 def _find_cluster_file(directories: Sequence[Path]) -> Path:
-    if named := os.environ.get(ENVIRONMENT):
-        return Path(named)
+    if config_path := os.environ.get(CONFIG_ENV_VAR):
+        return Path(config_path)
     for directory in directories:
         if (directory / FILE_NAME).exists():
             return directory / FILE_NAME
@@ -112,7 +112,7 @@ def _find_cluster_file(directories: Sequence[Path]) -> Path:
     )
 
 
-def _logs_in(directory: Path) -> list[Path]:
+def _find_logs(directory: Path) -> list[Path]:
     """Return the logs in a directory that has a cluster file, or else the directory itself."""
     if not (directory / FILE_NAME).exists():
         return [directory]
@@ -140,72 +140,71 @@ def _confirm(file: ClusterFile, confirmed: str | None) -> None:
         )
 
 
-def print_recovered_state(file: ClusterFile, remains: RecoveredState, as_json: bool) -> None:
+def print_recovered_state(file: ClusterFile, recovered: RecoveredState, as_json: bool) -> None:
     """Print what the surviving directories contain, and what may be lost."""
     if as_json:
-        print_json(remains_fields(file, remains))
+        print_json(recovered_state_fields(file, recovered))
         return
     print_line(f"cluster {file.cluster}: surviving data")
-    for survivor in remains.survivors:
-        held = f"slots up to {max(survivor.held)}" if survivor.held else "no slots above that"
-        base = (
-            "no snapshot" if survivor.snapshot is None else f"snapshot {survivor.snapshot.through}"
-        )
-        print_line(f"  node {survivor.identity.node}    {survivor.directory}: {base}, {held}")
-        if survivor.damage is not None:
-            for line in survivor.damage.findings:
+    for source in recovered.sources:
+        slots = f"slots up to {max(source.entries)}" if source.entries else "no slots above that"
+        base = "no snapshot" if source.snapshot is None else f"snapshot {source.snapshot.through}"
+        print_line(f"  node {source.identity.node}    {source.directory}: {base}, {slots}")
+        if source.damage is not None:
+            for line in source.damage.findings:
                 print_line(f"            damage: {line}")
-    if remains.missing:
-        print_line(f"  missing   {_nodes(remains.missing)}")
+    if recovered.missing:
+        print_line(f"  missing   {_nodes(recovered.missing)}")
     print_line(
-        f"  recovered slots 1 to {remains.through}; known decided: 1 to {remains.decided_through}"
+        f"  recovered slots 1 to {recovered.through}; known decided: 1 to"
+        f" {recovered.decided_through}"
     )
-    if remains.accepted_only:
+    if recovered.accepted_only:
         print_line(
-            f"            only accepted: slot {_ranges(remains.accepted_only)}: perhaps never"
+            f"            only accepted: slot {_ranges(recovered.accepted_only)}: perhaps never"
             " acknowledged, and kept"
         )
-    if remains.dropped:
+    if recovered.dropped:
         print_line(
-            f"  LOST      slots {_ranges(remains.dropped)} are present but will be dropped, "
-            f"because the earlier slot {remains.through + 1} is missing"
+            f"  LOST      slots {_ranges(recovered.dropped)} are present but will be dropped, "
+            f"because the earlier slot {recovered.through + 1} is missing"
         )
-    print_line(f"  {_verdict(remains)}")
+    print_line(f"  {_verdict(recovered)}")
 
 
-def _verdict(remains: RecoveredState) -> str:
-    if not remains.may_lose:
+def _verdict(recovered: RecoveredState) -> str:
+    if not recovered.may_lose_writes:
         return (
             "SAFE      no acknowledged write is lost: the survivors intersect every phase-2 quorum"
         )
     return (
-        f"MAY LOSE  anything that {_nodes(remains.missing) or 'the corrupt logs'} decided "
+        f"MAY LOSE  anything that {_nodes(recovered.missing) or 'the corrupt logs'} decided "
         "without the nodes above: any number of acknowledged writes after slot "
-        f"{remains.decided_through}"
+        f"{recovered.decided_through}"
     )
 
 
-def remains_fields(file: ClusterFile, remains: RecoveredState) -> dict[str, Any]:
+def recovered_state_fields(file: ClusterFile, recovered: RecoveredState) -> dict[str, Any]:
     """Return the recovered state as the stable ``--json`` fields."""
     return {
         "event": "remains",
         "cluster_id": file.cluster,
         "survivors": [
             {
-                "node": survivor.identity.node,
-                "data_dir": str(survivor.directory),
-                "snapshot_through": 0 if survivor.snapshot is None else survivor.snapshot.through,
-                "sound": survivor.knows_all,
+                "node": source.identity.node,
+                "data_dir": str(source.directory),
+                "snapshot_through": 0 if source.snapshot is None else source.snapshot.through,
+                "sound": source.is_complete,
             }
-            for survivor in remains.survivors
+            for source in recovered.sources
         ],
-        "missing": list(remains.missing),
-        "through": remains.through,
-        "decided_through": remains.decided_through,
-        "accepted_only": list(remains.accepted_only),
-        "dropped": list(remains.dropped),
-        "has_quorum": remains.has_quorum,
-        "may_lose": remains.may_lose,
+        "missing": list(recovered.missing),
+        "through": recovered.through,
+        "decided_through": recovered.decided_through,
+        "accepted_only": list(recovered.accepted_only),
+        "dropped": list(recovered.dropped),
+        "has_quorum": recovered.has_quorum,
+        "may_lose": recovered.may_lose_writes,
     }
 
 
@@ -217,18 +216,18 @@ def _nodes(nodes: Sequence[int]) -> str:
 
 def _ranges(slots: Sequence[int]) -> str:
     """Format slots as ranges, such as ``3-7, 9``."""
-    told: list[list[int]] = []
+    ranges: list[list[int]] = []
     for slot in slots:
-        if told and slot == told[-1][1] + 1:
-            told[-1][1] = slot
+        if ranges and slot == ranges[-1][1] + 1:
+            ranges[-1][1] = slot
         else:
-            told.append([slot, slot])
-    return ", ".join(str(a) if a == b else f"{a}-{b}" for a, b in told)
+            ranges.append([slot, slot])
+    return ", ".join(str(a) if a == b else f"{a}-{b}" for a, b in ranges)
 
 
 @contextmanager
-def _damaged() -> Iterator[None]:
+def _corruption_errors() -> Iterator[None]:
     try:
         yield
-    except (DataDamaged, SnapshotInvalid, SnapshotSpoilt) as error:
-        raise CommandError(Exit.DAMAGED, str(error), "Retry without that directory.") from error
+    except (DataDamaged, SnapshotInvalid, SnapshotCorrupt) as error:
+        raise CommandError(Exit.CORRUPT, str(error), "Retry without that directory.") from error

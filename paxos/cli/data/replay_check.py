@@ -19,19 +19,19 @@ def check_replay(
 ) -> None:
     """Replay a data directory through the named state machines, and print the result."""
     try:
-        of_file = {} if cluster_file is None else cluster.load(cluster_file).machines
-        report = check_data_directory(directory, load_machines({**of_file, **machines}))
+        file_machines = {} if cluster_file is None else cluster.load(cluster_file).machines
+        report = check_data_directory(directory, load_machines({**file_machines, **machines}))
     except ReplayDiffers as error:
         if as_json:
-            found = {"result": error.result, "state": error.state}
-            fields = {name: each and asdict(each) for name, each in found.items()}
+            differences = {"result": error.result, "state": error.state}
+            fields = {name: each and asdict(each) for name, each in differences.items()}
             print_json({"data_dir": str(directory), "passed": False, **fields})
         message, _, hint = str(error).partition("\n")
-        raise CommandError(Exit.DIFFERENT, message, hint) from error
+        raise CommandError(Exit.DIVERGED, message, hint) from error
     except NothingToReplay as error:
         raise CommandError(Exit.REFUSED, str(error)) from error
     except DataDamaged as error:
-        raise CommandError(Exit.DAMAGED, str(error)) from error
+        raise CommandError(Exit.CORRUPT, str(error)) from error
     except (ConfigurationInvalid, StorageError, OSError) as error:
         raise CommandError(Exit.USAGE, str(error)) from error
     if as_json:

@@ -12,11 +12,11 @@ from typing import Any
 
 import click
 
-from paxos.cli.data.backup import bar
+from paxos.cli.data.backup import show_progress
 from paxos.cli.data.inspection import name_fields, replace_hint
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
-from paxos.cli.options import ENVIRONMENT, config_option, json_option, read_cluster
+from paxos.cli.options import CONFIG_ENV_VAR, config_option, json_option, read_cluster
 from paxos.cli.output import bytes_text, print_json, print_line
 from paxos.storage.base import SLOT_UNBOUNDED, Damage, DataDamaged, StorageError
 from paxos.storage.scrub import ScrubReport
@@ -56,21 +56,21 @@ def scrub(
     """
     directory = _directory(directory, node, config_file)
     try:
-        with bar("reading", as_json) as progress:
+        with show_progress("reading", as_json) as progress:
             report = scrub_directory(directory, progress=progress)
     except DataDamaged as error:
         raise CommandError(
-            Exit.DAMAGED, str(error), "The node must be replaced: `paxos member replace --help`."
+            Exit.CORRUPT, str(error), "The node must be replaced: `paxos member replace --help`."
         ) from error
     except (StorageError, OSError) as error:
         raise CommandError(Exit.USAGE, str(error)) from error
     if as_json:
         print_json(report_fields(directory, report))
     else:
-        _print_for_people(directory, report)
-    if not report.sound:
+        _print_text(directory, report)
+    if not report.is_intact:
         raise CommandError(
-            Exit.DAMAGED, f"{directory}: corrupt in {_places(report)}", _what_to_do(report)
+            Exit.CORRUPT, f"{directory}: corrupt in {_count_text(report)}", _hint(report)
         )
 
 
@@ -80,20 +80,20 @@ def _directory(directory: Path | None, node: int | None, config_file: Path | Non
     if directory is not None:
         return directory
     assert node is not None
-    named = config_file or os.environ.get(ENVIRONMENT)
-    if not named:
+    config_path = config_file or os.environ.get(CONFIG_ENV_VAR)
+    if not config_path:
         raise click.UsageError(
-            f"--node N needs a cluster.toml: give --config, or set {ENVIRONMENT}"
+            f"--node N needs a cluster.toml: give --config, or set {CONFIG_ENV_VAR}"
         )
-    return read_cluster(Path(named)).data_directory(node)
+    return read_cluster(Path(config_path)).data_directory(node)
 
 
-def _places(report: ScrubReport) -> str:
+def _count_text(report: ScrubReport) -> str:
     count = len(report.findings)
     return "1 place" if count == 1 else f"{count} places"
 
 
-def _what_to_do(report: ScrubReport) -> str:
+def _hint(report: ScrubReport) -> str:
     if report.damage is not None and report.damage.hides_promise:
         return replace_hint(report.identity.node)
     return REPAIR_HINT
@@ -106,14 +106,14 @@ def report_fields(directory: Path, report: ScrubReport) -> dict[str, Any]:
     return {
         "data_dir": str(directory),
         "node": report.identity.node,
-        "sound": report.sound,
+        "sound": report.is_intact,
         "files": report.files,
         "bytes": report.bytes_read,
         "in_use_by": report.in_use_by,
         "storage": report.storage,
         "batches": report.batches,
         "snapshots": [name_fields(name) for name in report.snapshots],
-        "spoilt_snapshots": [name_fields(name) for name in report.spoilt],
+        "spoilt_snapshots": [name_fields(name) for name in report.corrupt],
         "compacted_through": report.compacted_through,
         "unknown": [[a, None if b == SLOT_UNBOUNDED else b] for a, b in unknown],
         "hides_promise": damage is not None and damage.hides_promise,
@@ -121,7 +121,7 @@ def report_fields(directory: Path, report: ScrubReport) -> dict[str, Any]:
     }
 
 
-def _print_for_people(directory: Path, report: ScrubReport) -> None:
+def _print_text(directory: Path, report: ScrubReport) -> None:
     print_line(f"{directory}: read {bytes_text(report.bytes_read)} in {report.files} files")
     for line in report.findings:
         print_line(f"  damage     {line}")
@@ -135,5 +135,5 @@ def _print_for_people(directory: Path, report: ScrubReport) -> None:
             "compacted: this is normal for a witness; any other node fetches one from its "
             "peers at startup"
         )
-    if report.sound:
+    if report.is_intact:
         print_line("sound: no corruption found")

@@ -17,14 +17,14 @@ import click
 import trio
 
 from paxos import cluster, service
-from paxos.cli.connect import ask_statuses, exit_statuses
-from paxos.cli.demo.narrator import Narrator
-from paxos.cli.demo.scenario import STEPS, ScenarioFailed, Stage, Step, tell
+from paxos.cli.connect import exit_statuses, fetch_statuses
+from paxos.cli.demo.narrator import DemoReporter
+from paxos.cli.demo.scenario import STEPS, DemoState, ScenarioFailed, Step, run_scenario
 from paxos.cli.exits import Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target, target_of
 from paxos.cluster.machines import DEFAULT_MACHINES
-from paxos.exception_groups import plain_errors
+from paxos.exception_groups import unwrap_groups
 from paxos.testing.processes import (
     ReplicaProcessFailed,
     free_base_port,
@@ -72,11 +72,11 @@ def demo(transport: str) -> None:
 
     Takes less than a minute and cleans up after itself. Exits with status 1 if a check fails.
     """
-    if not perform(transport):
+    if not run_demo(transport):
         raise SystemExit(Exit.REFUSED)
 
 
-def perform(transport: str, steps: Sequence[Step] = STEPS) -> bool:
+def run_demo(transport: str, steps: Sequence[Step] = STEPS) -> bool:
     """Run the scenario on a temporary cluster.
 
     Args:
@@ -90,72 +90,72 @@ def perform(transport: str, steps: Sequence[Step] = STEPS) -> bool:
         CommandError: The scenario could not be completed.
         SystemExit: The demo was interrupted.
     """
-    narrator = Narrator()
-    began = time.monotonic()
+    reporter = DemoReporter()
+    start = time.monotonic()
     try:
         with (
             tempfile.TemporaryDirectory(prefix="paxos-demo-") as directory,
             exit_statuses(),
-            plain_errors(),
+            unwrap_groups(),
         ):
-            good = trio.run(_perform, narrator, Path(directory), transport, steps)
+            passed = trio.run(_run_demo, reporter, Path(directory), transport, steps)
     except (ReplicaProcessFailed, ScenarioFailed) as error:
-        narrator.failed(str(error))
-        good = False
+        reporter.failed(str(error))
+        passed = False
     except Interrupted as error:
-        narrator.end("Interrupted; everything is cleaned up.", good=False)
+        reporter.end("Interrupted; everything is cleaned up.", success=False)
         raise SystemExit(128 + error.number) from None
-    took = time.monotonic() - began
-    if good:
-        narrator.end(f"All checks passed ({took:.0f} s). Next: paxos init --help", good=True)
+    elapsed = time.monotonic() - start
+    if passed:
+        reporter.end(f"All checks passed ({elapsed:.0f} s). Next: paxos init --help", success=True)
     else:
-        narrator.end(f"Some checks FAILED ({took:.0f} s).", good=False)
-    return good
+        reporter.end(f"Some checks FAILED ({elapsed:.0f} s).", success=False)
+    return passed
 
 
-async def _perform(
-    narrator: Narrator, directory: Path, transport: str, steps: Sequence[Step]
+async def _run_demo(
+    reporter: DemoReporter, directory: Path, transport: str, steps: Sequence[Step]
 ) -> bool:
-    founded = cluster.found(
+    cluster_file = cluster.bootstrap_cluster(
         directory / "cluster",
         replicas=REPLICAS,
         machines=DEFAULT_MACHINES,
         transport=transport,
         base_port=free_base_port(REPLICAS),
     )
-    narrator.fact(f"temporary cluster of {REPLICAS} replicas in {founded.path.parent}")
-    target = target_of(founded, REQUEST_TIMEOUT_S)
+    reporter.info(f"temporary cluster of {REPLICAS} replicas in {cluster_file.path.parent}")
+    target = target_of(cluster_file, REQUEST_TIMEOUT_S)
     with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(_stop_on_signal, signals)
             try:
                 with trio.fail_after(SCENARIO_TIMEOUT_S):
-                    good = await _on_stage(narrator, target, founded.path, steps)
+                    passed = await _run_on_cluster(reporter, target, cluster_file.path, steps)
             except trio.TooSlowError:
                 raise ScenarioFailed(
                     f"the demo did not finish within {SCENARIO_TIMEOUT_S:.0f} s"
                 ) from None
             nursery.cancel_scope.cancel()
-    return good
+    return passed
 
 
-async def _on_stage(
-    narrator: Narrator, target: Target, config_file: Path, steps: Sequence[Step]
+async def _run_on_cluster(
+    reporter: DemoReporter, target: Target, config_file: Path, steps: Sequence[Step]
 ) -> bool:
     assert target.file is not None
     async with (
         replica_processes(serve_command(config_file), config_file.parent) as processes,
         service.open_client(target.file, timeout=target.timeout_s) as client,
     ):
-        stage = Stage(
-            narrator=narrator,
+        state = DemoState(
+            reporter=reporter,
             processes=processes,
             store=EdgeConfigClient(client),
-            statuses=lambda: ask_statuses(target),
-            fleet=fleet(),
+            statuses=lambda: fetch_statuses(target),
+            fleet=sample_config(),
             nodes=tuple(target.urls),
         )
-        return await tell(stage, steps)
+        return await run_scenario(state, steps)
 
 
 async def _stop_on_signal(signals: AsyncIterator[int]) -> None:
@@ -163,7 +163,7 @@ async def _stop_on_signal(signals: AsyncIterator[int]) -> None:
         raise Interrupted(number)
 
 
-def fleet() -> list[Put]:
+def sample_config() -> list[Put]:
     """Return the sample configuration that ships with the package."""
     text = resources.files("paxos.cli.demo").joinpath("fleet.json").read_text(encoding="utf-8")
     return parse_document(text)

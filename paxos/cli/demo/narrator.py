@@ -23,30 +23,30 @@ PLAIN_BARS = " .:-=+*%#"
 """ASCII fallback for an output encoding that cannot represent ``BARS``."""
 
 
-class Narrator:
+class DemoReporter:
     """Prints the demo's numbered sections and check results."""
 
     def __init__(self) -> None:
-        self._chapter = 0
+        self._section = 0
         self._console: Console | None = screen.console() if sys.stdout.isatty() else None
 
     @contextmanager
-    def chapter(self, title: str) -> Iterator[None]:
+    def section(self, title: str) -> Iterator[None]:
         """Print a section title. On a terminal, show a spinner until the context exits."""
-        self._chapter += 1
+        self._section += 1
         self._report("")
-        self._report(title, f"{self._chapter}. ", "bold")
+        self._report(title, f"{self._section}. ", "bold")
         if self._console is None:
             yield
         else:
             with screen.spinner(self._console):
                 yield
 
-    def fact(self, text: str) -> None:
+    def info(self, text: str) -> None:
         """Print an informational line."""
         self._report(text, "   ")
 
-    def proved(self, text: str) -> None:
+    def passed(self, text: str) -> None:
         """Print a check that passed."""
         self._report(text, "   ok  ", "green")
 
@@ -54,10 +54,10 @@ class Narrator:
         """Print a check that failed."""
         self._report(text, "   FAILED  ", "bold red")
 
-    def end(self, text: str, good: bool) -> None:
+    def end(self, text: str, success: bool) -> None:
         """Print the final result."""
         self._report("")
-        self._report(text, style="bold green" if good else "bold red")
+        self._report(text, style="bold green" if success else "bold red")
 
     def draw(self, counts: Sequence[int]) -> str:
         """Return a sparkline of ``counts`` that standard output can encode."""
@@ -67,16 +67,16 @@ class Narrator:
             return sparkline(counts, PLAIN_BARS)
         return sparkline(counts)
 
-    def _report(self, text: str, mark: str = "", style: str = "") -> None:
-        """Print ``text`` after ``mark``. On a terminal, wrap it with a hanging indent."""
+    def _report(self, text: str, prefix: str = "", style: str = "") -> None:
+        """Print ``text`` after ``prefix``. On a terminal, wrap it with a hanging indent."""
         if self._console is None:
-            print_line(f"{mark}{text}")
+            print_line(f"{prefix}{text}")
             return
         lines = textwrap.wrap(
             escape(text),
             self._console.width,
-            initial_indent=mark,
-            subsequent_indent=" " * len(mark),
+            initial_indent=prefix,
+            subsequent_indent=" " * len(prefix),
             break_on_hyphens=False,
         )
         self._console.print("\n".join(lines), style=style, soft_wrap=True)

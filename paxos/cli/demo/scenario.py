@@ -18,11 +18,11 @@ import trio
 
 from paxos.core.errors import PaxosError
 from paxos.errors import OutcomeUnknown, RequestRefused
-from paxos.operations.status import NodeAnswer
+from paxos.operations.status import NodeResponse
 from statemachines.edge_config.format import JSON
 
 if TYPE_CHECKING:
-    from paxos.cli.demo.narrator import Narrator
+    from paxos.cli.demo.narrator import DemoReporter
     from paxos.testing.processes import ReplicaProcesses
     from statemachines.edge_config.client import EdgeConfigClient, Put
 
@@ -43,11 +43,11 @@ class ScenarioFailed(PaxosError):
 
 
 @dataclass(slots=True)
-class Stage:
+class DemoState:
     """State shared by the steps of one run.
 
     Attributes:
-        narrator: Prints the output.
+        reporter: Prints the output.
         processes: The replica processes.
         store: A client of the configuration store.
         statuses: Fetches the status of every replica.
@@ -55,178 +55,183 @@ class Stage:
         nodes: IDs of all replicas.
         acknowledged: Every acknowledged write of the load.
         acknowledged_at: The time of each acknowledgment, in monotonic seconds.
-        uncertain: Writes with an unknown outcome, which may or may not have been applied.
-        seen: The watch events in order, as (revision, key, value).
+        unknown_writes: Writes with an unknown outcome, which may or may not have been applied.
+        watch_events: The watch events in order, as (revision, key, value).
         failures: The messages of failed checks.
-        killed: The node that was killed, or 0 before the kill.
+        killed_node: The node that was killed, or 0 before the kill.
         killed_at: The time of the kill, in monotonic seconds.
-        writing: Whether the writers should continue.
+        is_writing: Whether the writers should continue.
         writers: Number of writers still running.
         background: The nursery for the writers and the watch; set when the scenario starts.
     """
 
-    narrator: Narrator
+    reporter: DemoReporter
     processes: ReplicaProcesses
     store: EdgeConfigClient
-    statuses: Callable[[], Awaitable[Sequence[NodeAnswer]]]
+    statuses: Callable[[], Awaitable[Sequence[NodeResponse]]]
     fleet: Sequence[Put]
     nodes: tuple[int, ...]
     acknowledged: dict[str, bytes] = field(default_factory=dict)
     acknowledged_at: list[float] = field(default_factory=list)
-    uncertain: dict[str, bytes] = field(default_factory=dict)
-    seen: list[tuple[int, str, bytes | None]] = field(default_factory=list)
+    unknown_writes: dict[str, bytes] = field(default_factory=dict)
+    watch_events: list[tuple[int, str, bytes | None]] = field(default_factory=list)
     failures: list[str] = field(default_factory=list)
-    killed: int = 0
+    killed_node: int = 0
     killed_at: float = 0.0
-    writing: bool = False
+    is_writing: bool = False
     writers: int = 0
     background: trio.Nursery | None = None
 
-    def check(self, holds: bool, text: str, otherwise: str) -> None:
-        """Print ``text`` if the check passed; otherwise print and record ``otherwise``."""
-        if holds:
-            self.narrator.proved(text)
+    def check(self, passed: bool, text: str, failure_text: str) -> None:
+        """Print ``text`` if the check passed; otherwise print and record ``failure_text``."""
+        if passed:
+            self.reporter.passed(text)
         else:
-            self.narrator.failed(otherwise)
-            self.failures.append(otherwise)
+            self.reporter.failed(failure_text)
+            self.failures.append(failure_text)
 
 
-Step = tuple[str, Callable[[Stage], Awaitable[None]]]
+Step = tuple[str, Callable[[DemoState], Awaitable[None]]]
 """A section title and the function that runs the step."""
 
 
-async def elect(stage: Stage) -> None:
+async def elect(state: DemoState) -> None:
     """Start all replicas and wait for a leader."""
-    began = time.monotonic()
-    await stage.processes.start_all(stage.nodes)
-    leader = await wait_for_leader(stage)
-    stage.narrator.fact(
-        f"{len(stage.nodes)} processes are ready after {time.monotonic() - began:.1f} s; node "
+    start = time.monotonic()
+    await state.processes.start_all(state.nodes)
+    leader = await wait_for_leader(state)
+    state.reporter.info(
+        f"{len(state.nodes)} processes are ready after {time.monotonic() - start:.1f} s; node "
         f"{leader} is the leader"
     )
 
 
-async def import_fleet(stage: Stage) -> None:
+async def import_fleet(state: DemoState) -> None:
     """Write the fleet's configuration, and read it back."""
-    began = time.monotonic()
-    written = await stage.store.import_entries(stage.fleet)
-    took = time.monotonic() - began
-    sites = {entry.key.partition("/")[0] for entry in stage.fleet if entry.key.startswith("site-")}
-    stage.narrator.fact(
-        f"wrote {written.entries} keys for {len(sites)} sites in {took:.2f} s, in "
-        f"{written.transactions} transactions"
+    start = time.monotonic()
+    result = await state.store.import_entries(state.fleet)
+    elapsed = time.monotonic() - start
+    sites = {entry.key.partition("/")[0] for entry in state.fleet if entry.key.startswith("site-")}
+    state.reporter.info(
+        f"wrote {result.entries} keys for {len(sites)} sites in {elapsed:.2f} s, in "
+        f"{result.transactions} transactions"
     )
     _check_fleet(
-        stage,
-        await _read_all(stage, ""),
+        state,
+        await _read_all(state, ""),
         "a linearizable read returns every key with the correct value",
     )
 
 
-async def kill_leader(stage: Stage) -> None:
+async def kill_leader(state: DemoState) -> None:
     """Watch a prefix, write under it from several clients at once, and kill the leader."""
-    stage.narrator.fact(f"started {WRITERS} writers and a watch on {LOAD_PREFIX}")
-    stage.writing = True
-    await _start_load(stage)
+    state.reporter.info(f"started {WRITERS} writers and a watch on {LOAD_PREFIX}")
+    state.is_writing = True
+    await _start_load(state)
     await trio.sleep(LOAD_BEFORE_S)
-    stage.killed = await wait_for_leader(stage)
-    before = len(stage.acknowledged)
-    await stage.processes.kill(stage.killed)
-    stage.killed_at = time.monotonic()
-    stage.narrator.fact(f"sent SIGKILL to node {stage.killed} after {before} acknowledged writes")
-    recovered = await _wait_until(_now(lambda: _resumed(stage)), RECOVERY_TIMEOUT_S)
-    await trio.sleep(LOAD_AFTER_S)
-    report_pause(stage, recovered)
-
-
-async def bring_back(stage: Stage) -> None:
-    """Start the killed replica again, still under load, and let it catch up."""
-    began = time.monotonic()
-    ready = await stage.processes.start(stage.killed)
-    missed = len(stage.acknowledged)
-    stage.narrator.fact(
-        f"node {stage.killed} replayed its log through slot {ready['applied_through']} and is ready"
+    state.killed_node = await wait_for_leader(state)
+    before = len(state.acknowledged)
+    await state.processes.kill(state.killed_node)
+    state.killed_at = time.monotonic()
+    state.reporter.info(
+        f"sent SIGKILL to node {state.killed_node} after {before} acknowledged writes"
     )
-    target = max(decided for decided, _ in (await _progress(stage)).values())
+    recovered = await _wait_until(_as_async(lambda: _has_resumed(state)), RECOVERY_TIMEOUT_S)
+    await trio.sleep(LOAD_AFTER_S)
+    report_pause(state, recovered)
+
+
+async def restart_replica(state: DemoState) -> None:
+    """Start the killed replica again, still under load, and let it catch up."""
+    start = time.monotonic()
+    ready = await state.processes.start(state.killed_node)
+    writes_before = len(state.acknowledged)
+    state.reporter.info(
+        f"node {state.killed_node} replayed its log through slot {ready['applied_through']}"
+        " and is ready"
+    )
+    target = max(decided for decided, _ in (await _progress(state)).values())
 
     async def caught_up() -> bool:
-        _, applied = (await _progress(stage)).get(stage.killed, (0, -1))
+        _, applied = (await _progress(state)).get(state.killed_node, (0, -1))
         return applied >= target
 
     reached = await _wait_until(caught_up, RECOVERY_TIMEOUT_S)
-    took = time.monotonic() - began
-    stage.check(
+    elapsed = time.monotonic() - start
+    state.check(
         reached,
-        f"it caught up to slot {target} in {took:.1f} s; acknowledged writes rose from "
-        f"{missed} to {len(stage.acknowledged)}",
+        f"it caught up to slot {target} in {elapsed:.1f} s; acknowledged writes rose from "
+        f"{writes_before} to {len(state.acknowledged)}",
         f"it did not reach slot {target} within {RECOVERY_TIMEOUT_S:.0f} s",
     )
 
 
-async def prove(stage: Stage) -> None:
+async def verify(state: DemoState) -> None:
     """Stop the load and run the final checks."""
-    stage.writing = False
-    await _wait_until(_now(lambda: stage.writers == 0), RECOVERY_TIMEOUT_S)
-    await _prove_equal_states(stage)
-    everything = await _read_all(stage, "")
-    found = {key: value for key, value in everything.items() if key.startswith(LOAD_PREFIX)}
-    _prove_writes_kept(stage, found)
-    _check_fleet(stage, everything, "the imported configuration is unchanged")
-    await _prove_watch(stage, found)
+    state.is_writing = False
+    await _wait_until(_as_async(lambda: state.writers == 0), RECOVERY_TIMEOUT_S)
+    await _check_convergence(state)
+    all_values = await _read_all(state, "")
+    values = {key: value for key, value in all_values.items() if key.startswith(LOAD_PREFIX)}
+    _check_durability(state, values)
+    _check_fleet(state, all_values, "the imported configuration is unchanged")
+    await _check_watch(state, values)
 
 
-def _check_fleet(stage: Stage, found: Mapping[str, bytes], text: str) -> None:
-    wrong = [entry.key for entry in stage.fleet if found.get(entry.key) != entry.value]
-    otherwise = f"{len(wrong)} imported keys are wrong or missing: {wrong[:3]}"
-    stage.check(not wrong, text, otherwise)
+def _check_fleet(state: DemoState, values: Mapping[str, bytes], text: str) -> None:
+    mismatches = [entry.key for entry in state.fleet if values.get(entry.key) != entry.value]
+    failure_text = f"{len(mismatches)} imported keys are wrong or missing: {mismatches[:3]}"
+    state.check(not mismatches, text, failure_text)
 
 
-async def _prove_equal_states(stage: Stage) -> None:
+async def _check_convergence(state: DemoState) -> None:
     digests: set[tuple[int, str]] = set()
 
-    async def equal() -> bool:
-        documents = [one.document for one in await stage.statuses() if one.document is not None]
+    async def states_match() -> bool:
+        documents = [
+            answer.document for answer in await state.statuses() if answer.document is not None
+        ]
         digests.clear()
-        digests.update((one["applied_through"], one["digest"]) for one in documents)
+        digests.update((answer["applied_through"], answer["digest"]) for answer in documents)
         # A node computes the digest of a large state only after it has been idle for a while.
-        taken = all(digest for _, digest in digests)
-        return taken and len(documents) == len(stage.nodes) and len(digests) == 1
+        has_digests = all(digest for _, digest in digests)
+        return has_digests and len(documents) == len(state.nodes) and len(digests) == 1
 
-    holds = await _wait_until(equal, RECOVERY_TIMEOUT_S)
-    shown = ", ".join(f"{digest[:16]} at slot {slot}" for slot, digest in sorted(digests))
-    stage.check(
-        holds,
-        f"all {len(stage.nodes)} replicas have the same state: digest {shown}",
-        f"the replicas do not have the same state: {shown or 'none responded'}",
+    converged = await _wait_until(states_match, RECOVERY_TIMEOUT_S)
+    summary = ", ".join(f"{digest[:16]} at slot {slot}" for slot, digest in sorted(digests))
+    state.check(
+        converged,
+        f"all {len(state.nodes)} replicas have the same state: digest {summary}",
+        f"the replicas do not have the same state: {summary or 'none responded'}",
     )
 
 
-def _prove_writes_kept(stage: Stage, found: Mapping[str, bytes]) -> None:
-    lost = sorted(key for key, value in stage.acknowledged.items() if found.get(key) != value)
-    stage.check(
+def _check_durability(state: DemoState, values: Mapping[str, bytes]) -> None:
+    lost = sorted(key for key, value in state.acknowledged.items() if values.get(key) != value)
+    state.check(
         not lost,
-        f"all {len(stage.acknowledged)} acknowledged writes are present",
-        f"{len(lost)} of {len(stage.acknowledged)} acknowledged writes are missing: {lost[:3]}",
+        f"all {len(state.acknowledged)} acknowledged writes are present",
+        f"{len(lost)} of {len(state.acknowledged)} acknowledged writes are missing: {lost[:3]}",
     )
-    strange = sorted(found.keys() - stage.acknowledged.keys() - stage.uncertain.keys())
-    stage.check(
-        not strange,
-        f"no unexpected keys ({len(stage.uncertain)} writes had an unknown outcome)",
-        f"found {len(strange)} keys that no client wrote: {strange[:3]}",
+    unexpected = sorted(values.keys() - state.acknowledged.keys() - state.unknown_writes.keys())
+    state.check(
+        not unexpected,
+        f"no unexpected keys ({len(state.unknown_writes)} writes had an unknown outcome)",
+        f"found {len(unexpected)} keys that no client wrote: {unexpected[:3]}",
     )
 
 
-async def _prove_watch(stage: Stage, found: Mapping[str, bytes]) -> None:
-    await _wait_until(_now(lambda: len(stage.seen) >= len(found)), RECOVERY_TIMEOUT_S)
-    revisions = [revision for revision, _, _ in stage.seen]
-    in_order = all(one < other for one, other in pairwise(revisions))
-    complete = {key: value for _, key, value in stage.seen} == dict(found)
-    disorder = "" if in_order else ", not in order"
-    others = "" if complete else ", with other keys or values"
-    stage.check(
-        in_order and complete and len(revisions) == len(found),
-        f"the watch delivered all {len(found)} changes exactly once and in order",
-        f"the watch delivered {len(revisions)} of {len(found)} changes{disorder}{others}",
+async def _check_watch(state: DemoState, values: Mapping[str, bytes]) -> None:
+    await _wait_until(_as_async(lambda: len(state.watch_events) >= len(values)), RECOVERY_TIMEOUT_S)
+    revisions = [revision for revision, _, _ in state.watch_events]
+    in_order = all(earlier < later for earlier, later in pairwise(revisions))
+    complete = {key: value for _, key, value in state.watch_events} == dict(values)
+    order_note = "" if in_order else ", not in order"
+    content_note = "" if complete else ", with other keys or values"
+    state.check(
+        in_order and complete and len(revisions) == len(values),
+        f"the watch delivered all {len(values)} changes exactly once and in order",
+        f"the watch delivered {len(revisions)} of {len(values)} changes{order_note}{content_note}",
     )
 
 
@@ -234,107 +239,107 @@ STEPS: tuple[Step, ...] = (
     ("Start three replicas and elect a leader", elect),
     ("Import a fleet's configuration and read it back", import_fleet),
     ("Kill the leader while clients are writing", kill_leader),
-    ("Restart the killed replica", bring_back),
-    ("Verify the result", prove),
+    ("Restart the killed replica", restart_replica),
+    ("Verify the result", verify),
 )
 
 
-async def tell(stage: Stage, steps: Sequence[Step] = STEPS) -> bool:
+async def run_scenario(state: DemoState, steps: Sequence[Step] = STEPS) -> bool:
     """Run the scenario.
 
     Args:
-        stage: A new stage, with no replica running yet.
+        state: A new stage, with no replica running yet.
         steps: The steps to run. Tests insert a step that makes a check fail.
 
     Returns:
         Whether all checks passed.
     """
     async with trio.open_nursery() as nursery:
-        stage.background = nursery
+        state.background = nursery
         for title, step in steps:
-            with stage.narrator.chapter(title):
-                await step(stage)
+            with state.reporter.section(title):
+                await step(state)
         nursery.cancel_scope.cancel()
-    return not stage.failures
+    return not state.failures
 
 
 # --- the load and the watch ---------------------------------------------------------------------
 
 
-async def _start_load(stage: Stage) -> None:
-    assert stage.background is not None
-    revision = (await stage.store.stats()).revision
-    stage.background.start_soon(_watch, stage, revision)
+async def _start_load(state: DemoState) -> None:
+    assert state.background is not None
+    revision = (await state.store.stats()).revision
+    state.background.start_soon(_watch, state, revision)
     for writer in range(1, WRITERS + 1):
-        stage.writers += 1
-        stage.background.start_soon(write_until_stopped, stage, writer)
+        state.writers += 1
+        state.background.start_soon(write_until_stopped, state, writer)
 
 
-async def _watch(stage: Stage, after: int) -> None:
+async def _watch(state: DemoState, after: int) -> None:
     """Record every change under ``LOAD_PREFIX`` after the revision ``after``."""
-    async for batch in stage.store.watch_batches(LOAD_PREFIX, after=after):
-        stage.seen += [(event.revision, event.key, event.value) for event in batch.events]
+    async for batch in state.store.watch_batches(LOAD_PREFIX, after=after):
+        state.watch_events += [(event.revision, event.key, event.value) for event in batch.events]
 
 
-async def write_until_stopped(stage: Stage, writer: int) -> None:
-    """Write new keys until ``stage.writing`` is cleared, and record each outcome."""
+async def write_until_stopped(state: DemoState, writer: int) -> None:
+    """Write new keys until ``state.writing`` is cleared, and record each outcome."""
     number = 0
-    while stage.writing:
+    while state.is_writing:
         number += 1
         key = f"{LOAD_PREFIX}gateway-{writer}/{number:06d}"
         value = b'{"celsius":%d.%d}' % (15 + number % 20, writer)
         try:
-            await stage.store.put(key, value, JSON)
+            await state.store.put(key, value, JSON)
         except OutcomeUnknown:
-            stage.uncertain[key] = value
+            state.unknown_writes[key] = value
         except RequestRefused:
             pass  # a refused write was definitely not applied
         else:
-            stage.acknowledged[key] = value
-            stage.acknowledged_at.append(time.monotonic())
+            state.acknowledged[key] = value
+            state.acknowledged_at.append(time.monotonic())
         await trio.sleep(PAUSE_BETWEEN_WRITES_S)
-    stage.writers -= 1
+    state.writers -= 1
 
 
-async def _read_all(stage: Stage, prefix: str) -> dict[str, bytes]:
-    return {item.key: item.value async for item in stage.store.items(prefix)}
+async def _read_all(state: DemoState, prefix: str) -> dict[str, bytes]:
+    return {item.key: item.value async for item in state.store.items(prefix)}
 
 
 # --- polling ------------------------------------------------------------------------------------
 
 
-async def _wait_until(holds: Callable[[], Awaitable[bool]], timeout_s: float) -> bool:
+async def _wait_until(condition: Callable[[], Awaitable[bool]], timeout_s: float) -> bool:
     """Poll until the condition is true; return False on timeout."""
     with trio.move_on_after(timeout_s):
         # The condition depends on other processes, so there is no event to wait for.
-        while not await holds():  # noqa: ASYNC110
+        while not await condition():  # noqa: ASYNC110
             await trio.sleep(POLL_S)
         return True
     return False
 
 
-def _now(holds: Callable[[], bool]) -> Callable[[], Awaitable[bool]]:
-    async def asked() -> bool:
-        return holds()
+def _as_async(condition: Callable[[], bool]) -> Callable[[], Awaitable[bool]]:
+    async def wrapper() -> bool:
+        return condition()
 
-    return asked
+    return wrapper
 
 
-async def wait_for_leader(stage: Stage) -> int:
+async def wait_for_leader(state: DemoState) -> int:
     """Wait for a leader and return its ID. If several claim the role, the highest ballot wins."""
     leader = 0
 
-    async def known() -> bool:
+    async def has_leader() -> bool:
         nonlocal leader
-        leading = [
-            one.document
-            for one in await stage.statuses()
-            if one.document is not None and one.document["role"] == "leader"
+        leaders = [
+            answer.document
+            for answer in await state.statuses()
+            if answer.document is not None and answer.document["role"] == "leader"
         ]
-        leader = max(leading, key=_ballot)["node"] if leading else 0
+        leader = max(leaders, key=_ballot)["node"] if leaders else 0
         return leader > 0
 
-    if not await _wait_until(known, RECOVERY_TIMEOUT_S):
+    if not await _wait_until(has_leader, RECOVERY_TIMEOUT_S):
         raise ScenarioFailed(f"no leader was elected within {RECOVERY_TIMEOUT_S:.0f} s")
     return leader
 
@@ -344,32 +349,35 @@ def _ballot(document: dict[str, Any]) -> tuple[int, int]:
     return int(ballot_round), int(node)
 
 
-async def _progress(stage: Stage) -> dict[int, tuple[int, int]]:
+async def _progress(state: DemoState) -> dict[int, tuple[int, int]]:
     """Return (decided through, applied through) for each reachable node."""
     return {
-        one.document["node"]: (one.document["decided_through"], one.document["applied_through"])
-        for one in await stage.statuses()
-        if one.document is not None
+        answer.document["node"]: (
+            answer.document["decided_through"],
+            answer.document["applied_through"],
+        )
+        for answer in await state.statuses()
+        if answer.document is not None
     }
 
 
-def _resumed(stage: Stage) -> bool:
+def _has_resumed(state: DemoState) -> bool:
     """Whether writes have resumed. Ignores responses that may have been in flight at the kill."""
-    return bool(stage.acknowledged_at) and stage.acknowledged_at[-1] > stage.killed_at + SLICE_S
+    return bool(state.acknowledged_at) and state.acknowledged_at[-1] > state.killed_at + SLICE_S
 
 
-def report_pause(stage: Stage, recovered: bool) -> None:
+def report_pause(state: DemoState, recovered: bool) -> None:
     """Report the longest pause in acknowledged writes, and plot the write rate."""
-    times = [stage.killed_at, *(at for at in stage.acknowledged_at if at > stage.killed_at)]
-    pause = max((other - one for one, other in pairwise(times)), default=RECOVERY_TIMEOUT_S)
-    stage.check(
+    times = [state.killed_at, *(at for at in state.acknowledged_at if at > state.killed_at)]
+    pause = max((later - earlier for earlier, later in pairwise(times)), default=RECOVERY_TIMEOUT_S)
+    state.check(
         recovered,
         f"failover succeeded: writes paused for {pause * 1000:.0f} ms",
         f"nothing was written for {RECOVERY_TIMEOUT_S:.0f} s",
     )
-    first = stage.killed_at - SLICES_BEFORE * SLICE_S
-    slices = Counter(int((at - first) / SLICE_S) for at in stage.acknowledged_at if at >= first)
-    drawn = stage.narrator.draw([slices[number] for number in range(SLICES)])
+    first = state.killed_at - SLICES_BEFORE * SLICE_S
+    slices = Counter(int((at - first) / SLICE_S) for at in state.acknowledged_at if at >= first)
+    sparkline = state.reporter.draw([slices[number] for number in range(SLICES)])
     label = "writes per 100 ms: |"
-    stage.narrator.fact(f"{label}{drawn}|")
-    stage.narrator.fact(f"{'':{len(label) + SLICES_BEFORE}}^ SIGKILL")
+    state.reporter.info(f"{label}{sparkline}|")
+    state.reporter.info(f"{'':{len(label) + SLICES_BEFORE}}^ SIGKILL")

@@ -11,12 +11,12 @@ from paxos.cli.config.common import store_options
 from paxos.cli.connect import open_client, run
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target
-from paxos.cli.outcomes import changes
+from paxos.cli.outcomes import report_write_errors
 from paxos.cli.output import print_json, print_line
 from paxos.fleet.fleet import Fleet
 from paxos.fleet.reports import Health
 
-AGAIN_S = 5.0
+RETRY_S = 5.0
 """Delay before retrying a report that was rate-limited."""
 
 
@@ -74,7 +74,7 @@ def report(
             raise click.UsageError(f"{each!r} is not SETTING=VALUE; write it like cam-3/fps=25")
     settings = dict(each.split("=", 1) for each in runs)
 
-    async def act() -> None:
+    async def execute() -> None:
         async with open_client(target) as client:
             fleet = Fleet(client, machine)
             while True:
@@ -82,10 +82,10 @@ def report(
                     site, health=health, detail=detail, runs=settings, program=program
                 ):
                     return
-                await trio.sleep(AGAIN_S)
+                await trio.sleep(RETRY_S)
 
-    with changes(target):
-        run(act)
+    with report_write_errors(target):
+        run(execute)
     if target.json:
         print_json({"outcome": "done", "site": site, "program": program, "health": health})
     else:

@@ -18,7 +18,7 @@ from paxos.cli.connect import open_client, run
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples, GroupWithExamples
 from paxos.cli.options import Seconds, Target
-from paxos.cli.output import TROUBLE, Marked, print_json, print_line, print_table, warn
+from paxos.cli.output import ERROR_STYLE, StyledCell, print_json, print_line, print_table, warn
 from paxos.fleet.rollout_health import Health
 from paxos.fleet.rollout_plan import Phase
 from paxos.fleet.rollouts import Kept, Rollout, Rollouts
@@ -28,16 +28,16 @@ from paxos.input.text import InputInvalid
 
 T = TypeVar("T")
 
-NAMED_MAX: Final = 10
+LISTED_MAX: Final = 10
 """Maximum number of sites or keys to list in human-readable output."""
 
-FASTER: Final = "paxos rollout start faster cam-3/fps=30 --canary site-7"
+START_EXAMPLE: Final = "paxos rollout start faster cam-3/fps=30 --canary site-7"
 
 
 @click.group(
     cls=GroupWithExamples,
     examples=[
-        ("roll out to site 7, then to 1%, 10% and 100% of sites while healthy", FASTER),
+        ("roll out to site 7, then to 1%, 10% and 100% of sites while healthy", START_EXAMPLE),
         ("show the progress", "paxos rollout status faster"),
         ("restore the previous values at every site", "paxos rollout rollback faster"),
     ],
@@ -53,7 +53,7 @@ def rollout() -> None:
     """
 
 
-def _shares(_ctx: click.Context, _param: click.Parameter, text: str) -> list[float]:
+def _parse_percentages(_ctx: click.Context, _param: click.Parameter, text: str) -> list[float]:
     split = re.search(r"(?<![\d.])(\d+),(\d+)\s*%", text)
     # In "1,10,50%", the single percent sign applies to every number.
     if split and (text.count("%") > 1 or text.count(",") == 1):
@@ -69,7 +69,7 @@ def _shares(_ctx: click.Context, _param: click.Parameter, text: str) -> list[flo
         ) from None
 
 
-def _share(_ctx: click.Context, _param: click.Parameter, text: str) -> float:
+def _parse_percentage(_ctx: click.Context, _param: click.Parameter, text: str) -> float:
     try:
         return float(text.strip().removesuffix("%")) / 100
     except ValueError:
@@ -83,7 +83,7 @@ def _names(_ctx: click.Context, _param: click.Parameter, text: str) -> list[str]
 @rollout.command(
     cls=CommandWithExamples,
     examples=[
-        ("roll out to site 7, then to 1%, 10% and 100% of sites", FASTER),
+        ("roll out to site 7, then to 1%, 10% and 100% of sites", START_EXAMPLE),
         (
             "start each stage manually, with `paxos rollout resume`",
             "paxos rollout start av1 defaults/codec=av1 --by-hand --stages 50%,100%",
@@ -106,7 +106,7 @@ def _names(_ctx: click.Context, _param: click.Parameter, text: str) -> list[str]
 )
 @click.option(
     "--stages",
-    callback=_shares,
+    callback=_parse_percentages,
     default="1%,10%,100%",
     show_default=True,
     metavar="SHARE,...",
@@ -123,7 +123,7 @@ def _names(_ctx: click.Context, _param: click.Parameter, text: str) -> list[str]
 )
 @click.option(
     "--tolerate",
-    callback=_share,
+    callback=_parse_percentage,
     default="0%",
     show_default=True,
     metavar="SHARE",
@@ -153,7 +153,7 @@ def start(
     """
     put = _settings(settings, is_json=is_json)
 
-    async def act(rollouts: Rollouts) -> Rollout:
+    async def execute(rollouts: Rollouts) -> Rollout:
         await rollouts.start(
             name,
             put,
@@ -167,22 +167,22 @@ def start(
         )
         return await rollouts.drive(name, _ProgressReporter(target))
 
-    _fail_if_stopped(target, _run(target, machine, act))
+    _fail_if_stopped(target, _run(target, machine, execute))
 
 
 def _settings(texts: Sequence[str], *, is_json: bool) -> dict[str, Any]:
-    found: dict[str, Any] = {}
+    settings: dict[str, Any] = {}
     for text in texts:
         name, separator, value = text.partition("=")
         if not separator or not name:
             raise click.UsageError(f"{text!r} is not SETTING=VALUE; write it like cam-3/fps=30")
-        if name in found:
+        if name in settings:
             raise click.UsageError(f"the setting {name!r} is given twice")
         try:
-            found[name] = parse_json(value) if is_json else value
+            settings[name] = parse_json(value) if is_json else value
         except InputInvalid as error:
             raise click.UsageError(f"{name}: {error}") from None
-    return found
+    return settings
 
 
 @rollout.command(
@@ -197,34 +197,39 @@ def _settings(texts: Sequence[str], *, is_json: bool) -> dict[str, Any]:
 def status(target: Target, *, machine: str, name: str | None) -> None:
     """Show the progress of one rollout, or of all rollouts."""
     if name is None:
-        found = _run(target, machine, lambda rollouts: rollouts.list())
+        all_rollouts = _run(target, machine, lambda rollouts: rollouts.list())
         if target.json:
-            for each in found:
+            for each in all_rollouts:
                 print_json(_fields(each))
-        elif found:
-            _print_rollouts(found)
+        elif all_rollouts:
+            _print_rollouts(all_rollouts)
         else:
             print_line("there is no rollout")
         return
 
-    async def act(rollouts: Rollouts) -> tuple[Rollout, Health, Sequence[Kept]]:
-        there = await rollouts.get(name)
-        kept = await rollouts.kept(name) if there.phase == "rolled back" else ()
-        return there, await rollouts.health(name), kept
+    async def execute(rollouts: Rollouts) -> tuple[Rollout, Health, Sequence[Kept]]:
+        current = await rollouts.get(name)
+        skipped = await rollouts.kept(name) if current.phase == "rolled back" else ()
+        return current, await rollouts.health(name), skipped
 
-    there, health, kept = _run(target, machine, act)
+    current, health, skipped = _run(target, machine, execute)
     if target.json:
-        ill = [{"site": site, "detail": detail} for site, detail in health.ill.items()]
-        more = {"ill": ill, "lacking": list(health.lacking), "kept": [_kept(each) for each in kept]}
-        print_json(_fields(there) | more)
+        unhealthy = [{"site": site, "detail": detail} for site, detail in health.ill.items()]
+        extra = {
+            "ill": unhealthy,
+            "lacking": list(health.lacking),
+            "kept": [_skipped_fields(each) for each in skipped],
+        }
+        print_json(_fields(current) | extra)
         return
-    _print_rollouts([there])
-    if there.phase != "rolled back":
+    _print_rollouts([current])
+    if current.phase != "rolled back":
         _print_sites(
-            "unhealthy", [f"{site} ({why})" if why else site for site, why in health.ill.items()]
+            "unhealthy",
+            [f"{site} ({reason})" if reason else site for site, reason in health.ill.items()],
         )
         _print_sites("not yet applied", health.lacking)
-    _warn_kept(kept)
+    _warn_skipped(skipped)
 
 
 @rollout.command(
@@ -253,11 +258,11 @@ def resume(target: Target, *, machine: str, name: str, skip: bool) -> None:
     Bad health that was reported before this command is ignored.
     """
 
-    async def act(rollouts: Rollouts) -> Rollout:
+    async def execute(rollouts: Rollouts) -> Rollout:
         await rollouts.resume(name, skip=skip)
         return await rollouts.drive(name, _ProgressReporter(target))
 
-    _fail_if_stopped(target, _run(target, machine, act))
+    _fail_if_stopped(target, _run(target, machine, execute))
 
 
 @rollout.command(
@@ -273,17 +278,17 @@ def rollback(target: Target, *, machine: str, name: str) -> None:
     the rollout wrote it, that key is listed and left unchanged.
     """
 
-    async def act(rollouts: Rollouts) -> tuple[Rollout, Sequence[Kept]]:
+    async def execute(rollouts: Rollouts) -> tuple[Rollout, Sequence[Kept]]:
         if (await rollouts.get(name)).phase != "rolling back":
             await rollouts.rollback(name)
-        done = await rollouts.drive(name, _ProgressReporter(target))
-        return done, await rollouts.kept(name)
+        result = await rollouts.drive(name, _ProgressReporter(target))
+        return result, await rollouts.kept(name)
 
-    _, kept = _run(target, machine, act)
+    _, skipped = _run(target, machine, execute)
     if target.json:
-        for each in kept:
-            print_json(_kept(each))
-    _warn_kept(kept)
+        for each in skipped:
+            print_json(_skipped_fields(each))
+    _warn_skipped(skipped)
 
 
 @rollout.command(
@@ -307,10 +312,10 @@ def forget(target: Target, *, machine: str, name: str) -> None:
 # --- output --------------------------------------------------------------------------------------
 
 
-def _run(target: Target, machine: str, act: Callable[[Rollouts], Awaitable[T]]) -> T:
+def _run(target: Target, machine: str, execute: Callable[[Rollouts], Awaitable[T]]) -> T:
     async def with_client() -> T:
         async with open_client(target) as client:
-            return await act(Rollouts(client, machine))
+            return await execute(Rollouts(client, machine))
 
     return run(with_client)
 
@@ -320,13 +325,13 @@ class _ProgressReporter:
 
     def __init__(self, target: Target) -> None:
         self._target = target
-        self._told: tuple[Phase, str, bool] | None = None
+        self._last_reported: tuple[Phase, str, bool] | None = None
 
     def __call__(self, rollout: Rollout) -> None:
         is_written = rollout.reached >= rollout.stage.sites
-        now = rollout.phase, rollout.stage.name, is_written
-        if now != self._told:
-            self._told = now
+        progress = rollout.phase, rollout.stage.name, is_written
+        if progress != self._last_reported:
+            self._last_reported = progress
             _report(self._target, rollout)
 
 
@@ -337,8 +342,8 @@ def _report(target: Target, rollout: Rollout) -> None:
         if rollout.reached >= rollout.stage.sites:
             print_line(f"{rollout.stage.name}: {rollout.reached} of {len(rollout.sites)} sites")
     elif rollout.phase != "stopped":  # reported as an error instead
-        why = f": {rollout.why}" if rollout.why else ""
-        print_line(f"{rollout.name} is {rollout.phase}{why}")
+        reason = f": {rollout.why}" if rollout.why else ""
+        print_line(f"{rollout.name} is {rollout.phase}{reason}")
 
 
 def _fail_if_stopped(target: Target, rollout: Rollout) -> None:
@@ -370,7 +375,7 @@ def _print_rollouts(rollouts: Sequence[Rollout]) -> None:
     rows = [
         [
             each.name,
-            Marked(each.phase, TROUBLE) if each.phase == "stopped" else each.phase,
+            StyledCell(each.phase, ERROR_STYLE) if each.phase == "stopped" else each.phase,
             each.stage.name,
             f"{each.reached} of {len(each.sites)}",
             duration_text(int(max(0.0, now - each.since)) * 1_000_000),
@@ -378,26 +383,29 @@ def _print_rollouts(rollouts: Sequence[Rollout]) -> None:
         ]
         for each in rollouts
     ]
-    print_table(("rollout", "phase", "stage", "sites", "for", "why"), rows, folds="why")
+    print_table(("rollout", "phase", "stage", "sites", "for", "why"), rows, wrap="why")
 
 
-def _print_sites(what: str, sites: Sequence[str]) -> None:
+def _print_sites(label: str, sites: Sequence[str]) -> None:
     if sites:
-        more = f" and {len(sites) - NAMED_MAX} more" if len(sites) > NAMED_MAX else ""
-        print_line(f"{what}: {', '.join(sites[:NAMED_MAX])}{more}")
+        more = f" and {len(sites) - LISTED_MAX} more" if len(sites) > LISTED_MAX else ""
+        print_line(f"{label}: {', '.join(sites[:LISTED_MAX])}{more}")
 
 
-def _kept(kept: Kept) -> dict[str, Any]:
-    return {"key": kept.key, "was": _json(kept.was), "now": _json(kept.now)}
+def _skipped_fields(skipped: Kept) -> dict[str, Any]:
+    return {"key": skipped.key, "was": _json(skipped.was), "now": _json(skipped.now)}
 
 
-def _warn_kept(kept: Sequence[Kept]) -> None:
-    for each in kept[:NAMED_MAX]:
-        now = "absent" if each.now is None else _text(each.now)
-        was = "absent" if each.was is None else _text(each.was)
-        warn(f"{each.key} was changed since: it stays {now}, and was {was} before the rollout")
-    if len(kept) > NAMED_MAX:
-        warn(f"{len(kept) - NAMED_MAX} more were changed since; status --json lists them all")
+def _warn_skipped(skipped: Sequence[Kept]) -> None:
+    for each in skipped[:LISTED_MAX]:
+        current = "absent" if each.now is None else _text(each.now)
+        previous = "absent" if each.was is None else _text(each.was)
+        warn(
+            f"{each.key} was changed since: it stays {current}, and was {previous} before the"
+            " rollout"
+        )
+    if len(skipped) > LISTED_MAX:
+        warn(f"{len(skipped) - LISTED_MAX} more were changed since; status --json lists them all")
 
 
 def _json(value: Any) -> Any:

@@ -21,7 +21,7 @@ from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.live_table import live_table
 from paxos.cli.options import Target
-from paxos.cli.output import TROUBLE, Marked, print_json, print_line, print_table
+from paxos.cli.output import ERROR_STYLE, StyledCell, print_json, print_line, print_table
 from paxos.cli.standard_streams import stdout_ok
 from paxos.cli.task.options import live_options
 from paxos.fleet.fleet import Fleet
@@ -29,12 +29,12 @@ from paxos.fleet.sites import STATES, Site, site_fields
 from paxos.input.quantities import duration_text
 
 COLUMNS: Final = ("site", "state", "revision", "for", "last seen", "what")
-SPARE: Final = ("for",)
+OPTIONAL_COLUMNS: Final = ("for",)
 
-CALM_MAX: Final = 20
+HEALTHY_ROWS_MAX: Final = 20
 """Maximum number of healthy sites to list on a terminal, so that problems stay on screen."""
 
-LOOK_S: Final = 2.0
+REFRESH_S: Final = 2.0
 """Refresh interval of the live table."""
 
 EXAMPLES = [
@@ -84,49 +84,49 @@ def fleet(
     if refreshes is not None and not live:
         raise click.UsageError("--refreshes requires --live")
     if forget is not None:
-        _forget(target, machine, forget)
+        _delete_site(target, machine, forget)
         return
 
-    async def act() -> Sequence[Site]:
+    async def execute() -> Sequence[Site]:
         async with open_client(target) as client:
             sites = Fleet(client, machine)
             if live:
-                await _show_live(sites, prefix, refreshes, everything=everything)
+                await _show_live(sites, prefix, refreshes, show_all=everything)
                 return ()
             return await sites.sites(prefix)
 
-    found = run(act)
+    all_sites = run(execute)
     if live:
         return
     if target.json:
-        for site in found:
+        for site in all_sites:
             print_json(site_fields(site))
         return
-    if not found:
+    if not all_sites:
         print_line("no site has reported: run `paxos edge` there, or `paxos report`")
         return
-    rows, caption = _shown(found, everything=everything or not sys.stdout.isatty())
-    print_table(COLUMNS, rows, spare=SPARE, folds="what")
+    rows, caption = _rows_and_caption(all_sites, show_all=everything or not sys.stdout.isatty())
+    print_table(COLUMNS, rows, optional=OPTIONAL_COLUMNS, wrap="what")
     print_line(caption)
 
 
-async def _show_live(sites: Fleet, prefix: str, refreshes: int | None, *, everything: bool) -> None:
-    with live_table(COLUMNS, SPARE, "what") as table:
-        shown = 0
+async def _show_live(sites: Fleet, prefix: str, refreshes: int | None, *, show_all: bool) -> None:
+    with live_table(COLUMNS, OPTIONAL_COLUMNS, "what") as table:
+        refresh_count = 0
         while stdout_ok():
-            table.show(*_shown(await sites.sites(prefix), everything=everything))
-            shown += 1
-            if shown == refreshes:
+            table.show(*_rows_and_caption(await sites.sites(prefix), show_all=show_all))
+            refresh_count += 1
+            if refresh_count == refreshes:
                 return
-            await trio.sleep(LOOK_S)
+            await trio.sleep(REFRESH_S)
 
 
-def _forget(target: Target, machine: str, site: str) -> None:
-    async def act() -> int:
+def _delete_site(target: Target, machine: str, site: str) -> None:
+    async def execute() -> int:
         async with open_client(target) as client:
             return await Fleet(client, machine).forget(site)
 
-    count = run(act)
+    count = run(execute)
     if target.json:
         print_json({"site": site, "reports": count})
     if not count:
@@ -135,41 +135,41 @@ def _forget(target: Target, machine: str, site: str) -> None:
         print_line(f"deleted the reports of {site}")
 
 
-def _shown(sites: Sequence[Site], *, everything: bool) -> tuple[list[list[str]], str]:
+def _rows_and_caption(sites: Sequence[Site], *, show_all: bool) -> tuple[list[list[str]], str]:
     """Return the table rows, and a caption with the number of sites in each state."""
     counts = Counter(site.state for site in sites)
     text = ", ".join(f"{counts[state]} {state}" for state in STATES if counts[state])
     caption = f"{len(sites)} site{'s' * (len(sites) != 1)}: {text}" if sites else "no site"
-    shown = list(sites)
-    if not everything:
-        calm = [site for site in sites if site.state == "fine"]
-        shown = [site for site in sites if site.state != "fine"] + calm[:CALM_MAX]
-        if len(calm) > CALM_MAX:
-            caption += f"; --all lists {len(calm) - CALM_MAX} more that are fine"
+    visible = list(sites)
+    if not show_all:
+        healthy = [site for site in sites if site.state == "fine"]
+        visible = [site for site in sites if site.state != "fine"] + healthy[:HEALTHY_ROWS_MAX]
+        if len(healthy) > HEALTHY_ROWS_MAX:
+            caption += f"; --all lists {len(healthy) - HEALTHY_ROWS_MAX} more that are fine"
     now = time.time()
-    return [_row(site, now) for site in shown], caption
+    return [_row(site, now) for site in visible], caption
 
 
 def _row(site: Site, now: float) -> list[str]:
-    is_trouble = site.state not in ("fine", "changing")
+    has_problem = site.state not in ("fine", "changing")
     revision = "-" if site.revision is None else str(site.revision)
     if site.wanted != site.revision:
         revision = f"{revision}, not {site.wanted}"
     return [
         site.name or "(all)",
-        Marked(site.state, TROUBLE) if is_trouble else site.state,
+        StyledCell(site.state, ERROR_STYLE) if has_problem else site.state,
         revision,
         _ago(site.since, now),
         _ago(site.seen, now),
-        "; ".join(_remarks(site)),
+        "; ".join(_notes(site)),
     ]
 
 
-def _ago(moment: float | None, now: float) -> str:
-    return "-" if moment is None else duration_text(int(max(0.0, now - moment)) * 1_000_000)
+def _ago(timestamp: float | None, now: float) -> str:
+    return "-" if timestamp is None else duration_text(int(max(0.0, now - timestamp)) * 1_000_000)
 
 
-def _remarks(site: Site) -> list[str]:
+def _notes(site: Site) -> list[str]:
     drifts = [
         f"{each.name} is {_text(each.runs)}, not {_text(each.wanted)}" for each in site.drifts
     ]

@@ -15,23 +15,23 @@ from paxos.cli.admin_common import operate
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.member.options import (
     NODES,
-    PARTS,
     PRIORITY,
+    ROLES,
     member_urls,
     node_ids,
-    pairs,
-    part_option,
+    pair_urls_with_dirs,
     quorum_options,
-    the_file,
+    require_cluster_file,
+    role_option,
     wait_option,
 )
 from paxos.cli.member.progress import ProgressReporter
-from paxos.cli.options import Target, one_endpoint, operator_options
+from paxos.cli.options import Target, operator_options, validate_endpoint
 from paxos.cli.output import print_json, print_line
 from paxos.codec.configuration_json import configuration_fields
 from paxos.core.config import Configuration, Governing, Member, Part
 from paxos.operations import membership_plans as plans
-from paxos.operations.changes import Changes, Joining
+from paxos.operations.changes import Changes, JoinRequest
 from paxos.operations.live import LiveCluster
 from paxos.operations.membership_plans import QuorumChoice, quorums_text
 
@@ -52,7 +52,10 @@ DIRECTORIES = click.argument(
 
 
 def change(
-    target: Target, wait_s: float, done: str, task: Callable[[Changes], Awaitable[Configuration]]
+    target: Target,
+    wait_s: float,
+    done_message: str,
+    task: Callable[[Changes], Awaitable[Configuration]],
 ) -> None:
     """Run a membership change with progress output, then print the new configuration."""
     reporter = ProgressReporter(target.json)
@@ -60,25 +63,25 @@ def change(
     async def work(cluster: LiveCluster) -> Configuration:
         return await task(Changes(cluster, reporter, wait_s))
 
-    with reporter.showing():
+    with reporter.display():
         configuration = operate(target, work)
     if target.json:
         fields = configuration_fields(Governing(0, configuration))
         del fields["first"]
         print_json({"event": "done", "configuration": fields})
         return
-    print_line(done)
+    print_line(done_message)
     print_line(configuration_text(configuration))
 
 
 def configuration_text(configuration: Configuration) -> str:
     """Format the members and quorums as one line."""
-    names = {part: [str(m.node) for m in configuration.members if m.part is part] for part in Part}
-    told = [f"voters {', '.join(names[Part.VOTER])}"]
-    told += [f"witnesses {', '.join(names[Part.WITNESS])}"] if names[Part.WITNESS] else []
-    told += [f"learners {', '.join(names[Part.LEARNER])}"] if names[Part.LEARNER] else []
+    names = {role: [str(m.node) for m in configuration.members if m.part is role] for role in Part}
+    groups = [f"voters {', '.join(names[Part.VOTER])}"]
+    groups += [f"witnesses {', '.join(names[Part.WITNESS])}"] if names[Part.WITNESS] else []
+    groups += [f"learners {', '.join(names[Part.LEARNER])}"] if names[Part.LEARNER] else []
     quorums = quorums_text(configuration.quorums)
-    return f"configuration {configuration.version}: {'; '.join(told)}; {quorums}"
+    return f"configuration {configuration.version}: {'; '.join(groups)}; {quorums}"
 
 
 def _names(nodes: tuple[int, ...]) -> str:
@@ -101,7 +104,7 @@ def _names(nodes: tuple[int, ...]) -> str:
 )
 @DIRECTORIES
 @URLS
-@part_option(*PARTS, default="voter")
+@role_option(*ROLES, default="voter")
 @PRIORITY
 @quorum_options
 @wait_option
@@ -128,17 +131,19 @@ def add(
 
     If the command is interrupted, run it again with the same DIR to resume.
     """
-    file = the_file(target)
-    joinings = [
-        Joining(url, directory, Part[part.upper()], priority or 0)
-        for url, directory in pairs(member_urls(target, urls), directories)
+    file = require_cluster_file(target)
+    new_nodes = [
+        JoinRequest(url, directory, Part[part.upper()], priority or 0)
+        for url, directory in pair_urls_with_dirs(member_urls(target, urls), directories)
     ]
-    what = "is a learner" if part == "learner" else f"is a {part} now"
+    role_text = "is a learner" if part == "learner" else f"is a {part} now"
     change(
         target,
         wait_s,
-        f"done: the new node {what}" if len(joinings) == 1 else f"done: each new node {what}",
-        lambda changes: changes.add(file, joinings, quorums),
+        f"done: the new node {role_text}"
+        if len(new_nodes) == 1
+        else f"done: each new node {role_text}",
+        lambda changes: changes.add(file, new_nodes, quorums),
     )
 
 
@@ -167,14 +172,14 @@ def promote(
     Use this after `paxos member add --as learner`. Nothing changes until the nodes are reachable
     and have caught up.
     """
-    parts = dict.fromkeys(nodes, (Part.VOTER, priority))
+    roles = dict.fromkeys(nodes, (Part.VOTER, priority))
     change(
         target,
         wait_s,
         f"done: {_names(nodes)} now a voter"
         if len(nodes) == 1
         else f"done: {_names(nodes)} now voters",
-        lambda changes: changes.promote(parts, quorums),
+        lambda changes: changes.promote(roles, quorums),
     )
 
 
@@ -238,18 +243,18 @@ def replace(
     Use this for a node that has lost its data. The new node can reuse the URL, but never the old
     node ID.
     """
-    file = the_file(target)
-    new = pairs(member_urls(target, urls), directories)
+    file = require_cluster_file(target)
+    new = pair_urls_with_dirs(member_urls(target, urls), directories)
     if len(olds) != len(new):
         raise click.UsageError(
             f"cannot replace {len(olds)} nodes with {len(new)}: give one DIR and --url for each"
         )
-    joinings = {old: Joining(*each) for old, each in zip(olds, new, strict=True)}
+    new_nodes = {old: JoinRequest(*each) for old, each in zip(olds, new, strict=True)}
     change(
         target,
         wait_s,
         f"done: {_names(olds)} replaced; the old data can be deleted",
-        lambda changes: changes.replace(file, joinings),
+        lambda changes: changes.replace(file, new_nodes),
     )
 
 
@@ -268,9 +273,9 @@ def replace(
     ],
 )
 @NODES
-@click.option("--url", metavar="URL", callback=one_endpoint, help="The node's new address.")
+@click.option("--url", metavar="URL", callback=validate_endpoint, help="The node's new address.")
 @PRIORITY
-@part_option("learner", default=None)
+@role_option("learner", default=None)
 @quorum_options
 @operator_options
 def update(
@@ -294,7 +299,7 @@ def update(
     if url is not None:
         (url,) = member_urls(target, [url])
 
-    def updated(member: Member) -> Member:
+    def apply_update(member: Member) -> Member:
         return member._replace(
             url=member.url if url is None else url,
             priority=member.priority if priority is None else priority,
@@ -302,7 +307,7 @@ def update(
         )
 
     def plan(latest: Configuration) -> Configuration:
-        members = [updated(plans.the_member(latest, node)) for node in nodes]
+        members = [apply_update(plans.require_member(latest, node)) for node in nodes]
         return plans.with_changed(latest, members, quorums)
 
     change(target, NO_LIMIT_S, f"done: {_names(nodes)}", lambda changes: changes.apply(plan))
@@ -331,11 +336,11 @@ def quorums(target: Target, *, quorums: QuorumChoice) -> None:
     smaller phase-2 quorum makes writes faster, but more voters must then be available to elect a
     leader.
     """
-    if quorums == plans.AS_BEFORE:
+    if quorums == plans.KEEP_QUORUMS:
         raise click.UsageError("specify the quorums: --majority, sizes or sets")
     change(
         target,
         NO_LIMIT_S,
         "done",
-        lambda changes: changes.apply(lambda now: plans.with_changed(now, (), quorums)),
+        lambda changes: changes.apply(lambda latest: plans.with_changed(latest, (), quorums)),
     )

@@ -10,8 +10,16 @@ import click
 from paxos.cli.admin_common import operate
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target, client_options
-from paxos.cli.output import LEADING, TROUBLE, Marked, print_json, print_line, print_table, warn
-from paxos.client.admin.discovery import Survey
+from paxos.cli.output import (
+    ERROR_STYLE,
+    LEADER_STYLE,
+    StyledCell,
+    print_json,
+    print_line,
+    print_table,
+    warn,
+)
+from paxos.client.admin.discovery import DiscoveryResult
 from paxos.codec.configuration_json import configuration_fields
 from paxos.core.config import Member
 from paxos.operations.live import LiveCluster
@@ -36,40 +44,40 @@ def list_(target: Target) -> None:
     yet to learn.
     """
 
-    async def work(cluster: LiveCluster) -> Survey:
+    async def work(cluster: LiveCluster) -> DiscoveryResult:
         return await cluster.survey()
 
-    found = operate(target, work)
-    configuration = found.governing.configuration
-    rows = [member_fields(found, member) for member in configuration.members]
+    discovery = operate(target, work)
+    configuration = discovery.governing.configuration
+    rows = [member_fields(discovery, member) for member in configuration.members]
     if target.json:
-        print_json({"configuration": configuration_fields(found.governing), "members": rows})
+        print_json({"configuration": configuration_fields(discovery.governing), "members": rows})
         return
     columns = ("node", "part", "url", "priority", "role", "decided", "lag", "release")
-    spare = ("priority", "release", "decided")
-    print_table(columns, [_row(row) for row in rows], spare=spare)
+    optional = ("priority", "release", "decided")
+    print_table(columns, [_row(row) for row in rows], optional=optional)
     quorums = quorums_text(configuration.quorums)
     print_line(
         f"configuration {configuration.version}, feature {configuration.feature}; {quorums};"
         f" the next new node is node {configuration.next_node}"
     )
     for member in configuration.members:
-        if found.of(member) is None:
-            warn(f"node {member.node} did not respond: {_reason(found, member)}", TROUBLE)
+        if discovery.of(member) is None:
+            warn(f"node {member.node} did not respond: {_reason(discovery, member)}", ERROR_STYLE)
 
 
-def _reason(found: Survey, member: Member) -> str:
-    if member.url in found.documents:
-        return f"node {found.documents[member.url]['node']} answers at {member.url}"
-    why = found.reasons.get(member.url, "its URL is unknown")
-    return why.removeprefix(f"{member.url}: ")
+def _reason(discovery: DiscoveryResult, member: Member) -> str:
+    if member.url in discovery.documents:
+        return f"node {discovery.documents[member.url]['node']} answers at {member.url}"
+    reason = discovery.reasons.get(member.url, "its URL is unknown")
+    return reason.removeprefix(f"{member.url}: ")
 
 
-def member_fields(found: Survey, member: Member) -> dict[str, Any]:
+def member_fields(discovery: DiscoveryResult, member: Member) -> dict[str, Any]:
     """Return a member's stable ``--json`` fields. Status fields are None if it is unreachable."""
-    document: Mapping[str, Any] | None = found.of(member)
-    known = {name: None if document is None else document.get(name) for name in FIELDS}
-    lag = None if document is None else found.decided_through - document["decided_through"]
+    document: Mapping[str, Any] | None = discovery.of(member)
+    status = {name: None if document is None else document.get(name) for name in FIELDS}
+    lag = None if document is None else discovery.decided_through - document["decided_through"]
     return {
         "node": member.node,
         "part": member.part.name.lower(),
@@ -77,14 +85,14 @@ def member_fields(found: Survey, member: Member) -> dict[str, Any]:
         "priority": member.priority,
         "reachable": document is not None,
         "lag": lag,
-    } | known
+    } | status
 
 
 def _row(fields: Mapping[str, Any]) -> list[str]:
     names = ("node", "part", "url", "priority", "role", "decided_through", "lag", "version")
     row = ["-" if fields[name] is None else str(fields[name]) for name in names]
     if not fields["reachable"]:
-        row[names.index("role")] = Marked("unreachable", TROUBLE)
+        row[names.index("role")] = StyledCell("unreachable", ERROR_STYLE)
     elif fields["role"] == "leader":
-        row[names.index("role")] = Marked("leader", LEADING)
+        row[names.index("role")] = StyledCell("leader", LEADER_STYLE)
     return row

@@ -16,10 +16,12 @@ from paxos.cli.options import Seconds, Target
 if TYPE_CHECKING:
     from paxos.cluster import ClusterFile
 
-PARTS = ("voter", "witness", "learner")
+ROLES = ("voter", "witness", "learner")
 
 
-def _once(_context: object, _parameter: object, nodes: tuple[int, ...]) -> tuple[int, ...]:
+def _reject_duplicates(
+    _context: object, _parameter: object, nodes: tuple[int, ...]
+) -> tuple[int, ...]:
     for node in nodes:
         if nodes.count(node) > 1:
             raise click.BadParameter(f"node {node} is named twice; name it once")
@@ -32,7 +34,7 @@ NODES = click.argument(
     nargs=-1,
     required=True,
     type=click.IntRange(min=1),
-    callback=_once,
+    callback=_reject_duplicates,
 )
 PRIORITY = click.option(
     "--priority",
@@ -42,12 +44,12 @@ PRIORITY = click.option(
 )
 
 
-def part_option(*parts: str, default: str | None) -> Callable[[Any], Any]:
+def role_option(*roles: str, default: str | None) -> Callable[[Any], Any]:
     """Return the ``--as`` option, which selects the member role."""
     return click.option(
         "--as",
         "part",
-        type=click.Choice(parts),
+        type=click.Choice(roles),
         default=default,
         show_default=default is not None,
         help="Member role. Voters vote and store the state, witnesses only vote, and learners "
@@ -135,10 +137,10 @@ def node_ids(text: str) -> tuple[int, ...]:
     parts = [part.strip() for part in text.split(",")]
     if not all(part.isdecimal() for part in parts):
         raise click.BadParameter(f"{text!r} is not a list of node ids; write it like 1,2,3")
-    return _once(None, None, tuple(int(part) for part in parts))
+    return _reject_duplicates(None, None, tuple(int(part) for part in parts))
 
 
-def the_file(target: Target) -> ClusterFile:
+def require_cluster_file(target: Target) -> ClusterFile:
     """Return the cluster file, which is the template for a new node's file.
 
     Raises:
@@ -165,7 +167,7 @@ def member_urls(target: Target, urls: Sequence[str]) -> list[str]:
         raise CommandError(Exit.USAGE, str(error)) from error
 
 
-def pairs(urls: Sequence[str], directories: Sequence[Path]) -> list[tuple[str, Path]]:
+def pair_urls_with_dirs(urls: Sequence[str], directories: Sequence[Path]) -> list[tuple[str, Path]]:
     """Return each new node's URL with its directory.
 
     Raises:
@@ -177,11 +179,11 @@ def pairs(urls: Sequence[str], directories: Sequence[Path]) -> list[tuple[str, P
             f"{len(directories)} directories and {len(urls)} URLs: each new node needs both",
             "Repeat --url, in the order of the directories.",
         )
-    for what, given in (("DIR", [path.resolve() for path in directories]), ("--url", urls)):
-        if len(set(given)) < len(given):
+    for label, values in (("DIR", [path.resolve() for path in directories]), ("--url", urls)):
+        if len(set(values)) < len(values):
             raise CommandError(
                 Exit.USAGE,
-                f"two new nodes have the same {what}",
-                f"Give each node a different {what}.",
+                f"two new nodes have the same {label}",
+                f"Give each node a different {label}.",
             )
     return list(zip(urls, directories, strict=True))

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from typing import TYPE_CHECKING
 
-from paxos.cli.output import print_json, print_line, serve_line, warn
+from paxos.cli.output import print_json, print_line, serve_command_line, warn
 from paxos.cli.screen import progress_bar
 from paxos.core.config import Configuration, Member, Part
 
@@ -28,57 +28,57 @@ class ProgressReporter:
 
     def __init__(self, as_json: bool) -> None:
         self._as_json = as_json
-        self._said: set[str] = set()
-        self._shares: dict[int, float] = {}  # catch-up progress by node, from 0 to 1
-        self._drawn = ExitStack()
-        self._move: Callable[[float], None] | None = None  # updates the current bar
+        self._reported: set[str] = set()
+        self._fractions: dict[int, float] = {}  # catch-up progress by node, from 0 to 1
+        self._bar_stack = ExitStack()
+        self._update_bar: Callable[[float], None] | None = None  # updates the current bar
 
     @contextmanager
-    def showing(self) -> Iterator[None]:
+    def display(self) -> Iterator[None]:
         """Return a context that clears the progress bar on exit."""
-        with self._drawn:
+        with self._bar_stack:
             yield
 
     def _clear(self) -> None:
         """Clear the progress bar before a line is printed."""
-        self._drawn.close()
-        self._move = None
+        self._bar_stack.close()
+        self._update_bar = None
 
     def joined(self, node: NewNode) -> None:
         """Report that a node has joined, and print the command that starts it."""
         self._clear()
         entry = node.entry
-        line = serve_line(node.file.path, node.entry.id)
+        line = serve_command_line(node.file.path, node.entry.id)
         if self._as_json:
             config = str(node.file.path)
             fields = {"node": entry.id, "url": entry.url, "config": config, "serve": line}
             print_json({"event": "joined", **fields})
             return
-        what = "has joined as a learner, in"
+        action = "has joined as a learner, in"
         if node.member().part is Part.WITNESS:
-            what = "joins as a witness once it runs, in"
-        print_line(f"node {entry.id} {what} {node.file.path.parent}")
+            action = "joins as a witness once it runs, in"
+        print_line(f"node {entry.id} {action} {node.file.path.parent}")
         print_line(f"  {line}    # run this on its machine: {entry.url}")
         if http := node.file.http(entry.id):
             print_line(f"  its monitoring endpoints are at http://{http}")
 
     def waiting(self, member: Member, reason: str) -> None:
         """Report that a node is not reachable yet, once per distinct reason."""
-        why = reason.removeprefix(f"{member.url}: ")
-        text = f"waiting for node {member.node} at {member.url}: {why}"
-        if text not in self._said:
-            self._said.add(text)
+        detail = reason.removeprefix(f"{member.url}: ")
+        text = f"waiting for node {member.node} at {member.url}: {detail}"
+        if text not in self._reported:
+            self._reported.add(text)
             self._clear()
             warn(text)
 
     def catching_up(self, member: Member, done: int, total: int) -> None:
         """Update the progress bar."""
-        self._shares[member.node] = 1.0 if total == 0 else done / total
+        self._fractions[member.node] = 1.0 if total == 0 else done / total
         if self._as_json:
             return
-        if self._move is None:
-            self._move = self._drawn.enter_context(progress_bar("catching up", 1.0))
-        self._move(sum(self._shares.values()) / len(self._shares))
+        if self._update_bar is None:
+            self._update_bar = self._bar_stack.enter_context(progress_bar("catching up", 1.0))
+        self._update_bar(sum(self._fractions.values()) / len(self._fractions))
 
     def changed(self, configuration: Configuration, text: str) -> None:
         """Report that a configuration change is complete."""

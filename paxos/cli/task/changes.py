@@ -16,12 +16,12 @@ from paxos.cli.document_file import read_document, read_value
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target
-from paxos.cli.outcomes import changes, report_change
+from paxos.cli.outcomes import report_change, report_write_errors
 from paxos.cli.output import print_json, print_line, print_value, value_text, warn
 from paxos.cli.task.common import open_log, wait_finished
 from paxos.cli.task.document import parse_tasks, with_durations
 from paxos.cli.task.fields import task_fields
-from paxos.cli.task.options import AMOUNT, DURATION, MOMENT, SIZE, labels, log_options
+from paxos.cli.task.options import AMOUNT, DURATION, SIZE, TIMESTAMP, labels, task_log_options
 from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.format import (
     DEFAULT_LIMITS,
@@ -35,7 +35,7 @@ from statemachines.task_log.format import (
 from statemachines.task_log.requests import RequestInvalid, submit_command, task_spec
 from statemachines.task_log.responses import Changed, Submitted
 
-TWO_TASKS = (
+BATCH_EXAMPLE = (
     """echo '[{"id": "t-5", "kind": "echo"}, {"id": "t-6", "kind": "echo", "after": ["t-5"]}]'"""
     " | paxos task submit --batch -"
 )
@@ -57,9 +57,9 @@ TWO_TASKS = (
             "read a binary payload from a file",
             "paxos task submit t-4 --kind detect --file logo.png",
         ),
-        ("submit several tasks atomically", TWO_TASKS),
+        ("submit several tasks atomically", BATCH_EXAMPLE),
     ],
-    any_text=2,
+    free_text_args=2,
 )
 @click.argument("task_id", metavar="[ID]", required=False)
 @click.argument("payload", required=False)
@@ -87,13 +87,13 @@ TWO_TASKS = (
 )
 @click.option(
     "--not-before",
-    callback=MOMENT,
+    callback=TIMESTAMP,
     metavar="TIME",
     help="Earliest start time, such as +5m or 2026-11-21T18:00:00Z.",
 )
 @click.option(
     "--deadline",
-    callback=MOMENT,
+    callback=TIMESTAMP,
     metavar="TIME",
     help="Mark the task dead if it is not done by this time.",
 )
@@ -176,7 +176,7 @@ TWO_TASKS = (
     help="Queue the task even if no known node has its labels, node kind or capacity.",
 )
 @click.option("--wait", is_flag=True, help="Wait for the task to finish, and print its result.")
-@log_options
+@task_log_options
 def submit(
     target: Target,
     *,
@@ -210,24 +210,24 @@ def submit(
             raise click.UsageError("--batch cannot be combined with ID, --kind or --file")
         specs = read_document(batch, parse_tasks)
     else:
-        specs = [_one_task(task_id, payload, kind, file, fields)]
+        specs = [_build_spec(task_id, payload, kind, file, fields)]
     with exit_statuses():
-        pieces = _checked_pieces(specs)
+        chunks = _split_and_validate(specs)
 
-    async def act() -> Submitted:
+    async def execute() -> Submitted:
         async with open_log(target, machine) as log:
-            for piece in pieces:
-                submitted = await log.submit(piece, wait_for_node=wait_for_node)
+            for chunk in chunks:
+                submitted = await log.submit(chunk, wait_for_node=wait_for_node)
         return submitted
 
-    with changes(target):
-        result = run(act)
+    with report_write_errors(target):
+        result = run(execute)
     _report_submitted(target, result, specs)
     if wait:
         run(_wait, target, machine, [spec.id for spec in specs])
 
 
-def _one_task(
+def _build_spec(
     task_id: str | None,
     payload: str | None,
     kind: str | None,
@@ -242,41 +242,41 @@ def _one_task(
     data = (payload or "").encode("utf-8", "surrogateescape")
     if file is not None:
         data = read_value(file, DEFAULT_LIMITS.payload_bytes_max, "the payload is")
-    given = {name: value for name, value in fields.items() if value is not None}
-    given["labels"] = dict(given["labels"])
+    options = {name: value for name, value in fields.items() if value is not None}
+    options["labels"] = dict(options["labels"])
     with exit_statuses():
         return task_spec(
-            task_id, kind, data, depends_on=given.pop("after"), **with_durations(given)
+            task_id, kind, data, depends_on=options.pop("after"), **with_durations(options)
         )
 
 
-def _checked_pieces(specs: Sequence[TaskSpec]) -> list[Sequence[TaskSpec]]:
+def _split_and_validate(specs: Sequence[TaskSpec]) -> list[Sequence[TaskSpec]]:
     """Split tasks into submissions, and validate all of them before any is sent.
 
     Raises:
         RequestInvalid: A task ID is a duplicate, or a task depends on one in a later submission.
     """
-    most = DEFAULT_LIMITS.submit_tasks_max
-    pieces = [specs[start : start + most] for start in range(0, len(specs), most)]
-    places: dict[str, int] = {}
-    for place, spec in enumerate(specs):
-        if places.setdefault(spec.id, place) != place:
+    chunk_size = DEFAULT_LIMITS.submit_tasks_max
+    chunks = [specs[start : start + chunk_size] for start in range(0, len(specs), chunk_size)]
+    positions: dict[str, int] = {}
+    for position, spec in enumerate(specs):
+        if positions.setdefault(spec.id, position) != position:
             raise RequestInvalid(f"task {spec.id} is listed twice")
-    for place, spec in enumerate(specs):
+    for position, spec in enumerate(specs):
         for name in spec.depends_on:
-            if places.get(name, -1) // most > place // most:
+            if positions.get(name, -1) // chunk_size > position // chunk_size:
                 raise RequestInvalid(f"task {spec.id} must be listed after its dependency {name}")
-    for piece in pieces:
-        submit_command(piece)
-    return pieces
+    for chunk in chunks:
+        submit_command(chunk)
+    return chunks
 
 
 def _report_submitted(target: Target, result: Submitted, specs: Sequence[TaskSpec]) -> None:
     text = f"submitted {specs[0].id}" if len(specs) == 1 else f"submitted {len(specs)} tasks"
-    more: dict[str, Any] = {"tasks": len(specs)}
+    extra: dict[str, Any] = {"tasks": len(specs)}
     if len(specs) == 1:
-        more = {"id": specs[0].id, "created": dict(result.created)[specs[0].id]}
-    report_change(target, "done", result.revision, result.slot, text, **more)
+        extra = {"id": specs[0].id, "created": dict(result.created)[specs[0].id]}
+    report_change(target, "done", result.revision, result.slot, text, **extra)
 
 
 async def _wait(target: Target, machine: str, names: Sequence[str]) -> None:
@@ -286,18 +286,18 @@ async def _wait(target: Target, machine: str, names: Sequence[str]) -> None:
         for name in names:
             task = await wait_finished(log, name)
             all_done = all_done and task.state == DONE
-            _report_finished(target, task, alone=len(names) == 1)
+            _report_finished(target, task, is_only_task=len(names) == 1)
     if not all_done:
         sys.exit(Exit.REFUSED)
 
 
-def _report_finished(target: Target, task: Task, alone: bool) -> None:
+def _report_finished(target: Target, task: Task, is_only_task: bool) -> None:
     name = task.spec.id
     if target.json:
         print_json(task_fields(task))
     elif task.state != DONE:
         warn(f"{name} is {STATES[task.state]}{': ' if task.reason else ''}{task.reason}")
-    elif task.result is not None and alone:
+    elif task.result is not None and is_only_task:
         print_value(task.result)
     elif task.result is not None:
         # Strip the result's trailing newline, because print_line adds one.
@@ -315,7 +315,7 @@ def _report_finished(target: Target, task: Task, alone: bool) -> None:
     ],
 )
 @click.argument("task_ids", metavar="ID...", nargs=-1, required=True)
-@log_options
+@task_log_options
 def cancel(target: Target, *, machine: str, task_ids: tuple[str, ...]) -> None:
     """Cancel unfinished tasks.
 
@@ -341,7 +341,7 @@ def cancel(target: Target, *, machine: str, task_ids: tuple[str, ...]) -> None:
     ],
 )
 @click.argument("task_ids", metavar="ID...", nargs=-1, required=True)
-@log_options
+@task_log_options
 def retry(target: Target, *, machine: str, task_ids: tuple[str, ...]) -> None:
     """Retry dead or cancelled tasks.
 
@@ -360,19 +360,19 @@ def _change_each(
     machine: str,
     task_ids: Sequence[str],
     change: Callable[[TaskLogClient, str], Awaitable[Changed]],
-    done: str,
+    verb: str,
 ) -> None:
     """Apply a change to each task in turn, continuing after a refusal."""
     if "-" in task_ids:
-        read = read_document(sys.stdin.buffer, lambda text: text.split())
-        task_ids = [name for each in task_ids for name in (read if each == "-" else (each,))]
+        stdin_ids = read_document(sys.stdin.buffer, lambda text: text.split())
+        task_ids = [name for each in task_ids for name in (stdin_ids if each == "-" else (each,))]
 
-    async def act() -> bool:
+    async def execute() -> bool:
         refused = False
         async with open_log(target, machine) as log:
             for name in task_ids:
                 try:
-                    with changes(target, id=name), exit_statuses():
+                    with report_write_errors(target, id=name), exit_statuses():
                         result = await change(log, name)
                 except CommandError as error:
                     if error.exit_code != Exit.REFUSED:
@@ -381,9 +381,9 @@ def _change_each(
                     error.show()
                 else:
                     report_change(
-                        target, "done", result.revision, result.slot, f"{done} {name}", id=name
+                        target, "done", result.revision, result.slot, f"{verb} {name}", id=name
                     )
         return refused
 
-    if run(act):
+    if run(execute):
         sys.exit(Exit.REFUSED)

@@ -18,16 +18,16 @@ from statemachines.task_log.responses import ChangesCompacted, TaskUnknown
 REDRAW_S: Final = 1.0
 """Maximum interval between refreshes of a live table, so that its times stay current."""
 
-SETTLE_S: Final = 0.2
+DEBOUNCE_S: Final = 0.2
 """Minimum delay between refreshes of a live table, to coalesce bursts of changes."""
 
 
 @asynccontextmanager
 async def open_log(
-    target: Target, machine: str, silence_s: float | None = None
+    target: Target, machine: str, idle_timeout_s: float | None = None
 ) -> AsyncIterator[TaskLogClient]:
     """Open a task log client for the duration of the context."""
-    async with open_client(target, silence_s=silence_s) as client:
+    async with open_client(target, idle_timeout_s=idle_timeout_s) as client:
         yield TaskLogClient(client, machine, now_us=now_us)
 
 
@@ -43,13 +43,13 @@ async def wait_finished(log: TaskLogClient, task_id: str) -> Task:
         TaskUnknown: The task does not exist, or has finished and been discarded.
     """
     while True:
-        found = await log.get(task_id)
-        if found.task is None:
+        result = await log.get(task_id)
+        if result.task is None:
             raise TaskUnknown(task_id)
-        if is_finished(found.task):
-            return found.task
+        if is_finished(result.task):
+            return result.task
         try:
-            await log.watch_once("task", task_id, found.revision)
+            await log.watch_once("task", task_id, result.revision)
         except ChangesCompacted:
             pass  # only the current state matters, so read it again
 
@@ -61,4 +61,4 @@ async def wait_changed(log: TaskLogClient, revision: int) -> None:
             await log.watch_once("everything", "", revision)
         except ChangesCompacted:
             pass  # compaction implies that something changed
-    await trio.sleep(SETTLE_S)
+    await trio.sleep(DEBOUNCE_S)

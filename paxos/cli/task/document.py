@@ -18,8 +18,8 @@ from paxos.input.quantities import (
     parse_amount,
     parse_count,
     parse_duration,
-    parse_moment,
     parse_size,
+    parse_timestamp,
 )
 from paxos.input.text import InputInvalid, decode_text
 from statemachines.task_log.format import TaskSpec
@@ -46,8 +46,8 @@ def parse_tasks(text: str | bytes) -> list[TaskSpec]:
                 raise RequestInvalid("not an object")
             tasks.append(read_task(entry))
         except (RequestInvalid, QuantityInvalid) as error:
-            place = line or line_of(text, (number - 1,))
-            raise RequestInvalid(f"line {place}: task {number}: {error}") from None
+            line_number = line or line_of(text, (number - 1,))
+            raise RequestInvalid(f"line {line_number}: task {number}: {error}") from None
     if not tasks:
         raise RequestInvalid("there is no task in it")
     return tasks
@@ -88,7 +88,7 @@ def read_task(entry: Mapping[str, Any]) -> TaskSpec:
 def with_durations(fields: dict[str, Any]) -> dict[str, Any]:
     """Move relative times to the ``not_before_in`` and ``deadline_in`` arguments.
 
-    ``parse_moment`` returns a relative time such as +5m as a negative number.
+    ``parse_timestamp`` returns a relative time such as +5m as a negative number.
     """
     for name in ("not_before", "deadline"):
         if fields.get(name, 0) < 0:
@@ -105,7 +105,7 @@ def _text(name: str, value: object) -> str:
     return value
 
 
-def _whole(name: str, value: object) -> int:
+def _integer(name: str, value: object) -> int:
     try:
         return parse_count(value)
     except QuantityInvalid as error:
@@ -129,7 +129,7 @@ def _base64(name: str, value: object) -> bytes:
         raise RequestInvalid(f'"{name}" is not base64') from None
 
 
-def _written(name: str, value: object) -> str:
+def _quantity_text(name: str, value: object) -> str:
     """Return a quantity, given as a string or a number, as a string."""
     if isinstance(value, str):
         return value
@@ -141,19 +141,19 @@ def _written(name: str, value: object) -> str:
 
 
 def _amount(name: str, value: object) -> int:
-    return parse_amount(_written(name, value))
+    return parse_amount(_quantity_text(name, value))
 
 
 def _size(name: str, value: object) -> int:
-    return parse_size(_written(name, value))
+    return parse_size(_quantity_text(name, value))
 
 
 def _duration(name: str, value: object) -> int:
-    return parse_duration(_written(name, value))
+    return parse_duration(_quantity_text(name, value))
 
 
-def _moment(name: str, value: object) -> int:
-    return parse_moment(_text(name, value))
+def _timestamp(name: str, value: object) -> int:
+    return parse_timestamp(_text(name, value))
 
 
 def _names(name: str, value: object) -> tuple[str, ...]:
@@ -173,10 +173,10 @@ _READERS: Mapping[str, tuple[str, Callable[[str, object], Any]]] = {
     "kind": ("kind", _text),
     "payload": ("payload", _payload),
     "payload_base64": ("payload", _base64),
-    "priority": ("priority", _whole),
-    "not_before": ("not_before", _moment),
-    "deadline": ("deadline", _moment),
-    "attempts": ("attempts", _whole),
+    "priority": ("priority", _integer),
+    "not_before": ("not_before", _timestamp),
+    "deadline": ("deadline", _timestamp),
+    "attempts": ("attempts", _integer),
     "backoff": ("backoff", _duration),
     "after": ("depends_on", _names),
     "on": ("node_kind", _text),

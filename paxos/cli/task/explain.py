@@ -17,8 +17,8 @@ from paxos.cli.options import Target
 from paxos.cli.output import print_json, print_line, print_table
 from paxos.cli.task.common import open_log
 from paxos.cli.task.fields import amount_number
-from paxos.cli.task.options import log_options
-from paxos.input.quantities import amount_text, duration_text, moment_text
+from paxos.cli.task.options import task_log_options
+from paxos.input.quantities import amount_text, duration_text, timestamp_text
 from statemachines.common.client import Level
 from statemachines.task_log.format import DONE, POLICIES, READY, STATES, Task
 from statemachines.task_log.responses import Candidate, TaskExplanation
@@ -38,7 +38,7 @@ COST_COLUMNS = (
 )
 @level_option
 @click.argument("task_id", metavar="ID")
-@log_options
+@task_log_options
 def explain(target: Target, *, machine: str, level: Level, task_id: str) -> None:
     """Explain a task's placement and its cost on each node.
 
@@ -48,48 +48,50 @@ def explain(target: Target, *, machine: str, level: Level, task_id: str) -> None
     exist.
     """
 
-    async def act() -> TaskExplanation:
+    async def execute() -> TaskExplanation:
         async with open_log(target, machine) as log:
             return await log.explain(task_id, level)
 
-    told = run(act)
+    explanation = run(execute)
     if target.json:
-        print_json(_explanation_fields(told))
+        print_json(_explanation_fields(explanation))
         return
-    print_line(_placement_text(told))
-    placed = _placed(told.task)
-    if placed is not None:
-        print_line(placed.text())
-    if told.candidates:
-        rows = [_cost_row(each, told.chosen) for each in told.candidates]
-        print_table(COST_COLUMNS, rows, spare=("energy", "price", "transfer", "wait"))
-    for node, reason in told.refused:
+    print_line(_placement_text(explanation))
+    placement = _placement(explanation.task)
+    if placement is not None:
+        print_line(placement.text())
+    if explanation.candidates:
+        rows = [_cost_row(each, explanation.chosen) for each in explanation.candidates]
+        print_table(COST_COLUMNS, rows, optional=("energy", "price", "transfer", "wait"))
+    for node, reason in explanation.refused:
         print_line(f"not on {node}: {reason}")
 
 
-def _placement_text(told: TaskExplanation) -> str:
-    task = told.task
-    where = f"on {task.node}" if task.node else "on no node"
-    text = f"{task.spec.id} is {STATES[task.state]} {where}, by policy {POLICIES[task.spec.policy]}"
+def _placement_text(explanation: TaskExplanation) -> str:
+    task = explanation.task
+    location = f"on {task.node}" if task.node else "on no node"
+    text = (
+        f"{task.spec.id} is {STATES[task.state]} {location}, by policy {POLICIES[task.spec.policy]}"
+    )
     if task.state >= DONE:
         return text
-    if told.chosen is None and told.candidates and task.state == READY:
+    if explanation.chosen is None and explanation.candidates and task.state == READY:
         return f"{text}; it waits for a node with free capacity"
-    if told.chosen is None:
+    if explanation.chosen is None:
         return f"{text}; no node can run it now"
-    waits = {each.node: each.wait for each in told.candidates}
+    waits = {each.node: each.wait for each in explanation.candidates}
     if (
         task.state == READY
-        and told.chosen == task.node
+        and explanation.chosen == task.node
         and waits.get(task.node)
         and 0 in waits.values()
     ):
         return f"{text}; waiting for {task.node} is predicted to be better than using a free node"
-    again = "again" if told.chosen == task.node else "now"
-    return f"{text}; it would go to {told.chosen} {again}"
+    qualifier = "again" if explanation.chosen == task.node else "now"
+    return f"{text}; it would go to {explanation.chosen} {qualifier}"
 
 
-class _Placed(NamedTuple):
+class _Placement(NamedTuple):
     """The recorded placement decision, from ``Task.why``."""
 
     time: int
@@ -107,67 +109,67 @@ class _Placed(NamedTuple):
             f" compute {duration_text(self.compute)}, price {amount_text(self.price)},"
             f" energy {amount_text(self.energy)}"
         )
-        when, cost = moment_text(self.time), amount_text(self.cost)
-        return f"placed there at {when} for a cost of {cost}: {terms}"
+        timestamp, cost = timestamp_text(self.time), amount_text(self.cost)
+        return f"placed there at {timestamp} for a cost of {cost}: {terms}"
 
     def fields(self) -> dict[str, Any]:
         """Return the decision as ``--json`` fields."""
-        return {"time": moment_text(self.time), "cost": amount_number(self.cost)} | _term_fields(
+        return {"time": timestamp_text(self.time), "cost": amount_number(self.cost)} | _term_fields(
             self
         )
 
 
-def _placed(task: Task) -> _Placed | None:
-    return _Placed(*task.why) if task.why else None
+def _placement(task: Task) -> _Placement | None:
+    return _Placement(*task.why) if task.why else None
 
 
-def _cost_row(each: Candidate, chosen: str | None) -> tuple[str, ...]:
+def _cost_row(candidate: Candidate, chosen: str | None) -> tuple[str, ...]:
     notes = (
-        ("chosen", each.node == chosen),
-        ("late", each.late),
-        ("preferred", each.preferred),
+        ("chosen", candidate.node == chosen),
+        ("late", candidate.late),
+        ("preferred", candidate.preferred),
     )
     return (
-        each.node,
-        amount_text(each.cost),
-        duration_text(each.wait),
-        duration_text(each.delay),
-        duration_text(each.compute),
-        amount_text(each.price),
-        amount_text(each.energy),
-        moment_text(each.finish),
-        ", ".join(note for note, holds in notes if holds),
+        candidate.node,
+        amount_text(candidate.cost),
+        duration_text(candidate.wait),
+        duration_text(candidate.delay),
+        duration_text(candidate.compute),
+        amount_text(candidate.price),
+        amount_text(candidate.energy),
+        timestamp_text(candidate.finish),
+        ", ".join(note for note, applies in notes if applies),
     )
 
 
-def _explanation_fields(told: TaskExplanation) -> dict[str, Any]:
-    task = told.task
-    placed = _placed(task)
+def _explanation_fields(explanation: TaskExplanation) -> dict[str, Any]:
+    task = explanation.task
+    placement = _placement(task)
     return {
         "id": task.spec.id,
         "state": STATES[task.state],
         "node": task.node or None,
         "policy": POLICIES[task.spec.policy],
-        "placed": None if placed is None else placed.fields(),
-        "chosen": told.chosen,
-        "candidates": [_candidate_fields(each) for each in told.candidates],
-        "refused": [{"node": node, "reason": reason} for node, reason in told.refused],
-        "slot": told.slot,
+        "placed": None if placement is None else placement.fields(),
+        "chosen": explanation.chosen,
+        "candidates": [_candidate_fields(each) for each in explanation.candidates],
+        "refused": [{"node": node, "reason": reason} for node, reason in explanation.refused],
+        "slot": explanation.slot,
     }
 
 
-def _candidate_fields(each: Candidate) -> dict[str, Any]:
+def _candidate_fields(candidate: Candidate) -> dict[str, Any]:
     return {
-        "node": each.node,
-        "cost": amount_number(each.cost),
-        **_term_fields(each),
-        "finish": moment_text(each.finish),
-        "late": each.late,
-        "preferred": each.preferred,
+        "node": candidate.node,
+        "cost": amount_number(candidate.cost),
+        **_term_fields(candidate),
+        "finish": timestamp_text(candidate.finish),
+        "late": candidate.late,
+        "preferred": candidate.preferred,
     }
 
 
-def _term_fields(terms: Candidate | _Placed) -> dict[str, Any]:
+def _term_fields(terms: Candidate | _Placement) -> dict[str, Any]:
     return {
         "wait_s": amount_number(terms.wait),
         "transfer_s": amount_number(terms.delay),

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Any
 
 from paxos.cli.output import bytes_text, value_fields, value_text
-from paxos.input.quantities import MICRO, amount_text, duration_text, moment_text
+from paxos.input.quantities import MICRO, amount_text, duration_text, timestamp_text
 from statemachines.task_log.format import (
     CLAIMED,
     DONE,
@@ -40,8 +40,8 @@ def amount_number(micro: int) -> int | float:
     return micro / MICRO if rest else whole
 
 
-def _moment(micros: int) -> str | None:
-    return moment_text(micros) if micros else None
+def _timestamp(micros: int) -> str | None:
+    return timestamp_text(micros) if micros else None
 
 
 # --- tasks ----------------------------------------------------------------------------------------
@@ -69,11 +69,11 @@ def summary_fields(task: Task) -> dict[str, Any]:
         "priority": spec.priority,
         "revision": task.revision,
         "created": task.created,
-        "submitted": _moment(task.submitted),
-        "changed": _moment(task.changed),
-        "until": _moment(task.until),
-        "not_before": _moment(spec.not_before),
-        "deadline": _moment(spec.deadline),
+        "submitted": _timestamp(task.submitted),
+        "changed": _timestamp(task.changed),
+        "until": _timestamp(task.until),
+        "not_before": _timestamp(spec.not_before),
+        "deadline": _timestamp(spec.deadline),
         "backoff_s": amount_number(spec.backoff),
         "after": list(spec.depends_on),
         "missing": list(task.missing),
@@ -124,11 +124,11 @@ def task_note(task: Task, now: int) -> str:
         others = f" and {len(task.missing) - 1} more" if len(task.missing) > 1 else ""
         return f"after {task.missing[0]}{others}"
     if task.state == CLAIMED:
-        told = f": {value_text(task.progress)}" if task.progress else ""
-        return f"lease {duration_text(max(0, task.until - now))}{told}"
+        progress = f": {value_text(task.progress)}" if task.progress else ""
+        return f"lease {duration_text(max(0, task.until - now))}{progress}"
     if task.until:
-        again = f" ({task.reason})" if task.reason else ""
-        return f"in {duration_text(max(0, task.until - now))}{again}"
+        reason = f" ({task.reason})" if task.reason else ""
+        return f"in {duration_text(max(0, task.until - now))}{reason}"
     if task.state == READY and not task.node:
         return "no node can run it now"
     return task.reason
@@ -137,21 +137,21 @@ def task_note(task: Task, now: int) -> str:
 def task_lines(task: Task, now: int) -> list[tuple[str, str]]:
     """Return (label, text) pairs that describe a task, without its result."""
     spec = task.spec
-    wanted = [NODE_KINDS[spec.node_kind], *("=".join(label) for label in spec.labels)]
+    constraints = [NODE_KINDS[spec.node_kind], *("=".join(label) for label in spec.labels)]
     lines = [
         ("task", spec.id),
         ("kind", spec.kind),
-        ("state", f"{STATES[task.state]} since {moment_text(task.changed)}"),
+        ("state", f"{STATES[task.state]} since {timestamp_text(task.changed)}"),
         ("note", task_note(task, now)),
         ("node", task.node),
         ("attempt", f"{task.attempt} of {spec.attempts}"),
         ("token", str(task.token or "")),
         ("priority", str(spec.priority)),
-        ("submitted", f"{moment_text(task.submitted)} (revision {task.created})"),
-        ("not before", _moment(spec.not_before) or ""),
-        ("deadline", _moment(spec.deadline) or ""),
+        ("submitted", f"{timestamp_text(task.submitted)} (revision {task.created})"),
+        ("not before", _timestamp(spec.not_before) or ""),
+        ("deadline", _timestamp(spec.deadline) or ""),
         ("after", " ".join(spec.depends_on)),
-        ("on", " ".join(wanted)),
+        ("on", " ".join(constraints)),
         ("size", amount_text(spec.size)),
         ("demand", amount_text(spec.demand)),
         ("data", f"{bytes_text(spec.data_bytes)} on {spec.data_node}" if spec.data_node else ""),
@@ -165,10 +165,10 @@ def task_lines(task: Task, now: int) -> list[tuple[str, str]]:
 def stats_text(stats: Stats) -> str:
     """Format the task log's statistics as one line."""
     counts = zip(STATES.values(), stats.states, strict=True)
-    told = [f"{count} {state}" for state, count in counts if count] or ["no task"]
+    parts = [f"{count} {state}" for state, count in counts if count] or ["no task"]
     nodes = f"{stats.live_nodes} live nodes" if stats.live_nodes != 1 else "1 live node"
     unplaced = f", {stats.unplaced} unplaced" if stats.unplaced else ""
-    return f"{', '.join(told)}{unplaced}; {nodes}; revision {stats.revision}"
+    return f"{', '.join(parts)}{unplaced}; {nodes}; revision {stats.revision}"
 
 
 # --- changes --------------------------------------------------------------------------------------
@@ -176,16 +176,16 @@ def stats_text(stats: Stats) -> str:
 
 def change_fields(change: TaskChange | NodeChange) -> dict[str, Any]:
     """Return a change's stable ``--json`` fields. "type" is "task" or "node"."""
-    when = {"revision": change.revision, "time": moment_text(change.time)}
+    common = {"revision": change.revision, "time": timestamp_text(change.time)}
     if isinstance(change, NodeChange):
-        return when | {
+        return common | {
             "type": "node",
             "node": change.name,
             "kind": NODE_KINDS[change.kind],
             "state": NODE_STATES[change.state],
             "draining": change.drained,
         }
-    return when | {
+    return common | {
         "type": "task",
         "id": change.id,
         "kind": change.kind,
@@ -227,7 +227,7 @@ def node_fields(node: Node) -> dict[str, Any]:
         "state": NODE_STATES[node.state],
         "draining": node.drained,
         "registration": node.registration,
-        "until": _moment(node.until),
+        "until": _timestamp(node.until),
         "capacity": amount_number(spec.capacity),
         "used": amount_number(node.committed),
         "queued": node.queued,

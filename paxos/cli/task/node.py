@@ -11,17 +11,17 @@ from paxos.cli.connect import run
 from paxos.cli.help_examples import CommandWithExamples, GroupWithExamples
 from paxos.cli.live_table import live_table
 from paxos.cli.options import Target
-from paxos.cli.outcomes import changes, report_change
+from paxos.cli.outcomes import report_change, report_write_errors
 from paxos.cli.output import print_json, print_table
 from paxos.cli.standard_streams import stdout_ok
 from paxos.cli.task.common import open_log, wait_changed
 from paxos.cli.task.fields import NODE_COLUMNS, node_fields, node_row, stats_text
-from paxos.cli.task.options import check_live, live_options, log_options, now_us
+from paxos.cli.task.options import check_live, live_options, now_us, task_log_options
 from statemachines.common.client import Level
 from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.responses import Changed, NodeList
 
-SPARE = ("load", "speed", "price", "lease")
+OPTIONAL_COLUMNS = ("load", "speed", "price", "lease")
 """Columns to drop on a narrow terminal, in this order."""
 
 EXAMPLES = [
@@ -53,7 +53,7 @@ def node() -> None:
 )
 @level_option
 @live_options
-@log_options
+@task_log_options
 def list_(target: Target, *, machine: str, level: Level, live: bool, refreshes: int | None) -> None:
     """List worker nodes, sorted by name.
 
@@ -62,31 +62,31 @@ def list_(target: Target, *, machine: str, level: Level, live: bool, refreshes: 
     """
     check_live(target, live, refreshes)
 
-    async def act() -> NodeList | None:
+    async def execute() -> NodeList | None:
         async with open_log(target, machine) as log:
             if live:
                 await _show_live(log, level, refreshes)
                 return None
             return await log.nodes(level)
 
-    found = run(act)
-    if found is None:
+    listing = run(execute)
+    if listing is None:
         return
     if target.json:
-        for each in found.nodes:
-            print_json(node_fields(each) | {"slot": found.slot})
+        for each in listing.nodes:
+            print_json(node_fields(each) | {"slot": listing.slot})
     else:
-        rows = [node_row(each, now_us()) for each in found.nodes]
-        print_table(NODE_COLUMNS, rows, spare=SPARE)
+        rows = [node_row(each, now_us()) for each in listing.nodes]
+        print_table(NODE_COLUMNS, rows, optional=OPTIONAL_COLUMNS)
 
 
 async def _show_live(log: TaskLogClient, level: Level, refreshes: int | None) -> None:
-    with live_table(NODE_COLUMNS, SPARE) as table:
-        for shown in count(1):
+    with live_table(NODE_COLUMNS, OPTIONAL_COLUMNS) as table:
+        for refresh_count in count(1):
             stats = await log.stats(level)
-            found = await log.nodes(level)
-            table.show([node_row(each, now_us()) for each in found.nodes], stats_text(stats))
-            if shown == refreshes or not stdout_ok():
+            listing = await log.nodes(level)
+            table.show([node_row(each, now_us()) for each in listing.nodes], stats_text(stats))
+            if refresh_count == refreshes or not stdout_ok():
                 return
             await wait_changed(log, stats.revision)
 
@@ -100,7 +100,7 @@ async def _show_live(log: TaskLogClient, level: Level, refreshes: int | None) ->
 )
 @click.argument("name", metavar="NODE")
 @click.option("--undo", is_flag=True, help="Accept new tasks again.")
-@log_options
+@task_log_options
 def drain(target: Target, *, machine: str, name: str, undo: bool) -> None:
     """Stop placing new tasks on a node.
 
@@ -108,11 +108,11 @@ def drain(target: Target, *, machine: str, name: str, undo: bool) -> None:
     until --undo, even if its worker restarts. Exits with status 1 if the node does not exist.
     """
 
-    async def act() -> Changed:
+    async def execute() -> Changed:
         async with open_log(target, machine) as log:
             return await log.drain(name, not undo)
 
-    with changes(target, node=name):
-        result = run(act)
+    with report_write_errors(target, node=name):
+        result = run(execute)
     text = f"{name} takes new work again" if undo else f"{name} gets no new work"
     report_change(target, "done", result.revision, result.slot, text, node=name)

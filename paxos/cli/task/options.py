@@ -17,8 +17,8 @@ from paxos.input.quantities import (
     QuantityInvalid,
     parse_amount,
     parse_duration,
-    parse_moment,
     parse_size,
+    parse_timestamp,
 )
 
 MACHINE = "tasks"
@@ -46,21 +46,21 @@ def labels(
     _ctx: click.Context, _param: click.Parameter, texts: tuple[str, ...]
 ) -> tuple[tuple[str, str], ...]:
     """Return NAME=VALUE pairs in ascending order of their names."""
-    found: dict[str, str] = {}
+    parsed: dict[str, str] = {}
     for text in texts:
         name, separator, value = text.partition("=")
         if not separator or not name or not value:
             raise click.BadParameter(f"{text!r} is not a label; write it like gpu=yes")
-        if name in found:
+        if name in parsed:
             raise click.BadParameter(f"the label {name!r} is given twice")
-        found[name] = value
-    return tuple(sorted(found.items()))
+        parsed[name] = value
+    return tuple(sorted(parsed.items()))
 
 
 AMOUNT = quantity(parse_amount)
 DURATION = quantity(parse_duration)
 SIZE = quantity(parse_size)
-MOMENT = quantity(parse_moment)
+TIMESTAMP = quantity(parse_timestamp)
 
 
 def now_us() -> int:
@@ -68,7 +68,7 @@ def now_us() -> int:
     return time.time_ns() // 1000
 
 
-def log_options(command: Callable[..., Any]) -> Callable[..., Any]:
+def task_log_options(command: Callable[..., Any]) -> Callable[..., Any]:
     """Add the client options and ``--machine`` to a command."""
     machine = click.option(
         "--machine",

@@ -15,8 +15,8 @@ from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.live_table import live_table
 from paxos.cli.options import Target
 from paxos.cli.output import (
-    TROUBLE,
-    Marked,
+    ERROR_STYLE,
+    StyledCell,
     print_json,
     print_line,
     print_table,
@@ -33,13 +33,13 @@ from paxos.cli.task.fields import (
     task_lines,
     task_row,
 )
-from paxos.cli.task.options import check_live, live_options, log_options, now_us
+from paxos.cli.task.options import check_live, live_options, now_us, task_log_options
 from statemachines.common.client import Level
 from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.format import DEAD, DONE, STATES, Task
 from statemachines.task_log.responses import TaskRead
 
-SPARE = ("priority", "age", "attempt")
+OPTIONAL_COLUMNS = ("priority", "age", "attempt")
 """Columns to drop on a narrow terminal, in this order."""
 
 LIVE_ROWS = 40
@@ -73,7 +73,7 @@ LIVE_ROWS = 40
 )
 @click.option("--ids", is_flag=True, help="Print only the IDs, one per line.")
 @live_options
-@log_options
+@task_log_options
 def list_(
     target: Target,
     *,
@@ -95,14 +95,14 @@ def list_(
     check_live(target, live, refreshes)
     if ids and (live or target.json):
         raise click.UsageError("--ids cannot be used with --live or --json")
-    asked: dict[str, Any] = {"state": state or "", "kind": kind, "node": node, "level": level}
+    filters: dict[str, Any] = {"state": state or "", "kind": kind, "node": node, "level": level}
 
-    async def act() -> None:
+    async def execute() -> None:
         async with open_log(target, machine) as log:
             if live:
-                await _show_live(log, asked, limit or LIVE_ROWS, refreshes)
+                await _show_live(log, filters, limit or LIVE_ROWS, refreshes)
             elif ids or target.json:
-                async for task, slot in _tasks(log, asked, limit):
+                async for task, slot in _tasks(log, filters, limit):
                     if ids:
                         print_line(task.spec.id)
                     else:
@@ -110,28 +110,28 @@ def list_(
                     if not stdout_ok():
                         return
             else:
-                rows = [_row(task) async for task, _ in _tasks(log, asked, limit)]
-                print_table(TASK_COLUMNS, rows, spare=SPARE, folds="note")
+                rows = [_row(task) async for task, _ in _tasks(log, filters, limit)]
+                print_table(TASK_COLUMNS, rows, optional=OPTIONAL_COLUMNS, wrap="note")
                 print_line(stats_text(await log.stats(level)))
 
-    run(act)
+    run(execute)
 
 
 def _row(task: Task) -> list[str]:
     row = list(task_row(task, now_us()))
     if task.state == DEAD:
         state = TASK_COLUMNS.index("state")
-        row[state] = Marked(row[state], TROUBLE)
+        row[state] = StyledCell(row[state], ERROR_STYLE)
     return row
 
 
 async def _tasks(
-    log: TaskLogClient, asked: dict[str, Any], limit: int | None
+    log: TaskLogClient, filters: dict[str, Any], limit: int | None
 ) -> AsyncIterator[tuple[Task, int]]:
     """Yield (task, slot) over all pages. Tasks may change between two pages."""
     after: int | None = 0
     while after is not None and limit != 0:
-        page = await log.page(after=after, limit=limit, **asked)
+        page = await log.page(after=after, limit=limit, **filters)
         for task in page.tasks:
             yield task, page.slot
         after = page.next_after
@@ -140,14 +140,14 @@ async def _tasks(
 
 
 async def _show_live(
-    log: TaskLogClient, asked: dict[str, Any], limit: int, refreshes: int | None
+    log: TaskLogClient, filters: dict[str, Any], limit: int, refreshes: int | None
 ) -> None:
-    with live_table(TASK_COLUMNS, SPARE, folds="note") as table:
-        for shown in count(1):
-            stats = await log.stats(asked["level"])
-            rows = [_row(task) async for task, _ in _tasks(log, asked, limit)]
+    with live_table(TASK_COLUMNS, OPTIONAL_COLUMNS, wrap="note") as table:
+        for refresh_count in count(1):
+            stats = await log.stats(filters["level"])
+            rows = [_row(task) async for task, _ in _tasks(log, filters, limit)]
             table.show(rows, stats_text(stats))
-            if shown == refreshes or not stdout_ok():
+            if refresh_count == refreshes or not stdout_ok():
                 return
             await wait_changed(log, stats.revision)
 
@@ -163,7 +163,7 @@ async def _show_live(
 @level_option
 @click.argument("task_id", metavar="ID")
 @click.option("--raw", is_flag=True, help="Print only the raw bytes of the result.")
-@log_options
+@task_log_options
 def show(target: Target, *, machine: str, level: Level, task_id: str, raw: bool) -> None:
     """Show one task.
 
@@ -172,12 +172,12 @@ def show(target: Target, *, machine: str, level: Level, task_id: str, raw: bool)
     if raw and target.json:
         raise click.UsageError("give --raw or --json, not both")
 
-    async def act() -> TaskRead:
+    async def execute() -> TaskRead:
         async with open_log(target, machine) as log:
             return await log.get(task_id, level)
 
-    found = run(act)
-    task = found.task
+    result = run(execute)
+    task = result.task
     if task is None:
         raise CommandError(Exit.REFUSED, f"there is no task {task_id}")
     if raw:
@@ -185,7 +185,7 @@ def show(target: Target, *, machine: str, level: Level, task_id: str, raw: bool)
             raise CommandError(Exit.REFUSED, f"{task_id} is {STATES[task.state]}: it has no result")
         print_value(task.result, exact=True)
     elif target.json:
-        print_json(task_fields(task) | {"slot": found.slot})
+        print_json(task_fields(task) | {"slot": result.slot})
     else:
         lines = task_lines(task, now_us())
         if task.state == DONE:

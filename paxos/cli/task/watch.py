@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from paxos.cli.connect import run, silence_option
+from paxos.cli.connect import idle_timeout_option, run
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target
@@ -12,7 +12,7 @@ from paxos.cli.output import print_json, print_line
 from paxos.cli.standard_streams import stdout_ok
 from paxos.cli.task.common import is_finished, open_log
 from paxos.cli.task.fields import change_fields, change_text
-from paxos.cli.task.options import log_options
+from paxos.cli.task.options import task_log_options
 from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.format import DONE, STATES, NodeChange, Task, TaskChange
 from statemachines.task_log.requests import Scope
@@ -39,8 +39,8 @@ from statemachines.task_log.requests import Scope
     help="The first revision to show. Default: the next one.",
 )
 @click.option("--events", type=click.IntRange(min=1), metavar="N", help="Exit after N changes.")
-@silence_option
-@log_options
+@idle_timeout_option
+@task_log_options
 def watch(
     target: Target,
     *,
@@ -62,44 +62,44 @@ def watch(
     """
     if task_id is not None and node is not None:
         raise click.UsageError("give an ID or --node, not both")
-    watching = _Watching(target, events)
+    watcher = _Watcher(target, events)
 
-    async def act() -> None:
+    async def execute() -> None:
         async with open_log(target, machine, silence_s) as log:
             if task_id is not None:
-                await watching.task(log, task_id, from_revision)
+                await watcher.task(log, task_id, from_revision)
             elif node is not None:
-                await watching.scope(log, "node", node, from_revision)
+                await watcher.scope(log, "node", node, from_revision)
             else:
-                await watching.scope(log, "everything", "", from_revision)
+                await watcher.scope(log, "everything", "", from_revision)
 
-    run(act)
-    watching.end()
+    run(execute)
+    watcher.end()
 
 
-class _Watching:
+class _Watcher:
     """Prints changes until the event limit is reached or the watched task finishes."""
 
     def __init__(self, target: Target, events: int | None) -> None:
         self._target = target
-        self._left = events
+        self._remaining = events
         self._finished: TaskChange | Task | None = None
 
     async def task(self, log: TaskLogClient, task_id: str, from_revision: int | None) -> None:
         """Show the changes of one task until it is finished."""
-        found = await log.get(task_id)
-        if found.task is None:
+        result = await log.get(task_id)
+        if result.task is None:
             raise CommandError(Exit.REFUSED, f"there is no task {task_id}")
-        if from_revision is None and is_finished(found.task):
-            self._finished = found.task
+        if from_revision is None and is_finished(result.task):
+            self._finished = result.task
             return
-        after = found.revision if from_revision is None else from_revision - 1
+        after = result.revision if from_revision is None else from_revision - 1
         async for change in log.watch("task", task_id, after=after):
             if not self._show(change):
                 return
             # A retried task's history includes earlier final states, which must not end the watch.
-            present = change.revision >= found.task.revision
-            if present and isinstance(change, TaskChange) and change.state >= DONE:
+            is_current = change.revision >= result.task.revision
+            if is_current and isinstance(change, TaskChange) and change.state >= DONE:
                 self._finished = change
                 return
 
@@ -120,9 +120,9 @@ class _Watching:
             print_json(change_fields(change))
         else:
             print_line(change_text(change))
-        if self._left is not None:
-            self._left -= 1
-        return self._left != 0 and stdout_ok()
+        if self._remaining is not None:
+            self._remaining -= 1
+        return self._remaining != 0 and stdout_ok()
 
     def end(self) -> None:
         """Exit with status 1 if the watched task finished without a result.

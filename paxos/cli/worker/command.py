@@ -28,8 +28,8 @@ from paxos.cli.exits import INTERRUPTED, CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target
 from paxos.cli.output import print_json, print_line
-from paxos.cli.service_streams import FormatLost, serve_streams
-from paxos.cli.task.options import AMOUNT, DURATION, SIZE, labels, log_options
+from paxos.cli.service_streams import DropNoticeFormatter, use_nonblocking_streams
+from paxos.cli.task.options import AMOUNT, DURATION, SIZE, labels, task_log_options
 from paxos.cli.worker.modules import module_handlers
 from paxos.cli.worker.program import (
     ProgramFailed,
@@ -40,7 +40,7 @@ from paxos.cli.worker.program import (
 from paxos.cli.worker.progress import progress_pipe
 from paxos.client.client import Client
 from paxos.errors import RequestRefused
-from paxos.exception_groups import plain_errors
+from paxos.exception_groups import unwrap_groups
 from paxos.input.quantities import MICRO, QuantityInvalid, parse_amount
 from paxos.storage.base import StorageError
 from paxos.tasks.worker import unique_node_name
@@ -52,7 +52,7 @@ from statemachines.worker.handlers import Handler, Job, NodeUnable, TaskFailed, 
 from statemachines.worker.outbox import FileOutbox, OutboxDamaged, OutboxFailed
 from statemachines.worker.worker import ANY_KIND, SLOTS, TaskWorker, WorkerBroken, WorkerReplaced
 
-UNATTENDED = 0.6
+SUSPEND_FRACTION = 0.6
 """How long programs may keep running while the worker is suspended, as a fraction of the lease.
 
 The worker renews its claims every third of the lease duration, so at least two thirds of the lease
@@ -75,7 +75,9 @@ EXAMPLES = [
 ]
 
 
-def _curve(_ctx: click.Context, _param: click.Parameter, text: str) -> tuple[int, int, int]:
+def _parse_energy_model(
+    _ctx: click.Context, _param: click.Parameter, text: str
+) -> tuple[int, int, int]:
     try:
         square, slope, idle = map(parse_amount, text.split(","))
     except QuantityInvalid as error:
@@ -181,7 +183,7 @@ def _program(_ctx: click.Context, _param: click.Parameter, text: str | None) -> 
 )
 @click.option(
     "--energy",
-    callback=_curve,
+    callback=_parse_energy_model,
     default="0,0,0",
     show_default=True,
     metavar="A,B,C",
@@ -211,7 +213,7 @@ def _program(_ctx: click.Context, _param: click.Parameter, text: str | None) -> 
     metavar="DURATION",
     help="Lease duration: if this worker crashes, its tasks are reassigned after this time.",
 )
-@log_options
+@task_log_options
 def worker(
     target: Target,
     *,
@@ -267,9 +269,9 @@ def worker(
             slots = math.ceil(spec.capacity / MICRO)
             handlers = stack.enter_context(module_handlers(modules, slots))
         else:
-            handler = program_handler(command, limits, UNATTENDED * spec.lease / MICRO)
+            handler = program_handler(command, limits, SUSPEND_FRACTION * spec.lease / MICRO)
             slots, handlers = SLOTS, dict.fromkeys(handles or (ANY_KIND,), handler)
-        serve_streams(_lost_output(target.json), _lost_output(False))
+        use_nonblocking_streams(_drop_notice_formatter(target.json), _drop_notice_formatter(False))
         with _worker_statuses():
             trio.run(_work_until_stopped, target, machine, spec, handlers, slots, outbox)
 
@@ -288,17 +290,17 @@ def _check_mode(modules: Sequence[str], command: Sequence[str]) -> None:
             raise click.UsageError(f"--{name.replace('_', '-')} applies only to --exec")
 
 
-def _lost_output(as_json: bool) -> FormatLost:
-    def tell(lines: int, why: str) -> str:
+def _drop_notice_formatter(as_json: bool) -> DropNoticeFormatter:
+    def format_notice(lines: int, reason: str) -> str:
         if as_json:
-            return json.dumps({"event": "lost", "lines": lines, "detail": why})
-        return f"{lines} line{'s' * (lines > 1)} lost: {why}"
+            return json.dumps({"event": "lost", "lines": lines, "detail": reason})
+        return f"{lines} line{'s' * (lines > 1)} lost: {reason}"
 
-    return tell
+    return format_notice
 
 
 def program_handler(
-    command: Sequence[str], limits: ProgramLimits, unattended_s: float = math.inf
+    command: Sequence[str], limits: ProgramLimits, suspend_limit_s: float = math.inf
 ) -> Handler:
     """Return a handler that runs a program for each task; see ``run_program``."""
 
@@ -309,17 +311,17 @@ def program_handler(
             try:
                 await trio.to_thread.run_sync(_write_inputs, inputs, job.inputs)
             except OSError as error:
-                raise _no_room(error) from error
+                raise _temp_dir_error(error) from error
             environment = dict(os.environ) | job_environment(job, inputs, progress)
             async with progress_pipe(progress, work.progress):
                 try:
                     return await run_program(
-                        command, job.payload, limits, environment, unattended_s
+                        command, job.payload, limits, environment, suspend_limit_s
                     )
                 except ProgramMissing as error:
                     raise NodeUnable(str(error)) from error
                 except ProgramFailed as error:
-                    raise TaskFailed(str(error), retry=error.again) from error
+                    raise TaskFailed(str(error), retry=error.retryable) from error
 
     return handle
 
@@ -327,16 +329,18 @@ def program_handler(
 @contextmanager
 def _scratch_directory() -> Iterator[Path]:
     try:
-        made = tempfile.TemporaryDirectory(prefix="paxos-task-")
+        temp_dir = tempfile.TemporaryDirectory(prefix="paxos-task-")
     except OSError as error:
-        raise _no_room(error) from error
-    with made as directory:
+        raise _temp_dir_error(error) from error
+    with temp_dir as directory:
         yield Path(directory)
 
 
-def _no_room(error: OSError) -> NodeUnable:
-    where = tempfile.gettempdir()
-    return NodeUnable(f"cannot create the program's temporary files in {where}: {error.strerror}")
+def _temp_dir_error(error: OSError) -> NodeUnable:
+    directory = tempfile.gettempdir()
+    return NodeUnable(
+        f"cannot create the program's temporary files in {directory}: {error.strerror}"
+    )
 
 
 def job_environment(job: Job, inputs: Path, progress: Path) -> dict[str, str]:
@@ -367,53 +371,55 @@ async def _work_until_stopped(
     slots: int,
     directory: Path | None,
 ) -> None:
-    def tell(event: WorkerEvent) -> None:
+    def on_event(event: WorkerEvent) -> None:
         _report(target, spec.name, event)
 
     with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals, ExitStack() as stack:
         async with open_client(target) as client, trio.open_nursery() as nursery:
             outbox: FileOutbox | None = None
             if directory is not None:
-                cluster = target.cluster or await _cluster_of(client, signals)
+                cluster = target.cluster or await _fetch_cluster_id(client, signals)
                 if cluster is None:
                     return
                 outbox = FileOutbox(directory, f"{cluster}/{spec.name}")
                 stack.callback(outbox.close)
             log = TaskLogClient(client, machine)
-            made = TaskWorker(log, spec, handlers, outbox=outbox, slots=slots, observe=tell)
-            nursery.start_soon(_stop_on_signal, signals, made)
-            await made.run()
+            task_worker = TaskWorker(
+                log, spec, handlers, outbox=outbox, slots=slots, observe=on_event
+            )
+            nursery.start_soon(_stop_on_signal, signals, task_worker)
+            await task_worker.run()
             nursery.cancel_scope.cancel()
 
 
-async def _cluster_of(client: Client, signals: AsyncIterator[int]) -> str | None:
+async def _fetch_cluster_id(client: Client, signals: AsyncIterator[int]) -> str | None:
     """Fetch the cluster ID from an edge or a replica; return None if a signal arrives first."""
-    from paxos.edge.follower import life_at  # not needed with a cluster file
+    from paxos.edge.follower import upstream_cluster_id  # not needed with a cluster file
 
-    found: str | None = None
+    cluster_id: str | None = None
 
-    async def ask() -> None:
-        nonlocal found
-        while found is None:
+    async def fetch() -> None:
+        nonlocal cluster_id
+        while cluster_id is None:
             try:
-                found = await life_at(client) or client.cluster
+                cluster_id = await upstream_cluster_id(client) or client.cluster
             except RequestRefused:
                 await trio.sleep(RETRY_S)
         nursery.cancel_scope.cancel()
 
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(ask)
+        nursery.start_soon(fetch)
         await anext(signals)
         nursery.cancel_scope.cancel()
-    return found
+    return cluster_id
 
 
-async def _stop_on_signal(signals: Any, made: TaskWorker) -> None:
-    told = 0
+async def _stop_on_signal(signals: Any, task_worker: TaskWorker) -> None:
+    signal_count = 0
     async for _number in signals:
-        told += 1
-        made.stop()
-        if told == 2:
+        signal_count += 1
+        task_worker.stop()
+        if signal_count == 2:
             # Exiting terminates the programs. Their tasks are reassigned when the leases expire.
             raise SystemExit(INTERRUPTED)
 
@@ -429,21 +435,21 @@ def _report(target: Target, node: str, event: WorkerEvent) -> None:
             fields["detail"] = event.detail
         print_json(fields)
         return
-    what = f"{event.task} {event.what}" if event.task else f"node {node}: {event.what}"
+    summary = f"{event.task} {event.what}" if event.task else f"node {node}: {event.what}"
     token = f" (token {event.token})" if event.task else ""
-    print_line(f"{what}{token}{f': {event.detail}' if event.detail else ''}")
+    print_line(f"{summary}{token}{f': {event.detail}' if event.detail else ''}")
 
 
 @contextmanager
 def _worker_statuses() -> Iterator[None]:
     """Translate a fatal worker error into a message and an exit status."""
     try:
-        with exit_statuses(), plain_errors():
+        with exit_statuses(), unwrap_groups():
             yield
     except (WorkerReplaced, WorkerBroken) as error:
         raise CommandError(Exit.REFUSED, str(error)) from error
     except OutboxDamaged as error:
-        raise CommandError(Exit.DAMAGED, str(error)) from error
+        raise CommandError(Exit.CORRUPT, str(error)) from error
     except OutboxFailed as error:
         raise CommandError(
             Exit.REFUSED,

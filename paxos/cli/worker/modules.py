@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from types import ModuleType
 
 from paxos.cli.exits import CommandError, Exit
-from paxos.tasks.handlers import background_loop, collect, handler_of
+from paxos.tasks.handlers import background_loop, collect, make_handler
 from statemachines.worker.handlers import Handler
 
 
@@ -25,7 +25,7 @@ def module_handlers(names: Sequence[str], slots: int) -> Iterator[dict[str, Hand
     except ValueError as error:
         raise CommandError(Exit.USAGE, str(error)) from error
     with background_loop() as loop:
-        yield {each.kind: handler_of(each, loop, slots) for each in functions}
+        yield {each.kind: make_handler(each, loop, slots) for each in functions}
 
 
 def _load(name: str) -> ModuleType:
@@ -44,7 +44,7 @@ def _load(name: str) -> ModuleType:
         if isinstance(error, ModuleNotFoundError) and f"{name}.".startswith(f"{error.name}."):
             raise missing from error
         frames = [f for f in traceback.extract_tb(error.__traceback__) if f.name == "<module>"]
-        where = f" ({frames[-1].filename}, line {frames[-1].lineno})" if frames else ""
+        location = f" ({frames[-1].filename}, line {frames[-1].lineno})" if frames else ""
         raise CommandError(
-            Exit.USAGE, f"cannot import {name}: {type(error).__name__}: {error}{where}"
+            Exit.USAGE, f"cannot import {name}: {type(error).__name__}: {error}{location}"
         ) from error

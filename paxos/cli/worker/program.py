@@ -14,7 +14,7 @@ from dataclasses import dataclass
 
 import trio
 
-from paxos.cli.supervised import StartFailed, Supervised, supervised
+from paxos.cli.supervised import StartFailed, SupervisedProcess, open_supervised
 
 FATAL_STATUS = os.EX_DATAERR
 """Exit status 65 (EX_DATAERR in <sysexits.h>): the payload is invalid, so a retry is useless."""
@@ -28,7 +28,7 @@ DRAIN_S = 1.0
 ERROR_TAIL_BYTES = 4096
 """Number of trailing bytes of standard error kept for the failure reason."""
 
-_PIECE_BYTES = 64 * 1024
+_CHUNK_BYTES = 64 * 1024
 
 
 class ProgramMissing(Exception):
@@ -39,12 +39,12 @@ class ProgramFailed(Exception):
     """The program did not produce a result.
 
     Attributes:
-        again: Whether a retry might succeed.
+        retryable: Whether a retry might succeed.
     """
 
-    def __init__(self, reason: str, again: bool) -> None:
+    def __init__(self, reason: str, retryable: bool) -> None:
         super().__init__(reason)
-        self.again = again
+        self.retryable = retryable
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,7 +65,7 @@ async def run_program(
     payload: bytes,
     limits: ProgramLimits,
     environment: Mapping[str, str],
-    unattended_s: float = math.inf,
+    suspend_limit_s: float = math.inf,
 ) -> bytes:
     """Run a program to completion and return its standard output.
 
@@ -76,32 +76,32 @@ async def run_program(
         payload: Data for standard input. The program does not have to read it.
         limits: The time and output limits.
         environment: The program's complete environment.
-        unattended_s: How long the program may keep running while this process is suspended. If this
-            process dies, the program is killed immediately.
+        suspend_limit_s: How long the program may keep running while this process is suspended. If
+            this process dies, the program is killed immediately.
 
     Raises:
         ProgramMissing: The program could not be started.
         ProgramFailed: The program exited with a nonzero status or exceeded a limit.
     """
     try:
-        async with supervised(
-            command, environment, seconds_left=lambda: unattended_s, piped=True
+        async with open_supervised(
+            command, environment, seconds_left=lambda: suspend_limit_s, piped=True
         ) as program:
-            running = _Running(program, limits.output_bytes_max)
+            execution = _Execution(program, limits.output_bytes_max)
             try:
                 with trio.move_on_after(limits.seconds):
-                    await running.converse(payload)
+                    await execution.communicate(payload)
             finally:
-                await running.terminate()
+                await execution.terminate()
     except StartFailed as error:
         raise ProgramMissing(str(error)) from error
-    return running.result(limits.seconds)
+    return execution.result(limits.seconds)
 
 
-class _Running:
+class _Execution:
     """A running program, with its output so far and its exit status."""
 
-    def __init__(self, program: Supervised, output_bytes_max: int) -> None:
+    def __init__(self, program: SupervisedProcess, output_bytes_max: int) -> None:
         self._program = program
         self._process = program.process  # has the program's pipes
         self._output_bytes_max = output_bytes_max
@@ -109,7 +109,7 @@ class _Running:
         self._errors = bytearray()
         self._status: int | None = None  # set only if the program exits on its own
 
-    async def converse(self, payload: bytes) -> None:
+    async def communicate(self, payload: bytes) -> None:
         """Write the payload and read the output until the program exits or exceeds the limit."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._feed, payload)
@@ -126,17 +126,17 @@ class _Running:
             except trio.BrokenResourceError:
                 pass  # the program does not have to read its input
 
-    async def _read_output(self, conversation: trio.CancelScope) -> None:
+    async def _read_output(self, cancel_scope: trio.CancelScope) -> None:
         assert self._process.stdout is not None
-        while piece := await self._process.stdout.receive_some(_PIECE_BYTES):
-            self._output += piece
+        while chunk := await self._process.stdout.receive_some(_CHUNK_BYTES):
+            self._output += chunk
             if len(self._output) > self._output_bytes_max:
-                conversation.cancel()
+                cancel_scope.cancel()
 
     async def _read_errors(self) -> None:
         assert self._process.stderr is not None
-        while piece := await self._process.stderr.receive_some(_PIECE_BYTES):
-            self._errors += piece
+        while chunk := await self._process.stderr.receive_some(_CHUNK_BYTES):
+            self._errors += chunk
             del self._errors[:-ERROR_TAIL_BYTES]
 
     async def terminate(self) -> None:
@@ -160,16 +160,18 @@ class _Running:
         if self._program.expired and self._status != 0:
             raise ProgramFailed("the program was killed because the worker was suspended", True)
         if self._status is None:
-            raise ProgramFailed(f"the program was ended after {seconds:g} s{self._said()}", True)
+            raise ProgramFailed(
+                f"the program was ended after {seconds:g} s{self._stderr_suffix()}", True
+            )
         if self._status < 0:
             name = signal.Signals(-self._status).name
-            raise ProgramFailed(f"the program was killed by {name}{self._said()}", True)
+            raise ProgramFailed(f"the program was killed by {name}{self._stderr_suffix()}", True)
         if self._status != 0:
-            again = self._status != FATAL_STATUS
-            raise ProgramFailed(f"exit status {self._status}{self._said()}", again)
+            retryable = self._status != FATAL_STATUS
+            raise ProgramFailed(f"exit status {self._status}{self._stderr_suffix()}", retryable)
         return bytes(self._output)
 
-    def _said(self) -> str:
+    def _stderr_suffix(self) -> str:
         lines = self._errors.decode("utf-8", "replace").split("\n")
         last = next((line.strip() for line in reversed(lines) if line.strip()), "")
         text = "".join(character if character.isprintable() else " " for character in last)

@@ -14,37 +14,37 @@ from typing import Final
 
 import trio
 
-PAUSE_S: Final = 0.2
+REPORT_INTERVAL_S: Final = 0.2
 """Minimum interval between progress reports."""
 
 LINE_BYTES_MAX: Final = 1024
 """Lines are truncated to this length, the task log's limit."""
 
-_PIECE_BYTES = 4096
+_CHUNK_BYTES = 4096
 
 
 @asynccontextmanager
 async def progress_pipe(
-    path: Path, tell: Callable[[bytes], Awaitable[object]]
+    path: Path, report: Callable[[bytes], Awaitable[object]]
 ) -> AsyncIterator[None]:
     """Create a named pipe, and report the latest line written to it until the context exits.
 
     Args:
         path: Where to create the pipe.
-        tell: Called with one line at a time, without the newline.
+        report: Called with one line at a time, without the newline.
     """
     os.mkfifo(path, 0o600)
     # With O_RDWR, a writer never blocks on open, and this reader sees no EOF when a writer closes.
     async with trio.lowlevel.FdStream(os.open(path, os.O_RDWR | os.O_NONBLOCK)) as pipe:
-        latest = _Latest()
+        latest = _LatestLine()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(_read_lines, pipe, latest)
-            nursery.start_soon(_report_lines, latest, tell)
+            nursery.start_soon(_report_lines, latest, report)
             yield
             nursery.cancel_scope.cancel()
 
 
-class _Latest:
+class _LatestLine:
     """The most recent line that has not been reported yet."""
 
     def __init__(self) -> None:
@@ -61,17 +61,17 @@ class _Latest:
         return self._line
 
 
-async def _read_lines(pipe: trio.lowlevel.FdStream, latest: _Latest) -> None:
+async def _read_lines(pipe: trio.lowlevel.FdStream, latest: _LatestLine) -> None:
     rest = b""
     while True:
-        *lines, rest = (rest + await pipe.receive_some(_PIECE_BYTES)).split(b"\n")
+        *lines, rest = (rest + await pipe.receive_some(_CHUNK_BYTES)).split(b"\n")
         rest = rest[:LINE_BYTES_MAX]
-        said = [line.strip() for line in lines if line.strip()]
-        if said:
-            latest.put(said[-1][:LINE_BYTES_MAX])
+        messages = [line.strip() for line in lines if line.strip()]
+        if messages:
+            latest.put(messages[-1][:LINE_BYTES_MAX])
 
 
-async def _report_lines(latest: _Latest, tell: Callable[[bytes], Awaitable[object]]) -> None:
+async def _report_lines(latest: _LatestLine, report: Callable[[bytes], Awaitable[object]]) -> None:
     while True:
-        await tell(await latest.take())
-        await trio.sleep(PAUSE_S)
+        await report(await latest.take())
+        await trio.sleep(REPORT_INTERVAL_S)

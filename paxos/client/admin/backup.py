@@ -20,7 +20,7 @@ POLL_S = 0.25
 
 
 async def acknowledged_through(
-    known: Slot, barrier: Callable[[], Awaitable[Slot]], *, is_node_named: bool
+    known_decided: Slot, barrier: Callable[[], Awaitable[Slot]], *, has_explicit_node: bool
 ) -> Slot:
     """Return the highest slot that a backup must include.
 
@@ -28,43 +28,47 @@ async def acknowledged_through(
     the source node. The backup then includes every slot that a reachable node knows to be decided.
 
     Args:
-        known: The highest slot through which a reachable node knows all slots to be decided.
+        known_decided: The highest slot through which a reachable node knows all slots to be
+            decided.
         barrier: Performs a read barrier, which needs a leader with a quorum.
-        is_node_named: Whether the caller selected the source node.
+        has_explicit_node: Whether the caller selected the source node.
 
     Raises:
         RequestRefused: The read barrier failed, and the caller did not select a source node.
     """
     try:
-        return max(known, await barrier())
+        return max(known_decided, await barrier())
     except RequestRefused:
-        if is_node_named:
-            return known
+        if has_explicit_node:
+            return known_decided
         raise
 
 
-async def snapshot_reflecting(
-    slot: Slot, take: Callable[[], Awaitable[SnapshotName]], node: str, patience_s: float
+async def wait_for_snapshot(
+    slot: Slot,
+    take_snapshot: Callable[[], Awaitable[SnapshotName]],
+    node: str,
+    stall_timeout_s: float,
 ) -> SnapshotName:
     """Request snapshots from a node until one includes ``slot``, and return its name.
 
     Args:
         slot: The last acknowledged slot.
-        take: Makes the node take a snapshot.
+        take_snapshot: Makes the node take a snapshot.
         node: The node's name, for the error message.
-        patience_s: How long the node may make no progress, in seconds.
+        stall_timeout_s: How long the node may make no progress, in seconds.
 
     Raises:
         NoReplicaReachable: The node is not catching up.
     """
-    reached, deadline = -1, 0.0
-    while (name := await take()).through < slot:
+    last_slot, deadline = -1, 0.0
+    while (name := await take_snapshot()).through < slot:
         now = trio.current_time()
-        if name.through > reached:
-            reached, deadline = name.through, now + patience_s
+        if name.through > last_slot:
+            last_slot, deadline = name.through, now + stall_timeout_s
         elif now >= deadline:
             raise NoReplicaReachable(
-                f"{node} is at slot {reached}, behind slot {slot}, and is not catching up"
+                f"{node} is at slot {last_slot}, behind slot {slot}, and is not catching up"
             )
         await trio.sleep(POLL_S)
     return name

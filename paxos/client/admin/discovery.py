@@ -16,20 +16,20 @@ from typing import Any
 import trio
 
 from paxos.client.admin.node_connection import NodeConnection, NodeConnectionFailed, connect_to_node
-from paxos.codec.configuration_json import governing_from
+from paxos.codec.configuration_json import configuration_from_fields
 from paxos.core.config import FEATURE_REQUESTS, Governing, Member
 from paxos.core.errors import ConfigurationInvalid, PaxosError
 from paxos.core.ids import NodeId, RequestName, Slot
 from paxos.core.messages import FindRequest, StatusAnswer, StatusRequest
 from paxos.errors import NoReplicaReachable
-from paxos.exception_groups import plain_errors
-from paxos.net.urls import distinct, plain, troubles_text
+from paxos.exception_groups import unwrap_groups
+from paxos.net.urls import distinct, format_url_errors, normalize_url
 from paxos.transport import Transport
 
-Ask = Callable[[str], Awaitable[Mapping[str, Any]]]
+StatusFetcher = Callable[[str], Awaitable[Mapping[str, Any]]]
 """Returns the status document of the node at a URL, or raises ``NoReplicaReachable``."""
 
-Told = Mapping[str, Any] | str
+StatusResult = Mapping[str, Any] | str
 """A node's status document, or the reason that it could not be fetched."""
 
 
@@ -38,7 +38,7 @@ class ConfigurationUnknown(PaxosError):
 
 
 @dataclass(frozen=True, slots=True)
-class Survey:
+class DiscoveryResult:
     """The result of member discovery.
 
     Attributes:
@@ -72,18 +72,18 @@ class Survey:
     @property
     def leader(self) -> NodeId | None:
         """The node that claims to be the leader. If several do, the highest ballot wins."""
-        leading = [
+        leaders = [
             (_ballot_key(document["ballot"]), document["node"])
             for document in self.documents.values()
             if document["role"] == "leader"
         ]
-        return max(leading)[1] if leading else None
+        return max(leaders)[1] if leaders else None
 
     @property
     def waits_for(self) -> str:
         """The leader's description of the membership change in progress, or an empty string."""
-        told = (d.get("change") for d in self.documents.values() if d["node"] == self.leader)
-        return next((str(text) for text in told if text), "")
+        changes = (d.get("change") for d in self.documents.values() if d["node"] == self.leader)
+        return next((str(text) for text in changes if text), "")
 
 
 def _ballot_key(text: str) -> tuple[int, int]:
@@ -118,20 +118,24 @@ async def node_status(
     try:
         with trio.move_on_after(timeout_s):
             async with connect_to_node(url, transport_for, cluster=cluster) as connection:
-                document = await _ask(connection, StatusRequest(1))
+                document = await _request(connection, StatusRequest(1))
                 if request is not None:
-                    knows = document.get("feature_known", 0) >= FEATURE_REQUESTS
-                    question = FindRequest(2, *request)
-                    document["request"] = await _ask(connection, question) if knows else None
+                    is_supported = document.get("feature_known", 0) >= FEATURE_REQUESTS
+                    query = FindRequest(2, *request)
+                    document["request"] = (
+                        await _request(connection, query) if is_supported else None
+                    )
                 return document
     except NodeConnectionFailed as error:
         raise NoReplicaReachable(error.reason) from error
     raise NoReplicaReachable(f"{url}: no answer within {timeout_s:g} s")
 
 
-async def _ask(connection: NodeConnection, question: StatusRequest | FindRequest) -> dict[str, Any]:
-    connection.say(question)
-    answer = await connection.hear()
+async def _request(
+    connection: NodeConnection, query: StatusRequest | FindRequest
+) -> dict[str, Any]:
+    connection.send(query)
+    answer = await connection.receive()
     if not isinstance(answer, StatusAnswer):
         raise NodeConnectionFailed(f"expected a status response, got {answer}")
     document: dict[str, Any] = json.loads(answer.document)
@@ -141,93 +145,100 @@ async def _ask(connection: NodeConnection, question: StatusRequest | FindRequest
 # --- all nodes ----------------------------------------------------------------------------------
 
 
-async def ask_nodes(ask: Ask, urls: Iterable[str]) -> dict[str, Told]:
+async def query_nodes(fetch: StatusFetcher, urls: Iterable[str]) -> dict[str, StatusResult]:
     """Query the nodes at ``urls`` concurrently, and return the results in URL order."""
-    told: dict[str, Told] = dict.fromkeys(urls, "")
+    statuses: dict[str, StatusResult] = dict.fromkeys(urls, "")
 
-    async def ask_one(url: str) -> None:
+    async def query_node(url: str) -> None:
         try:
-            told[url] = await ask(url)
+            statuses[url] = await fetch(url)
         except NoReplicaReachable as error:
-            told[url] = error.reason
+            statuses[url] = error.reason
 
-    with plain_errors():
+    with unwrap_groups():
         async with trio.open_nursery() as nursery:
-            for url in told:
-                nursery.start_soon(ask_one, url)
-    return told
+            for url in statuses:
+                nursery.start_soon(query_node, url)
+    return statuses
 
 
-async def ask_members(ask: Ask, endpoints: Iterable[str]) -> dict[str, Told]:
+async def query_members(fetch: StatusFetcher, endpoints: Iterable[str]) -> dict[str, StatusResult]:
     """Query the nodes at ``endpoints``, and then every member that they report.
 
     A member's advertised URL may reach a different cluster from here, for example when the client
     uses a tunnel. Such a member is treated as unreachable.
     """
-    told = await ask_nodes(ask, distinct(endpoints))
-    clusters = {each.get("cluster_id") for each in told.values() if not isinstance(each, str)}
+    statuses = await query_nodes(fetch, distinct(endpoints))
+    clusters = {each.get("cluster_id") for each in statuses.values() if not isinstance(each, str)}
 
-    async def ask_member(url: str) -> Mapping[str, Any]:
-        document = await ask(url)
+    async def query_member(url: str) -> Mapping[str, Any]:
+        document = await fetch(url)
         if (cluster := document.get("cluster_id")) not in clusters:
             raise NoReplicaReachable(f"the node at this URL is in another cluster ({cluster})")
         return document
 
     while True:
-        latest = latest_configuration(told.values())
+        latest = latest_configuration(statuses.values())
         members = () if latest is None else latest.configuration.members
-        asked = {plain(url) for url in told}
-        urls = distinct(each.url for each in members if each.url and plain(each.url) not in asked)
+        queried = {normalize_url(url) for url in statuses}
+        urls = distinct(
+            each.url for each in members if each.url and normalize_url(each.url) not in queried
+        )
         if not urls:
-            return told
-        told |= await ask_nodes(ask_member, urls)
+            return statuses
+        statuses |= await query_nodes(query_member, urls)
 
 
-async def survey(ask: Ask, endpoints: Iterable[str]) -> Survey:
+async def discover_members(fetch: StatusFetcher, endpoints: Iterable[str]) -> DiscoveryResult:
     """Discover all members and collect their status.
 
     Args:
-        ask: Fetches the status of one node.
+        fetch: Fetches the status of one node.
         endpoints: The URLs to start with.
 
     Raises:
         NoReplicaReachable: No node responded.
         ConfigurationUnknown: No node reported a configuration that this release can parse.
     """
-    told = await ask_members(ask, endpoints)
-    documents = {url: each for url, each in told.items() if not isinstance(each, str)}
-    reasons = {url: each for url, each in told.items() if isinstance(each, str)}
+    statuses = await query_members(fetch, endpoints)
+    documents = {url: each for url, each in statuses.items() if not isinstance(each, str)}
+    reasons = {url: each for url, each in statuses.items() if isinstance(each, str)}
     if not documents:
-        raise NoReplicaReachable(troubles_text(reasons) or "no URLs were given")
-    latest = latest_configuration(told.values())
+        raise NoReplicaReachable(format_url_errors(reasons) or "no URLs were given")
+    latest = latest_configuration(statuses.values())
     if latest is None:
         releases = sorted({str(document.get("version")) for document in documents.values()})
         raise ConfigurationUnknown(
             f"this release cannot read the configuration of the cluster, whose nodes run"
             f" {', '.join(releases)}: use that release"
         )
-    return Survey(latest, documents, reasons)
+    return DiscoveryResult(latest, documents, reasons)
 
 
-def latest_configuration(told: Iterable[Told]) -> Governing | None:
+def latest_configuration(statuses: Iterable[StatusResult]) -> Governing | None:
     """Return the membership configuration with the highest version, or None if there is none.
 
     Configurations that this release cannot parse, from nodes of a later release, are skipped.
     """
     latest: Governing | None = None
-    for document in told:
+    for document in statuses:
         if isinstance(document, str) or "configuration" not in document:
             continue
         try:
-            governing = governing_from(document["configuration"])
+            candidate = configuration_from_fields(document["configuration"])
         except ConfigurationInvalid:
             continue
-        if latest is None or governing.configuration.version > latest.configuration.version:
-            latest = governing
+        if latest is None or candidate.configuration.version > latest.configuration.version:
+            latest = candidate
     return latest
 
 
-def decided_through(told: Iterable[Told]) -> Slot:
+def decided_through(statuses: Iterable[StatusResult]) -> Slot:
     """Return the end of the longest gap-free prefix of decided slots that any node reports."""
-    documents = (each for each in told if not isinstance(each, str))
+    documents = (each for each in statuses if not isinstance(each, str))
     return max((document["decided_through"] for document in documents), default=0)
+
+
+# Names from earlier releases.
+Survey = DiscoveryResult
+Told = StatusResult

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Literal
 
-from paxos.client.admin.discovery import Told
+from paxos.client.admin.discovery import StatusResult
 
 State = Literal["done", "failed", "waiting", "unknown"]
 
@@ -41,101 +41,103 @@ class Explanation:
         return "\n".join(self.lines)
 
 
-def explanation_of(request: str, told: Mapping[str, Told]) -> Explanation:
+def explain_request(request: str, statuses: Mapping[str, StatusResult]) -> Explanation:
     """Combine the replicas' responses about a request.
 
     Args:
         request: The request ID.
-        told: Maps each replica's URL to its status document, or to an error message. The document's
-            ``request`` field holds the result of the lookup.
+        statuses: Maps each replica's URL to its status document, or to an error message. The
+            document's ``request`` field holds the result of the lookup.
     """
-    documents = [each for each in told.values() if not isinstance(each, str)]
-    found = {each["node"]: each["request"] for each in documents if each.get("request")}
-    of_stage: dict[str, dict[int, Mapping[str, Any]]] = {}
-    for node, answer in found.items():
-        of_stage.setdefault(answer["stage"], {})[node] = answer
-    explained = Explanation(request, "unknown", None, None, ())
-    if applied := of_stage.get("applied"):
+    documents = [each for each in statuses.values() if not isinstance(each, str)]
+    lookups = {each["node"]: each["request"] for each in documents if each.get("request")}
+    by_stage: dict[str, dict[int, Mapping[str, Any]]] = {}
+    for node, answer in lookups.items():
+        by_stage.setdefault(answer["stage"], {})[node] = answer
+    explanation = Explanation(request, "unknown", None, None, ())
+    if applied := by_stage.get("applied"):
         best = max(applied.values(), key=lambda each: each["failed"] is not None)
-        return _applied(explained, best)
+        return _explain_applied(explanation, best)
     leader = next((each for each in documents if each["role"] == "leader"), None)
-    if leader is not None and (answer := found.get(leader["node"])) and answer["waiting"]:
+    if leader is not None and (answer := lookups.get(leader["node"])) and answer["waiting"]:
         waiting = answer["waiting"]
-        explained = replace(explained, state="waiting", slot=answer["slot"], waiting=waiting)
-        needed = leader["configuration"]["quorums"]["phase2"]
+        explanation = replace(explanation, state="waiting", slot=answer["slot"], waiting=waiting)
+        quorum = leader["configuration"]["quorums"]["phase2"]
         if answer["stage"] == "proposed":
-            return replace(explained, lines=tuple(waiting_lines(waiting, needed)))
+            return replace(explanation, lines=tuple(waiting_lines(waiting, quorum)))
         if answer["stage"] == "queued":
             first = (
                 f"no slot yet: the leader, node {leader['node']}, is at its limit of slots in"
                 " flight; the oldest is:"
             )
-            return replace(explained, lines=(first, *waiting_lines(waiting, needed)))
-    explained = replace(explained, lines=tuple(_why_unknown(of_stage, told)))
-    if proposed := of_stage.get("proposed"):
+            return replace(explanation, lines=(first, *waiting_lines(waiting, quorum)))
+    explanation = replace(explanation, lines=tuple(_explain_unknown(by_stage, statuses)))
+    if proposed := by_stage.get("proposed"):
         slot = max(answer["slot"] for answer in proposed.values())
         first = f"proposed in slot {slot} on {_nodes(proposed)}, but not known to be decided"
-        lines = (first, *_who_is_missing(documents, told))
-        return replace(explained, state="waiting", slot=slot, lines=lines)
-    if queued := of_stage.get("queued"):
+        lines = (first, *_describe_missing_nodes(documents, statuses))
+        return replace(explanation, state="waiting", slot=slot, lines=lines)
+    if queued := by_stage.get("queued"):
         first = f"no slot yet: queued on {_nodes(queued)} for the next slot"
-        return replace(explained, state="waiting", lines=(first,))
-    return explained
+        return replace(explanation, state="waiting", lines=(first,))
+    return explanation
 
 
-def _applied(explained: Explanation, answer: Mapping[str, Any]) -> Explanation:
+def _explain_applied(explanation: Explanation, answer: Mapping[str, Any]) -> Explanation:
     slot = answer["slot"]
     if answer["failed"]:
         lines = (f"done in slot {slot}: rejected by the state machine on every replica",)
-        return replace(explained, state="failed", slot=slot, lines=lines)
+        return replace(explanation, state="failed", slot=slot, lines=lines)
     lines = (f"done in slot {slot}",)
     if answer["failed"] is None:
         lines = (f"{lines[0]}; its result is no longer stored",)
-    return replace(explained, state="done", slot=slot, lines=lines)
+    return replace(explanation, state="done", slot=slot, lines=lines)
 
 
-def waiting_lines(waiting: Mapping[str, Any], needed: int) -> Iterator[str]:
+def waiting_lines(waiting: Mapping[str, Any], quorum: int) -> Iterator[str]:
     """Yield lines that describe which votes an undecided slot is waiting for.
 
     Args:
         waiting: The slot's voting state, from the leader's status.
-        needed: The quorum size.
+        quorum: The quorum size.
     """
     voted = ", ".join(map(str, waiting["voted"])) or "none"
     yield f"slot {waiting['slot']}, pending for {waiting['for_s']:.1f} s"
-    yield f"needs {needed} votes; nodes that voted: {voted}"
+    yield f"needs {quorum} votes; nodes that voted: {voted}"
     for node, silent_s in waiting["silent"].items():
         silent = "never responded" if silent_s is None else f"not responded for {silent_s:.1f} s"
         yield f"node {node} has not voted, and has {silent}"
 
 
-def _why_unknown(
-    of_stage: Mapping[str, Mapping[int, Any]], told: Mapping[str, Told]
+def _explain_unknown(
+    by_stage: Mapping[str, Mapping[int, Any]], statuses: Mapping[str, StatusResult]
 ) -> Iterator[str]:
-    documents = [each for each in told.values() if not isinstance(each, str)]
-    if "ended" in of_stage:
+    documents = [each for each in statuses.values() if not isinstance(each, str)]
+    if "ended" in by_stage:
         yield "the client completed or cancelled the request, and its outcome is no longer stored"
-    elif "expired" in of_stage:
+    elif "expired" in by_stage:
         yield "the session has expired: the request may have been applied, but will not be now"
-    elif of_stage:
-        mute = any(isinstance(each, str) for each in told.values())
+    elif by_stage:
+        has_unreachable = any(isinstance(each, str) for each in statuses.values())
         yield (
             "no reachable replica has the request"
-            if mute
+            if has_unreachable
             else "no replica has received the request"
         )
-    yield from _who_is_missing(documents, told)
+    yield from _describe_missing_nodes(documents, statuses)
 
 
-def _who_is_missing(documents: list[Mapping[str, Any]], told: Mapping[str, Told]) -> Iterator[str]:
+def _describe_missing_nodes(
+    documents: list[Mapping[str, Any]], statuses: Mapping[str, StatusResult]
+) -> Iterator[str]:
     if documents and not any(each["role"] == "leader" for each in documents):
         yield "there is no leader, so writes are blocked: run `paxos status` for the reason"
-    mute = {each["node"]: each for each in documents if not each.get("request")}
-    if mute:
-        yield f"{_nodes(mute)} cannot look up requests: the release there is too old"
-    for url, why in told.items():
-        if isinstance(why, str):
-            yield f"{url} is unreachable: {why.removeprefix(f'{url}: ')}"
+    unsupported = {each["node"]: each for each in documents if not each.get("request")}
+    if unsupported:
+        yield f"{_nodes(unsupported)} cannot look up requests: the release there is too old"
+    for url, reason in statuses.items():
+        if isinstance(reason, str):
+            yield f"{url} is unreachable: {reason.removeprefix(f'{url}: ')}"
 
 
 def _nodes(nodes: Mapping[int, object]) -> str:

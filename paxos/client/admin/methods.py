@@ -16,15 +16,15 @@ from typing import Any
 from paxos.client.admin import backup
 from paxos.client.admin import requests as admin
 from paxos.client.admin.discovery import (
-    Ask,
-    Told,
-    ask_members,
-    ask_nodes,
+    StatusFetcher,
+    StatusResult,
     decided_through,
     latest_configuration,
     node_status,
+    query_members,
+    query_nodes,
 )
-from paxos.client.admin.explain import Explanation, explanation_of
+from paxos.client.admin.explain import Explanation, explain_request
 from paxos.client.admin.requests import AdminDone
 from paxos.core import client as pure
 from paxos.core.config import Configuration, Governing
@@ -37,14 +37,14 @@ from paxos.core.messages import (
 from paxos.errors import (
     NoReplicaReachable,
 )
-from paxos.net.urls import plain, troubles_text
+from paxos.net.urls import format_url_errors, normalize_url
 from paxos.transport import Transport
 
 ADMIN_TIMEOUT_S = 60.0
 """The default timeout. A membership change may wait for elections and for nodes to catch up."""
 
 
-class Administers(ABC):
+class AdminMixin(ABC):
     """A mixin that adds the administrative methods to the trio client."""
 
     endpoints: tuple[str, ...]
@@ -69,10 +69,12 @@ class Administers(ABC):
             A dictionary keyed by URL. Each value is the node's status with ``"reachable": True``,
                 or else has ``"reachable": False`` and a ``"reason"``.
         """
-        told = await ask_nodes(self._asking(timeout), self.endpoints)
-        return {url: _status_fields(each) for url, each in told.items()}
+        statuses = await query_nodes(self._status_fetcher(timeout), self.endpoints)
+        return {url: _status_fields(each) for url, each in statuses.items()}
 
-    def _asking(self, timeout: float | None, request: RequestName | None = None) -> Ask:
+    def _status_fetcher(
+        self, timeout: float | None, request: RequestName | None = None
+    ) -> StatusFetcher:
         return partial(
             node_status,
             transport_for=self._transport_for,
@@ -94,15 +96,15 @@ class Administers(ABC):
         Raises:
             ValueError: ``request`` is not a valid request ID.
         """
-        name, obstacle = self._core.oldest
+        name, blocker = self._core.oldest
         if request is not None:
             name = RequestName.read(request)
         elif name is None:
             return Explanation(
-                None, "waiting", None, None, (f"no request has been sent: {obstacle}",)
+                None, "waiting", None, None, (f"no request has been sent: {blocker}",)
             )
-        told = await ask_members(self._asking(timeout, name), self.urls)
-        return explanation_of(str(name), told)
+        statuses = await query_members(self._status_fetcher(timeout, name), self.urls)
+        return explain_request(str(name), statuses)
 
     async def members_status(self, *, timeout: float | None = None) -> dict[str, dict[str, Any]]:
         """Like ``status``, but for every member and for any other endpoint that responds.
@@ -110,35 +112,39 @@ class Administers(ABC):
         The member list comes from the cluster. The entry of an unreachable member includes its ID
         as ``"node"``.
         """
-        told = await ask_members(self._asking(timeout), self.urls)
-        latest = latest_configuration(told.values())
-        answers = {url: _status_fields(each) for url, each in told.items()}
+        statuses = await query_members(self._status_fetcher(timeout), self.urls)
+        latest = latest_configuration(statuses.values())
+        answers = {url: _status_fields(each) for url, each in statuses.items()}
         if latest is None:
             return answers
-        members = {plain(each.url): each.node for each in latest.configuration.members if each.url}
+        members = {
+            normalize_url(each.url): each.node for each in latest.configuration.members if each.url
+        }
         return {
-            url: answer if answer["reachable"] else {**answer, "node": members[plain(url)]}
+            url: answer if answer["reachable"] else {**answer, "node": members[normalize_url(url)]}
             for url, answer in answers.items()
-            if answer["reachable"] or plain(url) in members
+            if answer["reachable"] or normalize_url(url) in members
         }
 
-    async def governing(self, *, timeout: float | None = None) -> Governing:
+    async def latest_configuration(self, *, timeout: float | None = None) -> Governing:
         """Return the latest membership configuration known to any node, with its first slot.
 
         Raises:
             NoReplicaReachable: No node responded.
         """
-        told = await ask_members(self._asking(timeout), self.urls)
-        latest = latest_configuration(told.values())
+        statuses = await query_members(self._status_fetcher(timeout), self.urls)
+        latest = latest_configuration(statuses.values())
         if latest is None:
-            reasons = troubles_text(
+            reasons = format_url_errors(
                 {
                     url: each if isinstance(each, str) else "none reported"
-                    for url, each in told.items()
+                    for url, each in statuses.items()
                 }
             )
             raise NoReplicaReachable(f"no node reported its membership configuration ({reasons})")
         return latest
+
+    governing = latest_configuration  # the name in earlier releases
 
     async def reconfigure(
         self, configuration: Configuration, *, timeout: float = ADMIN_TIMEOUT_S
@@ -157,7 +163,7 @@ class Administers(ABC):
             NoReplicaReachable: No node could be reached.
             OutcomeUnknown: The call timed out, and the change may have been decided. Retry it.
         """
-        return await self._ask_leader(Reconfigure(1, configuration), timeout)
+        return await self._send_to_leader(Reconfigure(1, configuration), timeout)
 
     async def transfer_leader(
         self, to: NodeId = 0, *, timeout: float = ADMIN_TIMEOUT_S
@@ -167,9 +173,11 @@ class Administers(ABC):
         Raises:
             AdminRefused, NoReplicaReachable, OutcomeUnknown: As for ``reconfigure``.
         """
-        return await self._ask_leader(TransferLeader(1, to), timeout)
+        return await self._send_to_leader(TransferLeader(1, to), timeout)
 
-    async def _ask_leader(self, request: Reconfigure | TransferLeader, timeout: float) -> AdminDone:
+    async def _send_to_leader(
+        self, request: Reconfigure | TransferLeader, timeout: float
+    ) -> AdminDone:
         return await admin.ask_leader(
             self.urls, self._transport_for, request, cluster=self._cluster, timeout=timeout
         )
@@ -221,19 +229,19 @@ class Administers(ABC):
             RequestRefused: No leader with a quorum responded, and ``url`` is None.
         """
         source = url or self.endpoints[0]
-        told = await ask_members(self._asking(None), self.urls)
-        wanted = await backup.acknowledged_through(
-            decided_through(told.values()), self.read_barrier, is_node_named=url is not None
+        statuses = await query_members(self._status_fetcher(None), self.urls)
+        required_slot = await backup.acknowledged_through(
+            decided_through(statuses.values()), self.read_barrier, has_explicit_node=url is not None
         )
-        take = partial(self.take_snapshot, source, timeout=timeout)
-        name = await backup.snapshot_reflecting(wanted, take, source, timeout)
+        take_snapshot = partial(self.take_snapshot, source, timeout=timeout)
+        name = await backup.wait_for_snapshot(required_slot, take_snapshot, source, timeout)
         await admin.fetch_snapshot(
             source, name, sink, self._transport_for, cluster=self._cluster, timeout=timeout
         )
         return name
 
 
-def _status_fields(told: Told) -> dict[str, Any]:
-    if isinstance(told, str):
-        return {"reachable": False, "reason": told}
-    return {"reachable": True, **told}
+def _status_fields(status: StatusResult) -> dict[str, Any]:
+    if isinstance(status, str):
+        return {"reachable": False, "reason": status}
+    return {"reachable": True, **status}

@@ -17,11 +17,11 @@ from paxos.core.config import FEATURE_MEMBERSHIP
 from paxos.core.errors import PaxosError
 from paxos.core.ids import NodeId
 from paxos.core.messages import ClientAnswer, ClientMessage, StatusAnswer
-from paxos.exception_groups import plain_errors
+from paxos.exception_groups import unwrap_groups
 from paxos.net import handshake
 from paxos.net.handshake import Hello, Kind, Welcome
 from paxos.net.poller import Poller
-from paxos.net.status import NEWS
+from paxos.net.status import MEMBERSHIP_UPDATE
 from paxos.transport import Channel, ChannelClosed, Transport, TransportError
 
 
@@ -50,7 +50,7 @@ async def connect_to_node(
     Raises:
         NodeConnectionFailed: The node was unreachable or refused the handshake.
     """
-    with plain_errors(), Poller() as poller:
+    with unwrap_groups(), Poller() as poller:
         async with trio.open_nursery() as nursery:
             try:
                 channel = await transport_for(url).connect(url, poller, nursery)
@@ -58,7 +58,7 @@ async def connect_to_node(
                 raise NodeConnectionFailed(str(error)) from error
             connection = NodeConnection(channel, poller)
             try:
-                await connection.greet(cluster)
+                await connection.do_handshake(cluster)
                 yield connection
             finally:
                 channel.close()
@@ -75,14 +75,14 @@ class NodeConnection:
         self.members: Mapping[NodeId, str] = {}
         """Member URLs by node ID, as reported by the node."""
 
-    async def greet(self, cluster: str) -> None:
+    async def do_handshake(self, cluster: str) -> None:
         """Perform the handshake."""
         # Nodes recognize an administrative connection by this feature level, and reserve capacity
         # for such connections.
         self._send(handshake.encode(Hello(cluster, Kind.CLIENT, feature=FEATURE_MEMBERSHIP)))
-        self._poller.ring(self._channel)
+        self._poller.wake(self._channel)
         try:
-            welcome: Welcome = handshake.decode_answer(await self._frame())
+            welcome: Welcome = handshake.decode_answer(await self._receive_frame())
         except (handshake.HandshakeRefused, handshake.HandshakeInvalid) as error:
             raise NodeConnectionFailed(str(error)) from error
         if cluster and welcome.cluster != cluster:
@@ -91,7 +91,7 @@ class NodeConnection:
             )
         self.members = welcome.members
 
-    def say(self, message: ClientMessage) -> None:
+    def send(self, message: ClientMessage) -> None:
         """Send a message.
 
         Raises:
@@ -99,19 +99,19 @@ class NodeConnection:
         """
         self._send(codec.encode(message))
 
-    async def hear(self) -> ClientAnswer:
+    async def receive(self) -> ClientAnswer:
         """Wait for the next response, skipping unsolicited status updates.
 
         Raises:
             NodeConnectionFailed: The connection is closed, or the response is malformed.
         """
         while True:
-            frame = await self._frame()
+            frame = await self._receive_frame()
             try:
                 answer = codec.decode_answer(frame)
             except codec.ProtocolError as error:
                 raise NodeConnectionFailed(str(error)) from error
-            if not isinstance(answer, StatusAnswer) or answer.number != NEWS:
+            if not isinstance(answer, StatusAnswer) or answer.number != MEMBERSHIP_UPDATE:
                 return answer
 
     def _send(self, frame: bytes) -> None:
@@ -120,7 +120,7 @@ class NodeConnection:
         except ChannelClosed as error:
             raise NodeConnectionFailed(str(error)) from error
 
-    async def _frame(self) -> bytes:
+    async def _receive_frame(self) -> bytes:
         try:
             while not self._frames:
                 await self._poller.wait(math.inf)

@@ -31,19 +31,19 @@ from paxos.core.messages import (
     TransferLeader,
 )
 from paxos.errors import NoReplicaReachable, OutcomeUnknown
-from paxos.net.urls import distinct, troubles_text
+from paxos.net.urls import distinct, format_url_errors
 from paxos.transport import Transport
 
 TransportFor = Callable[[str], Transport]
 
-ATTEMPT_S = 10.0
+ATTEMPT_TIMEOUT_S = 10.0
 """The timeout of one attempt, after which the request is retried on a new connection.
 
 Without it, a suspended or partitioned node would block the request. The timeout must exceed the
 time that a leader can take to refuse a change.
 """
 
-PAUSE_S = 0.1
+RETRY_DELAY_S = 0.1
 """The delay between attempts, which avoids flooding a cluster during an election."""
 
 
@@ -84,85 +84,85 @@ async def ask_leader(
         NoReplicaReachable: The request could not be sent to any node.
         OutcomeUnknown: The request was sent, but no response arrived in time. Retry it.
     """
-    search = _Search(endpoints)
+    search = _LeaderSearch(endpoints)
     with trio.move_on_after(timeout):
         while True:
             url = search.next_url()
             try:
-                with trio.move_on_after(ATTEMPT_S) as attempt:
-                    done = await _ask_once(url, transport_for, request, cluster, search)
+                with trio.move_on_after(ATTEMPT_TIMEOUT_S) as attempt:
+                    done = await _try_node(url, transport_for, request, cluster, search)
                     if done is not None:
                         return done
                 if attempt.cancelled_caught:
-                    search.failed(url, f"no answer within {ATTEMPT_S:g} s")
+                    search.on_failure(url, f"no answer within {ATTEMPT_TIMEOUT_S:g} s")
             except NodeConnectionFailed as error:
-                search.failed(url, error.reason)
+                search.on_failure(url, error.reason)
             if search.hint is None:
-                await trio.sleep(PAUSE_S)
-    if search.asked:
-        raise OutcomeUnknown(f"no answer within {timeout:g} s: {search.troubles()}")
-    raise NoReplicaReachable(f"no node answered within {timeout:g} s: {search.troubles()}")
+                await trio.sleep(RETRY_DELAY_S)
+    if search.was_sent:
+        raise OutcomeUnknown(f"no answer within {timeout:g} s: {search.error_summary()}")
+    raise NoReplicaReachable(f"no node answered within {timeout:g} s: {search.error_summary()}")
 
 
-async def _ask_once(
+async def _try_node(
     url: str,
     transport_for: TransportFor,
     request: Reconfigure | TransferLeader,
     cluster: str,
-    search: _Search,
+    search: _LeaderSearch,
 ) -> AdminDone | None:
     """Send the request to one node. Return None if that node is not the leader."""
-    opened = connect_to_node(url, transport_for, cluster=cluster)
-    async with opened as connection:
-        search.learn(connection.members.values())
-        connection.say(request)
-        search.asked = True
+    context = connect_to_node(url, transport_for, cluster=cluster)
+    async with context as connection:
+        search.add_urls(connection.members.values())
+        connection.send(request)
+        search.was_sent = True
         while True:
-            answer = await connection.hear()
+            answer = await connection.receive()
             if isinstance(answer, AdminAnswer):
                 if answer.status == Status.DONE:
                     return AdminDone(answer.slot, answer.text)
                 raise AdminRefused(answer.text)
             if isinstance(answer, Redirect):
-                search.redirected(url, connection.members.get(answer.leader))
+                search.on_redirect(url, connection.members.get(answer.leader))
                 return None
 
 
-class _Search:
+class _LeaderSearch:
     """The state of the search for the leader, which selects the next node to try."""
 
     def __init__(self, endpoints: Sequence[str]) -> None:
         self._urls = distinct(endpoints)
         self._position = -1
-        self._followed: set[str] = set()  # redirects since the last pause, to avoid loops
+        self._visited: set[str] = set()  # redirects since the last pause, to avoid loops
         self._errors: dict[str, str] = {}
         self.hint: str | None = None
         """The leader's URL according to the last redirect."""
-        self.asked = False
+        self.was_sent = False
         """Whether the request was sent at least once."""
 
     def next_url(self) -> str:
         hint, self.hint = self.hint, None
         if hint is not None:
-            self._followed.add(hint)
+            self._visited.add(hint)
             return hint
-        self._followed.clear()
+        self._visited.clear()
         self._position = (self._position + 1) % len(self._urls)
         return self._urls[self._position]
 
-    def learn(self, urls: Iterable[str]) -> None:
+    def add_urls(self, urls: Iterable[str]) -> None:
         self._urls = distinct((*self._urls, *filter(None, urls)))
 
-    def redirected(self, url: str, leader_url: str | None) -> None:
+    def on_redirect(self, url: str, leader_url: str | None) -> None:
         self._errors[url] = "not the leader"
-        if leader_url and leader_url not in {url, *self._followed}:
+        if leader_url and leader_url not in {url, *self._visited}:
             self.hint = leader_url
 
-    def failed(self, url: str, why: str) -> None:
-        self._errors[url] = why
+    def on_failure(self, url: str, reason: str) -> None:
+        self._errors[url] = reason
 
-    def troubles(self) -> str:
-        return troubles_text(self._errors) or "none was tried"
+    def error_summary(self) -> str:
+        return format_url_errors(self._errors) or "none was tried"
 
 
 async def take_snapshot(
@@ -179,17 +179,17 @@ async def take_snapshot(
     """
     try:
         with trio.move_on_after(timeout):
-            opened = connect_to_node(url, transport_for, cluster=cluster)
-            async with opened as connection:
-                connection.say(TakeSnapshot(1))
+            context = connect_to_node(url, transport_for, cluster=cluster)
+            async with context as connection:
+                connection.send(TakeSnapshot(1))
                 while True:
-                    answer = await connection.hear()
+                    answer = await connection.receive()
                     if isinstance(answer, SnapshotOffer):
                         return answer.name
                     if isinstance(answer, AdminAnswer):
                         raise AdminRefused(answer.text)
     except NodeConnectionFailed as error:
-        raise NoReplicaReachable(troubles_text({url: error.reason})) from error
+        raise NoReplicaReachable(format_url_errors({url: error.reason})) from error
     raise NoReplicaReachable(f"{url}: no snapshot within {timeout:g} s")
 
 
@@ -219,21 +219,21 @@ async def fetch_snapshot(
         NoReplicaReachable: No chunk arrived for ``timeout`` seconds.
     """
     download = _Download(name, write)
-    why = f"no snapshot chunk within {timeout:g} s"
-    with trio.move_on_after(timeout) as silence:
-        while not download.whole:
+    reason = f"no snapshot chunk within {timeout:g} s"
+    with trio.move_on_after(timeout) as idle_scope:
+        while not download.is_complete:
             try:
-                opened = connect_to_node(url, transport_for, cluster=cluster)
-                async with opened as connection:
-                    while not download.whole:
-                        connection.say(SnapshotRequest(name, download.size))
-                        await download.take(await connection.hear())
-                        silence.deadline = trio.current_time() + timeout
+                context = connect_to_node(url, transport_for, cluster=cluster)
+                async with context as connection:
+                    while not download.is_complete:
+                        connection.send(SnapshotRequest(name, download.size))
+                        await download.receive(await connection.receive())
+                        idle_scope.deadline = trio.current_time() + timeout
             except NodeConnectionFailed as error:
-                why = error.reason
-                await trio.sleep(PAUSE_S)
-    if not download.whole:
-        raise NoReplicaReachable(f"{url}: {why} (after {download.size} of {name.size} bytes)")
+                reason = error.reason
+                await trio.sleep(RETRY_DELAY_S)
+    if not download.is_complete:
+        raise NoReplicaReachable(f"{url}: {reason} (after {download.size} of {name.size} bytes)")
     download.check()
 
 
@@ -247,17 +247,17 @@ class _Download:
         self._digest = hashlib.blake2b(digest_size=len(name.digest))
 
     @property
-    def whole(self) -> bool:
+    def is_complete(self) -> bool:
         return self.size >= self.name.size
 
-    async def take(self, answer: object) -> None:
+    async def receive(self, answer: object) -> None:
         if not isinstance(answer, SnapshotChunk) or answer.offset != self.size:
             return  # a response to a request on an earlier connection
         if not answer.data:
             raise LookupError(f"snapshot {self.name} does not exist on the node")
-        await trio.to_thread.run_sync(self._keep, answer.data)
+        await trio.to_thread.run_sync(self._write_chunk, answer.data)
 
-    def _keep(self, data: bytes) -> None:
+    def _write_chunk(self, data: bytes) -> None:
         self._write(data)
         self._digest.update(data)
         self.size += len(data)

@@ -9,7 +9,7 @@ from types import TracebackType
 from statemachines.recipes.protocols import KeptLease
 
 
-class CancelledBody:
+class LeaseCancelScope:
     """Cancels its body when a lease is lost, and suppresses only that cancellation."""
 
     def __init__(self, lease: KeptLease) -> None:
@@ -24,11 +24,11 @@ class CancelledBody:
         loop = task.get_loop()
         self._task, self._cancelling = task, task.cancelling()
 
-        def tell() -> None:  # runs in the client thread
+        def on_lost() -> None:  # runs in the client thread
             with suppress(RuntimeError):  # the loop is closed, so its tasks have ended
                 loop.call_soon_threadsafe(self._cancel)
 
-        self._lease.when_lost(tell)
+        self._lease.when_lost(on_lost)
 
     def _cancel(self) -> None:
         if self._task is not None:
@@ -44,5 +44,5 @@ class CancelledBody:
         task, self._task = self._task, None
         if task is None or not self._cancelled:
             return False
-        by_others = task.uncancel() > self._cancelling
-        return isinstance(error, asyncio.CancelledError) and not by_others
+        is_external = task.uncancel() > self._cancelling
+        return isinstance(error, asyncio.CancelledError) and not is_external

@@ -6,8 +6,8 @@ from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
-from paxos.client.argument_checks import checked_many
-from paxos.client.bridge.requests import Commands, Queries
+from paxos.client.argument_checks import validate_items
+from paxos.client.bridge.requests import CommandTarget, QueryTarget
 from paxos.client.client import Callback, LevelName
 from paxos.client.freshness import freshness
 from paxos.core.client_events import Refused
@@ -66,8 +66,8 @@ class ClientFacade(ABC):
         timeout: float | None = None,
     ) -> None:
         """Submit commands without waiting. ``callback`` gets each one's index and outcome."""
-        commands = checked_many(machine, commands, "command")
-        self._begin_many(Commands(machine, timeout, plain=True), commands, callback)
+        commands = validate_items(machine, commands, "command")
+        self._enqueue_many(CommandTarget(machine, timeout, raw_outcomes=True), commands, callback)
 
     def read_nowait(
         self,
@@ -80,20 +80,24 @@ class ClientFacade(ABC):
         timeout: float | None = None,
     ) -> None:
         """Send queries without waiting. ``callback`` is called as in ``submit_nowait``."""
-        queries = checked_many(machine, queries, "query")
-        wanted = freshness(level, max_age)
-        self._begin_many(Queries(machine, timeout, wanted, plain=True), queries, callback)
+        queries = validate_items(machine, queries, "query")
+        consistency = freshness(level, max_age)
+        self._enqueue_many(
+            QueryTarget(machine, timeout, consistency, raw_outcomes=True), queries, callback
+        )
 
     @abstractmethod
     def _client_thread(self) -> ClientThread:
         """Return the thread that runs the trio client for this process."""
 
     @abstractmethod
-    def _begin_many(
-        self, to: Commands | Queries, items: Sequence[bytes], callback: Callback
+    def _enqueue_many(
+        self, target: CommandTarget | QueryTarget, items: Sequence[bytes], callback: Callback
     ) -> None: ...
 
 
-def call_back(callback: Callback, position: int, value: Any, error: BaseException | None) -> None:
+def invoke_callback(
+    callback: Callback, position: int, value: Any, error: BaseException | None
+) -> None:
     """Pass the outcome of the request at ``position`` to ``callback``."""
     callback(position, value if error is None else Refused(str(error)))

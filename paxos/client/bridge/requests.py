@@ -1,7 +1,7 @@
 """The request objects that asyncio tasks and plain threads queue for the client thread.
 
 Each class defines how its request is started on the trio client and how the result is reported.
-Subclasses of ``Single`` define how the caller waits.
+Subclasses of ``SingleRequest`` define how the caller waits.
 """
 
 from __future__ import annotations
@@ -20,196 +20,211 @@ from paxos.core.client_events import Done, Failed, Outcome, Refused, Unknown
 ResultCallback = Callable[[Any, BaseException | None], None]
 """A callback for a request's result or error. It is called once, in the client thread."""
 
-Ask = Callable[[Client], Awaitable[Any]]
+RequestFunction = Callable[[Client], Awaitable[Any]]
 """An async function that is called with the trio client, in the client thread."""
 
 
-class Commands(NamedTuple):
+class CommandTarget(NamedTuple):
     """The destination of commands. Consecutive commands with equal destinations are batched."""
 
     machine: str
     timeout: float | None
-    plain: bool = False
+    raw_outcomes: bool = False
     """For ``submit_nowait``: report every outcome as a value, and never as an exception."""
 
     def begin(self, client: Client, items: Sequence[bytes], callback: Callback) -> Sequence[int]:
         """Submit ``items``."""
-        return client._begin_commands(self.machine, items, callback, self.timeout, not self.plain)
+        return client._begin_commands(
+            self.machine, items, callback, self.timeout, not self.raw_outcomes
+        )
 
 
-class Queries(NamedTuple):
-    """The destination of queries; see ``Commands``."""
+class QueryTarget(NamedTuple):
+    """The destination of queries; see ``CommandTarget``."""
 
     machine: str
     timeout: float | None
-    wanted: Freshness
-    plain: bool = False
+    consistency: Freshness
+    raw_outcomes: bool = False
 
     def begin(self, client: Client, items: Sequence[bytes], callback: Callback) -> Sequence[int]:
         """Send ``items`` as queries."""
-        return client._begin_queries(self.machine, items, callback, self.wanted, self.timeout)
+        return client._begin_queries(self.machine, items, callback, self.consistency, self.timeout)
 
 
 # Programs reuse a few destinations, and a cache lookup is cheaper than building a tuple.
-commands_to = lru_cache(64)(Commands)
-queries_to = lru_cache(64)(Queries)
+command_target = lru_cache(64)(CommandTarget)
+query_target = lru_cache(64)(QueryTarget)
 
 
-class Single:
+class SingleRequest:
     """One command or query. Subclasses add the waiting, so a request is a single allocation."""
 
-    __slots__ = ("item", "to", "token")
+    __slots__ = ("item", "target", "token")
 
-    to: Commands | Queries
+    target: CommandTarget | QueryTarget
     item: bytes
     token: int
     """The client's token, or 0 until the request has been started."""
 
-    def tell(self, value: Any, error: BaseException | None) -> None:
+    def complete(self, value: Any, error: BaseException | None) -> None:
         """Report the result or error; see ``ResultCallback``."""
         raise NotImplementedError
 
-    def give_up(self, client: Client) -> None:
+    def cancel(self, client: Client) -> None:
         """Cancel the request."""
-        client._give_up((self.token,))
+        client._cancel((self.token,))
 
 
-class CallbackRequest(Single):
+class CallbackRequest(SingleRequest):
     """A request whose result goes to a callback instead of a waiting caller."""
 
-    __slots__ = ("_tell",)
+    __slots__ = ("_callback",)
 
-    def __init__(self, to: Commands | Queries, item: bytes, tell: ResultCallback) -> None:
-        self.to, self.item, self.token = to, item, 0
-        self._tell = tell
+    def __init__(
+        self, target: CommandTarget | QueryTarget, item: bytes, callback: ResultCallback
+    ) -> None:
+        self.target, self.item, self.token = target, item, 0
+        self._callback = callback
 
-    def tell(self, value: Any, error: BaseException | None) -> None:
+    def complete(self, value: Any, error: BaseException | None) -> None:
         """Report the result or error; see ``ResultCallback``."""
-        self._tell(value, error)
+        self._callback(value, error)
 
 
-NOWHERE = Commands("", None)
-"""A placeholder destination for a ``Single`` that is never queued.
+NO_TARGET = CommandTarget("", None)
+"""A placeholder destination for a ``SingleRequest`` that is never queued.
 
-Such a ``Single`` is used only to wait for the result of a ``Many`` or a ``Call``.
+Such a ``SingleRequest`` is used only to wait for the result of a ``BatchRequest`` or a
+``CallRequest``.
 """
 
 
-class Many:
+class BatchRequest:
     """A batch of commands whose outcomes are reported as one list, without the cost of a task."""
 
-    __slots__ = ("_commands", "_tokens", "_where", "tell")
+    __slots__ = ("_commands", "_target", "_tokens", "complete")
 
-    to = None
+    target = None
 
-    def __init__(self, where: Commands, commands: Sequence[bytes], tell: ResultCallback) -> None:
-        self._where = where
+    def __init__(
+        self, target: CommandTarget, commands: Sequence[bytes], complete: ResultCallback
+    ) -> None:
+        self._target = target
         self._commands = commands
         self._tokens: Sequence[int] = ()
-        self.tell = tell
+        self.complete = complete
 
     def begin(self, client: Client) -> None:
         """Submit the commands."""
-        collect = collector(len(self._commands), lambda outcomes: self.tell(outcomes, None))
+        collect = collector(len(self._commands), lambda outcomes: self.complete(outcomes, None))
         try:
-            self._tokens = self._where.begin(client, self._commands, collect)
+            self._tokens = self._target.begin(client, self._commands, collect)
         except Exception as error:  # noqa: BLE001 - re-raised in the caller
-            self.tell(None, error)
+            self.complete(None, error)
 
-    def give_up(self, client: Client) -> None:
+    def cancel(self, client: Client) -> None:
         """Cancel the commands."""
-        client._give_up(self._tokens)
+        client._cancel(self._tokens)
 
 
-class Call:
-    """A client call other than a ``Single`` or ``Many``. It runs as a task in the client thread."""
+class CallRequest:
+    """Any other client call. It runs as a task in the client thread."""
 
-    __slots__ = ("_ask", "_scope", "tell")
+    __slots__ = ("_function", "_scope", "complete")
 
-    to = None
+    target = None
 
-    def __init__(self, ask: Ask, tell: ResultCallback) -> None:
-        self._ask = ask
+    def __init__(self, function: RequestFunction, complete: ResultCallback) -> None:
+        self._function = function
         # Shielded, so that the thread can close the client first and the call can say why it ended.
         self._scope = trio.CancelScope(shield=True)
-        self.tell = tell
+        self.complete = complete
 
     async def run(self, client: Client) -> None:
         """Run the call, and report its result or error."""
         with self._scope:
             try:
-                answer = await self._ask(client)
+                answer = await self._function(client)
             except Exception as error:  # noqa: BLE001 - re-raised in the caller
-                self.tell(None, error)
+                self.complete(None, error)
             except (trio.Cancelled, BaseExceptionGroup):  # a nursery wraps its cancellations
                 # Report an error so that the caller does not hang. If the caller itself cancelled
                 # the call, it ignores the error.
-                self.tell(None, client._closed_error(in_flight=True))
+                self.complete(None, client._closed_error(in_flight=True))
                 raise
             else:
-                self.tell(answer, None)
+                self.complete(answer, None)
 
-    def give_up(self, _: Client) -> None:
+    def cancel(self, _: Client) -> None:
         """Cancel the call."""
         self._scope.cancel()
 
 
-class Immediate:
+class ImmediateRequest:
     """A client call that neither waits nor has a result. It runs in order with other requests."""
 
     __slots__ = ("begin",)
 
-    to = None
+    target = None
 
     def __init__(self, begin: Callable[[Client], None]) -> None:
         self.begin = begin
 
-    def tell(self, _value: Any, _error: BaseException | None) -> None:
+    def complete(self, _value: Any, _error: BaseException | None) -> None:
         """Do nothing. This is called only if the client is closed, when the call has no purpose."""
 
-    def give_up(self, _: Client) -> None:
+    def cancel(self, _: Client) -> None:
         """Do nothing, because no caller waits for this call."""
 
 
-Request = Single | Many | Call | Immediate
+Request = SingleRequest | BatchRequest | CallRequest | ImmediateRequest
 
-Instead = Callable[[ResultCallback], Many | Call]
-"""A factory that takes the result callback and builds the ``Many`` or ``Call`` to queue."""
+RequestFactory = Callable[[ResultCallback], BatchRequest | CallRequest]
+"""A factory that takes the result callback and builds the request to queue."""
 
 
-def begin(client: Client, to: Commands | Queries, singles: Sequence[Single]) -> None:
+def begin(
+    client: Client, target: CommandTarget | QueryTarget, requests: Sequence[SingleRequest]
+) -> None:
     """Start a batch of requests that have the same destination."""
     is_read = False
-    if isinstance(to, Queries):
+    if isinstance(target, QueryTarget):
         is_read = True
-        if isinstance(to.wanted, float) and not to.plain:
-            singles = [each for each in singles if not _answered_here(client, to, to.wanted, each)]
+        if isinstance(target.consistency, float) and not target.raw_outcomes:
+            requests = [
+                each
+                for each in requests
+                if not _try_local_read(client, target, target.consistency, each)
+            ]
 
     def callback(position: int, outcome: Outcome) -> None:
         """Report the result or exception that ``Client.submit`` or ``Client.read`` would give."""
-        single = singles[position]
-        if to.plain:
-            single.tell(outcome, None)
+        request = requests[position]
+        if target.raw_outcomes:
+            request.complete(outcome, None)
         elif type(outcome) is Done:
-            single.tell(Answer.of(outcome) if is_read else outcome, None)
+            request.complete(Answer.of(outcome) if is_read else outcome, None)
         elif is_read and isinstance(outcome, Unknown):
-            single.tell(None, client.error(Refused(outcome.reason)))  # a read is safe to retry
+            request.complete(None, client.error(Refused(outcome.reason)))  # a read is safe to retry
         else:
             assert isinstance(outcome, Failed | Refused | Unknown)
-            single.tell(None, client.error(outcome))
+            request.complete(None, client.error(outcome))
 
     try:
-        tokens = to.begin(client, [single.item for single in singles], callback)
+        tokens = target.begin(client, [request.item for request in requests], callback)
     except Exception as error:  # noqa: BLE001 - re-raised in the callers
-        for single in singles:
-            single.tell(None, error)
+        for request in requests:
+            request.complete(None, error)
         return
-    for single, token in zip(singles, tokens, strict=True):
-        single.token = token
+    for request, token in zip(requests, tokens, strict=True):
+        request.token = token
 
 
-def _answered_here(client: Client, to: Queries, max_age: float, single: Single) -> bool:
-    answer = client._read_here(to.machine, single.item, max_age)
+def _try_local_read(
+    client: Client, target: QueryTarget, max_age: float, request: SingleRequest
+) -> bool:
+    answer = client._read_local(target.machine, request.item, max_age)
     if answer is not None:
-        single.tell(answer, None)
+        request.complete(answer, None)
     return answer is not None

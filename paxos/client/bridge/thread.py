@@ -28,14 +28,14 @@ import trio
 
 from paxos.client.bridge.idle_lock import IdleLock
 from paxos.client.bridge.requests import (
-    Call,
-    Commands,
-    Immediate,
-    Instead,
-    Many,
-    Queries,
+    BatchRequest,
+    CallRequest,
+    CommandTarget,
+    ImmediateRequest,
+    QueryTarget,
     Request,
-    Single,
+    RequestFactory,
+    SingleRequest,
     begin,
 )
 from paxos.client.bridge.waiters import Waiter, WaitQueue
@@ -43,12 +43,12 @@ from paxos.client.client import Answer, Client
 from paxos.client.platforms import check_platform
 from paxos.core.errors import PaxosError
 from paxos.errors import RequestRefused
-from paxos.exception_groups import plain_errors
+from paxos.exception_groups import unwrap_groups
 
-Opening = Callable[[], AbstractAsyncContextManager[Client]]
+ClientFactory = Callable[[], AbstractAsyncContextManager[Client]]
 """Opens the trio client, inside the client thread's trio run."""
 
-EXIT_S = 5.0
+EXIT_TIMEOUT_S = 5.0
 """How long interpreter exit waits for a client that the program did not close."""
 
 BATCH_SIZE = 32
@@ -59,46 +59,48 @@ batches, which use more log slots. A higher value leaves the replicas idle while
 """
 
 
-_to = attrgetter("to")
+_get_target = attrgetter("target")
 
 
 class ClientThread:
     """A thread that runs a trio client until it is stopped. Methods for callers are thread-safe.
 
     Args:
-        opening: Opens the client.
-        alone: True if the thread runs no replica. Single requests then bypass the event loop: the
-            client blocks on its socket, and callers wake it directly.
+        client_factory: Opens the client.
+        standalone: True if the thread runs no replica. Single requests then bypass the event loop:
+            the client blocks on its socket, and callers wake it directly.
     """
 
-    def __init__(self, opening: Opening, *, alone: bool = False) -> None:
+    def __init__(self, client_factory: ClientFactory, *, standalone: bool = False) -> None:
         check_platform()
-        self._alone = alone
-        self._calls: set[Call] = set()  # those that are running
-        self._later: list[Callable[[], object]] = []  # to run at the end of this iteration
-        self.process = os.getpid()
+        self._standalone = standalone
+        self._calls: set[CallRequest] = set()  # those that are running
+        self._deferred: list[Callable[[], object]] = []  # to run at the end of this iteration
+        self.pid = os.getpid()
         """The ID of the process that has the thread. A forked child inherits only this object."""
         self.started: Future[Client] = Future()
         """Resolves to the client once it is open, or to the error from opening it."""
-        self.ended: Future[None] = Future()
+        self.stopped: Future[None] = Future()
         """Resolves once everything is closed. It holds the error if the client failed."""
-        for future in (self.started, self.ended):
+        for future in (self.started, self.stopped):
             future.set_running_or_notify_cancel()  # so that a waiter cannot cancel it
-        self._opening = opening
+        self._client_factory = client_factory
         # No limit is needed: each caller waits for its request, and the client limits requests in
         # flight.
-        self._asked: deque[Request] = deque()
-        self._given_up: deque[Request] = deque()
+        self._queue: deque[Request] = deque()
+        self._canceled: deque[Request] = deque()
         self._wait_queue = WaitQueue()
-        self._idleness = IdleLock()
+        self._idle_lock = IdleLock()
         self._client: Client | None = None
         self._ident = 0  # reset when the thread ends, because thread IDs are reused
-        self._woken = False
-        self._serves = False  # the client collects queued requests in every iteration
+        self._wake_pending = False
+        self._is_polled = False  # the client collects queued requests in every iteration
         self._stopping = False
-        self._over = False
+        self._has_exited = False
         self._token: trio.lowlevel.TrioToken | None = None
-        self._nursery: trio.Nursery | None = None  # for ``Call`` tasks; None when not serving
+        self._nursery: trio.Nursery | None = (
+            None  # for ``CallRequest`` tasks; None when not serving
+        )
         self._stop = trio.Event()
         # A daemon thread, so that an unclosed client does not block exit; see ``_stop_all``.
         self._thread = threading.Thread(target=self._run, name="paxos client", daemon=True)
@@ -114,54 +116,59 @@ class ClientThread:
 
     def enqueue(self, request: Request) -> None:
         """Queue ``request``. The client starts it after the next ``wake``."""
-        self._asked.append(request)
+        self._queue.append(request)
 
-    def outcome(self, to: Commands | Queries, item: bytes, instead: Instead | None = None) -> Any:
+    def run_request(
+        self,
+        target: CommandTarget | QueryTarget,
+        item: bytes,
+        factory: RequestFactory | None = None,
+    ) -> Any:
         """Queue a request and block until its result arrives.
 
-        The request is the command or query ``item``. If the ``instead`` factory is given, the
+        The request is the command or query ``item``. If the ``factory`` factory is given, the
         request that it builds is queued in place of ``item``.
 
         Raises:
             RuntimeError: The caller is a callback in the client thread.
         """
-        if threading.get_ident() == self._ident or self._idleness.readers:
-            self.check_waiting()
-        wait_queue, asked = self._wait_queue, self._asked
-        waiter = Waiter(to, item, wait_queue)
-        request = waiter if instead is None else instead(waiter.tell)
-        asked.append(request)
+        if threading.get_ident() == self._ident or self._idle_lock.readers:
+            self.check_can_wait()
+        wait_queue, queue = self._wait_queue, self._queue
+        waiter = Waiter(target, item, wait_queue)
+        request = waiter if factory is None else factory(waiter.complete)
+        queue.append(request)
         try:
-            if not wait_queue.coming or len(asked) >= BATCH_SIZE:
+            if not wait_queue.pending or len(queue) >= BATCH_SIZE:
                 self.wake()
             waiter.lock.acquire()
         except BaseException:
-            if not waiter.told:
-                self.give_up(request)  # interrupted
+            if not waiter.is_done:
+                self.cancel(request)  # interrupted
             raise
-        wait_queue.coming.discard(waiter.lock)
+        wait_queue.pending.discard(waiter.lock)
         wait_queue.wake_next()
-        if asked and not wait_queue.coming:
+        if queue and not wait_queue.pending:
             self.wake()  # this is the last caller to wake, so it flushes for the others
         if waiter.error is None:
             return waiter.value
-        if self.ended.done() and self.ended.exception() is not None:
-            raise waiter.error from self.ended.exception()
+        if self.stopped.done() and self.stopped.exception() is not None:
+            raise waiter.error from self.stopped.exception()
         raise waiter.error
 
-    def read_here(self, machine: str, query: bytes, max_age: float) -> Answer | None:
+    def read_local(self, machine: str, query: bytes, max_age: float) -> Answer | None:
         """Read from the embedded node in the calling thread. Return None if the node is busy."""
-        if self._idleness.is_idle:
+        if self._idle_lock.is_idle:
             self.check_process()  # after a fork, the lock may never be released
             # Recorded outside the lock, because a signal handler can run between any two lines.
-            readers, me = self._idleness.readers, threading.get_ident()
-            readers.append(me)
+            readers, thread_id = self._idle_lock.readers, threading.get_ident()
+            readers.append(thread_id)
             try:
-                with self._idleness.lock:
-                    if self._idleness.is_idle:
-                        return self.client._read_here(machine, query, max_age)
+                with self._idle_lock.lock:
+                    if self._idle_lock.is_idle:
+                        return self.client._read_local(machine, query, max_age)
             finally:
-                readers.remove(me)
+                readers.remove(thread_id)
         return None
 
     def check_process(self) -> None:
@@ -170,19 +177,19 @@ class ClientThread:
         Raises:
             RuntimeError: The caller is in a forked process.
         """
-        if self.process != os.getpid():
+        if self.pid != os.getpid():
             raise RuntimeError(
-                f"this client was opened by process {self.process}, and this is process"
+                f"this client was opened by process {self.pid}, and this is process"
                 f" {os.getpid()}, forked from it: open a client here"
             )
 
     @property
     def can_wait(self) -> bool:
         """Whether the caller can wait for the client thread without a deadlock."""
-        me = threading.get_ident()
-        return me != self._ident and me not in self._idleness.readers
+        thread_id = threading.get_ident()
+        return thread_id != self._ident and thread_id not in self._idle_lock.readers
 
-    def check_waiting(self) -> None:
+    def check_can_wait(self) -> None:
         """Check that the caller can wait for the client thread.
 
         Raises:
@@ -198,27 +205,29 @@ class ClientThread:
                 " pauses the node. In a signal handler, set a flag and make the call later"
             )
 
-    def give_up(self, request: Request) -> None:
+    def cancel(self, request: Request) -> None:
         """Cancel ``request``, whose caller has stopped waiting."""
-        self._given_up.append(request)
+        self._canceled.append(request)
         self.wake()
 
     def wake(self) -> None:
         """Wake the client to process the queued requests. One call covers any number of them."""
-        # This needs no lock. A caller appends its request and then reads ``_over`` and ``_woken``.
-        # The client thread writes those flags and then reads the queue. At least one side therefore
-        # sees each request.
-        if self._over:
+        # This needs no lock. A caller appends its request and then reads ``_has_exited`` and
+        # ``_wake_pending``. The client thread writes those flags and then reads the queue. At least
+        # one side therefore sees each request.
+        if self._has_exited:
             self._refuse_all()
-        elif not self._woken:
+        elif not self._wake_pending:
             try:
-                self._woken = True
-                if self._serves:
-                    self.client._ring()
+                self._wake_pending = True
+                if self._is_polled:
+                    self.client._request_iteration()
                 else:
-                    self._call_soon(self.begin_all)
+                    self._call_soon(self.start_queued)
             except BaseException:
-                self._woken = False  # after Ctrl-C, the next caller must not skip the wake-up
+                self._wake_pending = (
+                    False  # after Ctrl-C, the next caller must not skip the wake-up
+                )
                 raise
 
     def _call_soon(self, function: Callable[[], object]) -> None:
@@ -231,10 +240,10 @@ class ClientThread:
     def _refuse_all(self) -> None:
         while True:
             try:
-                request = self._asked.popleft()
+                request = self._queue.popleft()
             except IndexError:
                 return
-            request.tell(None, self._closed_error())
+            request.complete(None, self._closed_error())
 
     def _closed_error(self) -> PaxosError:
         if self._client is None:
@@ -244,26 +253,26 @@ class ClientThread:
     # --- shutdown -----------------------------------------------------------------------------
 
     def stop(self) -> None:
-        """Start closing the client; ``ended`` resolves when it is closed. This is idempotent."""
-        if self.process == os.getpid():
+        """Start closing the client; ``stopped`` resolves when it is closed. This is idempotent."""
+        if self.pid == os.getpid():
             self._stopping = True
             self._call_soon(self._stop.set)
 
     def join(self, timeout_s: float) -> None:
         """Wait up to ``timeout_s`` seconds for the thread to end."""
-        if self.process == os.getpid():
+        if self.pid == os.getpid():
             self._thread.join(timeout_s)
 
     # --- in the client thread -----------------------------------------------------------------
 
-    def after_this(self, function: Callable[[], object]) -> None:
+    def defer(self, function: Callable[[], object]) -> None:
         """Call ``function`` after the client has finished its current batch of work.
 
         Waking another thread for each response would make the two threads contend for the GIL.
         """
         assert self._token is not None
-        if self._serves and not self.client._waits:
-            self._later.append(function)
+        if self._is_polled and not self.client._is_waiting:
+            self._deferred.append(function)
             return
         try:
             self._token.run_sync_soon(function)
@@ -274,77 +283,77 @@ class ClientThread:
         failure: BaseException | None = None
         self._ident = threading.get_ident()
         try:
-            trio.run(self._serve, instruments=[] if self._alone else [self._idleness])
+            trio.run(self._serve, instruments=[] if self._standalone else [self._idle_lock])
         except BaseException as error:  # noqa: BLE001 - re-raised by open or close
             failure = error
-        self._over, self._ident = True, 0
+        self._has_exited, self._ident = True, 0
         self._refuse_all()
         _threads.discard(self)
         if not self.started.done():
             self.started.set_exception(failure or RequestRefused("the client was closed"))
             failure = None
         if failure is None:
-            self.ended.set_result(None)
+            self.stopped.set_result(None)
         else:
-            self.ended.set_exception(failure)
+            self.stopped.set_exception(failure)
 
     async def _serve(self) -> None:
         self._token = trio.lowlevel.current_trio_token()
         if self._stopping:
             return
-        with plain_errors():
-            async with self._opening() as client, trio.open_nursery() as nursery:
+        with unwrap_groups():
+            async with self._client_factory() as client, trio.open_nursery() as nursery:
                 self._client, self._nursery = client, nursery
-                if self._alone:
-                    self.collect_in_iterations(client)
+                if self._standalone:
+                    self.attach(client)
                 self.started.set_result(client)
                 try:
                     await self._stop.wait()
                     await client.end_leases()
                 finally:
                     # No iteration follows, so results must be delivered immediately from now on.
-                    self._nursery, self._serves, self._wait_queue.is_open = None, False, False
+                    self._nursery, self._is_polled, self._wait_queue.is_open = None, False, False
                     self._wait_queue.wake_all()
                     client.close()  # completes the pending requests
-                    self.end_pass()  # the client will not call it again
+                    self.end_iteration()  # the client will not call it again
                     for call in self._calls:
-                        call.give_up(client)
+                        call.cancel(client)
 
     @property
-    def are_alone(self) -> bool:
-        """Whether no ``Call`` task is running, so that the client may block the event loop."""
+    def can_block(self) -> bool:
+        """Whether no ``CallRequest`` is running, so that the client may block the event loop."""
         return not self._calls
 
-    def collect_in_iterations(self, client: Client) -> None:
+    def attach(self, client: Client) -> None:
         """Make the client collect queued requests itself, which saves two task switches."""
-        client._serve_threads(self)
-        self._serves = True
+        client._attach_threads(self)
+        self._is_polled = True
 
-    def begin_pass(self) -> None:
+    def begin_iteration(self) -> None:
         """Start an iteration. Callers whose requests complete now join the wait queue."""
-        self._wait_queue.is_open = self._serves
+        self._wait_queue.is_open = self._is_polled
 
-    def end_pass(self) -> float:
+    def end_iteration(self) -> float:
         """End an iteration: run the deferred functions, and return the next wake-up time."""
         self._wait_queue.close(trio.current_time())
-        later, self._later = self._later, []
-        for function in later:
+        deferred, self._deferred = self._deferred, []
+        for function in deferred:
             function()
-        return self._wait_queue.late_at
+        return self._wait_queue.deadline
 
-    def begin_all(self) -> None:
+    def start_queued(self) -> None:
         """Start all queued requests, and process cancellations."""
-        self._woken = False
+        self._wake_pending = False
         if self._nursery is None:
             self._refuse_all()
             return
-        client, asked, wait_queue = self.client, self._asked, self._wait_queue
-        if wait_queue.coming and trio.current_time() < wait_queue.late_at:
-            if len(asked) < BATCH_SIZE:
+        client, queue, wait_queue = self.client, self._queue, self._wait_queue
+        if wait_queue.pending and trio.current_time() < wait_queue.deadline:
+            if len(queue) < BATCH_SIZE:
                 return
         else:
             for _ in range(2):
-                if 0 < len(asked) < wait_queue.length:
+                if 0 < len(queue) < wait_queue.batch_size:
                     # The last caller woke this thread before queuing its next request. Yield the
                     # GIL so that it joins this batch instead of needing a separate slot.
                     time.sleep(0)
@@ -352,23 +361,23 @@ class ClientThread:
         # Read the cancellations before the requests. A request is queued before it is cancelled, so
         # every cancelled request has been started by the time it is cancelled below. A request that
         # is started and cancelled in one iteration is never sent.
-        given_up = [self._given_up.popleft() for _ in range(len(self._given_up))]
+        canceled = [self._canceled.popleft() for _ in range(len(self._canceled))]
         # Take only the current requests: a caller served by the embedded node may queue more.
-        taken = [asked.popleft() for _ in range(len(asked))]
-        for to, together in groupby(taken, _to):
-            if to is not None:
-                begin(client, to, cast("list[Single]", list(together)))
+        batch = [queue.popleft() for _ in range(len(queue))]
+        for target, group in groupby(batch, _get_target):
+            if target is not None:
+                begin(client, target, cast("list[SingleRequest]", list(group)))
                 continue
-            for call in cast("Iterable[Many | Call | Immediate]", together):
-                if not isinstance(call, Call):
+            for call in cast("Iterable[BatchRequest | CallRequest | ImmediateRequest]", group):
+                if not isinstance(call, CallRequest):
                     call.begin(client)
                     continue
                 self._calls.add(call)  # now, so that the client yields and the task can start
                 self._nursery.start_soon(self._run_call, call, client)
-        for request in given_up:
-            request.give_up(client)
+        for request in canceled:
+            request.cancel(client)
 
-    async def _run_call(self, call: Call, client: Client) -> None:
+    async def _run_call(self, call: CallRequest, client: Client) -> None:
         try:
             await call.run(client)
         finally:
@@ -385,7 +394,7 @@ def _stop_all() -> None:
     for thread in threads:
         thread.stop()
     for thread in threads:
-        thread.join(EXIT_S)
+        thread.join(EXIT_TIMEOUT_S)
 
 
 class _AfterExitHandlers:

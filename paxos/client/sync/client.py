@@ -9,32 +9,32 @@ from functools import partial, update_wrapper
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Self, TypeVar, cast, overload
 
-from paxos.client.argument_checks import checked_many, checked_one
-from paxos.client.bridge.facade import ClientFacade, call_back
+from paxos.client.argument_checks import validate_item, validate_items
+from paxos.client.bridge.facade import ClientFacade, invoke_callback
 from paxos.client.bridge.requests import (
-    NOWHERE,
-    Call,
+    NO_TARGET,
+    BatchRequest,
     CallbackRequest,
-    Commands,
-    Many,
-    Queries,
-    commands_to,
-    queries_to,
+    CallRequest,
+    CommandTarget,
+    QueryTarget,
+    command_target,
+    query_target,
 )
-from paxos.client.bridge.thread import ClientThread, Opening
+from paxos.client.bridge.thread import ClientFactory, ClientThread
 from paxos.client.client import Answer, Callback, LevelName
 from paxos.client.client import Client as TrioClient
 from paxos.client.entry_points import refuse_async_with
 from paxos.client.freshness import freshness
-from paxos.client.recipes import OffersRecipes, call_barrier
+from paxos.client.recipes import RecipesMixin, call_barrier
 from paxos.client.sync import recipes
 from paxos.client.sync.wrappers import (
     AsyncAdapter,
-    Each,
+    SyncIterator,
     SyncWrapper,
-    finished,
-    offered,
-    synchronous,
+    run_sync,
+    sync_factory,
+    sync_method,
 )
 from paxos.core.client_events import Done, Outcome
 from paxos.core.ids import Slot
@@ -58,8 +58,8 @@ def _in_thread(
     """Wrap a trio client method so that it runs in the client thread and blocks the caller."""
 
     def call(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> R:
-        instead = partial(Call, lambda client: method(client, *args, **kwargs))
-        return cast(R, self._client_thread().outcome(NOWHERE, b"", instead))
+        factory = partial(CallRequest, lambda client: method(client, *args, **kwargs))
+        return cast(R, self._client_thread().run_request(NO_TARGET, b"", factory))
 
     update_wrapper(call, method)  # copies the docstring and signature
     return call
@@ -72,12 +72,12 @@ class Client(ClientFacade):
     the command is applied once or not at all.
     """
 
-    def __init__(self, opening: Opening, *, reopens: bool = True) -> None:
-        self._opening = opening
-        self._reopens = reopens
+    def __init__(self, opening: ClientFactory, *, reopens: bool = True) -> None:
+        self._client_factory = opening
+        self._reopen_after_fork = reopens
         self._closed = False
         # Keyed by process ID, because a forked child inherits this object but not its threads.
-        self._threads = {os.getpid(): ClientThread(opening, alone=reopens)}
+        self._threads = {os.getpid(): ClientThread(opening, standalone=reopens)}
         self._threads[os.getpid()].started.result()
         weakref.finalize(self, _stop, self._threads).atexit = False  # ``_stop_all`` handles exit
 
@@ -100,7 +100,7 @@ class Client(ClientFacade):
         if thread is not None:
             thread.stop()
             if thread.can_wait:
-                thread.ended.result()
+                thread.stopped.result()
 
     def __enter__(self) -> Self:
         return self
@@ -159,14 +159,14 @@ class Client(ClientFacade):
 
         return Rollouts(self)
 
-    lease = offered(OffersRecipes.lease, recipes.Lease)
-    lock = offered(OffersRecipes.lock, recipes.Lock)
-    elected = offered(OffersRecipes.elected, recipes.Election)
-    semaphore = offered(OffersRecipes.semaphore, recipes.Semaphore)
-    meet = offered(OffersRecipes.meet, finished)
-    counter = offered(OffersRecipes.counter, recipes.Counter)
-    queue = offered(OffersRecipes.queue, recipes.Queue)
-    registry = offered(OffersRecipes.registry, recipes.Registry)
+    lease = sync_factory(RecipesMixin.lease, recipes.Lease)
+    lock = sync_factory(RecipesMixin.lock, recipes.Lock)
+    elected = sync_factory(RecipesMixin.elected, recipes.Election)
+    semaphore = sync_factory(RecipesMixin.semaphore, recipes.Semaphore)
+    meet = sync_factory(RecipesMixin.meet, run_sync)
+    counter = sync_factory(RecipesMixin.counter, recipes.Counter)
+    queue = sync_factory(RecipesMixin.queue, recipes.Queue)
+    registry = sync_factory(RecipesMixin.registry, recipes.Registry)
 
     @overload
     def barrier(
@@ -199,14 +199,14 @@ class Client(ClientFacade):
             TimeoutError: The group was still incomplete after ``wait`` seconds.
             LeaseLost: The caller's lease expired before the group was complete.
         """
-        return finished(call_barrier(AsyncAdapter(self), name, count, seconds, wait, timeout))
+        return run_sync(call_barrier(AsyncAdapter(self), name, count, seconds, wait, timeout))
 
     # The most frequent calls have a fast path that starts no task in the client thread.
 
     def submit(self, machine: str, command: bytes, *, timeout: float | None = None) -> Done:
         """Submit a command and wait for its result; see ``paxos.Client.submit``."""
-        command = checked_one(machine, command, "command")
-        done: Done = self._client_thread().outcome(commands_to(machine, timeout), command)
+        command = validate_item(machine, command, "command")
+        done: Done = self._client_thread().run_request(command_target(machine, timeout), command)
         return done
 
     def read(
@@ -219,12 +219,12 @@ class Client(ClientFacade):
         timeout: float | None = None,
     ) -> Answer:
         """Query a state machine; see ``paxos.Client.read``."""
-        query = checked_one(machine, query, "query")
-        wanted = freshness(level, max_age)
+        query = validate_item(machine, query, "query")
+        consistency = freshness(level, max_age)
         thread = self._client_thread()
-        if max_age and (here := thread.read_here(machine, query, max_age)) is not None:
-            return here
-        answer: Answer = thread.outcome(queries_to(machine, timeout, wanted), query)
+        if max_age and (local_answer := thread.read_local(machine, query, max_age)) is not None:
+            return local_answer
+        answer: Answer = thread.run_request(query_target(machine, timeout, consistency), query)
         return answer
 
     def submit_many(
@@ -233,9 +233,9 @@ class Client(ClientFacade):
         """Submit several commands in order; see ``paxos.Client.submit_many``."""
         if not len(commands):
             return []
-        commands = checked_many(machine, commands, "command")
-        instead = partial(Many, commands_to(machine, timeout), commands)
-        return cast("list[Outcome]", self._client_thread().outcome(NOWHERE, b"", instead))
+        commands = validate_items(machine, commands, "command")
+        factory = partial(BatchRequest, command_target(machine, timeout), commands)
+        return cast("list[Outcome]", self._client_thread().run_request(NO_TARGET, b"", factory))
 
     read_many = _in_thread(TrioClient.read_many)
     watch_once = _in_thread(TrioClient.watch_once)
@@ -243,7 +243,7 @@ class Client(ClientFacade):
     status = _in_thread(TrioClient.status)
     members_status = _in_thread(TrioClient.members_status)
     explain = _in_thread(TrioClient.explain)
-    governing = _in_thread(TrioClient.governing)
+    governing = _in_thread(TrioClient.latest_configuration)
     reconfigure = _in_thread(TrioClient.reconfigure)
     transfer_leader = _in_thread(TrioClient.transfer_leader)
     take_snapshot = _in_thread(TrioClient.take_snapshot)
@@ -269,30 +269,32 @@ class Client(ClientFacade):
 
     def _client_thread(self) -> ClientThread:
         """Return this process's client thread. After a fork, start a new one."""
-        thread = self._threads.get(process := os.getpid())
+        thread = self._threads.get(pid := os.getpid())
         if thread is None:
             if self._closed:
                 raise RequestRefused("the client is closed")
-            if not self._reopens:
+            if not self._reopen_after_fork:
                 raise RuntimeError(
                     f"this client's node or in-memory cluster runs in process"
-                    f" {next(iter(self._threads))}, and this is process {process}, forked from it."
+                    f" {next(iter(self._threads))}, and this is process {pid}, forked from it."
                     " Open it after the fork, or use open_client to connect from several processes"
                 )
             # No lock is used, because another thread could have held it during the fork.
-            mine = ClientThread(self._opening, alone=True)
-            thread = self._threads.setdefault(process, mine)
-            if thread is not mine:
-                mine.stop()
+            new_thread = ClientThread(self._client_factory, standalone=True)
+            thread = self._threads.setdefault(pid, new_thread)
+            if thread is not new_thread:
+                new_thread.stop()
             thread.started.result()
         return thread
 
-    def _begin_many(
-        self, to: Commands | Queries, items: Sequence[bytes], callback: Callback
+    def _enqueue_many(
+        self, target: CommandTarget | QueryTarget, items: Sequence[bytes], callback: Callback
     ) -> None:
         thread = self._client_thread()
         for position, item in enumerate(items):
-            thread.enqueue(CallbackRequest(to, item, partial(call_back, callback, position)))
+            thread.enqueue(
+                CallbackRequest(target, item, partial(invoke_callback, callback, position))
+            )
         thread.wake()
 
 
@@ -318,14 +320,14 @@ class Config(SyncWrapper[ConfigStore]):
     ) -> None:
         super().__init__(store(AsyncAdapter(client), machine))
 
-    put = synchronous(ConfigStore.put)
-    get = synchronous(ConfigStore.get)
-    delete = synchronous(ConfigStore.delete)
-    list = synchronous(ConfigStore.list)
-    effective = synchronous(ConfigStore.effective)
-    compare_and_set = synchronous(ConfigStore.compare_and_set)
-    transaction = synchronous(ConfigStore.transaction)
+    put = sync_method(ConfigStore.put)
+    get = sync_method(ConfigStore.get)
+    delete = sync_method(ConfigStore.delete)
+    list = sync_method(ConfigStore.list)
+    effective = sync_method(ConfigStore.effective)
+    compare_and_set = sync_method(ConfigStore.compare_and_set)
+    transaction = sync_method(ConfigStore.transaction)
 
     def watch(self, prefix: str = "", *, after: int | None = None) -> Iterator[Change]:
         """Iterate over changes; see ``ConfigStore.watch``. Closing the client ends the wait."""
-        return Each(self._awaited.watch(prefix, after=after))
+        return SyncIterator(self._wrapped.watch(prefix, after=after))

@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
 from paxos.client.client import LevelName
-from paxos.client.sync.wrappers import AsyncAdapter, SyncWrapper, T_co, synchronous
+from paxos.client.sync.wrappers import AsyncAdapter, SyncWrapper, T_co, sync_method
 from paxos.core.client_events import Outcome
 from paxos.fleet import fleet, rollouts, schemas
 
@@ -43,9 +43,9 @@ class Fleet(_FleetWrapper[fleet.Fleet]):
 
     _async_class = fleet.Fleet
 
-    sites = synchronous(fleet.Fleet.sites)
-    report = synchronous(fleet.Fleet.report)
-    forget = synchronous(fleet.Fleet.forget)
+    sites = sync_method(fleet.Fleet.sites)
+    report = sync_method(fleet.Fleet.report)
+    forget = sync_method(fleet.Fleet.forget)
 
 
 class Rollouts(_FleetWrapper[rollouts.Rollouts]):
@@ -58,16 +58,16 @@ class Rollouts(_FleetWrapper[rollouts.Rollouts]):
 
     _async_class = rollouts.Rollouts
 
-    start = synchronous(rollouts.Rollouts.start)
-    drive = synchronous(rollouts.Rollouts.drive)
-    get = synchronous(rollouts.Rollouts.get)
-    list = synchronous(rollouts.Rollouts.list)
-    health = synchronous(rollouts.Rollouts.health)
-    kept = synchronous(rollouts.Rollouts.kept)
-    pause = synchronous(rollouts.Rollouts.pause)
-    resume = synchronous(rollouts.Rollouts.resume)
-    rollback = synchronous(rollouts.Rollouts.rollback)
-    forget = synchronous(rollouts.Rollouts.forget)
+    start = sync_method(rollouts.Rollouts.start)
+    drive = sync_method(rollouts.Rollouts.drive)
+    get = sync_method(rollouts.Rollouts.get)
+    list = sync_method(rollouts.Rollouts.list)
+    health = sync_method(rollouts.Rollouts.health)
+    kept = sync_method(rollouts.Rollouts.kept)
+    pause = sync_method(rollouts.Rollouts.pause)
+    resume = sync_method(rollouts.Rollouts.resume)
+    rollback = sync_method(rollouts.Rollouts.rollback)
+    forget = sync_method(rollouts.Rollouts.forget)
 
 
 class Schemas(_FleetWrapper[schemas.Schemas]):
@@ -80,9 +80,9 @@ class Schemas(_FleetWrapper[schemas.Schemas]):
 
     _async_class = schemas.Schemas
 
-    set = synchronous(schemas.Schemas.set)
-    try_out = synchronous(schemas.Schemas.try_out)
-    misfits = synchronous(schemas.Schemas.misfits)
-    get = synchronous(schemas.Schemas.get)
-    list = synchronous(schemas.Schemas.list)
-    remove = synchronous(schemas.Schemas.remove)
+    set = sync_method(schemas.Schemas.set)
+    try_out = sync_method(schemas.Schemas.dry_run)
+    misfits = sync_method(schemas.Schemas.violations)
+    get = sync_method(schemas.Schemas.get)
+    list = sync_method(schemas.Schemas.list)
+    remove = sync_method(schemas.Schemas.remove)

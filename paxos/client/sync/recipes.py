@@ -10,7 +10,7 @@ from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from types import TracebackType
 from typing import Any, Self, TypeVar
 
-from paxos.client.sync.wrappers import Each, SyncWrapper, finished, synchronous
+from paxos.client.sync.wrappers import SyncIterator, SyncWrapper, run_sync, sync_method
 from statemachines.recipes import (
     SECONDS,
     counter,
@@ -23,8 +23,8 @@ from statemachines.recipes import (
     semaphore,
 )
 
-H_co = TypeVar("H_co", bound=lease_holder.Held, covariant=True)
-F_co = TypeVar("F_co", bound=fenced.Fenced, covariant=True)
+H_co = TypeVar("H_co", bound=lease_holder.LeasedResource, covariant=True)
+F_co = TypeVar("F_co", bound=fenced.FencedResource, covariant=True)
 
 
 class Held(SyncWrapper[H_co]):
@@ -37,15 +37,15 @@ class Held(SyncWrapper[H_co]):
             TimeoutError: The resource was not available within ``wait`` seconds.
             LeaseLost: The lease is shorter than the cluster's response time.
         """
-        self._take(self._awaited.acquire)
+        self._acquire(self._wrapped.acquire)
         return True
 
-    release = synchronous(lease_holder.Held.release)
+    release = sync_method(lease_holder.LeasedResource.release)
 
-    def _take(self, taking: Callable[[], Coroutine[Any, Any, object]]) -> None:
+    def _acquire(self, acquire: Callable[[], Coroutine[Any, Any, object]]) -> None:
         was_held = self.held
         try:
-            finished(taking())
+            run_sync(acquire())
         except BaseException:
             if self.held and not was_held:  # Ctrl-C just after the coroutine returned
                 self.release()
@@ -54,24 +54,24 @@ class Held(SyncWrapper[H_co]):
     @property
     def held(self) -> bool:
         """Whether the resource is held. A lost lease is never regained."""
-        return self._awaited.held
+        return self._wrapped.held
 
     @property
     def lease(self) -> int:
         """The ID of the underlying lease. Keys attached to it are deleted when it ends."""
-        return self._awaited.lease
+        return self._wrapped.lease
 
     @property
     def seconds_left(self) -> float:
         """Seconds until the lease is lost unless it is renewed, or 0 if it is not held."""
-        return self._awaited.seconds_left
+        return self._wrapped.seconds_left
 
     def check(self) -> None:
         """Raise ``LeaseLost`` unless the resource is held."""
-        self._awaited.check()
+        self._wrapped.check()
 
     def __enter__(self) -> Self:
-        self._take(self._awaited.__aenter__)
+        self._acquire(self._wrapped.__aenter__)
         return self
 
     def __exit__(
@@ -80,7 +80,7 @@ class Held(SyncWrapper[H_co]):
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        finished(self._awaited.__aexit__(kind, error, traceback))
+        run_sync(self._wrapped.__aexit__(kind, error, traceback))
 
 
 class Fenced(Held[F_co]):
@@ -89,12 +89,12 @@ class Fenced(Held[F_co]):
     @property
     def token(self) -> int:
         """The fencing token. It increases with each holder; protected resources must check it."""
-        return self._awaited.token
+        return self._wrapped.token
 
     @property
     def guard(self) -> Mapping[str, int]:
         """A ``config.transaction`` condition that is true only while the resource is held."""
-        return self._awaited.guard
+        return self._wrapped.guard
 
 
 class Lease(Held[lease.Lease]):
@@ -112,33 +112,33 @@ class Semaphore(Fenced[semaphore.Semaphore]):
 class Election(Fenced[lock.Election]):
     """A leader election. The holder is the leader."""
 
-    leader = synchronous(lock.Election.leader)
+    leader = sync_method(lock.Election.leader)
 
     def leaders(self) -> Iterator[Any]:
         """Yield the current leader's value, and then the new value after each change."""
-        return Each(self._awaited.leaders())
+        return SyncIterator(self._wrapped.leaders())
 
 
 class Counter(SyncWrapper[counter.Counter]):
     """A distributed integer counter that starts at 0."""
 
-    get = synchronous(counter.Counter.get)
-    add = synchronous(counter.Counter.add)
+    get = sync_method(counter.Counter.get)
+    add = sync_method(counter.Counter.add)
 
 
-class Taken(Fenced[queue.Taken]):
+class Taken(Fenced[queue.ClaimedItem]):
     """A claim on a queue item. The item is removed if the ``with`` block ends without an error."""
 
     @property
     def value(self) -> Any:
         """The item's value."""
-        return self._awaited.value
+        return self._wrapped.value
 
 
 class Queue(SyncWrapper[queue.Queue]):
     """A distributed FIFO queue."""
 
-    put = synchronous(queue.Queue.put)
+    put = sync_method(queue.Queue.put)
 
     def get(self, *, wait: float | None = None) -> Any:
         """Remove and return the next value. On an error or Ctrl-C, the item keeps its position.
@@ -146,16 +146,16 @@ class Queue(SyncWrapper[queue.Queue]):
         Raises:
             TimeoutError: No item was available within ``wait`` seconds.
         """
-        taken = self._awaited.take(wait=wait)
+        claim = self._wrapped.take(wait=wait)
         try:
-            return finished(taken._pop())
+            return run_sync(claim._pop())
         except BaseException as error:
-            finished(taken._undo_pop(error))  # Ctrl-C can arrive just after ``_pop`` returned
+            run_sync(claim._undo_pop(error))  # Ctrl-C can arrive just after ``_pop`` returned
             raise
 
     def take(self, *, seconds: float = SECONDS, wait: float | None = None) -> Taken:
         """Return a context manager that claims the next item; see ``Taken``."""
-        return Taken(self._awaited.take(seconds=seconds, wait=wait))
+        return Taken(self._wrapped.take(seconds=seconds, wait=wait))
 
 
 class Entry(Held[registry.Entry]):
@@ -165,12 +165,12 @@ class Entry(Held[registry.Entry]):
 class Registry(SyncWrapper[registry.Registry]):
     """A service registry. Each value is listed while its owner is alive."""
 
-    list = synchronous(registry.Registry.list)
+    list = sync_method(registry.Registry.list)
 
     def entry(self, value: object, *, seconds: float = SECONDS) -> Entry:
         """Return a context manager that registers ``value`` for the duration of its block."""
-        return Entry(self._awaited.entry(value, seconds=seconds))
+        return Entry(self._wrapped.entry(value, seconds=seconds))
 
     def watch(self) -> Iterator[Sequence[Any]]:
         """Yield the current result of ``list``, and then the new result after each change."""
-        return Each(self._awaited.watch())
+        return SyncIterator(self._wrapped.watch())

@@ -9,8 +9,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar, Unpack, overload
 
 from paxos import tasks
-from paxos.client.bridge.requests import NOWHERE, Call
-from paxos.client.sync.wrappers import AsyncAdapter, SyncWrapper, finished, synchronous
+from paxos.client.bridge.requests import NO_TARGET, CallRequest
+from paxos.client.sync.wrappers import AsyncAdapter, SyncWrapper, run_sync, sync_method
 from paxos.tasks import Schedule, TaskFunction, TaskStatus, WorkerOptions
 from paxos.tasks.handlers import Source
 from paxos.tasks.options import Duration
@@ -29,21 +29,21 @@ class TaskHandle(SyncWrapper[tasks.TaskHandle[R]], Generic[R]):
     @property
     def id(self) -> str:
         """The task ID."""
-        return self._awaited.id
+        return self._wrapped.id
 
     def result(
         self, timeout: Duration | None = None, *, on_progress: Callable[[str], object] | None = None
     ) -> R:
         """Wait for the task's result; see ``paxos.tasks.TaskHandle.result``."""
-        return finished(self._awaited.result(timeout, on_progress=on_progress))
+        return run_sync(self._wrapped.result(timeout, on_progress=on_progress))
 
     def status(self) -> TaskStatus:
         """Return the task's current state, or raise ``TaskUnknown``."""
-        return finished(self._awaited.status())
+        return run_sync(self._wrapped.status())
 
     def cancel(self) -> bool:
         """Cancel the task. Return False if it was already done or dead."""
-        return finished(self._awaited.cancel())
+        return run_sync(self._wrapped.cancel())
 
 
 class TaskQueue(SyncWrapper[tasks.TaskQueue]):
@@ -70,7 +70,7 @@ class TaskQueue(SyncWrapper[tasks.TaskQueue]):
         self, function: TaskFunction[..., Any], /, *args: Any, **kwargs: Any
     ) -> TaskHandle[Any]:
         """Submit a call of ``function``, and return its handle once the task is durable."""
-        return TaskHandle(finished(self._awaited.submit(function, *args, **kwargs)))
+        return TaskHandle(run_sync(self._wrapped.submit(function, *args, **kwargs)))
 
     @overload
     def handle(
@@ -80,15 +80,15 @@ class TaskQueue(SyncWrapper[tasks.TaskQueue]):
     def handle(self, function: TaskFunction[..., R], task_id: str) -> TaskHandle[R]: ...
     def handle(self, function: TaskFunction[..., Any], task_id: str) -> TaskHandle[Any]:
         """Return the handle of an existing task of ``function``."""
-        return TaskHandle(self._awaited.handle(function, task_id))
+        return TaskHandle(self._wrapped.handle(function, task_id))
 
     def schedule(
         self, when: Schedule, function: TaskFunction[P, Any], /, *args: P.args, **kwargs: P.kwargs
     ) -> datetime:
         """Create or update a schedule that calls ``function``. Return its next occurrence."""
-        return finished(self._awaited.schedule(when, function, *args, **kwargs))
+        return run_sync(self._wrapped.schedule(when, function, *args, **kwargs))
 
-    unschedule = synchronous(tasks.TaskQueue.unschedule)
+    unschedule = sync_method(tasks.TaskQueue.unschedule)
 
     def worker(
         self, *functions: Source, **options: Unpack[WorkerOptions]
@@ -98,5 +98,7 @@ class TaskQueue(SyncWrapper[tasks.TaskQueue]):
         Leaving the block waits for the running tasks. An exception abandons them, as a crash would.
         """
         return EmbeddedWorker(self._machine, functions, options).running_in_thread(
-            lambda run: self._client._client_thread().outcome(NOWHERE, b"", partial(Call, run))
+            lambda run: self._client._client_thread().run_request(
+                NO_TARGET, b"", partial(CallRequest, run)
+            )
         )

@@ -14,7 +14,7 @@ from contextlib import AbstractContextManager, nullcontext
 from functools import partial, update_wrapper
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, TypeVar, cast
 
-from paxos.client.bridge.requests import NOWHERE, Ask, Call
+from paxos.client.bridge.requests import NO_TARGET, CallRequest, RequestFunction
 from paxos.client.client import LevelName
 from paxos.client.undoable import execute_or_undo
 from paxos.core.errors import PaxosError
@@ -66,10 +66,12 @@ class AsyncAdapter:
     ) -> tuple[Slot, bytes]:
         """Like ``execute``, but undo the command on an interrupt; see ``UndoingClient``."""
 
-        async def in_client(ask: Ask) -> Any:
-            return self._client._client_thread().outcome(NOWHERE, b"", partial(Call, ask))
+        async def run_with_client(function: RequestFunction) -> Any:
+            return self._client._client_thread().run_request(
+                NO_TARGET, b"", partial(CallRequest, function)
+            )
 
-        return await execute_or_undo(in_client, machine, command, undo, timeout)
+        return await execute_or_undo(run_with_client, machine, command, undo, timeout)
 
     async def query(
         self,
@@ -126,70 +128,70 @@ class SyncWrapper(Generic[T_co]):
     """The base class for blocking wrappers of async objects.
 
     Args:
-        awaited: The async object, which must use an ``AsyncAdapter`` as its client.
+        wrapped: The async object, which must use an ``AsyncAdapter`` as its client.
     """
 
-    def __init__(self, awaited: T_co) -> None:
-        self._awaited = awaited
+    def __init__(self, wrapped: T_co) -> None:
+        self._wrapped = wrapped
 
     def __repr__(self) -> str:
-        return repr(self._awaited)
+        return repr(self._wrapped)
 
 
-def synchronous(
+def sync_method(
     method: Callable[Concatenate[T, P], Coroutine[Any, Any, R]],
 ) -> Callable[Concatenate[SyncWrapper[T], P], R]:
     """Turn an async method into a blocking method of a ``SyncWrapper``."""
 
     def call(self: SyncWrapper[T], /, *args: P.args, **kwargs: P.kwargs) -> R:
-        return finished(method(self._awaited, *args, **kwargs))
+        return run_sync(method(self._wrapped, *args, **kwargs))
 
     update_wrapper(call, method)  # copies the docstring and signature
     return call
 
 
-def offered(
-    method: Callable[Concatenate[RecipeClient, P], T], here: Callable[[T], R]
+def sync_factory(
+    method: Callable[Concatenate[RecipeClient, P], T], wrap: Callable[[T], R]
 ) -> Callable[Concatenate[Client, P], R]:
     """Turn a factory method of the async clients into a method of the blocking client.
 
     Args:
         method: The async clients' method.
-        here: Wraps its result for blocking use.
+        wrap: Wraps its result for blocking use.
     """
 
     def call(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> R:
-        return here(method(AsyncAdapter(self), *args, **kwargs))
+        return wrap(method(AsyncAdapter(self), *args, **kwargs))
 
     update_wrapper(call, method)
     return call
 
 
-def finished(coroutine: Coroutine[Any, Any, R]) -> R:
+def run_sync(coroutine: Coroutine[Any, Any, R]) -> R:
     """Run a coroutine that uses an ``AsyncAdapter``, and so never suspends. Return its result."""
     try:
         coroutine.send(None)
-    except StopIteration as end:
-        return cast(R, end.value)
+    except StopIteration as stop:
+        return cast(R, stop.value)
     coroutine.close()
     raise RuntimeError("this coroutine needs an event loop, but the blocking client has none")
 
 
-class Each(Generic[T_co]):
+class SyncIterator(Generic[T_co]):
     """A blocking iterator over an async iterator. It can resume after an interrupted wait.
 
     Args:
-        awaited: The async iterator, which must use an ``AsyncAdapter`` as its client.
+        wrapped: The async iterator, which must use an ``AsyncAdapter`` as its client.
     """
 
-    def __init__(self, awaited: AsyncIterator[T_co]) -> None:
-        self._awaited = awaited
+    def __init__(self, wrapped: AsyncIterator[T_co]) -> None:
+        self._wrapped = wrapped
 
     def __iter__(self) -> Self:
         return self
 
     def __next__(self) -> T_co:
-        return finished(_next(self._awaited))
+        return run_sync(_next(self._wrapped))
 
 
 async def _next(items: AsyncIterator[T]) -> T:

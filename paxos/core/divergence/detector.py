@@ -20,7 +20,7 @@ SNAPSHOTS_COMPARED = 4
 NOT_COMPUTED = b"\0"
 """Stands for the digest of a snapshot that a node stores but has neither written nor restored."""
 
-HALVINGS_MAX = 256
+BISECTION_STEPS_MAX = 256
 """The number of comparisons after which an outvoted node stops, even in mid-bisection.
 
 A node is outvoted if a quorum of peers agrees on a different state. The limit is enough to bisect
@@ -41,47 +41,51 @@ class Divergence:
     """
 
     def __init__(self, me: Voter | None, latest: SnapshotName | None) -> None:
-        self._alike = set[Voter]() if me is None else {me}
-        self._mine: dict[Slot, bytes] = {}
-        self._theirs: dict[Voter, dict[Slot, bytes]] = {}
-        self._unlike: set[Voter] = set()  # peers with a different snapshot at the same slot
+        self._local_voters = set[Voter]() if me is None else {me}
+        self._local_digests: dict[Slot, bytes] = {}
+        self._peer_digests: dict[Voter, dict[Slot, bytes]] = {}
+        self._snapshot_mismatches: set[Voter] = (
+            set()
+        )  # peers with a different snapshot at the same slot
         # ``_agreed`` holds each peer's last slot known to match. ``_differing`` holds its first
         # slot known to differ, and its digest at that slot. ``_compared`` counts the comparisons
         # made while results differ.
         self._agreed: dict[Voter, Slot] = {}
         self._differing: dict[Voter, StateDigest] = {}
-        self._compared = 0
-        self._turns: dict[Voter | None, bool] = {}  # alternates per recipient; None means all
-        self._told = NO_DIGEST  # the last digest sent while no results differed
-        self._gone_back: dict[Voter, None] = {}  # peers whose data directory was rolled back
+        self._comparisons = 0
+        self._send_midpoint: dict[
+            Voter | None, bool
+        ] = {}  # alternates per recipient; None means all
+        self._last_sent = NO_DIGEST  # the last digest sent while no results differed
+        self._rolled_back: dict[Voter, None] = {}  # peers whose data directory was rolled back
         if latest is not None:
-            self.saved(latest)
+            self.on_saved(latest)
 
     @property
     def differing(self) -> dict[Voter, Slot]:
         """The peers whose results differ, each with the first slot known to differ."""
-        return {voter: found.slot for voter, found in self._differing.items()}
+        return {voter: mismatch.slot for voter, mismatch in self._differing.items()}
 
     @property
     def agreed_through(self) -> Slot:
         """The last slot through which a connected peer is known to have this node's results."""
         return max(self._agreed.values(), default=0)
 
-    def since(self, voter: Voter) -> Slot:
+    def first_differing_slot(self, voter: Voter) -> Slot:
         """Return the first slot whose results differ from ``voter``'s, or 0 if not yet found."""
         slot = self._differing[voter].slot if voter in self._differing else 0
         return slot if slot == self._agreed.get(voter, 0) + 1 else 0
 
-    def saved(self, name: SnapshotName) -> None:
+    def on_saved(self, name: SnapshotName) -> None:
         """Record this node's new durable snapshot, and compare it with the peers' snapshots."""
         if name.digest == NOT_COMPUTED:
             return
-        _remember(self._mine, name.through, name.digest)
-        for voter, theirs in self._theirs.items():
-            self._compare_snapshots(voter, theirs)
+        _store_digest(self._local_digests, name.through, name.digest)
+        for voter, peer_digests in self._peer_digests.items():
+            self._compare_snapshots(voter, peer_digests)
 
-    def heard(
-        self, voter: Voter, snapshot: StateDigest, results: StateDigest, at: ResultsAt
+    def on_digests(
+        self, voter: Voter, snapshot: StateDigest, results: StateDigest, digest_at: ResultsAt
     ) -> bool:
         """Compare the digests in a heartbeat with this node's.
 
@@ -89,42 +93,46 @@ class Divergence:
             Whether the sender's state is known to differ.
         """
         if snapshot.slot and snapshot.digest != NOT_COMPUTED:
-            theirs = self._theirs.setdefault(voter, {})
-            if theirs.get(snapshot.slot) != snapshot.digest:
-                _remember(theirs, snapshot.slot, snapshot.digest)
-                self._compare_snapshots(voter, theirs)
-        mine = at(results.slot) if results.slot else None
-        if mine is not None:
-            known, agreed = self._differing.get(voter), self._agreed.get(voter, 0)
-            if mine != results.digest:
-                if known is None or results.slot < known.slot:
+            peer_digests = self._peer_digests.setdefault(voter, {})
+            if peer_digests.get(snapshot.slot) != snapshot.digest:
+                _store_digest(peer_digests, snapshot.slot, snapshot.digest)
+                self._compare_snapshots(voter, peer_digests)
+        local_digest = digest_at(results.slot) if results.slot else None
+        if local_digest is not None:
+            mismatch, agreed = self._differing.get(voter), self._agreed.get(voter, 0)
+            if local_digest != results.digest:
+                if mismatch is None or results.slot < mismatch.slot:
                     self._differing[voter] = results
-            elif results.slot > agreed and (known is None or results.slot < known.slot):
+            elif results.slot > agreed and (mismatch is None or results.slot < mismatch.slot):
                 self._agreed[voter] = results.slot
         if self._differing:
-            self._compared += 1
-        return voter in self._differing or voter in self._unlike
+            self._comparisons += 1
+        return voter in self._differing or voter in self._snapshot_mismatches
 
-    def _compare_snapshots(self, voter: Voter, theirs: Mapping[Slot, bytes]) -> None:
+    def _compare_snapshots(self, voter: Voter, peer_digests: Mapping[Slot, bytes]) -> None:
         """Compare a peer's snapshot digests with this node's, after either has changed."""
-        if any(digest != self._mine.get(slot, digest) for slot, digest in theirs.items()):
-            self._unlike.add(voter)
+        if any(
+            digest != self._local_digests.get(slot, digest) for slot, digest in peer_digests.items()
+        ):
+            self._snapshot_mismatches.add(voter)
         else:
-            self._unlike.discard(voter)
+            self._snapshot_mismatches.discard(voter)
 
-    def went_back(self, voter: Voter) -> None:
+    def on_rollback(self, voter: Voter) -> None:
         """Record that a peer lost votes in a rollback, so slots may have been decided twice."""
-        self._gone_back[voter] = None
+        self._rolled_back[voter] = None
 
     def forget(self, voter: Voter) -> None:
         """Forget a disconnected peer. It resends its digests when it reconnects."""
-        self._theirs.pop(voter, None)
-        self._unlike.discard(voter)
+        self._peer_digests.pop(voter, None)
+        self._snapshot_mismatches.discard(voter)
         self._agreed.pop(voter, None)
         self._differing.pop(voter, None)
-        self._turns.pop(voter, None)
+        self._send_midpoint.pop(voter, None)
 
-    def to_tell(self, voter: Voter | None, applied_through: Slot, at: ResultsAt) -> StateDigest:
+    def digest_to_send(
+        self, voter: Voter | None, applied_through: Slot, digest_at: ResultsAt
+    ) -> StateDigest:
         """Return the results digest for a heartbeat, or for a response to ``voter``.
 
         Normally the digest covers all applied slots. During a bisection, it alternates between two
@@ -133,20 +141,22 @@ class Divergence:
         slot.
         """
         if not self._differing:
-            if applied_through != self._told.slot:
-                digest = at(applied_through)
-                self._told = NO_DIGEST if digest is None else StateDigest(applied_through, digest)
-            return self._told
-        turn = self._turns[voter] = not self._turns.get(voter, False)
-        about = voter if voter in self._differing else next(iter(self._differing))
-        agreed, differing = self._agreed.get(about, 0), self._differing[about].slot
-        slot = (agreed + differing) // 2 if turn else differing
-        while slot < differing and at(slot) is None:
+            if applied_through != self._last_sent.slot:
+                digest = digest_at(applied_through)
+                self._last_sent = (
+                    NO_DIGEST if digest is None else StateDigest(applied_through, digest)
+                )
+            return self._last_sent
+        send_midpoint = self._send_midpoint[voter] = not self._send_midpoint.get(voter, False)
+        peer = voter if voter in self._differing else next(iter(self._differing))
+        agreed, differing = self._agreed.get(peer, 0), self._differing[peer].slot
+        slot = (agreed + differing) // 2 if send_midpoint else differing
+        while slot < differing and digest_at(slot) is None:
             slot = (slot + differing + 1) // 2  # that slot's digest is no longer kept
-        digest = at(slot)
+        digest = digest_at(slot)
         return NO_DIGEST if digest is None else StateDigest(slot, digest)
 
-    def contradiction(self, live: Iterable[Configuration]) -> str:
+    def stop_reason(self, live: Iterable[Configuration]) -> str:
         """Return why this node must stop, or an empty string if it may continue.
 
         The node must stop if a group of peers agree on a different state, form a phase-2 quorum of
@@ -157,87 +167,104 @@ class Divergence:
         then stops as soon as any other node differs, because each side may hold values that were
         really decided.
         """
-        if self._gone_back and (text := self._text_of_past()):
+        if self._rolled_back and (text := self._describe_rollback()):
             return text
         configurations = list(live)
-        for slot in sorted({found.slot for found in self._differing.values()}):
-            against = majority_against(self._results_at(slot), self._alike_at(slot), configurations)
-            if against and self._doubt(against) == (slot, slot):
-                return self._text(against, slot)
-        for slot, mine in sorted(self._mine.items()):
-            theirs = {v: known[slot] for v, known in self._theirs.items() if slot in known}
-            alike = self._alike | {voter for voter, digest in theirs.items() if digest == mine}
-            others = {voter: digest for voter, digest in theirs.items() if digest != mine}
-            against = majority_against(others, alike, configurations)
-            if against and (self._compared > HALVINGS_MAX or not self._is_halving(against)):
-                return self._text(against, slot)
+        for slot in sorted({mismatch.slot for mismatch in self._differing.values()}):
+            majority = opposing_majority(
+                self._results_at(slot), self._matching_at(slot), configurations
+            )
+            if majority and self._suspect_range(majority) == (slot, slot):
+                return self._describe_divergence(majority, slot)
+        for slot, local_digest in sorted(self._local_digests.items()):
+            peer_digests = {
+                v: digests[slot] for v, digests in self._peer_digests.items() if slot in digests
+            }
+            matching = self._local_voters | {
+                voter for voter, digest in peer_digests.items() if digest == local_digest
+            }
+            others = {
+                voter: digest for voter, digest in peer_digests.items() if digest != local_digest
+            }
+            majority = opposing_majority(others, matching, configurations)
+            if majority and (
+                self._comparisons > BISECTION_STEPS_MAX or not self._is_bisecting(majority)
+            ):
+                return self._describe_divergence(majority, slot)
         return ""
 
     def _results_at(self, slot: Slot) -> dict[Voter, bytes]:
-        return {v: found.digest for v, found in self._differing.items() if found.slot == slot}
+        return {
+            v: mismatch.digest for v, mismatch in self._differing.items() if mismatch.slot == slot
+        }
 
-    def _alike_at(self, slot: Slot) -> set[Voter]:
-        return self._alike | {voter for voter, agreed in self._agreed.items() if agreed >= slot}
+    def _matching_at(self, slot: Slot) -> set[Voter]:
+        return self._local_voters | {
+            voter for voter, agreed in self._agreed.items() if agreed >= slot
+        }
 
-    def _doubt(self, voters: Iterable[Voter]) -> tuple[Slot, Slot] | None:
+    def _suspect_range(self, voters: Iterable[Voter]) -> tuple[Slot, Slot] | None:
         """Return the range that contains the first slot whose results differ from ``voters``."""
-        against = list(voters)
-        found = [self._differing[voter].slot for voter in against if voter in self._differing]
-        agreed = max(self._agreed.get(voter, 0) for voter in against)
-        return (agreed + 1, min(found)) if found else None
+        majority = list(voters)
+        slots = [self._differing[voter].slot for voter in majority if voter in self._differing]
+        agreed = max(self._agreed.get(voter, 0) for voter in majority)
+        return (agreed + 1, min(slots)) if slots else None
 
-    def _is_halving(self, against: Iterable[Voter]) -> bool:
-        doubt = self._doubt(against)
-        return doubt is not None and doubt[0] < doubt[1]
+    def _is_bisecting(self, majority: Iterable[Voter]) -> bool:
+        bounds = self._suspect_range(majority)
+        return bounds is not None and bounds[0] < bounds[1]
 
-    def _text_of_past(self) -> str:
-        gone = ", ".join(str(voter.node) for voter in self._gone_back)
-        others = sorted(self._unlike.union(self._differing).difference(self._gone_back))
-        unlike = ", ".join(str(voter.node) for voter in others)
-        if not unlike:
+    def _describe_rollback(self) -> str:
+        rolled_back = ", ".join(str(voter.node) for voter in self._rolled_back)
+        others = sorted(
+            self._snapshot_mismatches.union(self._differing).difference(self._rolled_back)
+        )
+        diverged = ", ".join(str(voter.node) for voter in others)
+        if not diverged:
             return ""
         return (
-            f"node {gone} went back to an older copy of its data directory, or its disk lost"
-            f" fsynced writes; with its votes, node {unlike} decided values that conflict with this"
+            f"node {rolled_back} went back to an older copy of its data directory, or its disk lost"
+            f" fsynced writes; with its votes, node {diverged} decided values that conflict"
+            " with this"
             " node's"
         )
 
-    def _text(self, against: Iterable[Voter], slot: Slot) -> str:
-        nodes = ", ".join(str(voter.node) for voter in against)
+    def _describe_divergence(self, majority: Iterable[Voter], slot: Slot) -> str:
+        nodes = ", ".join(str(voter.node) for voter in majority)
         text = (
             f"the state of this node at slot {slot} differs from that of nodes {nodes}, which agree"
         )
-        doubt = self._doubt(against)
-        if doubt is None:
+        bounds = self._suspect_range(majority)
+        if bounds is None:
             return f"{text}, although all retained command results match"
-        if doubt[0] < doubt[1]:
-            return f"{text}; one of the slots {doubt[0]} to {doubt[1]} is the first to differ"
-        return f"{text}; slot {doubt[0]} is the first to differ"
+        if bounds[0] < bounds[1]:
+            return f"{text}; one of the slots {bounds[0]} to {bounds[1]} is the first to differ"
+        return f"{text}; slot {bounds[0]} is the first to differ"
 
 
-def majority_against(
-    differing: Mapping[Voter, bytes], alike: Set[Voter], live: Iterable[Configuration]
+def opposing_majority(
+    differing: Mapping[Voter, bytes], matching: Set[Voter], live: Iterable[Configuration]
 ) -> tuple[Voter, ...]:
     """Return a group of agreeing voters that outvotes this node's state, or an empty tuple.
 
     Args:
         differing: The digest of each voter whose state differs.
-        alike: The voters that have this node's state, including this node.
-        live: The group must form a phase-2 quorum, and outnumber ``alike``, in each of these.
+        matching: The voters that have this node's state, including this node.
+        live: The group must form a phase-2 quorum, and outnumber ``matching``, in each of these.
     """
     configurations = list(live)
     for digest in sorted(set(differing.values())):
-        group = {voter for voter, theirs in differing.items() if theirs == digest}
+        group = {voter for voter, other in differing.items() if other == digest}
         if all(
             each.quorums.is_phase2(group)
-            and len(each.quorums.voters & group) > len(each.quorums.voters & alike)
+            and len(each.quorums.voters & group) > len(each.quorums.voters & matching)
             for each in configurations
         ):
             return tuple(sorted(group))
     return ()
 
 
-def _remember(known: dict[Slot, bytes], slot: Slot, digest: bytes) -> None:
-    known[slot] = digest
-    while len(known) > SNAPSHOTS_COMPARED:
-        del known[min(known)]
+def _store_digest(digests: dict[Slot, bytes], slot: Slot, digest: bytes) -> None:
+    digests[slot] = digest
+    while len(digests) > SNAPSHOTS_COMPARED:
+        del digests[min(digests)]

@@ -9,7 +9,7 @@ from __future__ import annotations
 from array import array
 from collections.abc import Iterator, Sequence
 
-KEPT_BYTES_MAX = 4 * 1024 * 1024
+BUFFER_BYTES_MAX = 4 * 1024 * 1024
 """The size limit of the buffer of recent results, in bytes.
 
 The buffer has two generations. When the newer one exceeds half this size, it replaces the older
@@ -30,8 +30,8 @@ class RecentResults:
     def __init__(self) -> None:
         # All pieces concatenated, and the length of each. One separator byte lies between the
         # pieces of a slot.
-        self._joined, self._lengths = bytearray(), array("I")
-        self._older = bytearray(), array("I")
+        self._buffer, self._lengths = bytearray(), array("I")
+        self._previous_generation = bytearray(), array("I")
 
     def add(self, pieces: Sequence[bytes], joined: bytes) -> None:
         """Store one slot's pieces. The first piece identifies the slot; see ``result_pieces``."""
@@ -39,36 +39,38 @@ class RecentResults:
             self._lengths += array("I", [*map(len, pieces), _END])
         except OverflowError:
             return  # a result of 4 GiB or more is too large to keep anyway
-        self._joined += joined
-        if len(self._joined) > KEPT_BYTES_MAX // 2:
-            fits = len(self._joined) <= KEPT_BYTES_MAX
-            self._older = (self._joined, self._lengths) if fits else (bytearray(), array("I"))
-            self._joined, self._lengths = bytearray(), array("I")
+        self._buffer += joined
+        if len(self._buffer) > BUFFER_BYTES_MAX // 2:
+            fits = len(self._buffer) <= BUFFER_BYTES_MAX
+            self._previous_generation = (
+                (self._buffer, self._lengths) if fits else (bytearray(), array("I"))
+            )
+            self._buffer, self._lengths = bytearray(), array("I")
 
-    def beginning_with(self, first: bytes) -> list[bytes]:
-        """Return the pieces of the slot whose data starts with the bytes ``first``, if kept."""
-        for joined, lengths in ((self._joined, self._lengths), self._older):
-            for start, stop, at in _slots(lengths):
-                if joined.startswith(first, at):
-                    return _cut(joined, lengths[start:stop], at)
+    def find_by_prefix(self, prefix: bytes) -> list[bytes]:
+        """Return the pieces of the slot whose data starts with the bytes ``prefix``, if kept."""
+        for joined, lengths in ((self._buffer, self._lengths), self._previous_generation):
+            for start, stop, offset in _slots(lengths):
+                if joined.startswith(prefix, offset):
+                    return _split(joined, lengths[start:stop], offset)
         return []
 
 
 def _slots(lengths: array[int]) -> Iterator[tuple[int, int, int]]:
     """Yield each slot's start and end index in ``lengths``, and its offset in the buffer."""
-    start = at = following = 0
+    start = offset = next_offset = 0
     for position, length in enumerate(lengths):
         if length == _END:
-            yield start, position, at
-            start, at = position + 1, following - 1
-            following = at
+            yield start, position, offset
+            start, offset = position + 1, next_offset - 1
+            next_offset = offset
         else:
-            following += length + 1
+            next_offset += length + 1
 
 
-def _cut(joined: bytearray, lengths: array[int], at: int) -> list[bytes]:
+def _split(joined: bytearray, lengths: array[int], offset: int) -> list[bytes]:
     pieces = []
     for length in lengths:
-        pieces.append(bytes(joined[at : at + length]))
-        at += length + 1
+        pieces.append(bytes(joined[offset : offset + length]))
+        offset += length + 1
     return pieces

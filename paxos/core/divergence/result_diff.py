@@ -68,15 +68,20 @@ class _Exchange:
     results: list[bytes]
     submissions: list[Submit | OpenSession | Malformed | Proved | VersionEntry]
     position: int = 0  # of the first differing result, once known
-    said: int = 0  # messages sent
-    told: int = 0  # messages sent with this node's result
-    is_over: bool = False  # the peer has sent its result, or no longer has it
-    found: Difference | None = None
+    messages_sent: int = 0  # messages sent
+    results_sent: int = 0  # messages sent with this node's result
+    is_peer_done: bool = False  # the peer has sent its result, or no longer has it
+    difference: Difference | None = None
 
     @property
-    def goes_on(self) -> bool:
-        has_told = self.told >= RESULT_REPEATS if self.position else self.said > 0
-        return not (self.is_over and has_told) and self.said < EXCHANGE_MESSAGES_MAX
+    def is_active(self) -> bool:
+        has_sent_enough = (
+            self.results_sent >= RESULT_REPEATS if self.position else self.messages_sent > 0
+        )
+        return (
+            not (self.is_peer_done and has_sent_enough)
+            and self.messages_sent < EXCHANGE_MESSAGES_MAX
+        )
 
 
 class Differences:
@@ -96,54 +101,54 @@ class Differences:
         self._results_at = results_at
         self._submissions_at = submissions_at
         self._exchanges: dict[Voter, _Exchange] = {}
-        self._waited = 0  # the number of heartbeats for which stopping was delayed
+        self._heartbeats_waited = 0  # the number of heartbeats for which stopping was delayed
 
     @property
-    def found(self) -> dict[Voter, Difference]:
+    def by_peer(self) -> dict[Voter, Difference]:
         """The first command with a different result, by peer."""
         exchanges = self._exchanges.items()
-        return {voter: each.found for voter, each in exchanges if each.found is not None}
+        return {voter: each.difference for voter, each in exchanges if each.difference is not None}
 
     def wait(self) -> bool:
         """Whether a diverged node should delay stopping until the next heartbeat.
 
         It should while an exchange is unfinished, up to a limit. Each call counts as one heartbeat.
         """
-        self._waited += 1
-        return self._waited <= EXCHANGE_MESSAGES_MAX and any(
-            each.goes_on for each in self._exchanges.values()
+        self._heartbeats_waited += 1
+        return self._heartbeats_waited <= EXCHANGE_MESSAGES_MAX and any(
+            each.is_active for each in self._exchanges.values()
         )
 
-    def tell(self, voter: Voter, slot: Slot) -> GaveResults | None:
+    def next_message(self, voter: Voter, slot: Slot) -> GaveResults | None:
         """Return the next message for a peer whose results first differ in ``slot``, if any."""
-        exchange = self._with(voter, slot)
-        if not exchange.goes_on:
+        exchange = self._get_exchange(voter, slot)
+        if not exchange.is_active:
             return None
-        exchange.said += 1
+        exchange.messages_sent += 1
         if not exchange.position:
             return GaveResults(slot, _digests(exchange.results), 0, b"")
-        exchange.told += 1
+        exchange.results_sent += 1
         result = exchange.results[exchange.position][:RESULT_BYTES_MAX]
         return GaveResults(slot, b"", exchange.position, result)
 
-    def heard(self, voter: Voter, m: GaveResults) -> None:
+    def on_results(self, voter: Voter, m: GaveResults) -> None:
         """Compare a peer's results with this node's."""
-        exchange = self._with(voter, m.slot)
-        mine = exchange.results
-        if 0 < m.position < len(mine):
+        exchange = self._get_exchange(voter, m.slot)
+        local = exchange.results
+        if 0 < m.position < len(local):
             exchange.position = m.position
-            here = mine[m.position][:RESULT_BYTES_MAX]
-            exchange.found = Difference(m.slot, *_command(exchange), here, m.result)
+            local_result = local[m.position][:RESULT_BYTES_MAX]
+            exchange.difference = Difference(m.slot, *_command(exchange), local_result, m.result)
         elif not exchange.position:
-            exchange.position = _first_difference(_digests(mine), m.digests)
-        if exchange.found or not (m.digests and mine):
-            exchange.is_over = True
+            exchange.position = _first_difference(_digests(local), m.digests)
+        if exchange.difference or not (m.digests and local):
+            exchange.is_peer_done = True
 
     def forget(self, voter: Voter) -> None:
         """Forget a disconnected peer."""
         self._exchanges.pop(voter, None)
 
-    def _with(self, voter: Voter, slot: Slot) -> _Exchange:
+    def _get_exchange(self, voter: Voter, slot: Slot) -> _Exchange:
         exchange = self._exchanges.get(voter)
         if exchange is None or exchange.slot != slot:
             exchange = self._exchanges[voter] = _Exchange(
@@ -158,40 +163,40 @@ def _command(exchange: _Exchange) -> tuple[RequestName | None, bytes]:
     The command can be identified only if every command that its session has in the slot has a
     result. Otherwise this returns ``(None, b"")``.
     """
-    at, position = 1, exchange.position
-    while at < position:
-        session, count, *name = exchange.results[at].split(b" ", 2)
-        if position <= at + int(count):
-            by = name[0].decode() if name else ""
-            commands = list(_commands(exchange.submissions, int(session), by))
-            return commands[position - at - 1] if len(commands) == int(count) else (None, b"")
-        at += int(count) + 1
+    index, position = 1, exchange.position
+    while index < position:
+        session, count, *name = exchange.results[index].split(b" ", 2)
+        if position <= index + int(count):
+            sender = name[0].decode() if name else ""
+            commands = list(_commands(exchange.submissions, int(session), sender))
+            return commands[position - index - 1] if len(commands) == int(count) else (None, b"")
+        index += int(count) + 1
     return None, b""
 
 
 def _commands(
-    submissions: Submissions, session: SessionId, by: str
+    submissions: Submissions, session: SessionId, sender: str
 ) -> Iterator[tuple[RequestName, bytes]]:
-    """Yield the commands that the client named ``by`` sent in a session, in order."""
+    """Yield the commands that the client named ``sender`` sent in a session, in order."""
     name = ""
     for each in submissions:
         if isinstance(each, Proved):
             name = each.name
             continue
-        if isinstance(each, Submit) and (each.session, name) == (session, by):
+        if isinstance(each, Submit) and (each.session, name) == (session, sender):
             for number, command in enumerate(each.commands, each.first):
                 yield RequestName(session, number), command
         name = ""
 
 
 def _digests(results: list[bytes]) -> bytes:
-    some = results[:RESULTS_MAX]
-    return b"".join([blake2b(each, digest_size=DIGEST_BYTES).digest() for each in some])
+    prefix = results[:RESULTS_MAX]
+    return b"".join([blake2b(each, digest_size=DIGEST_BYTES).digest() for each in prefix])
 
 
-def _first_difference(mine: bytes, theirs: bytes) -> int:
+def _first_difference(local: bytes, remote: bytes) -> int:
     """Return the position of the first differing digest, or 0 if all common ones match."""
-    for start in range(0, min(len(mine), len(theirs)), DIGEST_BYTES):
-        if mine[start : start + DIGEST_BYTES] != theirs[start : start + DIGEST_BYTES]:
+    for start in range(0, min(len(local), len(remote)), DIGEST_BYTES):
+        if local[start : start + DIGEST_BYTES] != remote[start : start + DIGEST_BYTES]:
             return start // DIGEST_BYTES
     return 0

@@ -16,9 +16,9 @@ from paxos.core.ids import Slot
 from paxos.core.snapshot import SESSIONS, SnapshotHead, SnapshotPart
 
 
-def omits_texts(governing: Iterable[Governing]) -> bool:
+def omits_error_texts(timeline: Iterable[Governing]) -> bool:
     """Whether a snapshot with these configurations is compared without error texts."""
-    return all(each.configuration.feature >= FEATURE_VERSIONS for each in governing)
+    return all(each.configuration.feature >= FEATURE_VERSIONS for each in timeline)
 
 
 class SnapshotDigest:
@@ -30,21 +30,23 @@ class SnapshotDigest:
 
     def __init__(self, head: SnapshotHead) -> None:
         versions = [(first, configuration.version) for first, configuration in head.governing]
-        self._others = blake2b(repr(head._replace(governing=())).encode(), digest_size=16)
-        self._others.update(repr(versions).encode())
+        self._sections_hash = blake2b(repr(head._replace(governing=())).encode(), digest_size=16)
+        self._sections_hash.update(repr(versions).encode())
         self.sessions = blake2b(digest_size=16)
 
-    def passing(self, parts: Iterable[SnapshotPart]) -> Iterator[SnapshotPart]:
+    def hash_parts(self, parts: Iterable[SnapshotPart]) -> Iterator[SnapshotPart]:
         """Yield the parts, and hash all but the session table."""
         for part in parts:
             if part.section != SESSIONS:
-                self._others.update(b"%b %d " % (part.section.encode(), len(part.chunk)))
-                self._others.update(part.chunk)
+                self._sections_hash.update(b"%b %d " % (part.section.encode(), len(part.chunk)))
+                self._sections_hash.update(part.chunk)
             yield part
 
     def digest(self) -> bytes:
         """Return the digest, once every part has passed."""
-        return blake2b(self.sessions.digest() + self._others.digest(), digest_size=16).digest()
+        return blake2b(
+            self.sessions.digest() + self._sections_hash.digest(), digest_size=16
+        ).digest()
 
 
 class SnapshotDigests:

@@ -41,13 +41,13 @@ class ReadBarrier:
         # Barrier requests from replicas, for the next round and the current round. One per node is
         # enough, because the response to a later request also serves the earlier ones.
         self._requests: dict[NodeId, RemoteRequest] = {}
-        self._asked: dict[NodeId, RemoteRequest] = {}
+        self._round_requests: dict[NodeId, RemoteRequest] = {}
         self._required: Slot = 0  # the slot that the current round's reads must reflect
         self._confirmed: set[Voter] = set()
 
     def __len__(self) -> int:
         reads = len(self._waiting) + len(self._readers)
-        return reads + len(self._requests) + len(self._asked)
+        return reads + len(self._requests) + len(self._round_requests)
 
     @property
     def in_round(self) -> bool:
@@ -63,7 +63,7 @@ class ReadBarrier:
         """Queue a read for the next round."""
         self._waiting.append(reader)
 
-    def ask(self, request: RemoteRequest) -> None:
+    def enqueue(self, request: RemoteRequest) -> None:
         """Queue a replica's barrier request for the next round."""
         self._requests[request.node] = request
 
@@ -71,7 +71,7 @@ class ReadBarrier:
         """Begin a round. ``number`` must identify a heartbeat that has not been sent yet."""
         self._round, self._required = number, required
         self._readers, self._waiting = self._waiting, []
-        self._asked, self._requests = self._requests, {}
+        self._round_requests, self._requests = self._requests, {}
         self._confirmed = set()
 
     def confirm(
@@ -88,8 +88,8 @@ class ReadBarrier:
         self._confirmed.add(voter)
         if not all(c.quorums.is_phase2(self._confirmed) for c in live):
             return 0, []
-        served: list[Reader | RemoteRequest] = [*self._readers, *self._asked.values()]
-        self._readers, self._asked, self._round = [], {}, None
+        served: list[Reader | RemoteRequest] = [*self._readers, *self._round_requests.values()]
+        self._readers, self._round_requests, self._round = [], {}, None
         return self._required, served
 
     def forget(self, client: ClientId) -> None:
@@ -103,6 +103,6 @@ class ReadBarrier:
         Barrier requests are dropped. Their senders retry with the next leader.
         """
         readers = self._readers + self._waiting
-        self._requests, self._asked = {}, {}
+        self._requests, self._round_requests = {}, {}
         self._waiting, self._readers, self._round = [], [], None
         return readers

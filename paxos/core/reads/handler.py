@@ -19,7 +19,7 @@ from paxos.core.agreement import Agreement
 from paxos.core.backpressure import SMALL_ANSWER_BYTES_MAX, Backpressure
 from paxos.core.client_routing import ClientRouting
 from paxos.core.config import (
-    FEATURE_AGES,
+    FEATURE_FOLLOWER_READS,
 )
 from paxos.core.effects import Effect, Reply, Send
 from paxos.core.elector import Elector
@@ -43,10 +43,10 @@ from paxos.core.messages import (
     Watch,
 )
 from paxos.core.reads.barrier import ReadBarrier, RemoteRequest
-from paxos.core.reads.staleness import Staleness, TakenRead, arrived
+from paxos.core.reads.staleness import Staleness, TimedRead, with_arrival_time
 from paxos.core.snapshots.coordinator import Snapshots
 
-FEW_WATCHES = 32
+POLL_ALL_WATCHES_MAX = 32
 """Up to this many pending watches are all polled when one of them may have an event.
 
 That is cheap, and gives idle watches their progress notifications as early as possible.
@@ -63,14 +63,14 @@ class ReadHandler:
         executor: Runs queries and watches.
         snapshots: Provides the digests for heartbeats.
         clients: Holds the pending watches, and the reads that wait for a slot.
-        executes: Whether this node runs state machines.
+        is_executor: Whether this node runs state machines.
         timing: Timeouts and intervals.
         send_heartbeats: Sends the next heartbeat to all members.
         redirect: Redirects clients to the presumed leader.
 
     Attributes:
         barrier: The reads that wait for a quorum to confirm this node's leadership.
-        ages: The known staleness of the state, and the reads that wait for a fresher state.
+        staleness: The known staleness of the state, and the reads that wait for a fresher state.
         backpressure: The requests that are deferred until their client reads its responses.
     """
 
@@ -83,7 +83,7 @@ class ReadHandler:
         snapshots: Snapshots,
         clients: ClientRouting,
         *,
-        executes: bool,
+        is_executor: bool,
         timing: Timing,
         send_heartbeats: Callable[[Instant, list[Effect]], None],
         redirect: Callable[[list[ClientId], Instant, list[Effect]], None],
@@ -97,13 +97,13 @@ class ReadHandler:
         self._executor = executor
         self._snapshots = snapshots
         self._clients = clients
-        self._executes = executes
+        self._is_executor = is_executor
         self._send_heartbeats = send_heartbeats
         self._redirect = redirect
         self.barrier = ReadBarrier()
-        self.ages = Staleness(elector.number, timing)
+        self.staleness = Staleness(elector.number, timing)
         self.backpressure = Backpressure()
-        self._last_poll = (executor.rights.version, 0)  # the ACL and slot of the last watch poll
+        self._last_poll = (executor.acl.version, 0)  # the ACL and slot of the last watch poll
 
     # --- client requests ---
 
@@ -112,12 +112,12 @@ class ReadHandler:
         redirected: list[ClientId] = []
         for client, read in event.reads:
             is_fresh = type(read) is FreshRead and (
-                self._has_follower_reads or self._proposer.confirms
+                self._has_follower_reads or self._proposer.can_confirm_reads
             )
             linearizable = read.level is Level.LINEARIZABLE and not is_fresh
-            if linearizable and not self._proposer.confirms:
+            if linearizable and not self._proposer.can_confirm_reads:
                 redirected.append(client)
-            elif not self._executes:
+            elif not self._is_executor:
                 self._redirect_or_refuse(client, read.number, now, out)
             elif isinstance(read, FreshRead):
                 self._on_fresh_read(client, read, now, out)
@@ -139,19 +139,19 @@ class ReadHandler:
     ) -> None:
         """Serve a read from the local state once that state is known to be fresh enough."""
         applied = self._executor.applied_through
-        taken = arrived(read, now)
-        if self.ages.suffices(taken, applied) and read.at_least <= applied:
-            self._serve(client, taken, out)
+        timed_read = with_arrival_time(read, now)
+        if self.staleness.is_fresh_enough(timed_read, applied) and read.at_least <= applied:
+            self._serve(client, timed_read, out)
         elif self._clients.admit_read(client):
-            self.ages.wait(client, taken)
+            self.staleness.wait(client, timed_read)
         else:
             self._refuse(client, read.number, b"too many reads of this client wait", out)
 
-    def client_gone(self, client: ClientId) -> None:
+    def on_client_closed(self, client: ClientId) -> None:
         """Drop the deferred requests of a disconnected client, and its reads at a barrier."""
         self.backpressure.forget(client)
         self.barrier.forget(client)
-        self.ages.forget(client)
+        self.staleness.forget(client)
 
     # --- the read barrier, on the leader ---
 
@@ -160,19 +160,19 @@ class ReadHandler:
         if not self._proposer.may_read(self._learner.decided_through):
             return  # an earlier ballot may have chosen values that are not yet known here
         through = self._learner.decided_through
-        asked = None
+        heartbeats = None
         if self._proposer.leading:
-            asked = self._elector.ask_enough(
+            heartbeats = self._elector.heartbeat_quorum(
                 self._proposer.ballot,
                 through,
                 now,
                 snapshot=self._snapshots.digest,
                 results=self._snapshots.results,
             )
-        if asked is None:
+        if heartbeats is None:
             self._send_heartbeats(now, out)
         else:
-            out.extend(asked)
+            out.extend(heartbeats)
         self.barrier.begin(self._elector.number, through)
         self.confirm(self._me, self._elector.number, now, out)
 
@@ -182,7 +182,7 @@ class ReadHandler:
         required, served = self.barrier.confirm(voter, number, live)
         if not served:
             return
-        self._elector.confirmed(now)
+        self._elector.on_reads_confirmed(now)
         for each in served:
             if isinstance(each, RemoteRequest):
                 answer = BarrierAnswer(each.number, self._proposer.ballot, required)
@@ -209,7 +209,7 @@ class ReadHandler:
         ):
             out.append(Send(sender.node, BarrierAnswer(m.number, self._proposer.ballot, through)))
         else:
-            self.barrier.ask(RemoteRequest(sender.node, m.number))
+            self.barrier.enqueue(RemoteRequest(sender.node, m.number))
 
     def abandon(self) -> list[ClientId]:
         """Reset the barrier after losing leadership, and return the clients to redirect."""
@@ -225,36 +225,38 @@ class ReadHandler:
 
         If no leader can provide one in time, refuse or redirect the waiting reads.
         """
-        leader = self._me.node if self._proposer.confirms else self._elector.leader(now).node
-        may_ask = leader == self._me.node or self._has_follower_reads
-        if leader and may_ask and not self.ages.is_overdue(now):
-            out.extend(self.ages.ask(leader, self._acceptor.promised, now))
+        leader = (
+            self._me.node if self._proposer.can_confirm_reads else self._elector.leader(now).node
+        )
+        may_request = leader == self._me.node or self._has_follower_reads
+        if leader and may_request and not self.staleness.is_overdue(now):
+            out.extend(self.staleness.enqueue(leader, self._acceptor.promised, now))
             return
-        trouble = self.ages.trouble(leader, now, self._executor.applied_through)
-        why = f"n{self._me.node} {trouble}".encode()
-        for client, read in self.ages.abandon():
+        problem = self.staleness.describe_failure(leader, now, self._executor.applied_through)
+        reason = f"n{self._me.node} {problem}".encode()
+        for client, read in self.staleness.abandon():
             self._clients.release_read(client)
-            if may_ask:
-                self._refuse(client, read.number, why, out)
+            if may_request:
+                self._refuse(client, read.number, reason, out)
             else:
                 self._redirect([client], now, out)
 
     def on_barrier_answer(self, m: BarrierAnswer, out: list[Effect]) -> None:
         """Serve the reads that waited for this response, once its slot is applied."""
-        for client, read in self.ages.answered(m.number, m.decided_through):
+        for client, read in self.staleness.on_response(m.number, m.decided_through):
             self._clients.await_slot(max(m.decided_through, read.at_least), client, read)
         self.serve_ready(out)
 
     @property
     def _has_follower_reads(self) -> bool:
-        return self._configurations.latest.feature >= FEATURE_AGES
+        return self._configurations.latest.feature >= FEATURE_FOLLOWER_READS
 
     # --- watches ---
 
     def on_watch(self, event: WatchRequested, now: Instant, out: list[Effect]) -> None:
         """Register a watch and poll it once."""
         client, watch = event.client, event.watch
-        if not self._executes:
+        if not self._is_executor:
             self._redirect_or_refuse(client, watch.number, now, out)
         elif self._clients.add_watch(client, watch):
             self._poll_watch(client, watch, True, out)
@@ -269,17 +271,19 @@ class ReadHandler:
     def poll_watches(self, out: list[Effect]) -> None:
         """Poll the watches that may have new events."""
         (acl, through), clients = self._last_poll, self._clients
-        self._last_poll = (self._executor.rights.version, self._executor.applied_through)
-        acl_changed = acl != self._executor.rights.version
-        many = clients.watched.total() > FEW_WATCHES
-        stirred = self._executor.stirred(by_query=many)
-        has_new = acl_changed or clients.watched_from > through
-        if not has_new and not any(stirred.get(machine, True) for machine in clients.watched):
+        self._last_poll = (self._executor.acl.version, self._executor.applied_through)
+        acl_changed = acl != self._executor.acl.version
+        has_many = clients.watch_counts.total() > POLL_ALL_WATCHES_MAX
+        changed = self._executor.changed_watches(by_query=has_many)
+        has_new = acl_changed or clients.max_watch_slot > through
+        if not has_new and not any(changed.get(machine, True) for machine in clients.watch_counts):
             return  # fast path: this runs for every slot
-        pending = clients.watches_among(stirred) if many and not has_new else clients.watches()
+        pending = (
+            clients.matching_watches(changed) if has_many and not has_new else clients.watches()
+        )
         for client, watch in pending:
             is_new = acl_changed or watch.at_least > through
-            if is_new or watch.machine not in stirred or watch.query in stirred[watch.machine]:
+            if is_new or watch.machine not in changed or watch.query in changed[watch.machine]:
                 self._poll_watch(client, watch, is_new, out)
 
     def _poll_watch(self, client: ClientId, watch: Watch, is_new: bool, out: list[Effect]) -> None:
@@ -290,7 +294,7 @@ class ReadHandler:
             self._clients.drop_watch(client, watch.number)
             self.backpressure.defer(client, watch)
             return
-        name = self._clients.name(client) if self._executor.rights.grants else ""
+        name = self._clients.name(client) if self._executor.acl.grants else ""
         answer = self._executor.watch(watch.machine, watch.query, name, is_new=is_new)
         if answer is not None:
             self._clients.drop_watch(client, watch.number)
@@ -302,7 +306,7 @@ class ReadHandler:
 
     def serve_ready(self, out: list[Effect]) -> None:
         """Serve the waiting reads whose required slot is applied."""
-        for client, read in self._clients.reads_at(self._executor.applied_through):
+        for client, read in self._clients.take_ready_reads(self._executor.applied_through):
             self._serve(client, read, out)
 
     def _serve(self, client: ClientId, read: Read, out: list[Effect]) -> None:
@@ -311,15 +315,17 @@ class ReadHandler:
             self.backpressure.defer(client, read)
             return
         name = ""
-        if self._executor.rights.grants or read.machine == ACCESS:
+        if self._executor.acl.grants or read.machine == ACCESS:
             name = self._clients.name(client)
         status, data = self._executor.query(read.machine, read.query, name)
         slot = self._executor.applied_through
         if len(data) > SMALL_ANSWER_BYTES_MAX:
             self.backpressure.count(client, len(data))
         answer = ReadAnswer(read.number, status, slot, data)
-        if isinstance(read, TakenRead):
-            answer = FreshAnswer(read.number, status, slot, data, self.ages.age(read.at, slot))
+        if isinstance(read, TimedRead):
+            answer = FreshAnswer(
+                read.number, status, slot, data, self.staleness.age(read.arrived_at, slot)
+            )
         out.append(Reply(client, answer))
 
     def _redirect_or_refuse(
@@ -334,6 +340,6 @@ class ReadHandler:
         else:
             self._redirect([client], now, out)
 
-    def _refuse(self, client: ClientId, number: int, why: bytes, out: list[Effect]) -> None:
+    def _refuse(self, client: ClientId, number: int, reason: bytes, out: list[Effect]) -> None:
         slot = self._executor.applied_through
-        out.append(Reply(client, ReadAnswer(number, Status.REFUSED, slot, why)))
+        out.append(Reply(client, ReadAnswer(number, Status.REFUSED, slot, reason)))

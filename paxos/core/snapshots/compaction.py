@@ -52,7 +52,7 @@ class Compaction:
         self._due_bytes = 0
         self._skipped = 0  # the snapshots that came due since the last one began
         self._pins: dict[Voter, tuple[Slot, float]] = {}  # snapshot slot and last request time
-        self._aim(self.covered, log_bytes)
+        self._schedule_next(self.covered, log_bytes)
 
     @property
     def latest(self) -> SnapshotName | None:
@@ -78,7 +78,7 @@ class Compaction:
         """
         if slot < self._due_slot and log_bytes < self._due_bytes and not is_forced:
             return False
-        self._aim(slot, log_bytes)
+        self._schedule_next(slot, log_bytes)
         self._skipped += 1
         return self._may_begin()
 
@@ -91,27 +91,27 @@ class Compaction:
         latest = self._names[-1].through if self._names else 0
         return not self._saving and all(pinned >= latest for pinned, _ in self._pins.values())
 
-    def began(self, through: Slot) -> None:
+    def on_save_started(self, through: Slot) -> None:
         """Record that a snapshot at ``through`` is being written."""
         self._saving, self._skipped = through, 0
 
-    def ended(self) -> None:
+    def on_save_ended(self) -> None:
         """Record that the write has finished or failed."""
         self._saving = 0
 
-    def saved(self, name: SnapshotName, slot: Slot, log_bytes: int) -> None:
+    def on_saved(self, name: SnapshotName, slot: Slot, log_bytes: int) -> None:
         """Record a durable snapshot. ``slot`` and ``log_bytes`` are the current applied position.
 
-        Call ``ended`` separately. This snapshot may have come from a peer, while a local snapshot
-        of the same slot is still being written.
+        Call ``on_save_ended`` separately. This snapshot may have come from a peer, while a local
+        snapshot of the same slot is still being written.
         """
-        self.cover(name.through)
+        self.mark_covered(name.through)
         latest = self.latest
         if latest is None or name.through > latest.through:
             self._names = [*self._names, name][-SNAPSHOTS_KEPT:]
-            self._aim(slot, log_bytes)
+            self._schedule_next(slot, log_bytes)
 
-    def cover(self, through: Slot) -> None:
+    def mark_covered(self, through: Slot) -> None:
         """Record that full voters (not witnesses) have snapshots that cover slot ``through``.
 
         Before this call, the membership configurations for the slots after ``through`` must be
@@ -119,20 +119,23 @@ class Compaction:
         """
         self.covered = max(self.covered, through)
 
-    def spoilt(self, name: SnapshotName) -> bool:
+    def discard_corrupt(self, name: SnapshotName) -> bool:
         """Forget an unreadable snapshot. Return whether it was one of the durable snapshots."""
         if name not in self._names:
             return False
         self._names.remove(name)
         return True
 
-    def _aim(self, slot: Slot, log_bytes: int) -> None:
+    def _schedule_next(self, slot: Slot, log_bytes: int) -> None:
         size = self._names[-1].size if self._names else 0
-        every_bytes, every_slots = self._limits.snapshot_log_bytes, self._limits.snapshot_entries
-        while every_bytes * AMPLIFICATION_MAX < size:
-            every_bytes, every_slots = 2 * every_bytes, 2 * every_slots
-        self._due_bytes = (log_bytes // every_bytes + 1) * every_bytes
-        self._due_slot = (slot // every_slots + 1) * every_slots
+        interval_bytes, interval_slots = (
+            self._limits.snapshot_log_bytes,
+            self._limits.snapshot_entries,
+        )
+        while interval_bytes * AMPLIFICATION_MAX < size:
+            interval_bytes, interval_slots = 2 * interval_bytes, 2 * interval_slots
+        self._due_bytes = (log_bytes // interval_bytes + 1) * interval_bytes
+        self._due_slot = (slot // interval_slots + 1) * interval_slots
 
     # --- snapshots that peers are fetching ---
 
@@ -140,7 +143,7 @@ class Compaction:
         """Keep the log above ``through`` for ``peer``, which is fetching that snapshot."""
         self._pins[peer] = (through, now.monotonic)
 
-    def follow(self, peer: Voter, decided_through: Slot, now: Instant) -> bool:
+    def advance_pin(self, peer: Voter, decided_through: Slot, now: Instant) -> bool:
         """Move a peer's pin as it reads the log after its snapshot. Return whether it is released.
 
         If the pin ended with the download, a peer whose download outlasts the snapshot interval
@@ -161,7 +164,9 @@ class Compaction:
     def pinned(self, now: Instant) -> Slot | None:
         """Expire idle pins, and return the lowest pinned slot, or None."""
         since = now.monotonic - PIN_TIMEOUT_S
-        for peer in [peer for peer, (_, asked_at) in self._pins.items() if asked_at < since]:
+        for peer in [
+            peer for peer, (_, requested_at) in self._pins.items() if requested_at < since
+        ]:
             del self._pins[peer]
         return min((through for through, _ in self._pins.values()), default=None)
 

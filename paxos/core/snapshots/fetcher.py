@@ -21,14 +21,14 @@ CHUNK_RETRY_TIMEOUTS = 10
 This is longer than a large chunk takes on a shared 1 Mbit/s link.
 """
 
-WAITS_TOLERATED = 2
+STALL_ALLOWANCE = 2
 """The total time that a download may stall, as a multiple of the timeout for one chunk.
 
 After that, a download that was mostly stalled is replaced if another peer offers a newer snapshot.
 The allowance then doubles, so that a download eventually finishes even if every peer is slow.
 """
 
-WAIT_SHARE = 4
+STALL_RATIO = 4
 """A download is mostly stalled if its stall time is at least this multiple of its transfer time."""
 
 FAILURE_PAUSE_S = 5.0
@@ -47,15 +47,15 @@ class Fetcher:
         self.name: SnapshotName | None = None
         """The snapshot that is being downloaded or verified, or None."""
         self._offset = 0  # the number of bytes received
-        self._helper: Voter | None = None  # the peer that was asked for the next chunk
-        self._asked_at = -math.inf
+        self._source: Voter | None = None  # the peer that was asked for the next chunk
+        self._requested_at = -math.inf
         self._stalled = False  # whether a request has timed out since the last chunk
         # The seconds spent stalled and spent transferring. Both are reset once chunks have arrived
-        # steadily for ``timeout_s``. ``_flows_since`` is when the first chunk after the last stall
+        # steadily for ``timeout_s``. ``_steady_since`` is when the first chunk after the last stall
         # arrived, if any has.
-        self._waited_s = self._flowed_s = 0.0
-        self._flows_since: float | None = None
-        self._tolerated = WAITS_TOLERATED
+        self._stall_s = self._transfer_s = 0.0
+        self._steady_since: float | None = None
+        self._stall_allowance = STALL_ALLOWANCE
         self._peers_without_snapshot: list[
             Voter
         ] = []  # peers that reported not having the snapshot
@@ -68,9 +68,9 @@ class Fetcher:
         return self._offset
 
     @property
-    def helper(self) -> Voter | None:
+    def source(self) -> Voter | None:
         """The peer that currently serves the download."""
-        return self._helper
+        return self._source
 
     @property
     def progress(self) -> int:
@@ -78,15 +78,15 @@ class Fetcher:
         return self._fetched
 
     @property
-    def is_whole(self) -> bool:
+    def is_complete(self) -> bool:
         """Whether all bytes have arrived, and the snapshot is being verified and made durable."""
         return self.name is not None and self._offset == self.name.size
 
     def next_deadline(self) -> float:
-        """Return when ``repeat`` is due, in monotonic seconds."""
-        if self.name is None or self.is_whole or self._helper is None:
+        """Return when ``retry`` is due, in monotonic seconds."""
+        if self.name is None or self.is_complete or self._source is None:
             return math.inf
-        return self._asked_at + self._timeout_s
+        return self._requested_at + self._timeout_s
 
     def handle_offer(
         self, sender: Voter, name: SnapshotName, decided_through: Slot, now: Instant
@@ -98,13 +98,13 @@ class Fetcher:
         """
         if name.through <= decided_through or now.monotonic < self._not_before:
             return []
-        if self.name is None or (self.name != name and self._gives_way_to(sender, name)):
+        if self.name is None or (self.name != name and self._should_switch_to(sender, name)):
             self._begin(name)
         if self.name != name:
             return []
         if sender in self._peers_without_snapshot:
             self._peers_without_snapshot.remove(sender)
-        return self._ask(sender, now) if self._helper is None else []
+        return self._request_chunk(sender, now) if self._source is None else []
 
     def handle_chunk(
         self, sender: Voter, chunk: SnapshotChunk, others: Iterable[Voter], now: Instant
@@ -118,45 +118,45 @@ class Fetcher:
             now: The node's clocks.
         """
         name = self.name
-        if name is None or chunk.name != name or self.is_whole:
+        if name is None or chunk.name != name or self.is_complete:
             return []
         if not chunk.data:
-            if sender != self._helper or chunk.offset != self._offset:
+            if sender != self._source or chunk.offset != self._offset:
                 return []
             self._peers_without_snapshot.append(sender)
-            return self._ask_another(others, now)
+            return self._switch_source(others, now)
         if chunk.offset != self._offset or len(chunk.data) > name.size - self._offset:
             return []
         self._offset += len(chunk.data)
         self._fetched += len(chunk.data)
-        self._note_flow(now)
+        self._record_transfer(now)
         # After the last chunk, this request releases the pin of a helper that runs 0.6.0 or older.
-        return [StoreChunk(name, chunk.offset, chunk.data), *self._ask(sender, now)]
+        return [StoreChunk(name, chunk.offset, chunk.data), *self._request_chunk(sender, now)]
 
     def handle_disconnected(
         self, peer: Voter, others: Iterable[Voter], now: Instant
     ) -> list[Effect]:
         """Switch to another peer if the helper has disconnected."""
-        if peer != self._helper or self.is_whole:
+        if peer != self._source or self.is_complete:
             return []
-        self._note_wait(now)
-        return self._ask_another((other for other in others if other != peer), now)
+        self._record_stall(now)
+        return self._switch_source((other for other in others if other != peer), now)
 
-    def repeat(self, others: Iterable[Voter], now: Instant) -> list[Effect]:
+    def retry(self, others: Iterable[Voter], now: Instant) -> list[Effect]:
         """Retry an overdue chunk with another peer, or with the next peer that is heard from."""
         if now.monotonic < self.next_deadline():
             return []
         self._stalled = True
-        self._note_wait(now)
-        return self._ask_another([other for other in others if other != self._helper], now)
+        self._record_stall(now)
+        return self._switch_source([other for other in others if other != self._source], now)
 
     def handle_alive(self, peer: Voter, now: Instant) -> list[Effect]:
         """Request the next chunk from a live peer if the download has no helper."""
-        if self.name is None or self._helper is not None or peer in self._peers_without_snapshot:
+        if self.name is None or self._source is not None or peer in self._peers_without_snapshot:
             return []
-        return self._ask(peer, now)
+        return self._request_chunk(peer, now)
 
-    def handle_spoilt(self, name: SnapshotName, now: Instant) -> None:
+    def handle_corrupt(self, name: SnapshotName, now: Instant) -> None:
         """Abandon a download that is corrupt or does not fit on disk, and pause."""
         if name == self.name:
             self.drop()
@@ -165,62 +165,64 @@ class Fetcher:
     def drop(self) -> None:
         """End the download, because the snapshot is installed or no longer needed."""
         self._clear()
-        self._tolerated = WAITS_TOLERATED
+        self._stall_allowance = STALL_ALLOWANCE
 
     def _begin(self, name: SnapshotName) -> None:
         """Replace the current download with ``name``, starting at offset 0."""
-        tolerated = 2 * self._tolerated if self._is_mostly_stalled() else self._tolerated
+        allowance = (
+            2 * self._stall_allowance if self._is_mostly_stalled() else self._stall_allowance
+        )
         self._clear()
-        self.name, self._tolerated = name, tolerated
+        self.name, self._stall_allowance = name, allowance
 
     def _clear(self) -> None:
-        self.name, self._offset, self._helper, self._stalled = None, 0, None, False
-        self._waited_s = self._flowed_s = 0.0
-        self._flows_since = None
+        self.name, self._offset, self._source, self._stalled = None, 0, None, False
+        self._stall_s = self._transfer_s = 0.0
+        self._steady_since = None
         self._peers_without_snapshot.clear()
 
-    def _gives_way_to(self, sender: Voter, name: SnapshotName) -> bool:
+    def _should_switch_to(self, sender: Voter, name: SnapshotName) -> bool:
         """Whether to abandon the current download for the snapshot that ``sender`` offers."""
         assert self.name is not None
-        if self.is_whole:
+        if self.is_complete:
             return False
-        if self._helper is None or self._stalled:
+        if self._source is None or self._stalled:
             return True
         is_newer = name.through > self.name.through
-        return is_newer and sender != self._helper and self._is_mostly_stalled()
+        return is_newer and sender != self._source and self._is_mostly_stalled()
 
     def _is_mostly_stalled(self) -> bool:
         """Whether the download is mostly stalled and has used up its stall allowance."""
-        too_long = self._waited_s >= self._tolerated * self._timeout_s
-        return too_long and self._waited_s >= WAIT_SHARE * self._flowed_s
+        too_long = self._stall_s >= self._stall_allowance * self._timeout_s
+        return too_long and self._stall_s >= STALL_RATIO * self._transfer_s
 
-    def _note_wait(self, now: Instant) -> None:
+    def _record_stall(self, now: Instant) -> None:
         """Count the time since the last request as stall time."""
-        self._waited_s += now.monotonic - self._asked_at
-        self._flows_since = None
+        self._stall_s += now.monotonic - self._requested_at
+        self._steady_since = None
 
-    def _note_flow(self, now: Instant) -> None:
+    def _record_transfer(self, now: Instant) -> None:
         """Count transfer time. Reset both totals after ``timeout_s`` without a stall."""
         self._stalled = False
-        self._flowed_s += now.monotonic - self._asked_at
-        if self._flows_since is None:
-            self._flows_since = now.monotonic
-        elif now.monotonic >= self._flows_since + self._timeout_s:
-            self._waited_s = self._flowed_s = 0.0
+        self._transfer_s += now.monotonic - self._requested_at
+        if self._steady_since is None:
+            self._steady_since = now.monotonic
+        elif now.monotonic >= self._steady_since + self._timeout_s:
+            self._stall_s = self._transfer_s = 0.0
 
-    def _ask(self, helper: Voter, now: Instant) -> list[Effect]:
+    def _request_chunk(self, source: Voter, now: Instant) -> list[Effect]:
         assert self.name is not None
-        self._helper = helper
-        self._asked_at = now.monotonic
-        return [Send(helper.node, SnapshotRequest(self.name, self._offset))]
+        self._source = source
+        self._requested_at = now.monotonic
+        return [Send(source.node, SnapshotRequest(self.name, self._offset))]
 
-    def _ask_another(self, others: Iterable[Voter], now: Instant) -> list[Effect]:
+    def _switch_source(self, others: Iterable[Voter], now: Instant) -> list[Effect]:
         """Continue with the first of ``others`` that may have the snapshot.
 
         If there is none, the download waits for a peer to return, or is replaced by the next offer.
         """
         for other in others:
             if other not in self._peers_without_snapshot:
-                return self._ask(other, now)
-        self._helper = None
+                return self._request_chunk(other, now)
+        self._source = None
         return []

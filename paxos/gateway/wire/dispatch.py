@@ -35,22 +35,22 @@ _TEXT: Headers = ((b"content-type", b"text/plain; charset=utf-8"),)
 _GRPC_TYPES = frozenset({"application/grpc", "application/grpc+proto"})
 
 
-async def answer(handlers: Handlers, pages: Pages, exchange: Exchange) -> None:
+async def handle_request(handlers: Handlers, pages: Pages, exchange: Exchange) -> None:
     """Read a request, run its handler and send the response."""
     path = exchange.path
     if exchange.headers.get("content-type", "").partition(";")[0] in _GRPC_TYPES:
         if not exchange.has_trailers:
             _reject(exchange, HTTPStatus.HTTP_VERSION_NOT_SUPPORTED, ": gRPC requires HTTP/2")
-        elif _allows(exchange, "POST"):
+        elif _check_method(exchange, "POST"):
             await _GrpcCall(exchange, BY_PATH.get(path)).run(handlers)
     elif path in pages:
-        if _allows(exchange, "GET"):
-            await _show(exchange, pages[path])
+        if _check_method(exchange, "GET"):
+            await _serve_page(exchange, pages[path])
     elif path not in BY_ROUTE and not path.startswith(PARTIAL_SERVICES):
         _reject(exchange, HTTPStatus.NOT_FOUND)
     elif _is_cross_origin(exchange):
         _reject(exchange, HTTPStatus.FORBIDDEN, ": cross-origin requests are not allowed")
-    elif _allows(exchange, "POST"):
+    elif _check_method(exchange, "POST"):
         await _JsonCall(exchange, BY_ROUTE.get(path)).run(handlers)
     await exchange.flush()
 
@@ -61,15 +61,17 @@ def _is_cross_origin(exchange: Exchange) -> bool:
     return origin is not None and origin.partition("://")[2] != exchange.authority
 
 
-def _allows(exchange: Exchange, verb: str) -> bool:
+def _check_method(exchange: Exchange, verb: str) -> bool:
     """Return whether the request has this HTTP method, and reject it otherwise."""
     if exchange.verb != verb:
         _reject(exchange, HTTPStatus.METHOD_NOT_ALLOWED, headers=((b"allow", verb.encode()),))
     return exchange.verb == verb
 
 
-def _reject(exchange: Exchange, status: HTTPStatus, why: str = "", headers: Headers = ()) -> None:
-    _respond(exchange, status, _TEXT + headers, f"{status.phrase}{why}\n".encode())
+def _reject(
+    exchange: Exchange, status: HTTPStatus, detail: str = "", headers: Headers = ()
+) -> None:
+    _respond(exchange, status, _TEXT + headers, f"{status.phrase}{detail}\n".encode())
 
 
 def _respond(exchange: Exchange, status: int, headers: Headers, body: bytes) -> None:
@@ -79,7 +81,7 @@ def _respond(exchange: Exchange, status: int, headers: Headers, body: bytes) -> 
     exchange.finish()
 
 
-async def _show(exchange: Exchange, page: Page) -> None:
+async def _serve_page(exchange: Exchange, page: Page) -> None:
     call, headers = _call_of(exchange, exchange.headers), _JSON
     call.query = parse_qs(exchange.query, keep_blank_values=True)
     with exchange.scope:
@@ -89,26 +91,26 @@ async def _show(exchange: Exchange, page: Page) -> None:
                 headers, body = _TEXT, content.encode()
             else:
                 body = json_format.dump(content)
-        except Exception as raised:  # noqa: BLE001 - logged; only this request fails
-            error = _status_of(exchange, raised)
+        except Exception as exception:  # noqa: BLE001 - logged; only this request fails
+            error = _status_of(exchange, exception)
             status, body = json_format.http_status(error), json_format.unary_error(error)
         _respond(exchange, status, headers, body)
 
 
 def _call_of(exchange: Exchange, metadata: Mapping[str, str]) -> Call:
-    return Call(exchange.link.connection, exchange.authority, metadata)
+    return Call(exchange.context.connection, exchange.authority, metadata)
 
 
-def _status_of(exchange: Exchange, raised: Exception) -> RpcError:
+def _status_of(exchange: Exchange, exception: Exception) -> RpcError:
     """Return the status for an exception of a handler, and log it if it is unexpected."""
-    first = raised
-    if isinstance(raised, ExceptionGroup) and raised.split(RpcError)[1] is None:
+    first = exception
+    if isinstance(exception, ExceptionGroup) and exception.split(RpcError)[1] is None:
         while isinstance(first, ExceptionGroup):
             first = first.exceptions[0]
     if isinstance(first, RpcError):
         return first
-    trace = "".join(traceback.format_exception(raised)).rstrip()
-    remote = exchange.link.connection.remote
+    trace = "".join(traceback.format_exception(exception)).rstrip()
+    remote = exchange.context.connection.remote
     logger().error("call failed", method=exchange.path, remote=remote, exception=trace)
     return RpcError(Code.INTERNAL, "internal error in the gateway; see its log")
 
@@ -127,7 +129,7 @@ class _Call(ABC):
         self._method = method
         self._splitter = splitter
         self._metadata = metadata
-        self._only_request: Message | None = None
+        self._single_request: Message | None = None
 
     async def run(self, handlers: Handlers) -> None:
         """Run the handler, and queue the end of the response."""
@@ -140,11 +142,11 @@ class _Call(ABC):
             with exchange.scope:
                 await self._handle(handlers)
                 return
-            if exchange.is_endless and exchange.link.stop.is_set():
-                raise _stopping()
+            if exchange.is_streaming and exchange.context.stop.is_set():
+                raise _shutdown_error()
             raise RpcError(Code.DEADLINE_EXCEEDED, "context deadline exceeded")
-        except* Exception as raised:  # noqa: BLE001 - logged; only this call fails
-            self._fail(_status_of(exchange, raised))
+        except* Exception as exception:  # noqa: BLE001 - logged; only this call fails
+            self._fail(_status_of(exchange, exception))
 
     async def _handle(self, handlers: Handlers) -> None:
         exchange, method = self._exchange, self._method
@@ -152,16 +154,16 @@ class _Call(ABC):
             raise RpcError(Code.UNIMPLEMENTED, f"the gateway does not implement {exchange.path}")
         call = _call_of(exchange, self._metadata)
         if not method.streams_responses:
-            request = await self._read_only_request(method)
+            request = await self._read_single_request(method)
             response = await cast(Unary, handlers[method.path])(call, request)
-            await exchange.link.messages.wait(response.ByteSize())
+            await exchange.context.message_pacer.wait(response.ByteSize())
             self._reply(response)
             return
-        exchange.is_endless = True
-        if exchange.link.stop.is_set():
-            raise _stopping()
+        exchange.is_streaming = True
+        if exchange.context.stop.is_set():
+            raise _shutdown_error()
         if not method.streams_requests:
-            self._only_request = await self._read_only_request(method)
+            self._single_request = await self._read_single_request(method)
         await cast(Stream, handlers[method.path])(call, self, self._send)
         self._finish_stream()
 
@@ -170,28 +172,28 @@ class _Call(ABC):
 
     async def __anext__(self) -> Message:
         await trio.lowlevel.checkpoint()
-        request, self._only_request = self._only_request, None
+        request, self._single_request = self._single_request, None
         if request is not None:
             return request
         assert self._method is not None
-        self._exchange.keep(len(self._splitter.buffer))
+        self._exchange.retain(len(self._splitter.buffer))
         data = await self._read(math.inf)
         if data is None:
             raise StopAsyncIteration
-        self._exchange.keep(len(self._splitter.buffer) + len(data))
+        self._exchange.retain(len(self._splitter.buffer) + len(data))
         return self._decode(self._method, data)
 
-    async def _read_only_request(self, method: Method) -> Message:
-        deadline = trio.current_time() + self._exchange.link.limits.request_timeout_s
+    async def _read_single_request(self, method: Method) -> Message:
+        deadline = trio.current_time() + self._exchange.context.limits.request_timeout_s
         data = await self._read(deadline)
         if data is not None:
-            self._exchange.keep(len(self._splitter.buffer) + len(data))
-            await self._exchange.link.messages.wait(len(data))
+            self._exchange.retain(len(self._splitter.buffer) + len(data))
+            await self._exchange.context.message_pacer.wait(len(data))
         if await self._read(deadline) is not None:
             raise RpcError(Code.INVALID_ARGUMENT, "this method takes one request, but got several")
         if self._exchange.scope.cancel_called:
             await trio.lowlevel.checkpoint()  # the client left before the handler started
-        return self._no_request(method) if data is None else self._decode(method, data)
+        return self._empty_request(method) if data is None else self._decode(method, data)
 
     async def _read(self, deadline: float) -> bytes | None:
         """Return the next encoded request, or None after the last one."""
@@ -199,20 +201,20 @@ class _Call(ABC):
         while (data := splitter.take()) is None:
             # A stream may be silent between messages, but not within one.
             if splitter.buffer and deadline == math.inf:
-                deadline = trio.current_time() + exchange.link.limits.request_timeout_s
-            more = await exchange.read(deadline)
-            if not more:
+                deadline = trio.current_time() + exchange.context.limits.request_timeout_s
+            chunk = await exchange.read(deadline)
+            if not chunk:
                 if splitter.buffer:
                     raise RpcError(Code.INVALID_ARGUMENT, "unexpected EOF within a request")
                 break
-            splitter.buffer += more
+            splitter.buffer += chunk
         return data
 
     @abstractmethod
     def _decode(self, method: Method, data: bytes) -> Message: ...
 
     @abstractmethod
-    def _no_request(self, method: Method) -> Message:
+    def _empty_request(self, method: Method) -> Message:
         """Return what an empty request body means."""
 
     @abstractmethod
@@ -229,20 +231,20 @@ class _Call(ABC):
     def _fail(self, error: RpcError) -> None: ...
 
 
-def _stopping() -> RpcError:
+def _shutdown_error() -> RpcError:
     return RpcError(Code.UNAVAILABLE, "etcdserver: server stopped")
 
 
 class _GrpcCall(_Call):
     def __init__(self, exchange: Exchange, method: Method | None) -> None:
         encoding = exchange.headers.get("grpc-encoding", "")
-        splitter = grpc_format.Splitter(exchange.link.limits.request_bytes_max, encoding)
+        splitter = grpc_format.Splitter(exchange.context.limits.request_bytes_max, encoding)
         super().__init__(exchange, method, splitter, exchange.headers)
 
     def _decode(self, method: Method, data: bytes) -> Message:
         return grpc_format.decode(method.request, data)
 
-    def _no_request(self, method: Method) -> Message:
+    def _empty_request(self, method: Method) -> Message:
         raise RpcError(Code.INVALID_ARGUMENT, "this method takes one request, but got none")
 
     def _reply(self, response: Message) -> None:
@@ -271,7 +273,7 @@ class _GrpcCall(_Call):
 
 class _JsonCall(_Call):
     def __init__(self, exchange: Exchange, method: Method | None) -> None:
-        splitter = json_format.Splitter(2 * exchange.link.limits.request_bytes_max)
+        splitter = json_format.Splitter(2 * exchange.context.limits.request_bytes_max)
         metadata = {
             name.removeprefix("grpc-metadata-"): value for name, value in exchange.headers.items()
         }
@@ -279,12 +281,12 @@ class _JsonCall(_Call):
 
     def _decode(self, method: Method, data: bytes) -> Message:
         request = json_format.decode(method.request, data)
-        size_max = self._exchange.link.limits.request_bytes_max
+        size_max = self._exchange.context.limits.request_bytes_max
         if len(data) > size_max and request.ByteSize() > size_max:
             raise grpc_format.too_large(request.ByteSize(), size_max)
         return request
 
-    def _no_request(self, method: Method) -> Message:
+    def _empty_request(self, method: Method) -> Message:
         return method.request()
 
     def _reply(self, response: Message) -> None:
@@ -294,7 +296,7 @@ class _JsonCall(_Call):
 
     async def _send(self, response: Message) -> None:
         self._start(200)
-        await self._exchange.link.messages.wait(response.ByteSize())
+        await self._exchange.context.message_pacer.wait(response.ByteSize())
         # Some clients parse each HTTP chunk on its own, so a message is never split or joined.
         line = json_format.dump({"result": json_format.to_object(response)}) + b"\n"
         await self._exchange.send(line)
@@ -305,7 +307,7 @@ class _JsonCall(_Call):
 
     def _fail(self, error: RpcError) -> None:
         status = json_format.http_status(error)
-        if not self._exchange.is_endless:
+        if not self._exchange.is_streaming:
             _respond(self._exchange, status, _JSON, json_format.unary_error(error))
             return
         self._start(status)

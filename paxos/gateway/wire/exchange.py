@@ -39,7 +39,7 @@ class Pacer:
 
 
 @dataclass(frozen=True, slots=True)
-class Link:
+class ConnectionContext:
     """An accepted connection, and what its HTTP implementation needs from the server.
 
     Attributes:
@@ -48,10 +48,10 @@ class Link:
         account: The connection's use of the memory budget.
         limits: The server's limits.
         stop: Set when a graceful shutdown begins.
-        answer: Reads a request and sends its response.
-        reads: Paces the socket reads of all connections.
-        messages: Paces decoding and encoding. A read must not queue behind that work, because the
-            connection may also carry lease renewals.
+        handle_request: Reads a request and sends its response.
+        read_pacer: Paces the socket reads of all connections.
+        message_pacer: Paces decoding and encoding. A read must not queue behind that work, because
+            the connection may also carry lease renewals.
     """
 
     stream: trio.abc.Stream
@@ -59,14 +59,14 @@ class Link:
     account: Account
     limits: Limits
     stop: trio.Event
-    answer: Callable[[Exchange], Awaitable[None]]
-    reads: Pacer
-    messages: Pacer
+    handle_request: Callable[[Exchange], Awaitable[None]]
+    read_pacer: Pacer
+    message_pacer: Pacer
 
     async def receive(self) -> bytes:
         """Return the next bytes from the client, or b"" if it has closed the connection."""
         data = bytes(await self.stream.receive_some(READ_BYTES))
-        await self.reads.wait(len(data))
+        await self.read_pacer.wait(len(data))
         return data
 
 
@@ -81,16 +81,21 @@ class Exchange(ABC):
     """Whether a response can end with trailers, which gRPC needs."""
 
     def __init__(
-        self, link: Link, verb: str, target: str, authority: str, headers: dict[str, str]
+        self,
+        context: ConnectionContext,
+        verb: str,
+        target: str,
+        authority: str,
+        headers: dict[str, str],
     ) -> None:
-        self.link = link
+        self.context = context
         self.verb = verb
         self.path, _, self.query = target.partition("?")
         self.authority = authority
         self.headers = headers
         self.scope = trio.CancelScope()
         """Encloses the handler."""
-        self.is_endless = False
+        self.is_streaming = False
         """Whether the response is a stream, which a shutdown does not wait for."""
         self.is_started = False
         self.is_received = False
@@ -100,17 +105,17 @@ class Exchange(ABC):
         self._base = CALL_BYTES + len(target) + len(authority)
         # HPACK counts 32 bytes for each field too.
         self._base += sum(map(len, headers)) + sum(map(len, headers.values())) + 32 * len(headers)
-        self._kept = 0
+        self._retained = 0
         self._unsent = 0
         self._changed = ParkingLot()
-        self._is_refused = not self._settle()
+        self._is_refused = not self._update_charge()
 
     def feed(self, data: bytes) -> None:
         """Add bytes to the request body."""
         if self._is_refused or not data:
             return
         self._unread += data
-        if not self._settle():
+        if not self._update_charge():
             self._refuse()
         self._notify()
 
@@ -121,13 +126,13 @@ class Exchange(ABC):
 
     def interrupt(self) -> None:
         """End a stream because the server shuts down."""
-        if self.is_endless:
+        if self.is_streaming:
             self.scope.cancel()
 
     def close(self) -> None:
         """Release the memory, and discard the rest of the request."""
         self._refuse()
-        self.link.account.charge(-self._charged)
+        self.context.account.charge(-self._charged)
         self._charged = 0
         self._notify()
 
@@ -143,23 +148,23 @@ class Exchange(ABC):
             with trio.move_on_at(deadline) as timeout:
                 await self._changed.park()
             if timeout.cancelled_caught:
-                seconds = self.link.limits.request_timeout_s
+                seconds = self.context.limits.request_timeout_s
                 text = f"the request did not arrive completely within {seconds:g} s"
                 raise RpcError(Code.DEADLINE_EXCEEDED, text)
         if self._is_refused:
-            raise overloaded()
+            raise overload_error()
         data = bytes(self._unread)
         self._unread.clear()
-        self._kept += len(data)
+        self._retained += len(data)
         if not self.is_received:
             self._on_read()
         return data
 
-    def keep(self, size: int) -> None:
+    def retain(self, size: int) -> None:
         """Declare how many bytes of the request the reader still holds, or raise `RpcError`."""
-        self._kept = size
-        if not self._settle():
-            raise overloaded()
+        self._retained = size
+        if not self._update_charge():
+            raise overload_error()
 
     async def send(self, data: bytes) -> None:
         """Send a part of the response body, and wait while the client is behind.
@@ -173,7 +178,7 @@ class Exchange(ABC):
         await self.flush()
         if self._unsent:
             self._unsent = 0
-            self._settle()
+            self._update_charge()
         await trio.lowlevel.cancel_shielded_checkpoint()
 
     def reserve(self, size: int) -> None:
@@ -181,7 +186,7 @@ class Exchange(ABC):
         if size <= CALL_BYTES:
             return
         self._unsent += size
-        if not self._settle():
+        if not self._update_charge():
             self._unsent -= size
             # Not "too many requests": that would tell the client that nothing was written.
             text = (
@@ -209,10 +214,10 @@ class Exchange(ABC):
     def _on_read(self) -> None:
         """Let the client send more."""
 
-    def _settle(self) -> bool:
+    def _update_charge(self) -> bool:
         """Bring the account up to date, and return whether the budget allowed that."""
-        size = self._base + len(self._unread) + self._kept + self._unsent
-        if not self.link.account.charge(size - self._charged):
+        size = self._base + len(self._unread) + self._retained + self._unsent
+        if not self.context.account.charge(size - self._charged):
             return False
         self._charged = size
         return True
@@ -226,6 +231,6 @@ class Exchange(ABC):
             self._changed.unpark_all()
 
 
-def overloaded() -> RpcError:
+def overload_error() -> RpcError:
     """Return the error for a request that was refused without any effect."""
     return RpcError(Code.RESOURCE_EXHAUSTED, "etcdserver: too many requests")

@@ -66,15 +66,15 @@ class Splitter:
             raise RpcError(Code.UNIMPLEMENTED, text)
         inflater = zlib.decompressobj(_GZIP_OR_ZLIB)
         try:
-            plain = inflater.decompress(data, self._size_max + 1)
+            decompressed = inflater.decompress(data, self._size_max + 1)
         except zlib.error as error:
             raise RpcError(Code.INTERNAL, f"grpc: cannot decompress the message: {error}") from None
-        if len(plain) > self._size_max:
+        if len(decompressed) > self._size_max:
             text = f"grpc: received message after decompression larger than max {self._size_max}"
             raise RpcError(Code.RESOURCE_EXHAUSTED, text)
         if not inflater.eof or inflater.unused_data:
             raise RpcError(Code.INTERNAL, "grpc: the compressed message has the wrong length")
-        return plain
+        return decompressed
 
 
 def too_large(size: int, size_max: int) -> RpcError:

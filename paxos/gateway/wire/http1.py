@@ -7,7 +7,7 @@ from http import HTTPStatus
 import h11
 import trio
 
-from paxos.gateway.wire.exchange import READ_BYTES, Exchange, Headers, Link
+from paxos.gateway.wire.exchange import READ_BYTES, ConnectionContext, Exchange, Headers
 from paxos.gateway.wire.limits import WINDOW_BYTES
 from paxos.gateway.wire.outbox import Outbox
 
@@ -15,12 +15,12 @@ from paxos.gateway.wire.outbox import Outbox
 class Http1Connection:
     """The server side of one HTTP/1.1 connection."""
 
-    def __init__(self, link: Link) -> None:
-        self._link = link
-        self._http = h11.Connection(h11.SERVER, link.limits.header_bytes_max)
-        self._outbox = Outbox(link.stream)
+    def __init__(self, context: ConnectionContext) -> None:
+        self._context = context
+        self._http = h11.Connection(h11.SERVER, context.limits.header_bytes_max)
+        self._outbox = Outbox(context.stream)
         self._exchange: _Exchange | None = None
-        self._between_requests = trio.CancelScope()
+        self._idle_scope = trio.CancelScope()
 
     async def run(self, received: bytes) -> None:
         """Serve requests until the connection ends. `received` are its first bytes."""
@@ -36,54 +36,54 @@ class Http1Connection:
                 self._reject(HTTPStatus(error.error_status_hint))
             except trio.TooSlowError:
                 self._reject(HTTPStatus.REQUEST_TIMEOUT)
-            with trio.move_on_after(self._link.limits.request_timeout_s):
+            with trio.move_on_after(self._context.limits.request_timeout_s):
                 await self._outbox.drain()
             nursery.cancel_scope.cancel()
 
     async def _stop_at_shutdown(self) -> None:
-        await self._link.stop.wait()
-        self._between_requests.cancel()
+        await self._context.stop.wait()
+        self._idle_scope.cancel()
         if self._exchange is not None:
             self._exchange.interrupt()
 
     async def _serve_request(self) -> bool:
         """Serve one request, and return whether the connection can carry another."""
-        http, link = self._http, self._link
+        http, context = self._http, self._context
         request = await self._next_request()
         if request is None:
             return False
-        exchange = self._exchange = _Exchange(link, request, http, self._outbox)
+        exchange = self._exchange = _Exchange(context, request, http, self._outbox)
         if http.they_are_waiting_for_100_continue:
             self._outbox.put(http.send(h11.InformationalResponse(status_code=100, headers=[])))
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._receive_during, exchange, nursery.cancel_scope)
-                await link.answer(exchange)
+                nursery.start_soon(self._receive_and_monitor, exchange, nursery.cancel_scope)
+                await context.handle_request(exchange)
                 nursery.cancel_scope.cancel()
         finally:
             exchange.close()
             self._exchange = None
-        if exchange.malformed is not None:
-            raise exchange.malformed
+        if exchange.protocol_error is not None:
+            raise exchange.protocol_error
         if http.our_state is not h11.DONE and http.our_state is not h11.MUST_CLOSE:
             return False
-        if not exchange.is_received and not exchange.is_endless:
+        if not exchange.is_received and not exchange.is_streaming:
             # Most clients read the response only after they have sent the whole request.
-            with trio.move_on_after(link.limits.request_timeout_s):
+            with trio.move_on_after(context.limits.request_timeout_s):
                 await self._receive_body(exchange)
         return http.our_state is h11.DONE and http.their_state is h11.DONE
 
     async def _next_request(self) -> h11.Request | None:
         """Return the head of the next request, or None if there will be none."""
-        http, limits = self._http, self._link.limits
-        if self._link.stop.is_set():
+        http, limits = self._http, self._context.limits
+        if self._context.stop.is_set():
             return None
         event = None
         # An idle connection has no timeout: closing it could race with a write, which the client
         # cannot safely retry.
-        with trio.CancelScope() as self._between_requests:
+        with trio.CancelScope() as self._idle_scope:
             if not http.trailing_data[0]:
-                http.receive_data(await self._link.receive())
+                http.receive_data(await self._context.receive())
             with trio.fail_after(limits.request_timeout_s):
                 event = await self._next_event()
         if not isinstance(event, h11.Request):
@@ -96,7 +96,7 @@ class Http1Connection:
 
     async def _next_event(self) -> object:
         while (event := self._http.next_event()) is h11.NEED_DATA:
-            self._http.receive_data(await self._link.receive())
+            self._http.receive_data(await self._context.receive())
         return event
 
     async def _receive_body(self, exchange: _Exchange) -> None:
@@ -105,14 +105,14 @@ class Http1Connection:
             await exchange.wait_for_reader()
         exchange.end()
 
-    async def _receive_during(self, exchange: _Exchange, call: trio.CancelScope) -> None:
+    async def _receive_and_monitor(self, exchange: _Exchange, call: trio.CancelScope) -> None:
         """Receive the request body, and then cancel the call if the client disconnects."""
         try:
             await self._receive_body(exchange)
         except h11.RemoteProtocolError as error:
-            exchange.malformed = error
+            exchange.protocol_error = error
         else:
-            while data := await self._link.receive():
+            while data := await self._context.receive():
                 self._http.receive_data(data)  # pipelined requests
                 if len(self._http.trailing_data[0]) > READ_BYTES:
                     return
@@ -130,14 +130,14 @@ class _Exchange(Exchange):
     has_trailers = False
 
     def __init__(
-        self, link: Link, request: h11.Request, http: h11.Connection, outbox: Outbox
+        self, context: ConnectionContext, request: h11.Request, http: h11.Connection, outbox: Outbox
     ) -> None:
         headers = {name.decode(): value.decode("latin-1") for name, value in request.headers}
         verb, target = request.method.decode(), request.target.decode("latin-1")
-        super().__init__(link, verb, target, headers.get("host", ""), headers)
+        super().__init__(context, verb, target, headers.get("host", ""), headers)
         self._http = http
         self._outbox = outbox
-        self.malformed: h11.RemoteProtocolError | None = None
+        self.protocol_error: h11.RemoteProtocolError | None = None
 
     async def wait_for_reader(self) -> None:
         """Wait while the handler is too far behind."""
@@ -149,7 +149,7 @@ class _Exchange(Exchange):
 
     def start(self, status: int, headers: Headers) -> None:
         self.is_started = True
-        if self.link.stop.is_set():
+        if self.context.stop.is_set():
             headers += ((b"connection", b"close"),)
         reason = HTTPStatus(status).phrase
         response = h11.Response(status_code=status, reason=reason, headers=list(headers))

@@ -10,11 +10,11 @@ from h2 import events
 from h2.errors import ErrorCodes
 from h2.exceptions import ProtocolError, StreamClosedError
 
-from paxos.gateway.wire.exchange import Exchange, Headers, Link
+from paxos.gateway.wire.exchange import ConnectionContext, Exchange, Headers
 from paxos.gateway.wire.http2_session import INITIAL_WINDOW_BYTES, Session
 from paxos.gateway.wire.limits import BULK_BYTES, MIB, WINDOW_BYTES
 from paxos.gateway.wire.outbox import Outbox
-from transports.rejection_log import note_refusal
+from transports.rejection_log import log_rejection
 
 BACKLOG_BYTES_MAX = MIB
 """Unsent bytes above which the connection is not read. Flow control does not cover replies to PING
@@ -34,16 +34,16 @@ SETTINGS_COST = 100
 class Http2Connection:
     """The server side of one HTTP/2 connection."""
 
-    def __init__(self, link: Link) -> None:
-        self.link = link
-        self.session = Session(link.limits)
-        self.uploading: set[_Stream] = set()  # unfinished requests that needed a larger window
-        self._outbox = Outbox(link.stream)
+    def __init__(self, context: ConnectionContext) -> None:
+        self.context = context
+        self.session = Session(context.limits)
+        self.uploads: set[_Stream] = set()  # unfinished requests that needed a larger window
+        self._outbox = Outbox(context.stream)
         self._streams: dict[int, _Stream] = {}
         self._sendable: dict[_Stream, None] = {}  # streams with unsent data, in round-robin order
-        self._reading = trio.CancelScope()
+        self._read_scope = trio.CancelScope()
         self._is_draining = False
-        self._resets_paid_at = -float("inf")
+        self._resets_refilled_at = -float("inf")
 
     async def run(self, received: bytes) -> None:
         """Serve calls until the connection ends. `received` are its first bytes."""
@@ -51,25 +51,25 @@ class Http2Connection:
             nursery.start_soon(self._outbox.run, self.pump)
             nursery.start_soon(self._drain_at_shutdown)
             try:
-                with self._reading:
+                with self._read_scope:
                     await self._read(received, nursery)
             finally:
                 for stream in self._streams.values():
                     self.abandon(stream)
             self.collect()
-            with trio.move_on_after(self.link.limits.request_timeout_s):
+            with trio.move_on_after(self.context.limits.request_timeout_s):
                 await self._outbox.drain()
             nursery.cancel_scope.cancel()
 
     async def _drain_at_shutdown(self) -> None:
-        await self.link.stop.wait()
+        await self.context.stop.wait()
         self._is_draining = True
         self.collect()
         self._outbox.put(self.session.goaway())
         for stream in self._streams.values():
             stream.interrupt()
         if not self._streams:
-            self._reading.cancel()
+            self._read_scope.cancel()
 
     async def _read(self, data: bytes, nursery: trio.Nursery) -> None:
         while data:
@@ -77,22 +77,22 @@ class Http2Connection:
                 received = self.session.receive(data)
             except ProtocolError as error:
                 # h2's text is not logged, because it can quote a header with a token.
-                why = f"HTTP/2 protocol error: {type(error).__name__}"
-                note_refusal(self.link.connection.remote, why)
+                reason = f"HTTP/2 protocol error: {type(error).__name__}"
+                log_rejection(self.context.connection.remote, reason)
                 return
             resets = sum(self._handle(event, nursery) for event in received)
             self.pump()
             if resets:
                 await self._throttle(resets)
             await self._outbox.drain(BACKLOG_BYTES_MAX)
-            data = await self.link.receive()
+            data = await self.context.receive()
 
     async def _throttle(self, resets: int) -> None:
         """Limit the rate of resets. A reset frees a stream at once, but not the work it caused."""
-        limits, now = self.link.limits, trio.current_time()
+        limits, now = self.context.limits, trio.current_time()
         burst_s = limits.streams_max / limits.resets_per_s
-        self._resets_paid_at = max(self._resets_paid_at, now) + resets / limits.resets_per_s
-        await trio.sleep_until(self._resets_paid_at - burst_s)
+        self._resets_refilled_at = max(self._resets_refilled_at, now) + resets / limits.resets_per_s
+        await trio.sleep_until(self._resets_refilled_at - burst_s)
 
     def _handle(self, event: events.Event, nursery: trio.Nursery) -> int:
         """Apply one event, and return how many resets it counts as."""
@@ -106,7 +106,7 @@ class Http2Connection:
         elif isinstance(event, events.DataReceived):
             stream.receive(event.data, event.flow_controlled_length)
         elif isinstance(event, events.StreamEnded):
-            self.uploading.discard(stream)
+            self.uploads.discard(stream)
             stream.end()
         elif isinstance(event, events.WindowUpdated) and stream.unsent:
             self._sendable[stream] = None
@@ -122,20 +122,20 @@ class Http2Connection:
             return
         headers = {name.decode("latin-1"): value.decode("latin-1") for name, value in event.headers}
         stream = self._streams[event.stream_id] = _Stream(self, event.stream_id, headers)
-        nursery.start_soon(self._answer, stream, name="call")
+        nursery.start_soon(self._serve_stream, stream, name="call")
 
-    async def _answer(self, stream: _Stream) -> None:
+    async def _serve_stream(self, stream: _Stream) -> None:
         try:
             if stream.is_open:
-                await self.link.answer(stream)
+                await self.context.handle_request(stream)
                 if not stream.is_received:
                     await stream.stop_request()
         finally:
             stream.close()
-            self.uploading.discard(stream)
+            self.uploads.discard(stream)
             del self._streams[stream.id]
             if self._is_draining and not self._streams:
-                self._reading.cancel()
+                self._read_scope.cancel()
 
     def abandon(self, stream: _Stream) -> None:
         """Drop a stream that was reset, or whose connection ends."""
@@ -150,12 +150,12 @@ class Http2Connection:
     def pump(self) -> None:
         """Move response data to the outbox, a frame of each stream in turn, while there is room."""
         sendable, session = self._sendable, self.session
-        room = WINDOW_BYTES - self._outbox.size
-        while sendable and room > 0 and session.outbound_flow_control_window > 0:
+        capacity = WINDOW_BYTES - self._outbox.size
+        while sendable and capacity > 0 and session.outbound_flow_control_window > 0:
             stream = next(iter(sendable))
             del sendable[stream]
             size = stream.send_frame()
-            room -= size
+            capacity -= size
             if size and stream.unsent:
                 sendable[stream] = None
         self.collect()
@@ -171,7 +171,7 @@ class _Stream(Exchange):
     def __init__(self, owner: Http2Connection, stream_id: int, headers: dict[str, str]) -> None:
         verb, target = headers.pop(":method", ""), headers.pop(":path", "")
         authority = headers.pop(":authority", "") or headers.get("host", "")
-        super().__init__(owner.link, verb, target, authority, headers)
+        super().__init__(owner.context, verb, target, authority, headers)
         self.id = stream_id
         self.is_open = True
         """Whether frames can still be sent."""
@@ -196,11 +196,11 @@ class _Stream(Exchange):
         self._notify()
 
     def _on_read(self) -> None:
-        uploading = self._owner.uploading
-        if not self.is_open or (self._window > INITIAL_WINDOW_BYTES // 2 and self not in uploading):
+        uploads = self._owner.uploads
+        if not self.is_open or (self._window > INITIAL_WINDOW_BYTES // 2 and self not in uploads):
             return
-        uploading.add(self)
-        share = max(BULK_BYTES, min(WINDOW_BYTES, UPLOAD_BYTES // len(uploading)))
+        uploads.add(self)
+        share = max(BULK_BYTES, min(WINDOW_BYTES, UPLOAD_BYTES // len(uploads)))
         if self._window <= share // 2:
             self._session.increment_flow_control_window(share - self._window, self.id)
             self._window = share
@@ -262,7 +262,7 @@ class _Stream(Exchange):
             self._refuse()
             self._session.increment_flow_control_window(DISCARDED_BYTES_MAX, self.id)
             self._owner.collect()
-            with trio.move_on_after(self.link.limits.request_timeout_s):
+            with trio.move_on_after(self.context.limits.request_timeout_s):
                 while not (self.is_received or self._is_abandoned):
                     await self._changed.park()
         if not (self.is_received or self._is_abandoned):

@@ -89,7 +89,7 @@ class Session(H2Connection):
             ProtocolError: The client broke the protocol or a limit. A GOAWAY frame is queued.
         """
         try:
-            frames = self._screen(self._partial + data)
+            frames = self._filter_frames(self._partial + data)
         except ProtocolError as error:
             self.close_connection(error.error_code, str(error).encode())
             raise
@@ -107,7 +107,7 @@ class Session(H2Connection):
         if used > CONNECTION_WINDOW_BYTES // 2:
             self.increment_flow_control_window(used)
 
-    def _screen(self, data: bytes) -> bytes:
+    def _filter_frames(self, data: bytes) -> bytes:
         """Return the complete frames except GOAWAY, and keep the rest for the next call.
 
         Sizes are checked here because h2 buffers a frame of up to 16 MiB before it checks.

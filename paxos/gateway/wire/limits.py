@@ -68,7 +68,7 @@ class Account:
     def __init__(self, budget: Budget, evict: Callable[[], None]) -> None:
         self._budget = budget
         self._evict = evict
-        self._held = 0
+        self._used = 0
         self._is_open = True
         budget.accounts.add(self)
 
@@ -82,17 +82,17 @@ class Account:
             return size <= 0
         budget = self._budget
         if size > budget.free:
-            largest = max(budget.accounts, key=lambda account: account._held)
-            if largest._held <= 2 * (self._held + size):
+            largest = max(budget.accounts, key=lambda account: account._used)
+            if largest._used <= 2 * (self._used + size):
                 return False
             largest.close()
             largest._evict()
         budget.free -= size
-        self._held += size
+        self._used += size
         return True
 
     def close(self) -> None:
         """Release everything that the connection holds."""
-        self.charge(-self._held)
+        self.charge(-self._used)
         self._is_open = False
         self._budget.accounts.discard(self)

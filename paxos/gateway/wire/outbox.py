@@ -19,7 +19,7 @@ class Outbox:
         self._stream = stream
         self._parts: list[bytes] = []
         self._writer = ParkingLot()
-        self._waiting = ParkingLot()
+        self._drain_waiters = ParkingLot()
         self.size = 0
         """The number of bytes that are queued or being written."""
 
@@ -34,7 +34,7 @@ class Outbox:
     async def drain(self, size: int = 0) -> None:
         """Wait until at most `size` bytes are unsent."""
         while self.size > size:
-            await self._waiting.park()
+            await self._drain_waiters.park()
 
     async def run(self, on_sent: Callable[[], None] = lambda: None) -> None:
         """Write until canceled, and call `on_sent` after each write."""
@@ -45,7 +45,7 @@ class Outbox:
             await self._stream.send_all(self._take())
             self.size -= size
             on_sent()
-            self._waiting.unpark_all()
+            self._drain_waiters.unpark_all()
 
     def _take(self) -> bytes:
         parts, self._parts = self._parts, []

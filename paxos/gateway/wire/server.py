@@ -11,7 +11,7 @@ from typing import TypeAlias
 import trio
 
 from paxos.gateway.wire import dispatch
-from paxos.gateway.wire.exchange import READ_BYTES, Link, Pacer
+from paxos.gateway.wire.exchange import READ_BYTES, ConnectionContext, Pacer
 from paxos.gateway.wire.http1 import Http1Connection
 from paxos.gateway.wire.http2 import Http2Connection
 from paxos.gateway.wire.http2_session import PREFACE
@@ -19,13 +19,13 @@ from paxos.gateway.wire.limits import Account, Budget, Limits
 from paxos.gateway.wire.rpc import Connection, Handlers, Pages
 from paxos.net.connection_quota import ConnectionQuota, host_of
 from transports import address
-from transports.isolation import isolated
-from transports.rejection_log import note_refusal
-from transports.tcp import Accepting
+from transports.isolation import isolate_errors
+from transports.rejection_log import log_rejection
+from transports.tcp import SocketAcceptor
 
-__all__ = ["Limits", "Secure", "serve"]
+__all__ = ["Limits", "TlsAcceptor", "serve"]
 
-Secure: TypeAlias = Callable[[trio.SocketStream], Awaitable[tuple[trio.abc.Stream, object]]]
+TlsAcceptor: TypeAlias = Callable[[trio.SocketStream], Awaitable[tuple[trio.abc.Stream, object]]]
 
 LINGER_S = 0.5
 """How long input is discarded before closing. Closing with unread input sends a TCP reset, which
@@ -38,7 +38,7 @@ async def serve(
     pages: Pages,
     limits: Limits | None = None,
     *,
-    secure: Secure | None = None,
+    secure: TlsAcceptor | None = None,
     stop: trio.Event | None = None,
 ) -> None:
     """Serve gRPC and JSON until `stop` is set. Cancellation closes all connections at once.
@@ -56,11 +56,11 @@ async def serve(
     limits, stop = limits or Limits(), trio.Event() if stop is None else stop
     server = _Server(handlers, pages, limits, secure, stop)
     async with trio.open_nursery() as connections:
-        async with trio.open_nursery() as accepting:
+        async with trio.open_nursery() as acceptors:
             for listener in listeners:
-                accepting.start_soon(server.accept, listener, connections)
+                acceptors.start_soon(server.accept, listener, connections)
             await stop.wait()
-            accepting.cancel_scope.cancel()
+            acceptors.cancel_scope.cancel()
         server.cancel_handshakes()
         connections.cancel_scope.deadline = trio.current_time() + limits.shutdown_timeout_s
 
@@ -71,81 +71,91 @@ class _Server:
         handlers: Handlers,
         pages: Pages,
         limits: Limits,
-        secure: Secure | None,
+        secure: TlsAcceptor | None,
         stop: trio.Event,
     ) -> None:
-        self._answer = partial(dispatch.answer, handlers, pages)
+        self._handle_request = partial(dispatch.handle_request, handlers, pages)
         self._limits = limits
-        self._secure = secure
+        self._accept_tls = secure
         self._stop = stop
         self._quota = ConnectionQuota[trio.CancelScope](_connections_allowed(limits))
         self._budget = Budget(limits.buffered_bytes_max)
         self._pacers = Pacer(), Pacer()
-        self._handshaking: set[trio.CancelScope] = set()
+        self._handshakes: set[trio.CancelScope] = set()
 
     def cancel_handshakes(self) -> None:
-        for scope in self._handshaking:
+        for scope in self._handshakes:
             scope.cancel()
 
     async def accept(self, listener: socket.socket, nursery: trio.Nursery) -> None:
-        with listener, Accepting(listener, partial(self._admit, nursery)) as accepting:
+        with listener, SocketAcceptor(listener, partial(self._admit, nursery)) as acceptor:
             while True:
                 await trio.lowlevel.wait_readable(listener)
-                accepting.take_all()
+                acceptor.accept_pending()
 
     def _admit(self, nursery: trio.Nursery, sock: socket.socket) -> None:
-        remote, scope = address.remote_of(sock), trio.CancelScope()
+        remote, scope = address.remote_address(sock), trio.CancelScope()
         # Connections count as a group of their own until the handshake is complete. A flood of
         # silent connections then evicts itself, and not the clients at the same address.
-        evicted = self._quota.take(scope, f"{host_of(remote)} (handshake)")
+        evicted = self._quota.acquire(scope, f"{host_of(remote)} (handshake)")
         if evicted is not None:
-            note_refusal(remote, "too many connections: evicted one of the busiest address")
+            log_rejection(remote, "too many connections: evicted one of the busiest address")
             evicted.cancel()
-        self._handshaking.add(scope)
+        self._handshakes.add(scope)
         nursery.start_soon(self._serve, sock, remote, scope)
 
     async def _serve(self, sock: socket.socket, remote: str, scope: trio.CancelScope) -> None:
         def evict() -> None:
-            note_refusal(remote, "evicted: this connection has the most buffered data")
+            log_rejection(remote, "evicted: this connection has the most buffered data")
             scope.cancel()
 
-        address.tune(sock)
+        address.configure_socket(sock)
         account = Account(self._budget, evict)
         try:
-            with isolated(remote), scope, trio.socket.from_stdlib_socket(sock) as wrapped:
+            with isolate_errors(remote), scope, trio.socket.from_stdlib_socket(sock) as wrapped:
                 stream = trio.SocketStream(wrapped)
                 try:
-                    await self._converse(stream, remote, account, scope)
+                    await self._serve_http(stream, remote, account, scope)
                     await _linger(stream)
                 except* trio.ClosedResourceError:
                     pass  # the TLS layer closes the socket when it revokes a certificate
         finally:
             account.close()
-            self._handshaking.discard(scope)
-            self._quota.leave(scope)
+            self._handshakes.discard(scope)
+            self._quota.release(scope)
 
-    async def _converse(
+    async def _serve_http(
         self, raw: trio.SocketStream, remote: str, account: Account, scope: trio.CancelScope
     ) -> None:
         local = str(address.Address(*raw.socket.getsockname()[:2]))
         timeout_s = self._limits.handshake_timeout_s
         with trio.move_on_after(timeout_s) as handshake:
-            stream, peer = await self._secure(raw) if self._secure else (raw, None)
+            stream, peer = await self._accept_tls(raw) if self._accept_tls else (raw, None)
             first = await _first_bytes(stream)
         if handshake.cancelled_caught:
-            note_refusal(remote, f"no request within {timeout_s:g} s of connecting")
+            log_rejection(remote, f"no request within {timeout_s:g} s of connecting")
             return
         if not first or scope.cancel_called:
             return
         host = host_of(remote)
-        self._handshaking.remove(scope)
-        self._quota.leave(scope)
-        self._quota.take(scope, host)
-        connection = Connection(tls=self._secure is not None, peer=peer, remote=host, local=local)
-        link = Link(
-            stream, connection, account, self._limits, self._stop, self._answer, *self._pacers
+        self._handshakes.remove(scope)
+        self._quota.release(scope)
+        self._quota.acquire(scope, host)
+        connection = Connection(
+            tls=self._accept_tls is not None, peer=peer, remote=host, local=local
         )
-        await (Http2Connection if first.startswith(PREFACE) else Http1Connection)(link).run(first)
+        context = ConnectionContext(
+            stream,
+            connection,
+            account,
+            self._limits,
+            self._stop,
+            self._handle_request,
+            *self._pacers,
+        )
+        await (Http2Connection if first.startswith(PREFACE) else Http1Connection)(context).run(
+            first
+        )
 
 
 def _connections_allowed(limits: Limits) -> int:

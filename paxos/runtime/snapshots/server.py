@@ -56,14 +56,14 @@ class _Request(NamedTuple):
 
 
 @dataclass(slots=True)
-class _Pace:
+class _Download:
     """The chunk size and download state of one fetcher."""
 
     size: int = CHUNK_FIRST_BYTES
     sent_at: float = 0.0
-    due: _Request | None = None
+    expected: _Request | None = None
     """The request that is expected once the fetcher has received the previous chunk."""
-    ahead: tuple[_Request, bytes] | None = None
+    prefetched: tuple[_Request, bytes] | None = None
     """Read-ahead data for that request."""
     waiting: deque[_Request] = field(default_factory=deque)
 
@@ -78,7 +78,7 @@ class SnapshotServer:
         node: This node's ID, for logging.
         send: Sends a chunk. Returns False if the fetcher has disconnected.
         unsent_bytes: Returns the bytes in a fetcher's send buffer.
-        tell: Notified when a local snapshot turns out to be corrupt.
+        emit: Notified when a local snapshot turns out to be corrupt.
     """
 
     def __init__(
@@ -90,7 +90,7 @@ class SnapshotServer:
         *,
         send: Callable[[Fetcher, SnapshotChunk], bool],
         unsent_bytes: Callable[[Fetcher], int],
-        tell: Callable[[Event], None],
+        emit: Callable[[Event], None],
     ) -> None:
         self._storage = storage
         self._rate = options.snapshot_bytes_per_s
@@ -98,88 +98,95 @@ class SnapshotServer:
         self._chunk_bytes_max = chunk_bytes_max
         self._send = send
         self._unsent_bytes = unsent_bytes
-        self._tell = tell
+        self._emit = emit
         self._log = logger(node=node)
-        self._paces: dict[Fetcher, _Pace] = {}
-        self._turns: deque[Fetcher] = deque()  # fetchers with queued requests, each listed once
-        self._bell = trio.Event()
-        self._free_at = 0.0  # when the bytes sent so far are within the rate limit
+        self._downloads: dict[Fetcher, _Download] = {}
+        self._queue: deque[Fetcher] = deque()  # fetchers with queued requests, each listed once
+        self._wakeup = trio.Event()
+        self._next_send_at = 0.0  # when the bytes sent so far are within the rate limit
         self.bytes_sent = 0
 
-    def ask(self, fetcher: Fetcher, name: SnapshotName, offset: int) -> None:
+    def enqueue(self, fetcher: Fetcher, name: SnapshotName, offset: int) -> None:
         """Queue a chunk request. An empty chunk in response means the snapshot is unavailable."""
-        pace = self._paces.setdefault(fetcher, _Pace())
+        download = self._downloads.setdefault(fetcher, _Download())
         request = _Request(name, offset)
-        if request == pace.due:
-            took_s = trio.current_time() - pace.sent_at
-            if took_s < CHUNK_TIME_S / 2:
-                pace.size = min(2 * pace.size, self._chunk_bytes_max)
-            elif took_s > 2 * CHUNK_TIME_S:
-                pace.size = max(pace.size // 2, min(CHUNK_MIN_BYTES, self._chunk_bytes_max))
-            pace.due = None
-        if request in pace.waiting or len(pace.waiting) >= REQUESTS_MAX:
+        if request == download.expected:
+            elapsed_s = trio.current_time() - download.sent_at
+            if elapsed_s < CHUNK_TIME_S / 2:
+                download.size = min(2 * download.size, self._chunk_bytes_max)
+            elif elapsed_s > 2 * CHUNK_TIME_S:
+                download.size = max(download.size // 2, min(CHUNK_MIN_BYTES, self._chunk_bytes_max))
+            download.expected = None
+        if request in download.waiting or len(download.waiting) >= REQUESTS_MAX:
             return
-        if not pace.waiting:
-            self._turns.append(fetcher)
-        pace.waiting.append(request)
-        self._bell.set()
+        if not download.waiting:
+            self._queue.append(fetcher)
+        download.waiting.append(request)
+        self._wakeup.set()
 
     def forget(self, fetcher: Fetcher) -> None:
         """Drop the state of a fetcher that has disconnected."""
-        pace = self._paces.pop(fetcher, None)
-        if pace is not None and pace.waiting:
-            self._turns.remove(fetcher)
+        download = self._downloads.pop(fetcher, None)
+        if download is not None and download.waiting:
+            self._queue.remove(fetcher)
 
     async def run(self) -> None:
         """Serve the fetchers round-robin, one chunk at a time, until canceled."""
         while True:
-            if not self._turns:
-                self._bell = trio.Event()
-                await self._bell.wait()
-            await trio.sleep(max(0.0, self._free_at - BURST_S - trio.current_time()))
-            fetcher = self._next_turn()
+            if not self._queue:
+                self._wakeup = trio.Event()
+                await self._wakeup.wait()
+            await trio.sleep(max(0.0, self._next_send_at - BURST_S - trio.current_time()))
+            fetcher = self._next_fetcher()
             if fetcher is None:
                 await trio.sleep(OUTBOX_CHECK_S)
                 continue
-            pace = self._paces[fetcher]
-            request = pace.waiting.popleft()
-            if pace.waiting:
-                self._turns.append(fetcher)
-            await self._serve(fetcher, pace, request)
+            download = self._downloads[fetcher]
+            request = download.waiting.popleft()
+            if download.waiting:
+                self._queue.append(fetcher)
+            await self._serve(fetcher, download, request)
 
-    def _next_turn(self) -> Fetcher | None:
+    def _next_fetcher(self) -> Fetcher | None:
         """Dequeue the next fetcher whose send buffer is below the limit."""
-        for _ in range(len(self._turns)):
-            fetcher = self._turns.popleft()
+        for _ in range(len(self._queue)):
+            fetcher = self._queue.popleft()
             if self._unsent_bytes(fetcher) < self._unsent_bytes_max:
                 return fetcher
-            self._turns.append(fetcher)
+            self._queue.append(fetcher)
         return None
 
-    async def _serve(self, fetcher: Fetcher, pace: _Pace, request: _Request) -> None:
-        ahead, pace.ahead = pace.ahead, None
-        data = await self._read(pace, request) if ahead is None or ahead[0] != request else ahead[1]
-        if self._paces.get(fetcher) is not pace:
+    async def _serve(self, fetcher: Fetcher, download: _Download, request: _Request) -> None:
+        prefetched, download.prefetched = download.prefetched, None
+        data = (
+            await self._read(download, request)
+            if prefetched is None or prefetched[0] != request
+            else prefetched[1]
+        )
+        if self._downloads.get(fetcher) is not download:
             return  # it disconnected during the read
         now = trio.current_time()
-        self._free_at = max(self._free_at, now) + len(data) / self._rate
-        pace.sent_at, pace.due = now, _Request(request.name, request.offset + len(data))
+        self._next_send_at = max(self._next_send_at, now) + len(data) / self._rate
+        download.sent_at, download.expected = (
+            now,
+            _Request(request.name, request.offset + len(data)),
+        )
         if self._send(fetcher, SnapshotChunk(request.name, request.offset, data)):
             self.bytes_sent += len(data)
-        if data and not self._turns and pace.due.offset < request.name.size:
+        if data and not self._queue and download.expected.offset < request.name.size:
             # No other fetcher is waiting, so read ahead while this chunk is in flight.
-            due = pace.due
-            pace.ahead = due, await self._read(pace, due)
+            expected = download.expected
+            download.prefetched = expected, await self._read(download, expected)
 
-    async def _read(self, pace: _Pace, request: _Request) -> bytes:
+    async def _read(self, download: _Download, request: _Request) -> bytes:
         """Return a chunk, or empty bytes if the snapshot is missing or corrupt."""
         name, offset = request
-        length = max(0, min(pace.size, self._chunk_bytes_max, name.size - offset))
+        length = max(0, min(download.size, self._chunk_bytes_max, name.size - offset))
         try:
             return await trio.to_thread.run_sync(self._storage.read_snapshot, name, offset, length)
         except LookupError:
             self._log.info("snapshot asked for is gone", through=name.through)
         except DataDamaged as error:
             self._log.error("snapshot damaged", through=name.through, why=str(error))
-            self._tell(SnapshotSpoilt(name))
+            self._emit(SnapshotSpoilt(name))
         return b""

@@ -52,7 +52,7 @@ HEAD_BYTES_MAX = 1024 * 1024
 INLINE_BYTES_MAX = 1024 * 1024
 """A downloaded snapshot up to this size is restored in the event loop, in about 20 ms."""
 
-Tell = Callable[[Event], None]
+EmitEvent = Callable[[Event], None]
 """Queues an event for the replica."""
 
 
@@ -64,7 +64,7 @@ class Progress(NamedTuple):
 
     through: Slot
     bytes_done: int
-    bytes_all: int | None
+    bytes_total: int | None
 
 
 def stored_snapshot(storage: Storage, name: SnapshotName) -> Snapshot:
@@ -89,35 +89,37 @@ class SnapshotSaver:
         storage: The storage to write to.
         options: The length of a slice and of the pause after it.
         node: This node's ID, for logging.
-        tell: Notified of the outcome.
+        emit: Notified of the outcome.
     """
 
-    def __init__(self, storage: Storage, options: NodeOptions, node: NodeId, tell: Tell) -> None:
+    def __init__(
+        self, storage: Storage, options: NodeOptions, node: NodeId, emit: EmitEvent
+    ) -> None:
         self._storage = storage
         self._slice_s = options.snapshot_slice_s
         self._pause_s = options.snapshot_pause_s
-        self._tell = tell
+        self._emit = emit
         self._log = logger(node=node)
-        self._wanted: Snapshot | None = None
-        self._bell = trio.Event()
+        self._pending: Snapshot | None = None
+        self._wakeup = trio.Event()
         self._through: Slot = 0
         self._bytes_done = 0
-        self.trouble = ""
+        self.last_error = ""
         """Why the last snapshot could not be saved, or empty if it was saved."""
 
     @property
     def progress(self) -> Progress | None:
         """Progress of the snapshot being saved, if any."""
-        if self._wanted is None:
+        if self._pending is None:
             return None
-        return Progress(self._wanted.head.through, self._bytes_done, None)
+        return Progress(self._pending.head.through, self._bytes_done, None)
 
     def save(self, snapshot: Snapshot) -> None:
         """Start saving a snapshot. ``SnapshotSaved`` or ``SnapshotNotSaved`` follows."""
-        ensure(self._wanted is None, "a second snapshot while one is being saved")
-        self._wanted = snapshot
+        ensure(self._pending is None, "a second snapshot while one is being saved")
+        self._pending = snapshot
         self._bytes_done = 0
-        self._bell.set()
+        self._wakeup.set()
 
     async def run(self) -> None:
         """Save the requested snapshots until canceled.
@@ -126,16 +128,16 @@ class SnapshotSaver:
             StorageFailed: The storage failed. This is fatal.
         """
         while True:
-            await self._bell.wait()
-            self._bell = trio.Event()
-            assert self._wanted is not None
-            event = await self._save(self._wanted)
-            self._wanted = None
-            self._tell(event)
+            await self._wakeup.wait()
+            self._wakeup = trio.Event()
+            assert self._pending is not None
+            event = await self._save(self._pending)
+            self._pending = None
+            self._emit(event)
 
     async def _save(self, snapshot: Snapshot) -> Event:
         through = snapshot.head.through
-        began = trio.current_time()
+        started_at = trio.current_time()
         self._log.info("snapshot begins", through=through)
         writer: SnapshotWriter | None = None
         try:
@@ -146,8 +148,8 @@ class SnapshotSaver:
                 self._bytes_done += len(piece)
             name = await trio.to_thread.run_sync(writer.finish)
         except (StorageFull, _MachineFailed) as error:
-            self.trouble = str(error)
-            self._log.error("snapshot not saved", through=through, why=self.trouble)
+            self.last_error = str(error)
+            self._log.error("snapshot not saved", through=through, why=self.last_error)
             if writer is not None:
                 await trio.to_thread.run_sync(writer.abandon)
             return SnapshotNotSaved(through)
@@ -155,24 +157,24 @@ class SnapshotSaver:
             if writer is not None:
                 writer.abandon()
             raise
-        self.trouble = ""
-        took_s = round(trio.current_time() - began, 3)
-        self._log.info("snapshot saved", through=through, size=name.size, took_s=took_s)
+        self.last_error = ""
+        elapsed_s = round(trio.current_time() - started_at, 3)
+        self._log.info("snapshot saved", through=through, size=name.size, took_s=elapsed_s)
         return SnapshotSaved(name)
 
     async def _next_piece(self, pieces: Iterator[bytes]) -> bytes | None:
         """Serialize the data for one write, pausing between slices. Return None at the end."""
-        gathered = bytearray()
-        while len(gathered) < PIECE_BYTES:
+        buffer = bytearray()
+        while len(buffer) < PIECE_BYTES:
             # Use real time, not trio's clock, to limit how long the CPU is held.
-            until = time.perf_counter() + self._slice_s
+            deadline = time.perf_counter() + self._slice_s
             try:
                 for each in pieces:
-                    gathered += each
-                    if len(gathered) >= PIECE_BYTES or time.perf_counter() >= until:
+                    buffer += each
+                    if len(buffer) >= PIECE_BYTES or time.perf_counter() >= deadline:
                         break
                 else:
-                    return bytes(gathered) if gathered else None
+                    return bytes(buffer) if buffer else None
             except MemoryError:
                 raise
             except Exception as error:
@@ -181,9 +183,9 @@ class SnapshotSaver:
                 raise _MachineFailed(
                     f"{SNAPSHOT_FAILED}{type(error).__name__}: {error!s:.1000}"
                 ) from error
-            if len(gathered) < PIECE_BYTES:
+            if len(buffer) < PIECE_BYTES:
                 await trio.sleep(self._pause_s)
-        return bytes(gathered)
+        return bytes(buffer)
 
 
 class _MachineFailed(Exception):
@@ -209,7 +211,7 @@ class _Incoming:
         if len(self.first) < HEAD_BYTES_MAX:
             self.first += data[: HEAD_BYTES_MAX - len(self.first)]
 
-    def flaw(self) -> str:
+    def validation_error(self) -> str:
         """Validate the completed download. Return the problem, or an empty string."""
         if self.size != self.name.size:
             return f"it has {self.size} bytes, not {self.name.size}"
@@ -234,9 +236,9 @@ class SnapshotFetcher:
         storage: The storage to write to.
         options: The retry interval for a full disk.
         node: This node's ID, for logging.
-        tell: Notified of the outcome.
-        room_made: Called whenever the backlog shrinks.
-        blank: See ``Executor.blank``.
+        emit: Notified of the outcome.
+        on_drained: Called whenever the backlog shrinks.
+        new_executor: See ``Executor.empty_copy``.
     """
 
     def __init__(
@@ -244,20 +246,20 @@ class SnapshotFetcher:
         storage: Storage,
         options: NodeOptions,
         node: NodeId,
-        tell: Tell,
-        room_made: Callable[[], None],
-        blank: Callable[[], Executor | None] = lambda: None,
+        emit: EmitEvent,
+        on_drained: Callable[[], None],
+        new_executor: Callable[[], Executor | None] = lambda: None,
     ) -> None:
-        self._blank = blank
+        self._new_executor = new_executor
         self._storage = storage
         self._retry_s = options.disk_retry_s
-        self._tell = tell
-        self._room_made = room_made
+        self._emit = emit
+        self._on_drained = on_drained
         self._log = logger(node=node)
         self._waiting: deque[StoreChunk] = deque()
-        self._bell = trio.Event()
+        self._wakeup = trio.Event()
         self._incoming: _Incoming | None = None
-        self.trouble = ""
+        self.last_error = ""
         """Why the last download failed, or empty if it succeeded."""
 
     @property
@@ -276,7 +278,7 @@ class SnapshotFetcher:
     def store(self, chunk: StoreChunk) -> None:
         """Queue a chunk. After the last one, ``SnapshotFetched`` or ``SnapshotSpoilt`` follows."""
         self._waiting.append(chunk)
-        self._bell.set()
+        self._wakeup.set()
 
     async def run(self) -> None:
         """Write the queued chunks until canceled.
@@ -286,15 +288,15 @@ class SnapshotFetcher:
         """
         try:
             while True:
-                await self._bell.wait()
-                self._bell = trio.Event()
+                await self._wakeup.wait()
+                self._wakeup = trio.Event()
                 while self._waiting:
                     chunk = self._waiting.popleft()
                     try:
                         await self._store(chunk)
                     except StorageFull as error:
-                        await self._no_room(chunk.name, str(error))
-                    self._room_made()
+                        await self._on_disk_full(chunk.name, str(error))
+                    self._on_drained()
         finally:
             self._abandon()
 
@@ -310,15 +312,15 @@ class SnapshotFetcher:
             return
         await trio.to_thread.run_sync(incoming.write, chunk.data)
         if incoming.size >= incoming.name.size:
-            await self._conclude(incoming)
+            await self._finish(incoming)
 
-    async def _conclude(self, incoming: _Incoming) -> None:
+    async def _finish(self, incoming: _Incoming) -> None:
         name = incoming.name
-        self.trouble = incoming.flaw()
-        if self.trouble:
-            self._log.error("fetched snapshot spoilt", through=name.through, why=self.trouble)
+        self.last_error = incoming.validation_error()
+        if self.last_error:
+            self._log.error("fetched snapshot spoilt", through=name.through, why=self.last_error)
             self._abandon()
-            self._tell(SnapshotSpoilt(name))
+            self._emit(SnapshotSpoilt(name))
             return
         written = await trio.to_thread.run_sync(incoming.writer.finish)
         self._incoming = None
@@ -327,13 +329,13 @@ class SnapshotFetcher:
             snapshot = stored_snapshot(self._storage, name)
         except (LookupError, DataDamaged) as error:
             # Newer local snapshots have superseded it, or the disk has corrupted it.
-            self.trouble = str(error)
-            self._log.error("fetched snapshot is gone", through=name.through, why=self.trouble)
-            self._tell(SnapshotSpoilt(name))
+            self.last_error = str(error)
+            self._log.error("fetched snapshot is gone", through=name.through, why=self.last_error)
+            self._emit(SnapshotSpoilt(name))
             return
         self._log.info("snapshot fetched", through=name.through, size=name.size)
         restored = await self._restore(snapshot) if name.size > INLINE_BYTES_MAX else None
-        self._tell(SnapshotFetched(name, snapshot, restored))
+        self._emit(SnapshotFetched(name, snapshot, restored))
 
     async def _restore(self, snapshot: Snapshot) -> Executor | None:
         """Restore a snapshot in a worker thread, while the node keeps voting and serving reads."""
@@ -343,7 +345,7 @@ class SnapshotFetcher:
                 trio.from_thread.check_cancelled()
                 yield part
 
-        executor = self._blank()
+        executor = self._new_executor()
         if executor is None:
             return None
         try:
@@ -354,13 +356,13 @@ class SnapshotFetcher:
             return None
         return executor
 
-    async def _no_room(self, name: SnapshotName, why: str) -> None:
-        self.trouble = why
-        self._log.error("no room for a fetched snapshot", through=name.through, why=why)
+    async def _on_disk_full(self, name: SnapshotName, reason: str) -> None:
+        self.last_error = reason
+        self._log.error("no room for a fetched snapshot", through=name.through, why=reason)
         self._abandon()
         # The replica restarts the download immediately, so delay the event to limit retries.
         await trio.sleep(self._retry_s)
-        self._tell(SnapshotSpoilt(name))
+        self._emit(SnapshotSpoilt(name))
 
     def _abandon(self) -> None:
         incoming, self._incoming = self._incoming, None

@@ -21,7 +21,7 @@ from paxos.core.effects import SaveSnapshot, StoreChunk
 from paxos.core.ids import ClientId, NodeId, Voter
 from paxos.core.messages import SnapshotChunk, SnapshotName
 from paxos.runtime.snapshots.server import Fetcher, SnapshotServer
-from paxos.runtime.snapshots.store import Progress, SnapshotFetcher, SnapshotSaver, Tell
+from paxos.runtime.snapshots.store import EmitEvent, Progress, SnapshotFetcher, SnapshotSaver
 
 if TYPE_CHECKING:
     from paxos.core.executor import Executor
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from paxos.runtime.options import NodeOptions
     from paxos.storage.base import Storage
 
-HELD_BACK_MAX = 16
+DEFERRED_MAX = 16
 """Maximum number of chunks held back while disk writes lag behind the download.
 
 Further chunks are dropped and requested again.
@@ -45,10 +45,10 @@ class SnapshotTasks:
         options: The settings of the runtime.
         limits: The limits of the core.
         node: This node's ID, for logging.
-        links: The connections on which chunks are sent.
-        tell: Queues an event for the replica.
-        ring: Wakes the node's main task.
-        blank: See ``Executor.blank``.
+        connections: The connections on which chunks are sent.
+        emit: Queues an event for the replica.
+        wake: Wakes the node's main task.
+        new_executor: See ``Executor.empty_copy``.
     """
 
     def __init__(
@@ -57,16 +57,16 @@ class SnapshotTasks:
         options: NodeOptions,
         limits: Limits,
         node: NodeId,
-        links: Connections,
-        tell: Tell,
-        ring: Callable[[], None],
+        connections: Connections,
+        emit: EmitEvent,
+        wake: Callable[[], None],
         *,
-        blank: Callable[[], Executor | None],
+        new_executor: Callable[[], Executor | None],
     ) -> None:
-        self._connections = links
-        self.held_back: deque[tuple[Voter, SnapshotChunk]] = deque()
-        self._saver = SnapshotSaver(storage, options, node, tell)
-        self._fetcher = SnapshotFetcher(storage, options, node, tell, ring, blank)
+        self._connections = connections
+        self.deferred: deque[tuple[Voter, SnapshotChunk]] = deque()
+        self._saver = SnapshotSaver(storage, options, node, emit)
+        self._fetcher = SnapshotFetcher(storage, options, node, emit, wake, new_executor)
         self._server = SnapshotServer(
             storage,
             options,
@@ -74,7 +74,7 @@ class SnapshotTasks:
             node,
             send=self._send,
             unsent_bytes=self._unsent_bytes,
-            tell=tell,
+            emit=emit,
         )
 
     @property
@@ -94,14 +94,14 @@ class SnapshotTasks:
 
     def serve_peer(self, to: NodeId, name: SnapshotName, offset: int) -> None:
         """Send a chunk to a peer."""
-        self._server.ask(Fetcher(False, to), name, offset)
+        self._server.enqueue(Fetcher(False, to), name, offset)
 
     # --- requests and events from the network -----------------------------------------------------
 
     def serve_client(self, to: ClientId, name: SnapshotName, offset: int) -> None:
         """Send a chunk to a client. An offset at the end means that its download is complete."""
         if offset < name.size:
-            self._server.ask(Fetcher(True, to), name, offset)
+            self._server.enqueue(Fetcher(True, to), name, offset)
 
     def forget_peer(self, peer: NodeId) -> None:
         """Drop the download state of a peer that has disconnected."""
@@ -111,19 +111,19 @@ class SnapshotTasks:
         """Drop the download state of a client that has disconnected."""
         self._server.forget(Fetcher(True, client))
 
-    def hold_back(self, peer: Voter, chunk: SnapshotChunk) -> bool:
+    def defer_chunk(self, peer: Voter, chunk: SnapshotChunk) -> bool:
         """Hold back an incoming chunk if disk writes are lagging. Return True if they are."""
         if not self._fetcher.congested:
             return False
         # Chunks are requested one at a time, so only a misbehaving peer reaches the limit.
-        if len(self.held_back) < HELD_BACK_MAX:
-            self.held_back.append((peer, chunk))
+        if len(self.deferred) < DEFERRED_MAX:
+            self.deferred.append((peer, chunk))
         return True
 
-    def take_held_back(self) -> Iterator[tuple[Voter, SnapshotChunk]]:
+    def take_deferred(self) -> Iterator[tuple[Voter, SnapshotChunk]]:
         """Yield the held-back chunks for as long as the disk keeps up."""
-        while self.held_back and not self._fetcher.congested:
-            yield self.held_back.popleft()
+        while self.deferred and not self._fetcher.congested:
+            yield self.deferred.popleft()
 
     # --- status -----------------------------------------------------------------------------------
 
@@ -138,9 +138,9 @@ class SnapshotTasks:
         return self._fetcher.progress
 
     @property
-    def trouble(self) -> str:
+    def last_error(self) -> str:
         """Why the last save or download failed, or empty if both succeeded."""
-        return self._saver.trouble or self._fetcher.trouble
+        return self._saver.last_error or self._fetcher.last_error
 
     @property
     def served_bytes(self) -> int:

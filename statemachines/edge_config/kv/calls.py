@@ -10,7 +10,7 @@ from typing import Any
 from paxos.core.state_machine import CommandFailed
 from statemachines.common.fields import Fields
 from statemachines.common.quota import QUOTA_EXCEEDED
-from statemachines.common.requests import AnswerInvalid, answer_fields, request
+from statemachines.common.requests import AnswerInvalid, request, response_fields
 from statemachines.edge_config import format as form
 from statemachines.edge_config.format import DEFAULT_LIMITS, FORMAT, FORMAT_ANY_KEY
 from statemachines.edge_config.kv import requests, types
@@ -96,10 +96,10 @@ def to_op(operation: Operation) -> Op:
     if isinstance(operation, DeleteRange):
         key, end = key_to_text(operation.key), key_to_text(operation.end)
         return DeleteOp(requests.DELETE, key, end, operation.prev_kv)
-    most = DEFAULT_LIMITS.operations_max
-    if max(map(len, (operation.compare, operation.success, operation.failure))) > most:
+    limit = DEFAULT_LIMITS.operations_max
+    if max(map(len, (operation.compare, operation.success, operation.failure))) > limit:
         # A replica cannot even decode a much longer list.
-        raise types.TooManyOperations(f"too many operations: the limit is {most}")
+        raise types.TooManyOperations(f"too many operations: the limit is {limit}")
     return TxnOp(
         requests.TXN,
         tuple(map(_condition, operation.compare)),
@@ -141,7 +141,7 @@ def _condition(compare: Compare) -> Condition:
 
 def decode(data: bytes, count: int) -> Fields:
     """Return the ``count`` fields of a response."""
-    return answer_fields(data, count, FORMAT, "the configuration store")
+    return response_fields(data, count, FORMAT, "the configuration store")
 
 
 def decode_result(data: bytes) -> Result:
@@ -167,10 +167,12 @@ def decode_changes(data: bytes) -> tuple[types.Changes, int]:
     """Decode one page of events, and its ``skip``. Unless that is 0, the last revision is cut."""
     revision, through, rows, skip = decode(data, 4)
     events = tuple(
-        Event(kv := key_value(row), None if before is None else key_value(before), not kv.version)
+        Event(
+            kv := key_value(row), None if previous is None else key_value(previous), not kv.version
+        )
         if row[1] is not None
         else types.LargeEvent(KeyValue(text_to_key(row[0]), b"", *row[2:]), None, not row[4])
-        for row, before in rows
+        for row, previous in rows
     )
     return types.Changes(through, events, max(revision, 1)), skip
 
@@ -192,8 +194,8 @@ def decode_failure(failure: CommandFailed) -> CommandFailed:
             "this cluster does not support the etcd API yet: upgrade all nodes and edges to release"
             " 0.6.0 or later, then run `paxos upgrade`"
         )
-    for beginning, error in _ERRORS:
-        if text.startswith(beginning):
+    for prefix, error in _ERRORS:
+        if text.startswith(prefix):
             return error(text)
     if type(failure) is CommandFailed and "not in the scope of this edge" in text:
         return types.OutOfScope(text)

@@ -35,19 +35,19 @@ def changes(
     """
     store, (start, stop) = reader.store, span
     if first <= store.oldest:
-        raise form.compacted(first - 1, store.oldest, store.begins)
+        raise form.compacted_error(first - 1, store.oldest, store.restore_revision)
     events: list[EventRows] = []
     size = steps = 0
     for revision in range(first, store.revision + 1):
         if steps >= limits.scan_max:
             return ChangesPage(store.revision, revision - 1, events, 0)
-        logged, earlier = store.log[revision], len(events)
-        steps += len(logged) or 1
-        found = [c for c in logged if start <= c[0][KEY] and (stop is None or c[0][KEY] < stop)]
-        for sent, change in enumerate(found[skip:], skip):
+        entries, earlier_count = store.log[revision], len(events)
+        steps += len(entries) or 1
+        matches = [c for c in entries if start <= c[0][KEY] and (stop is None or c[0][KEY] < stop)]
+        for sent, change in enumerate(matches[skip:], skip):
             if size >= limits.answer_bytes_max:
-                if earlier:
-                    return ChangesPage(store.revision, revision - 1, events[:earlier], 0)
+                if earlier_count:
+                    return ChangesPage(store.revision, revision - 1, events[:earlier_count], 0)
                 return ChangesPage(store.revision, revision - 1, events, sent)
             event = _event(reader, change)
             if is_brief and any(row and len(row[1]) > BRIEF_BYTES_MAX for row in event):
@@ -64,7 +64,7 @@ def changes(
 def _event(reader: Reader, change: Change) -> EventRows:
     version, before = change
     if before is not None and before[REVISION] == version[REVISION]:
-        before = reader.store.before(version)  # the previous value is that of the last revision
+        before = reader.store.previous(version)  # the previous value is that of the last revision
     previous = None if before is None or before[VALUE] is None else reader.row(before)
     return reader.row(version), previous
 
@@ -81,8 +81,8 @@ def watched_pattern(span: Span) -> tuple[str, bool]:
 
 def common_prefix(start: str, stop: str) -> str:
     """Return a prefix of every key in ``[start, stop)``. For the span of a prefix, that prefix."""
-    differing = (at for at, (a, b) in enumerate(zip(start, stop, strict=False)) if a != b)
-    length = next(differing, min(len(start), len(stop)))
+    mismatches = (index for index, (a, b) in enumerate(zip(start, stop, strict=False)) if a != b)
+    length = next(mismatches, min(len(start), len(stop)))
     if length < len(start) and len(stop) == length + 1 and ord(stop[-1]) == ord(start[length]) + 1:
         length += 1
     return start[:length]

@@ -9,7 +9,7 @@ from paxos.core.urgency import Urgent
 from paxos.errors import RequestForbidden
 from statemachines.common.client import Level, MachineClient
 from statemachines.common.fields import Fields
-from statemachines.common.requests import Calls
+from statemachines.common.requests import MachineCaller
 from statemachines.edge_config.kv import calls, ranges, requests
 from statemachines.edge_config.kv.keys import text_to_key
 from statemachines.edge_config.kv.ranges import Row
@@ -50,20 +50,20 @@ class KvClient:
     def __init__(
         self, client: MachineClient, machine: str = "config", max_age: float | None = None
     ) -> None:
-        self._calls = Calls(client, machine, calls.decode_failure)
+        self._calls = MachineCaller(client, machine, calls.decode_failure)
         self._max_age = max_age
 
     # --- keys -------------------------------------------------------------------------------------
 
     async def range(self, read: Range, serializable: bool = False) -> RangeResult:
         """Read keys at one revision. A serializable read needs no quorum, and may be stale."""
-        asked = calls.to_range_op(read)
+        range_op = calls.to_range_op(read)
         for _ in range(RESTARTS_MAX if read.revision <= 0 else 0):
             try:
-                return await self._pages(asked, serializable)
+                return await self._read_pages(range_op, serializable)
             except KeyCompacted:
                 continue
-        return await self._pages(asked, serializable)
+        return await self._read_pages(range_op, serializable)
 
     async def put(self, put: Put) -> PutResult:
         """Write a key."""
@@ -145,8 +145,10 @@ class KvClient:
         self, lease: int, keys: bool = False
     ) -> tuple[int, int, int, tuple[bytes, ...]]:
         """Return the revision, the seconds left (-1 if ended), the TTL, and optionally the keys."""
-        revision, left, granted, texts = await self._execute(4, requests.TIME_TO_LIVE, lease, keys)
-        return revision, left, granted, tuple(map(text_to_key, texts))
+        revision, remaining, granted, texts = await self._execute(
+            4, requests.TIME_TO_LIVE, lease, keys
+        )
+        return revision, remaining, granted, tuple(map(text_to_key, texts))
 
     async def leases(self) -> tuple[int, tuple[int, ...]]:
         """Return the revision and all lease IDs; only the caller's unless it may read all keys."""
@@ -173,12 +175,12 @@ class KvClient:
         """Run a query whose response starts with the revision. Return the slot and the fields."""
         slot, data = await self._query(query, serializable)
         fields = calls.decode(data, count)
-        if not fields[0] and not serializable and await self._begin():
+        if not fields[0] and not serializable and await self._initialize_store():
             slot, data = await self._query(query)
             fields = calls.decode(data, count)
         return slot, fields
 
-    async def _begin(self) -> bool:
+    async def _initialize_store(self) -> bool:
         """Move an empty store to revision 1, and return whether a read must be repeated.
 
         An empty store is reported as revision 1. If a native write then took that revision, a
@@ -190,12 +192,12 @@ class KvClient:
             return False
         return True
 
-    async def _pages(self, read: RangeOp, serializable: bool) -> RangeResult:
+    async def _read_pages(self, read: RangeOp, serializable: bool) -> RangeResult:
         """Read and merge all pages of a range, at the revision of the first."""
         # Merging pages by value needs the values.
         by_value = read.sort_target == SortTarget.VALUE
-        asked = read._replace(keys_only=False) if by_value else read
-        query = calls.encode(requests.PAGE, asked, not read.count_only)
+        range_op = read._replace(keys_only=False) if by_value else read
+        query = calls.encode(requests.PAGE, range_op, not read.count_only)
         _, (revision, first, count, matches, start) = await self._read(5, query, serializable)
         rows: list[Row] = list(first)
         while start is not None:
@@ -203,15 +205,19 @@ class KvClient:
             if limit > 0 and ranges.is_in_key_order(read):
                 limit -= len(rows)
             elif limit > 0:
-                rows = ranges.merged(asked, rows)
+                rows = ranges.merge_rows(range_op, rows)
             with_rows = not read.count_only and (limit > 0 or read.limit <= 0)
-            at = read.revision if read.revision > 0 else revision
+            read_revision = read.revision if read.revision > 0 else revision
             query = calls.encode(
-                requests.PAGE, asked._replace(key=start, limit=limit, revision=at), with_rows
+                requests.PAGE,
+                range_op._replace(key=start, limit=limit, revision=read_revision),
+                with_rows,
             )
             # A past revision is the same on every node, so later pages need no read barrier.
-            _, (_, more, counted, matched, start) = await self._read(5, query, serializable=True)
-            rows += more
-            count, matches = count + counted, matches + matched
-        kvs = tuple(map(calls.key_value, ranges.merged(read, rows)))
+            _, (_, page_rows, page_count, page_matches, start) = await self._read(
+                5, query, serializable=True
+            )
+            rows += page_rows
+            count, matches = count + page_count, matches + page_matches
+        kvs = tuple(map(calls.key_value, ranges.merge_rows(read, rows)))
         return RangeResult(max(revision, 1), kvs, not read.count_only and len(kvs) < matches, count)

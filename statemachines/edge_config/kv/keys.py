@@ -20,8 +20,8 @@ from typing import Final
 
 from statemachines.edge_config.format import is_path as is_path
 
-_GREATEST: Final = "\U0010ffff"
-_MARK: Final = _GREATEST * 2
+_MAX_CHAR: Final = "\U0010ffff"
+_ESCAPE_MARKER: Final = _MAX_CHAR * 2
 _SURROGATES: Final = range(0xD800, 0xE000)
 _CHARACTERS: Final = range(0x110000 - len(_SURROGATES))
 
@@ -32,19 +32,19 @@ def key_to_text(key: bytes) -> str:
         valid, invalid = key.decode(), b""
     except UnicodeDecodeError as error:
         valid, invalid = key[: error.start].decode(), key[error.start :]
-    if _MARK in valid:
-        head = valid[: valid.index(_MARK)]
+    if _ESCAPE_MARKER in valid:
+        head = valid[: valid.index(_ESCAPE_MARKER)]
     elif invalid:
-        head = (valid + _character_below(invalid)).rstrip(_GREATEST)
+        head = (valid + _character_below(invalid)).rstrip(_MAX_CHAR)
     else:
         return valid
-    return head + _MARK + key[len(head[:-1].encode()) :].decode("latin-1")
+    return head + _ESCAPE_MARKER + key[len(head[:-1].encode()) :].decode("latin-1")
 
 
 def text_to_key(text: str) -> bytes:
     """Return the binary key for a key of the store; the inverse of ``key_to_text``."""
-    if _MARK in text:
-        head, _, tail = text.partition(_MARK)
+    if _ESCAPE_MARKER in text:
+        head, _, tail = text.partition(_ESCAPE_MARKER)
         key = head[:-1].encode() + tail.encode("latin-1", "replace")
         if key_to_text(key) == text:
             return key

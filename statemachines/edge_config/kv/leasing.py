@@ -24,40 +24,40 @@ _SECOND = 1_000_000
 
 def grant(fields: Fields, leases: Leases, at: Stamp, limits: EdgeConfigLimits) -> Fields:
     """Create an outage-proof lease."""
-    seconds, chosen = arguments(fields, int, int)
-    if chosen >= 2**63:
+    seconds, requested_id = arguments(fields, int, int)
+    if requested_id >= 2**63:
         fail_malformed("the lease is not a signed 64-bit number")
     seconds = max(seconds, SECONDS_MIN)
     leases.check_grant(seconds * _SECOND, limits)
-    if chosen in leases:
-        raise CommandFailed(f"{LEASE_EXISTS}: ID {chosen} is in use")
-    return leases.grant_outage_proof(seconds * _SECOND, at.time, at.caller, chosen), seconds
+    if requested_id in leases:
+        raise CommandFailed(f"{LEASE_EXISTS}: ID {requested_id} is in use")
+    return leases.grant_outage_proof(seconds * _SECOND, at.time, at.caller, requested_id), seconds
 
 
 def keep_alive(fields: Fields, leases: Leases, at: Stamp, _limits: EdgeConfigLimits) -> Fields:
     """Restart the TTL of a lease. A lease that has ended is not an error."""
-    (number,) = arguments(fields, int)
-    if (lease := leases.get(number)) is None:
+    (lease_id,) = arguments(fields, int)
+    if (lease := leases.get(lease_id)) is None:
         return (0,)
-    leases.renew(number, at.time)
-    return (_seconds(lease.length),)
+    leases.renew(lease_id, at.time)
+    return (_seconds(lease.ttl),)
 
 
 def time_to_live(fields: Fields, leases: Leases, at: Stamp, limits: EdgeConfigLimits) -> Fields:
     """Return the remaining and the granted TTL of a lease, and optionally its keys."""
-    number, with_keys = arguments(fields, int, bool)
-    if (lease := leases.get(number)) is None:
+    lease_id, with_keys = arguments(fields, int, bool)
+    if (lease := leases.get(lease_id)) is None:
         return -1, 0, ()
-    keys = leases.keys(number) if with_keys else []
+    keys = leases.keys(lease_id) if with_keys else []
     if sum(map(text_bytes, keys)) > limits.result_bytes_max:
         raise result_too_large(limits)
-    return max(0, lease.ends - at.time) // _SECOND, _seconds(lease.length), keys
+    return max(0, lease.expires_at - at.time) // _SECOND, _seconds(lease.ttl), keys
 
 
-def listing(fields: Fields, leases: Leases, at: Stamp, _limits: EdgeConfigLimits) -> Fields:
+def list_leases(fields: Fields, leases: Leases, at: Stamp, _limits: EdgeConfigLimits) -> Fields:
     """Return the IDs of all leases, or of those that the caller owns."""
-    (only_own,) = arguments(fields, bool)
-    return ([each for each in leases if not only_own or leases.owner(each) == at.caller],)
+    (owned_only,) = arguments(fields, bool)
+    return ([each for each in leases if not owned_only or leases.owner(each) == at.caller],)
 
 
 def _seconds(length: int) -> int:

@@ -8,64 +8,76 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from paxos.core.state_machine import Need, Ownership, SharedUse, StoredNeed
+from paxos.core.state_machine import Ownership, RequiredPermission, SharedUse, StoredNeed
 from statemachines.common.fields import Fields
 from statemachines.edge_config.format import EdgeConfigLimits
 from statemachines.edge_config.kv import requests
 from statemachines.edge_config.kv.changes import watched_pattern
 from statemachines.edge_config.kv.requests import DeleteOp, Op, PutOp, Span, arguments, span_of
-from statemachines.edge_config.lease_permissions import attachment_needs, holder_needs
+from statemachines.edge_config.lease_permissions import attachment_permission, holder_permissions
 from statemachines.edge_config.leases import Leases
 
 
-def command_needs(
+def command_permissions(
     fields: Fields, leases: Leases, limits: EdgeConfigLimits
-) -> Iterator[Need | Ownership]:
+) -> Iterator[RequiredPermission | Ownership]:
     """Yield the permissions that one of the ``COMMANDS`` requires."""
     kind = fields[1]
     if kind == requests.WRITE:
         operation = requests.parse_operation(arguments(fields, tuple)[0], limits)
-        yield from _operation_needs(operation, leases)
+        yield from _operation_permissions(operation, leases)
     elif kind == requests.COMPACT:
-        yield Need("administer")
+        yield RequiredPermission("administer")
     elif kind == requests.LEASES:
-        yield Need("lease", None) if arguments(fields, bool)[0] else Need("read")
+        yield (
+            RequiredPermission("lease", None)
+            if arguments(fields, bool)[0]
+            else RequiredPermission("read")
+        )
     else:
-        yield Need("lease", None)
+        yield RequiredPermission("lease", None)
         if kind == requests.TIME_TO_LIVE:
-            yield from _time_to_live_needs(leases, *arguments(fields, int, bool))
+            yield from _time_to_live_permissions(leases, *arguments(fields, int, bool))
         elif kind != requests.GRANT:
-            right = "lease" if kind == requests.KEEP_ALIVE else "write"
-            yield from holder_needs(leases, arguments(fields, int)[0], right)
+            permission = "lease" if kind == requests.KEEP_ALIVE else "write"
+            yield from holder_permissions(leases, arguments(fields, int)[0], permission)
 
 
-def query_needs(fields: Fields, limits: EdgeConfigLimits) -> Iterator[Need]:
+def query_permissions(fields: Fields, limits: EdgeConfigLimits) -> Iterator[RequiredPermission]:
     """Yield the permissions that one of the ``QUERIES`` requires."""
     if fields[1] == requests.STATUS:
-        yield Need("read", None)
-    yield from (Need("read", _path(span)) for span in requests.spans(fields, limits))
+        yield RequiredPermission("read", None)
+    yield from (RequiredPermission("read", _path(span)) for span in requests.spans(fields, limits))
 
 
-def _operation_needs(operation: Op, leases: Leases) -> Iterator[Need | Ownership]:
+def _operation_permissions(
+    operation: Op, leases: Leases
+) -> Iterator[RequiredPermission | Ownership]:
     attached: dict[int, list[str]] = {}
     for part in requests.parts(operation):
         path = part.key if isinstance(part, PutOp) else _path(span_of(part.key, part.end))
         if isinstance(part, PutOp | DeleteOp):
-            yield Need("write", path)
+            yield RequiredPermission("write", path)
         if not isinstance(part, PutOp | DeleteOp) or part.prev_kv:
-            yield Need("read", path)
+            yield RequiredPermission("read", path)
         if isinstance(part, PutOp) and part.lease:
-            yield Need("lease", path)
+            yield RequiredPermission("lease", path)
             attached.setdefault(part.lease, []).append(path)
     for lease, keys in attached.items():
-        yield attachment_needs(leases, lease, keys)
+        yield attachment_permission(leases, lease, keys)
 
 
-def _time_to_live_needs(leases: Leases, lease: int, with_keys: bool) -> Iterator[Need | Ownership]:
+def _time_to_live_permissions(
+    leases: Leases, lease: int, with_keys: bool
+) -> Iterator[RequiredPermission | Ownership]:
     """Admit the owner, and any client that may read the lease's keys and so sees the lease."""
     keys = leases.keys(lease)
     kind = SharedUse if keys else Ownership
-    yield kind(leases.owner(lease), f"lease {lease}", tuple(Need("read", key) for key in keys))
+    yield kind(
+        leases.owner(lease),
+        f"lease {lease}",
+        tuple(RequiredPermission("read", key) for key in keys),
+    )
     if with_keys:
         yield from (StoredNeed("read", key) for key in keys)
 

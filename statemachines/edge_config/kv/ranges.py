@@ -21,7 +21,7 @@ from statemachines.edge_config.mvcc import (
     VERSION,
     MvccStore,
     Version,
-    decoded,
+    decode_version,
     recorded_lease,
 )
 from statemachines.edge_config.paging import ITEM_BYTES
@@ -36,8 +36,8 @@ _REWIND_STEPS = 2  # finding the previous version of a key
 _CHUNK_KEYS = 512
 
 # The index of each ``SortTarget``.
-_ROW_SORTED_BY = (0, 4, 2, 3, 1)
-_VERSION_SORTED_BY = (KEY, VERSION, CREATED, REVISION, VALUE)
+_ROW_SORT_FIELDS = (0, 4, 2, 3, 1)
+_VERSION_SORT_FIELDS = (KEY, VERSION, CREATED, REVISION, VALUE)
 
 _Item = TypeVar("_Item", Row, Version)
 
@@ -58,42 +58,42 @@ class Reader:
     def check_revision(self, revision: int) -> None:
         """Validate a revision to read at. 0 or less is the current revision."""
         if revision > max(self.store.revision, 1):
-            raise form.future_revision(revision, self.store.revision)
+            raise form.future_revision_error(revision, self.store.revision)
         if 0 < revision < (oldest := oldest_readable(self.store)):
-            raise form.compacted(revision, oldest, self.store.begins)
+            raise form.compacted_error(revision, oldest, self.store.restore_revision)
 
     def scan(
         self, span: Span, revision: int = 0, chunk: int = _CHUNK_KEYS
     ) -> Iterator[tuple[list[Version], str | None]]:
         """Yield the versions that exist in a span, in chunks, each with the key that follows it."""
         store, (start, stop) = self.store, span
-        following: str | None = start
-        while following is not None:
+        next_key: str | None = start
+        while next_key is not None:
             if stop == start + "\0":
                 keys = [start] if start in store.latest else []
             else:
-                keys = store.keys_between(following, stop, chunk + 1)
-            following = keys.pop() if len(keys) > chunk else None
+                keys = store.keys_between(next_key, stop, chunk + 1)
+            next_key = keys.pop() if len(keys) > chunk else None
             self.steps += len(keys)
-            versions: Iterable[Version] = map(decoded, map(store.latest.__getitem__, keys))
+            versions: Iterable[Version] = map(decode_version, map(store.latest.__getitem__, keys))
             if 0 < revision < store.revision:
-                versions = self._rewound(versions, revision)
-            yield [each for each in versions if each[VALUE] is not None], following
+                versions = self._rewind(versions, revision)
+            yield [each for each in versions if each[VALUE] is not None], next_key
 
-    def _rewound(self, versions: Iterable[Version], revision: int) -> Iterator[Version]:
+    def _rewind(self, versions: Iterable[Version], revision: int) -> Iterator[Version]:
         version: Version | None
         for version in versions:
             while version is not None and version[REVISION] > revision:
                 self.steps += _REWIND_STEPS
-                version = self.store.before(version)
+                version = self.store.previous(version)
             if version is not None:
                 yield version
 
     def lease(self, version: Version) -> int:
         """Return the lease of a version, or 0."""
         key, lease = version[KEY], recorded_lease(version)
-        if not lease and key in self.leases.lease_of and self.store.newest(key) == version:
-            return self.leases.lease_of[key]  # written before the store began to record leases
+        if not lease and key in self.leases.lease_by_key and self.store.newest(key) == version:
+            return self.leases.lease_by_key[key]  # written before the store began to record leases
         return lease
 
     def row(self, version: Version) -> Row:
@@ -103,7 +103,7 @@ class Reader:
 
     def rows(self, read: RangeOp, versions: list[Version]) -> list[Row]:
         """Sort and limit versions as a range asks, and return their rows."""
-        rows = map(self.row, _ordered(read, versions, _VERSION_SORTED_BY))
+        rows = map(self.row, _sort_and_limit(read, versions, _VERSION_SORT_FIELDS))
         return _without_values(rows) if read.keys_only else list(rows)
 
 
@@ -122,14 +122,14 @@ def text_bytes(text: str) -> int:
     return len(text) if text.isascii() else len(text.encode())
 
 
-def filtered(read: RangeOp, versions: list[Version]) -> list[Version]:
+def filter_versions(read: RangeOp, versions: list[Version]) -> list[Version]:
     """Return the versions that pass the filters of a range."""
-    for field, least, most in (
+    for field, minimum, maximum in (
         (REVISION, read.min_mod_revision, read.max_mod_revision or form.COUNT_MAX),
         (CREATED, read.min_create_revision, read.max_create_revision or form.COUNT_MAX),
     ):
-        if least or most != form.COUNT_MAX:
-            versions = [each for each in versions if least <= cast(int, each[field]) <= most]
+        if minimum or maximum != form.COUNT_MAX:
+            versions = [each for each in versions if minimum <= cast(int, each[field]) <= maximum]
     return versions
 
 
@@ -138,15 +138,15 @@ def is_in_key_order(read: RangeOp) -> bool:
     return read.sort_target == SortTarget.KEY and read.sort_order != SortOrder.DESCEND
 
 
-def merged(read: RangeOp, rows: list[Row]) -> list[Row]:
+def merge_rows(read: RangeOp, rows: list[Row]) -> list[Row]:
     """Sort and limit the rows of consecutive pages, and drop their values if the range asks to."""
-    rows = _ordered(read, rows, _ROW_SORTED_BY)
+    rows = _sort_and_limit(read, rows, _ROW_SORT_FIELDS)
     return _without_values(rows) if read.keys_only else rows
 
 
-def _ordered(read: RangeOp, items: list[_Item], sorted_by: Sequence[int]) -> list[_Item]:
+def _sort_and_limit(read: RangeOp, items: list[_Item], sort_fields: Sequence[int]) -> list[_Item]:
     if not is_in_key_order(read):
-        field = itemgetter(sorted_by[read.sort_target])
+        field = itemgetter(sort_fields[read.sort_target])
         items = sorted(items, key=field, reverse=read.sort_order == SortOrder.DESCEND)
     return items[: read.limit] if read.limit > 0 else items
 
@@ -182,32 +182,32 @@ def page(reader: Reader, read: RangeOp, with_rows: bool, limits: EdgeConfigLimit
 def _page(
     reader: Reader, read: RangeOp, with_rows: bool, steps_max: int, bytes_max: int | None
 ) -> tuple[list[Row], int, int, str | None]:
-    kept: list[Version] = []
-    kept_max = read.limit if read.limit > 0 and is_in_key_order(read) else form.COUNT_MAX
+    results: list[Version] = []
+    results_max = read.limit if read.limit > 0 and is_in_key_order(read) else form.COUNT_MAX
     count = matches = size = reader.steps = 0
     span = span_of(read.key, read.end)
-    for versions, following in reader.scan(span, read.revision, min(_CHUNK_KEYS, steps_max)):
-        found = filtered(read, versions)
-        wanted = found[: kept_max - len(kept)] if with_rows else []
-        for taken, version in enumerate(() if bytes_max is None else wanted):
+    for versions, next_key in reader.scan(span, read.revision, min(_CHUNK_KEYS, steps_max)):
+        matching = filter_versions(read, versions)
+        selected = matching[: results_max - len(results)] if with_rows else []
+        for index, version in enumerate(() if bytes_max is None else selected):
             key = version[KEY]
             if bytes_max is not None and size >= bytes_max:
                 count += bisect_left(versions, key, key=itemgetter(KEY))
-                return reader.rows(read, kept + wanted[:taken]), count, matches + taken, key
+                return reader.rows(read, results + selected[:index]), count, matches + index, key
             size += ITEM_BYTES + text_bytes(key)
             size += 0 if read.keys_only else len(version[VALUE] or b"")
-        kept += wanted
-        count, matches = count + len(versions), matches + len(found)
-        reader.steps += sorting_steps(read, wanted)
+        results += selected
+        count, matches = count + len(versions), matches + len(matching)
+        reader.steps += sorting_steps(read, selected)
         if reader.steps >= steps_max:
-            return reader.rows(read, kept), count, matches, following
-    return reader.rows(read, kept), count, matches, None
+            return reader.rows(read, results), count, matches, next_key
+    return reader.rows(read, results), count, matches, None
 
 
 def check_compaction(store: MvccStore, revision: int) -> None:
     """Validate a compaction, which must advance beyond the previous one."""
     oldest = max(store.oldest, 0 if store.floor is None else store.floor + 1)
     if revision < oldest:
-        raise form.compacted(max(revision, 0), oldest_readable(store), store.begins)
+        raise form.compacted_error(max(revision, 0), oldest_readable(store), store.restore_revision)
     if revision > max(store.revision, 1):
-        raise form.future_revision(revision, store.revision)
+        raise form.future_revision_error(revision, store.revision)

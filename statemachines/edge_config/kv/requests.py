@@ -165,7 +165,7 @@ def parse_operation(fields: Fields, limits: EdgeConfigLimits) -> Op:
     """Validate an operation with both branches of every transaction, regardless of the state."""
     operation = _Parser(limits).operation(fields, limits.operations_max)
     if isinstance(operation, TxnOp):
-        _changed_by(operation)
+        _write_set(operation)
     return operation
 
 
@@ -179,8 +179,8 @@ def parse_read(fields: Fields, limits: EdgeConfigLimits) -> Op:
 
 def parse_page(fields: Fields, limits: EdgeConfigLimits) -> tuple[RangeOp, bool]:
     """Validate a PAGE query, and return its range and whether it asks for rows."""
-    asked, with_rows = arguments(fields, tuple, bool)
-    operation = parse_operation(asked, limits)
+    request, with_rows = arguments(fields, tuple, bool)
+    operation = parse_operation(request, limits)
     if not isinstance(operation, RangeOp):
         fail_malformed("unknown operation")
     return operation, with_rows
@@ -201,8 +201,8 @@ def spans(fields: Fields, limits: EdgeConfigLimits) -> Iterator[Span]:
     if fields[1] in WATCHES:
         yield parse_changes(fields, limits)[0]
     elif fields[1] != STATUS:
-        asked = parse_read(fields, limits) if fields[1] == READ else parse_page(fields, limits)[0]
-        yield from (span_of(p.key, p.end) for p in parts(asked) if not isinstance(p, PutOp))
+        request = parse_read(fields, limits) if fields[1] == READ else parse_page(fields, limits)[0]
+        yield from (span_of(p.key, p.end) for p in parts(request) if not isinstance(p, PutOp))
 
 
 def parts(operation: Op) -> Iterator[Condition | RangeOp | PutOp | DeleteOp]:
@@ -260,8 +260,8 @@ class _Parser:
     def _transaction(self, fields: Fields, operations_max: int) -> TxnOp:
         _, compare, success, failure = fields
         # As in etcd, a nested transaction may have only what its parent left of the limit.
-        left = operations_max - max(map(len, fields[1:]))
-        if left < 0:
+        remaining = operations_max - max(map(len, fields[1:]))
+        if remaining < 0:
             raise CommandFailed(f"too many operations: the limit is {self._limits.operations_max}")
         self._parts += sum(map(len, fields[1:]))
         if self._parts > NESTED_MAX:
@@ -269,8 +269,8 @@ class _Parser:
         return TxnOp(
             TXN,
             [self._condition(each) for each in compare],
-            [self.operation(each, left) for each in success],
-            [self.operation(each, left) for each in failure],
+            [self.operation(each, remaining) for each in success],
+            [self.operation(each, remaining) for each in failure],
         )
 
     def _condition(self, fields: Any) -> Condition:
@@ -309,41 +309,41 @@ def request_too_large(limits: EdgeConfigLimits) -> CommandFailed:
     return CommandFailed(f"{REQUEST_TOO_LARGE}: the limit is {limits.request_bytes_max} bytes")
 
 
-def _changed_by(operation: Op) -> tuple[set[str], list[Span]]:
+def _write_set(operation: Op) -> tuple[set[str], list[Span]]:
     """Return the keys that an operation could put and the spans that it could delete.
 
     Raises:
         CommandFailed: A branch puts a key twice, or puts a key that it deletes.
     """
     if isinstance(operation, TxnOp):
-        puts, deletions = _changed_in(operation.success)
-        other_puts, other_deletions = _changed_in(operation.failure)
+        puts, deletions = _branch_write_set(operation.success)
+        other_puts, other_deletions = _branch_write_set(operation.failure)
         return puts | other_puts, deletions + other_deletions
     if isinstance(operation, DeleteOp):
         return set(), [span_of(operation.key, operation.end)]
     return {operation.key} if isinstance(operation, PutOp) else set(), []
 
 
-def _changed_in(branch: Sequence[Op]) -> tuple[set[str], list[Span]]:
+def _branch_write_set(branch: Sequence[Op]) -> tuple[set[str], list[Span]]:
     # Like etcd, this lets a nested transaction delete a key that an earlier nested one puts. Every
     # other deletion is checked against all puts: the branch's own puts go first, then its nested
     # transactions from last to first, then its own deletions.
     order = {DELETE: 0, TXN: 1, PUT: 2, RANGE: 2}
     puts: set[str] = set()
-    ordered: list[str] = []
+    sorted_keys: list[str] = []
     deletions: list[Span] = []
     for operation in sorted(branch, key=lambda each: order[each.kind])[::-1]:
-        more_puts, more_deletions = _changed_by(operation)
-        if more_deletions and len(ordered) < len(puts):
-            ordered = sorted(puts)
-        if not puts.isdisjoint(more_puts) or any(_has_key(ordered, s) for s in more_deletions):
+        new_puts, new_deletions = _write_set(operation)
+        if new_deletions and len(sorted_keys) < len(puts):
+            sorted_keys = sorted(puts)
+        if not puts.isdisjoint(new_puts) or any(_has_key(sorted_keys, s) for s in new_deletions):
             raise CommandFailed(DUPLICATE_KEY)
-        puts |= more_puts
-        deletions += more_deletions
+        puts |= new_puts
+        deletions += new_deletions
     return puts, deletions
 
 
-def _has_key(ordered: Sequence[str], span: Span) -> bool:
+def _has_key(sorted_keys: Sequence[str], span: Span) -> bool:
     start, stop = span
-    at = bisect_left(ordered, start)
-    return at < len(ordered) and (stop is None or ordered[at] < stop)
+    index = bisect_left(sorted_keys, start)
+    return index < len(sorted_keys) and (stop is None or sorted_keys[index] < stop)

@@ -44,10 +44,15 @@ from statemachines.edge_config.mvcc import (
     version_bytes,
 )
 
-_COMPARED = (VERSION, CREATED, REVISION, VALUE)  # by ``CompareTarget``, which ends with the lease
+_COMPARE_FIELDS = (
+    VERSION,
+    CREATED,
+    REVISION,
+    VALUE,
+)  # by ``CompareTarget``, which ends with the lease
 _OPERATORS = (operator.eq, operator.gt, operator.lt, operator.ne)  # by ``CompareResult``
 _ROW_STEPS = 2  # building and encoding a row
-_MOVED_PER_STEP = 4096  # list items that an insertion shifts
+_SHIFTS_PER_STEP = 4096  # list items that an insertion shifts
 _key_of = operator.itemgetter(KEY)
 _ABSENT: Row = ("", b"", 0, 0, 0, 0)
 
@@ -75,7 +80,7 @@ class Plan:
     def __init__(self, operation: Op, reader: Reader, limits: EdgeConfigLimits) -> None:
         self._reader = reader
         self._limits = limits
-        self._begins = max(reader.store.revision, 1)
+        self._base_revision = max(reader.store.revision, 1)
         self._changes: list[Version | list[Version]] = []  # a write, or what a deletion removes
         self._written: dict[str, Version] = {}
         self._deleted: list[Span] = []
@@ -83,15 +88,15 @@ class Plan:
         if isinstance(operation, PutOp):
             self._check_lease(operation.lease)  # etcd reports this first, except in a transaction
         selected = self._select(operation)
-        basic = list(_basic_steps(selected))
-        for step in basic:
+        leaf_steps = list(_leaf_steps(selected))
+        for step in leaf_steps:
             if isinstance(step, PutOp):
                 self._check_put(step)
-        for step in basic:
+        for step in leaf_steps:
             if isinstance(step, RangeOp):
                 reader.check_revision(step.revision)
         self.result = self._run(selected)
-        self._check_attached()
+        self._check_lease_key_limit()
 
     def growth(self) -> int:
         """Return the number of bytes that the changes add to the state. It may be negative."""
@@ -109,35 +114,35 @@ class Plan:
         for change in self._changes:
             if isinstance(change, list):
                 store.stage_deletions(map(_key_of, change), time)
-                if leases.lease_of:
-                    for key in filter(leases.lease_of.__contains__, map(_key_of, change)):
-                        leases.untie(key)
+                if leases.lease_by_key:
+                    for key in filter(leases.lease_by_key.__contains__, map(_key_of, change)):
+                        leases.detach(key)
                 continue
             key, lease = change[KEY], recorded_lease(change)
             if lease:
-                leases.tie(key, lease, at.caller)
+                leases.attach(key, lease, at.caller)
             else:
-                leases.untie(key)
-            store.stage_any(key, change[VALUE], change[CONTENT_TYPE], time, lease)
+                leases.detach(key)
+            store.stage_any_key(key, change[VALUE], change[CONTENT_TYPE], time, lease)
 
     # --- conditions and validation ----------------------------------------------------------------
 
     def _select(self, operation: Op) -> _Step:
         if not isinstance(operation, TxnOp):
             return operation
-        succeeded = all(map(self._holds, operation.compare))
+        succeeded = all(map(self._evaluate, operation.compare))
         branch = operation.success if succeeded else operation.failure
         return _Branch(succeeded, [self._select(each) for each in branch])
 
-    def _holds(self, condition: Condition) -> bool:
+    def _evaluate(self, condition: Condition) -> bool:
         versions = self._versions(span_of(condition.key, condition.end))
         compare, target, operand = _OPERATORS[condition.result], condition.target, condition.operand
         if not versions:
             return target != CompareTarget.VALUE and compare(0, operand)
         if target == CompareTarget.VALUE:
-            self._spend(len(versions) * (len(operand) // ranges.STEP_BYTES))
+            self._charge_steps(len(versions) * (len(operand) // ranges.STEP_BYTES))
         is_lease = target == CompareTarget.LEASE
-        field = self._reader.lease if is_lease else operator.itemgetter(_COMPARED[target])
+        field = self._reader.lease if is_lease else operator.itemgetter(_COMPARE_FIELDS[target])
         return all(map(compare, map(field, versions), repeat(operand)))
 
     def _check_put(self, put: PutOp) -> None:
@@ -147,31 +152,31 @@ class Plan:
 
     def _check_lease(self, lease: int) -> None:
         if lease and lease not in self._reader.leases:
-            raise form.lease_ended(lease)
+            raise form.lease_ended_error(lease)
 
-    def _check_attached(self) -> None:
+    def _check_lease_key_limit(self) -> None:
         """Reject the plan if it leaves a lease with too many keys."""
-        leases, bound = self._reader.leases, self._limits.lease_keys_max
+        leases, limit = self._reader.leases, self._limits.lease_keys_max
         for lease, count in Counter(map(recorded_lease, self._written.values())).items():
-            if not lease or leases.count(lease) + count <= bound:
+            if not lease or leases.count(lease) + count <= limit:
                 continue
             kept = [key for key in leases.keys(lease) if key not in self._written]
-            self._spend(leases.count(lease) * (1 + len(self._deleted)))
+            self._charge_steps(leases.count(lease) * (1 + len(self._deleted)))
             for span in self._deleted:
                 kept = [key for key in kept if not requests.contains(span, key)]
-            if len(kept) + count > bound:
-                raise CommandFailed(f"too many keys on one lease: the limit is {bound}")
+            if len(kept) + count > limit:
+                raise CommandFailed(f"too many keys on one lease: the limit is {limit}")
 
-    def _spend(self, steps: int) -> None:
+    def _charge_steps(self, steps: int) -> None:
         self._reader.steps += steps
         if self._reader.steps > self._limits.steps_max:
-            most = self._limits.steps_max
+            limit = self._limits.steps_max
             raise CommandFailed(
-                f"{RESULT_TOO_LARGE}: one request can scan {most} keys or delete {most // 2};"
+                f"{RESULT_TOO_LARGE}: one request can scan {limit} keys or delete {limit // 2};"
                 " use smaller ranges"
             )
 
-    def _returned(self, rows: Sequence[Row]) -> Sequence[Row]:
+    def _charge_rows(self, rows: Sequence[Row]) -> Sequence[Row]:
         self._bytes += sum(map(ranges.row_bytes, rows))
         if self._bytes > self._limits.result_bytes_max:
             raise result_too_large(self._limits)
@@ -181,24 +186,24 @@ class Plan:
 
     @property
     def _revision(self) -> int:
-        return self._begins + bool(self._changes)
+        return self._base_revision + bool(self._changes)
 
     def _versions(self, span: Span, revision: int = 0) -> list[Version]:
         """Return the keys of a span, in order. The current revision includes planned changes."""
         versions: list[Version] = []
         for chunk, _ in self._reader.scan(span, revision):
-            self._spend(0)
+            self._charge_steps(0)
             versions += chunk
         if revision > 0 or not self._changes:
             return versions
         # These loops cost much less than a step per change.
-        self._spend(len(self._written) // 8 + len(self._deleted))
+        self._charge_steps(len(self._written) // 8 + len(self._deleted))
         for deleted in self._deleted:
-            del versions[_within(versions, deleted)]
+            del versions[_span_slice(versions, deleted)]
         for key, version in self._written.items():
             if requests.contains(span, key):
-                versions[_within(versions, span_of(key, ""))] = (version,)
-                self._spend(1 + len(versions) // _MOVED_PER_STEP)
+                versions[_span_slice(versions, span_of(key, ""))] = (version,)
+                self._charge_steps(1 + len(versions) // _SHIFTS_PER_STEP)
         return versions
 
     def _run(self, step: _Step) -> Fields:
@@ -213,40 +218,40 @@ class Plan:
 
     def _range(self, read: RangeOp) -> Fields:
         versions = self._versions(span_of(read.key, read.end), read.revision)
-        matches = [] if read.count_only else ranges.filtered(read, versions)
-        self._spend(ranges.sorting_steps(read, matches))
-        self._spend(_ROW_STEPS * len(matches[: read.limit] if read.limit > 0 else matches))
-        rows = self._returned(self._reader.rows(read, matches))
+        matches = [] if read.count_only else ranges.filter_versions(read, versions)
+        self._charge_steps(ranges.sorting_steps(read, matches))
+        self._charge_steps(_ROW_STEPS * len(matches[: read.limit] if read.limit > 0 else matches))
+        rows = self._charge_rows(self._reader.rows(read, matches))
         return requests.RANGE, self._revision, rows, len(rows) < len(matches), len(versions)
 
     def _put(self, put: PutOp) -> Fields:
         # Validation guarantees that no earlier operation has changed this key.
-        key, revision = put.key, self._begins + 1
-        present = self._reader.store.live(key)
-        before = _ABSENT if present is None else self._reader.row(present)
+        key, revision = put.key, self._base_revision + 1
+        current = self._reader.store.live(key)
+        before = _ABSENT if current is None else self._reader.row(current)
         _, old_value, created, _, count, old_lease = before
-        if put.ignore_value and present is not None:
-            value, content_type = old_value, present[CONTENT_TYPE]
+        if put.ignore_value and current is not None:
+            value, content_type = old_value, current[CONTENT_TYPE]
         else:
             value, content_type = put.value, _content_type(put.value)
         lease = old_lease if put.ignore_lease else put.lease
         fields = key, value, content_type, created or revision, revision, count + 1, 0, lease
         self._written[key] = version = cast(Version, fields)
         self._changes.append(version)
-        previous = self._returned([before])[0] if put.prev_kv and present is not None else None
+        previous = self._charge_rows([before])[0] if put.prev_kv and current is not None else None
         return requests.PUT, revision, previous
 
     def _delete(self, delete: DeleteOp) -> Fields:
         reader, span = self._reader, span_of(delete.key, delete.end)
         versions = self._versions(span)
-        self._spend(len(versions) * (1 + _ROW_STEPS * delete.prev_kv))
-        previous = self._returned(list(map(reader.row, versions))) if delete.prev_kv else ()
+        self._charge_steps(len(versions) * (1 + _ROW_STEPS * delete.prev_kv))
+        previous = self._charge_rows(list(map(reader.row, versions))) if delete.prev_kv else ()
         if versions:
             self._changes.append(versions)
             self._deleted.append(span)
             for key in [key for key in self._written if requests.contains(span, key)]:
                 del self._written[key]
-            self._spend(len(self._written) // 8)
+            self._charge_steps(len(self._written) // 8)
         return requests.DELETE, self._revision, len(versions), previous
 
 
@@ -258,17 +263,17 @@ def result_too_large(limits: EdgeConfigLimits) -> CommandFailed:
     )
 
 
-def _within(versions: Sequence[Version], span: Span) -> slice:
+def _span_slice(versions: Sequence[Version], span: Span) -> slice:
     """Return the positions of a span among versions in key order."""
     start, stop = span
     end = None if stop is None else bisect_left(versions, stop, key=_key_of)
     return slice(bisect_left(versions, start, key=_key_of), end)
 
 
-def _basic_steps(step: _Step) -> Iterator[RangeOp | PutOp | DeleteOp]:
+def _leaf_steps(step: _Step) -> Iterator[RangeOp | PutOp | DeleteOp]:
     if isinstance(step, _Branch):
         for each in step.steps:
-            yield from _basic_steps(each)
+            yield from _leaf_steps(each)
     else:
         yield step
 

@@ -15,7 +15,7 @@ import h11
 import trio
 from structlog.testing import capture_logs
 
-from paxos.exception_groups import plain_errors
+from paxos.exception_groups import unwrap_groups
 from paxos.gateway.wire import messages
 from paxos.gateway.wire.rpc import Code, RpcError
 from paxos.gateway.wire.server import Limits, serve
@@ -41,7 +41,7 @@ def watch(key=b"a") -> bytes:
     return framed(messages.WatchRequest(create_request={"key": key}))
 
 
-class Toys:
+class FakeHandlers:
     """Handlers whose behavior depends on the key of the request."""
 
     def __init__(self):
@@ -273,7 +273,7 @@ class Port:
     def __init__(self, number, sockets, logs):
         self.number = number
         self.logs = logs
-        self.toys = Toys()
+        self.toys = FakeHandlers()
         self.stop = trio.Event()
         self.stopped = trio.Event()
         self._sockets = sockets
@@ -294,7 +294,7 @@ class Port:
 async def port(**limits):
     """Serve the toy handlers. An error that is left in ``logs`` fails the test."""
     listener = await address.bind("", address.Address("127.0.0.1", 0), 128)
-    with plain_errors(), trio.fail_after(60), ExitStack() as sockets, capture_logs() as logs:
+    with unwrap_groups(), trio.fail_after(60), ExitStack() as sockets, capture_logs() as logs:
         served = Port(listener.getsockname()[1], sockets, logs)
 
         async def run():

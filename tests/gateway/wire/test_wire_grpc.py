@@ -162,7 +162,7 @@ async def test_handler_is_canceled_by_a_reset_and_by_a_disconnect():
         await until(lambda: served.toys.canceled == 2)
 
 
-async def test_calls_that_are_open_at_a_goaway_of_the_client_finish():
+async def test_open_calls_finish_after_the_client_sends_goaway():
     async with port() as served:
         client = await served.http2()
         streams = [client.open(PUT, put(b"wait")), client.open(WATCH, watch())]

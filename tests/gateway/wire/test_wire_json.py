@@ -61,7 +61,7 @@ async def test_request_gets_its_status_and_body(post, verb, path, body, status, 
         assert answer[0] == status and content in answer[1]
 
 
-async def test_errors_have_the_bodies_of_etcd(post):
+async def test_error_bodies_match_etcd(post):
     details = {"grpc_code": 5, "http_code": 404, "message": GONE, "http_status": "Not Found"}
     async with port() as served:
         status, body = await post(served, "/v3/kv/put", b'{"key":%s}' % FAIL)
@@ -190,7 +190,7 @@ def test_decode_accepts_every_spelling_that_clients_use():
     ],
     ids=lambda value: value[:40],
 )
-def test_decode_rejects_what_it_would_have_to_guess(text, reason):
+def test_decode_rejects_malformed_or_ambiguous_json(text, reason):
     with pytest.raises(RpcError, match=reason) as raised:
         json_format.decode(messages.TxnRequest, text.encode())
     assert raised.value.code == Code.INVALID_ARGUMENT

@@ -127,7 +127,7 @@ async def test_connection_limit_evicts_the_oldest_connection():
         assert [(await each.call(PUT, put())).status for each in clients[1:]] == [OK, OK]
 
 
-async def test_budget_rejects_calls_until_memory_is_released():
+async def test_memory_budget_rejects_calls_until_memory_is_released():
     async with port(buffered_bytes_max=4 * CALL_BYTES) as served:
         client = await served.http2()
         assert (await client.call(PUT, put(b"a", bytes(4 * CALL_BYTES)))).status == TOO_MANY
@@ -139,7 +139,7 @@ async def test_budget_rejects_calls_until_memory_is_released():
             assert (await client.call(PUT, put(b"a", bytes(CALL_BYTES)))).status == OK
 
 
-async def test_budget_is_not_used_up_by_the_past_messages_of_a_stream():
+async def test_memory_budget_is_released_after_each_stream_message():
     async with port(buffered_bytes_max=4 * CALL_BYTES) as served:
         client = await served.http2()
         stream = client.open(WATCH, end=False)
@@ -151,13 +151,13 @@ async def test_budget_is_not_used_up_by_the_past_messages_of_a_stream():
             assert not answer.is_complete
 
 
-async def test_budget_counts_responses():
+async def test_memory_budget_counts_responses():
     async with port(buffered_bytes_max=150_000) as served:
         answer = await (await served.http2()).call(PUT, put(b"a", bytes(100_000)))
         assert answer.status[0] == Code.UNAVAILABLE and "response dropped" in answer.status[1]
 
 
-async def test_budget_evicts_the_connection_that_holds_it():
+async def test_exhausted_memory_budget_evicts_the_largest_consumer():
     async with port(buffered_bytes_max=200_000) as served:
         hog, other = await served.http2(), await served.http2()
         await hog.upload(hog.open(PUT, end=False), put(b"a", bytes(999_999))[:190_000], end=False)
