@@ -23,7 +23,7 @@ from trio.testing import MockClock
 
 from paxos import codec
 from paxos.client.freshness import Answer
-from paxos.core.client_events import Done
+from paxos.core.client.events import Done
 from paxos.core.messages import ReadAnswer, Status
 from paxos.core.state_machine import Stamp
 from paxos.edge import follower as edge_follower

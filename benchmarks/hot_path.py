@@ -22,12 +22,12 @@ from paxos.client.admin.discovery import node_status
 from paxos.cluster import ALPHA
 from paxos.codec import snapshot as snapshot_format
 from paxos.core.config import FEATURE, Configuration, Configurations
+from paxos.core.consensus.quorum import Quorums
 from paxos.core.effects import SaveSnapshot
 from paxos.core.events import SnapshotSaved
 from paxos.core.ids import ClientId, Instant, NodeId, SessionId, Voter
 from paxos.core.limits import DEFAULT_LIMITS, Limits
 from paxos.core.messages import Accepted, OpenSession, Submit
-from paxos.core.quorum import Quorums
 from paxos.core.replica import Replica
 from paxos.core.snapshot import Snapshot
 from paxos.core.state_machine import StateMachine

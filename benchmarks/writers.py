@@ -16,7 +16,7 @@ import trio
 from benchmarks.peers.children import ClusterFailed
 from paxos import service
 from paxos.client.client import Client
-from paxos.core.client_events import Done, Outcome
+from paxos.core.client.events import Done, Outcome
 
 MACHINE = "config"
 

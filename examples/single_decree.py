@@ -2,17 +2,17 @@
 
 from collections.abc import Iterator
 
-from paxos.core.acceptor import Acceptor
-from paxos.core.ballot import BALLOT_ZERO
 from paxos.core.config import Configuration, Configurations
+from paxos.core.consensus.acceptor import Acceptor
+from paxos.core.consensus.ballot import BALLOT_ZERO
+from paxos.core.consensus.learner import Learner
+from paxos.core.consensus.proposer import Proposer
+from paxos.core.consensus.quorum import Quorums
+from paxos.core.consensus.records import Recovered
 from paxos.core.effects import Persist, Send
 from paxos.core.ids import Instant, Voter
-from paxos.core.learner import Learner
 from paxos.core.limits import DEFAULT_LIMITS, DEFAULT_TIMING
 from paxos.core.messages import Accept, Accepted, Nack, PeerMessage, Prepare, Promise
-from paxos.core.proposer import Proposer
-from paxos.core.quorum import Quorums
-from paxos.core.records import Recovered
 
 VOTERS = [Voter(node, incarnation=1) for node in (1, 2, 3)]
 MAJORITY = Configurations(Configuration(1, Quorums.majority(VOTERS)), alpha=1)

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from paxos.cluster import ClusterFile, ClusterFileInvalid
     from paxos.cluster.machines import MachineInvalid
     from paxos.connect import node_status, open_client
-    from paxos.core.client_events import Done, Failed, Outcome, Refused, Unknown
+    from paxos.core.client.events import Done, Failed, Outcome, Refused, Unknown
     from paxos.core.errors import (
         ConfigurationInvalid,
         InvariantBroken,
@@ -80,8 +80,8 @@ _SOURCE_MODULES = {
     "CommandFailed": "paxos.core.state_machine",
     "ConfigurationInvalid": "paxos.core.errors",
     "ConnectionDenied": "paxos.errors",
-    "Done": "paxos.core.client_events",
-    "Failed": "paxos.core.client_events",
+    "Done": "paxos.core.client.events",
+    "Failed": "paxos.core.client.events",
     "Guarded": "paxos.core.state_machine",
     "InvariantBroken": "paxos.core.errors",
     "LeaseLost": "statemachines.common.errors",
@@ -93,11 +93,11 @@ _SOURCE_MODULES = {
     "Node": "paxos.runtime.node",
     "NodeFailed": "paxos.errors",
     "Numbered": "paxos.core.state_machine",
-    "Outcome": "paxos.core.client_events",
+    "Outcome": "paxos.core.client.events",
     "OutcomeUnknown": "paxos.errors",
     "Ownership": "paxos.core.state_machine",
     "PaxosError": "paxos.core.errors",
-    "Refused": "paxos.core.client_events",
+    "Refused": "paxos.core.client.events",
     "RequestFailed": "paxos.errors",
     "RequestForbidden": "paxos.errors",
     "RequestInvalid": "statemachines.common.requests",
@@ -110,7 +110,7 @@ _SOURCE_MODULES = {
     "StorageError": "paxos.storage.base",
     "Timed": "paxos.core.state_machine",
     "TransportError": "paxos.transport",
-    "Unknown": "paxos.core.client_events",
+    "Unknown": "paxos.core.client.events",
     "Versioned": "paxos.core.state_machine",
     "Watchable": "paxos.core.state_machine",
     "memory_cluster": "paxos.service",

@@ -15,7 +15,14 @@ from types import ModuleType
 
 ALIASES = {
     "paxos.client.outcomes": "paxos.errors",
+    "paxos.core.acceptor": "paxos.core.consensus.acceptor",
+    "paxos.core.ballot": "paxos.core.consensus.ballot",
+    "paxos.core.learner": "paxos.core.consensus.learner",
+    "paxos.core.proposer": "paxos.core.consensus.proposer",
+    "paxos.core.quorum": "paxos.core.consensus.quorum",
+    "paxos.core.records": "paxos.core.consensus.records",
     "paxos.core.rights": "paxos.core.acl",
+    "paxos.core.value": "paxos.core.consensus.value",
     "paxos.doorbell": "paxos.net.poller",
     "paxos.edge.judging": "paxos.edge.conflicts",
     "paxos.fleet.checked_store": "paxos.fleet.validating_store",
@@ -25,6 +32,7 @@ ALIASES = {
     "paxos.runtime.client": "paxos.client._legacy",
     "paxos.security.revoked": "paxos.security.revocation",
     "paxos.storage.past": "paxos.storage.rollback_detection",
+    "paxos.testing.storage_benches": "paxos.testing.storage_fixtures",
     "statemachines.config_store": "statemachines.edge_config.json_client",
     "statemachines.edge_config_client": "statemachines.edge_config.client",
     "statemachines.edge_config_format": "statemachines.edge_config.format",

@@ -34,7 +34,7 @@ from transports.tls_only import is_encrypted, tls_only
 
 if TYPE_CHECKING:
     from paxos.client.bridge.thread import ClientFactory
-    from paxos.core.client import ClientOptions
+    from paxos.core.client.protocol import ClientOptions
 
 
 TIMEOUT_S = 10.0

@@ -7,12 +7,12 @@ from random import Random
 import paxos
 from paxos import codec
 from paxos.core.config import Configuration, Configurations
+from paxos.core.consensus.quorum import Quorums
+from paxos.core.consensus.records import replay
 from paxos.core.effects import Persist, Reply, Send
 from paxos.core.events import DeadlinePassed, Event, PeerConnected, Received, Submitted
 from paxos.core.ids import Instant, Voter
 from paxos.core.messages import OpenSession, Results, SessionOpened, Submit
-from paxos.core.quorum import Quorums
-from paxos.core.records import replay
 from paxos.core.replica import Replica
 
 

@@ -8,8 +8,8 @@ import trio
 
 import paxos
 from paxos import codec
+from paxos.core.consensus.records import Record
 from paxos.core.messages import SnapshotName
-from paxos.core.records import Record
 from paxos.storage import base
 from paxos.storage.batch_body import summarised
 from statemachines.edge_config import EdgeConfig

@@ -15,7 +15,7 @@ import trio
 from jepsen_like.edge_sim.lagging_replica import LaggingReplica
 from jepsen_like.sim.rng import stream
 from paxos.client.freshness import Answer
-from paxos.core.client_events import Done
+from paxos.core.client.events import Done
 from paxos.core.config import FEATURE
 from paxos.core.state_machine import CommandFailed, Stamp
 from paxos.edge.conflicts import Rules, UploadResult

@@ -1,1 +1,1 @@
-"""An exhaustive model checker for the real ``paxos.core.agreement.Agreement`` objects."""
+"""An exhaustive model checker for the real ``paxos.core.consensus.agreement.Agreement`` objects."""

@@ -8,8 +8,8 @@ from functools import cached_property
 from itertools import chain, permutations, product
 
 from paxos.core.config import FEATURE_CHAINED_TIME, Configuration
+from paxos.core.consensus.quorum import Quorums
 from paxos.core.ids import NodeId, Voter
-from paxos.core.quorum import Quorums
 
 
 def voter(node: NodeId) -> Voter:

@@ -17,12 +17,13 @@ from enum import Enum
 from functools import cache
 from typing import Any, NamedTuple
 
-from paxos.core import messages, records
+from paxos.core import messages
 from paxos.core.config import Configuration
+from paxos.core.consensus import records
+from paxos.core.consensus.quorum import Quorums
+from paxos.core.consensus.value import Value
 from paxos.core.ids import Voter
 from paxos.core.limits import Limits, Timing
-from paxos.core.quorum import Quorums
-from paxos.core.value import Value
 
 Fingerprint = int
 

@@ -15,17 +15,17 @@ from jepsen_like.sim.coverage import CoverageCounters
 from jepsen_like.sim.invariants import NodeFacts, require, votes
 from jepsen_like.sim.invariants.ledger import Ledger
 from jepsen_like.sim.invariants.timeline import Timeline
-from paxos.core.agreement import Agreement
-from paxos.core.ids import Slot, Voter
-from paxos.core.messages import Accept, Accepted, Decided, PeerMessage, Prepare, Promise
-from paxos.core.records import (
+from paxos.core.consensus.agreement import Agreement
+from paxos.core.consensus.records import (
     AcceptedRecord,
     DecidedRecord,
     IssuedRecord,
     PromisedRecord,
     Record,
 )
-from paxos.core.value import Value
+from paxos.core.consensus.value import Value
+from paxos.core.ids import Slot, Voter
+from paxos.core.messages import Accept, Accepted, Decided, PeerMessage, Prepare, Promise
 
 _COVERAGE = CoverageCounters()  # the checkers count coverage points, which the search does not read
 

@@ -13,16 +13,22 @@ from enum import Enum
 from jepsen_like.explore.bounds import Bounds, voter
 from jepsen_like.explore.fingerprints import Unordered
 from jepsen_like.explore.invariants import Fact, Observer
-from paxos.core.agreement import Agreement, Decisions
-from paxos.core.ballot import BALLOT_ZERO
 from paxos.core.config import Change, Configurations
+from paxos.core.consensus.agreement import Agreement, Decisions
+from paxos.core.consensus.ballot import BALLOT_ZERO
+from paxos.core.consensus.proposer import Phase
+from paxos.core.consensus.records import (
+    AcceptedRecord,
+    IssuedRecord,
+    PromisedRecord,
+    Record,
+    replay,
+)
+from paxos.core.consensus.replicated_clock import Moment
 from paxos.core.effects import Effect, Persist, Send
 from paxos.core.ids import Instant, Voter
 from paxos.core.limits import Limits, Timing
 from paxos.core.messages import Accept, Accepted, Decided, Heartbeat, Nack, Prepare, Promise
-from paxos.core.proposer import Phase
-from paxos.core.records import AcceptedRecord, IssuedRecord, PromisedRecord, Record, replay
-from paxos.core.replicated_clock import Moment
 
 # The clock is frozen, and the resend interval rounds to zero when it is added to the time. Every
 # retransmission is therefore always due, and no timestamp distinguishes two states.

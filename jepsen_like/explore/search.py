@@ -15,7 +15,7 @@ from jepsen_like.explore.bounds import Bounds
 from jepsen_like.explore.invariants import Fact
 from jepsen_like.explore.space import Bits, Move, State, StateSpace, iter_bits
 from jepsen_like.sim.invariants import Violation
-from paxos.core.records import AcceptedRecord, DecidedRecord
+from paxos.core.consensus.records import AcceptedRecord, DecidedRecord
 
 
 @dataclass(frozen=True, slots=True)

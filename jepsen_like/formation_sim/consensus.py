@@ -11,8 +11,8 @@ from random import Random
 
 from jepsen_like.formation_sim.disk import Log
 from paxos.core.config import Configuration
+from paxos.core.consensus.membership import change_error
 from paxos.core.ids import Voter
-from paxos.core.membership import change_error
 from paxos.formation.messages import View
 
 RunningLogs = Mapping[Voter, Log]

@@ -5,13 +5,13 @@ from __future__ import annotations
 from functools import partial
 from typing import Any, cast
 
-from jepsen_like.harness.hosted_versions import instrument
 from jepsen_like.harness.instrumented_machine import (
     MACHINE,
     InstrumentedMachine,
     LogModel,
     Position,
 )
+from jepsen_like.harness.instrumented_versions import instrument
 from jepsen_like.harness.oracle import Oracle
 from jepsen_like.report.facts import Slots
 from jepsen_like.sim.cluster import Cluster

@@ -7,9 +7,9 @@ from dataclasses import dataclass, field
 
 from jepsen_like.harness import properties
 from jepsen_like.harness.properties import PropertyViolation, display, require, side_by_side
-from paxos.core.hooks import as_exception
-from paxos.core.recursion import set_recursion_budget
-from paxos.core.results import describe_failure
+from paxos.core.serving.hooks import as_exception
+from paxos.core.serving.recursion import set_recursion_budget
+from paxos.core.serving.results import describe_failure
 from paxos.core.state_machine import StateMachine
 from paxos.errors import is_crash
 

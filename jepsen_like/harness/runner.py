@@ -41,7 +41,7 @@ from jepsen_like.sim.client_driver import ClientDriver
 from jepsen_like.sim.invariants import NAMES, Violation
 from jepsen_like.sim.node import SimNode
 from jepsen_like.sim.world import Sink, World
-from paxos.core.client_events import Done, Failed, Outcome, Refused
+from paxos.core.client.events import Done, Failed, Outcome, Refused
 from paxos.core.errors import MachineIncompatible
 from paxos.core.ids import Slot
 from paxos.core.messages import Level

@@ -14,7 +14,7 @@ from jepsen_like.history import EntryType
 from jepsen_like.live.generator import Op
 from jepsen_like.workload.base import InvalidResponse, Reply, Request, Workload
 from paxos.client.client import Answer, Client
-from paxos.core.client_events import Done
+from paxos.core.client.events import Done
 from paxos.errors import OutcomeUnknown, RequestFailed, RequestRefused
 
 MACHINE = "tested"

@@ -25,8 +25,8 @@ from typing import Any, ClassVar
 
 import trio
 
-from jepsen_like.live.bit_rot import Corruption, TargetKind, corrupt, pick_range
 from jepsen_like.live.cluster import ClusterFailed
+from jepsen_like.live.disk_corruption import Corruption, TargetKind, corrupt, pick_range
 from jepsen_like.live.fault import ActiveFault, Cleanup, FaultContext, SingleNodeFault, Target
 from jepsen_like.live.member_faults import admin_handle, new_directory, new_url, start_new_node
 from paxos.core.ids import NodeId

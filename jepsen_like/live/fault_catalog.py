@@ -5,9 +5,9 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Mapping, Sequence
 
-from jepsen_like.live.bit_rot import TargetKind
 from jepsen_like.live.cluster import NetworkKind, Program
 from jepsen_like.live.corruption_faults import CorruptDisk
+from jepsen_like.live.disk_corruption import TargetKind
 from jepsen_like.live.fault import Fault, Target
 from jepsen_like.live.injected_faults import ClockJump, ClockRate, DiskFull, FailedSync, SlowSync
 from jepsen_like.live.link_faults import ClientCut, DegradeLinks, EdgeReboot, Partition

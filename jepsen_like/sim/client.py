@@ -22,7 +22,7 @@ from jepsen_like.sim.rng import stream
 from jepsen_like.sim.schedule import Schedule
 from jepsen_like.sim.world import World
 from jepsen_like.workload.registers import EDGE_CONFIG, REGISTERS, operation
-from paxos.core.client_events import Done, Failed, Outcome
+from paxos.core.client.events import Done, Failed, Outcome
 from paxos.core.ids import Slot
 from paxos.core.messages import Level
 from statemachines.edge_config.client import (

@@ -1,6 +1,6 @@
 """A driver that runs the production sans-I/O client on the simulated network.
 
-``ClientDriver`` passes requests to ``paxos.core.client.Client``, performs its effects and invokes a
+``ClientDriver`` passes requests to ``paxos.core.client.protocol.Client``, performs its effects and invokes a
 callback when each operation ends. Workloads and checkers are separate.
 """
 
@@ -14,8 +14,7 @@ from jepsen_like.sim.node import SimNode
 from jepsen_like.sim.plan import JOINERS_MAX
 from jepsen_like.sim.rng import stream
 from jepsen_like.sim.world import World
-from paxos.core.client import Client, ClientOptions
-from paxos.core.client_events import (
+from paxos.core.client.events import (
     Answered,
     ClientEffect,
     ClientEvent,
@@ -27,6 +26,7 @@ from paxos.core.client_events import (
     Outcome,
     Transmit,
 )
+from paxos.core.client.protocol import Client, ClientOptions
 from paxos.core.ids import Slot
 from paxos.core.messages import ClientAnswer, Level, Redirect
 

@@ -18,9 +18,9 @@ from jepsen_like.sim.setup import NodeSetup, ReplicaFactory
 from jepsen_like.sim.world import World
 from paxos import codec
 from paxos.core.config import Configuration, Configurations
-from paxos.core.executor import Unpack
+from paxos.core.consensus.quorum import Quorums
 from paxos.core.ids import Voter
-from paxos.core.quorum import Quorums
+from paxos.core.serving.executor import Unpack
 from paxos.core.state_machine import StateMachine
 
 MachinesFactory = Callable[[], Mapping[str, StateMachine]]

@@ -15,10 +15,10 @@ from copy import deepcopy
 from dataclasses import dataclass
 from typing import Protocol
 
+from paxos.core.consensus.records import Record
 from paxos.core.effects import Persist, Send
 from paxos.core.ids import Slot
 from paxos.core.messages import NO_LOG_END, LogEnd, SnapshotName
-from paxos.core.records import Record
 from paxos.storage.base import SnapshotWriter, StorageFailed, StorageFull
 from paxos.storage.batch_body import retained_records
 from paxos.storage.rollback_detection import Location, LocationHistory, WentBack

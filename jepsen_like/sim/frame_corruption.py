@@ -15,11 +15,11 @@ from jepsen_like.sim.invariants import Violation
 from jepsen_like.sim.rng import stream
 from jepsen_like.sim.world import World
 from paxos import codec
+from paxos.core.consensus.records import Recovered
 from paxos.core.errors import InvariantBroken, MachineIncompatible
 from paxos.core.events import Received
 from paxos.core.ids import Instant, Voter
 from paxos.core.messages import ClientAnswer, ClientMessage, PeerMessage
-from paxos.core.records import Recovered
 
 if TYPE_CHECKING:
     from jepsen_like.sim.setup import NodeSetup

@@ -17,10 +17,10 @@ from jepsen_like.sim.log_disk import LogDisk
 from jepsen_like.sim.plan import Plan
 from jepsen_like.sim.rng import stream
 from jepsen_like.sim.world import World
+from paxos.core.consensus.records import Record
 from paxos.core.effects import Send
 from paxos.core.events import DiskFull, Event
 from paxos.core.ids import Voter
-from paxos.core.records import Record
 from paxos.core.step_order import StepOrder
 from paxos.storage.base import StorageFailed
 

@@ -18,7 +18,7 @@ from jepsen_like.sim.kv_requests import RequestGenerator
 from jepsen_like.sim.pacer import WorkloadClient
 from jepsen_like.sim.schedule import Schedule
 from jepsen_like.sim.world import World
-from paxos.core.client_events import Done, Failed, Outcome
+from paxos.core.client.events import Done, Failed, Outcome
 from paxos.core.ids import Slot
 from paxos.core.messages import Level
 from paxos.core.state_machine import CommandFailed

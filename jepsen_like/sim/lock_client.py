@@ -19,7 +19,7 @@ from jepsen_like.sim.pacer import WorkloadClient
 from jepsen_like.sim.schedule import Schedule
 from jepsen_like.sim.world import World
 from jepsen_like.workload.registers import LOCKS, numbered
-from paxos.core.client_events import Done, Failed, Outcome
+from paxos.core.client.events import Done, Failed, Outcome
 from paxos.core.ids import Slot
 from statemachines.edge_config.client import (
     Condition,

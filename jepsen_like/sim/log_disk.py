@@ -15,11 +15,11 @@ from typing import TYPE_CHECKING, cast
 
 from jepsen_like.sim.disk import DiskContents
 from jepsen_like.sim.invariants import Violation, require
+from paxos.core.consensus.records import AcceptedRecord, DecidedRecord, Record, replay
 from paxos.core.effects import Persist, Send
 from paxos.core.ids import Slot, Voter
 from paxos.core.limits import Limits
 from paxos.core.messages import NO_LOG_END, LogEnd, SnapshotName
-from paxos.core.records import AcceptedRecord, DecidedRecord, Record, replay
 from paxos.runtime.log_writer import CHANGE_BYTES_MAX, WRITE_OVERHEAD, Writer
 from paxos.storage.base import (
     DataDamaged,

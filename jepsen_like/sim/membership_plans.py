@@ -12,9 +12,9 @@ from dataclasses import replace
 from itertools import combinations
 
 from paxos.core.config import Configuration, Member, Part
+from paxos.core.consensus.quorum import Quorums, QuorumSets, QuorumSystem
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.ids import Voter
-from paxos.core.quorum import Quorums, QuorumSets, QuorumSystem
 
 ChangeFactory = Callable[[Configuration], Configuration | None]
 """Derives the next configuration from the latest one, or returns None if no change applies."""

@@ -20,6 +20,8 @@ from jepsen_like.sim.setup import NodeSetup, observe_machine
 from jepsen_like.sim.snapshots import SnapshotIO, load_snapshot
 from jepsen_like.sim.world import World
 from paxos import codec
+from paxos.core.consensus.records import Recovered, replay
+from paxos.core.consensus.thrifty import Thrifty
 from paxos.core.effects import (
     Compact,
     Effect,
@@ -61,10 +63,8 @@ from paxos.core.messages import (
     TransferLeader,
     Watch,
 )
-from paxos.core.records import Recovered, replay
 from paxos.core.replica import ALL_ROLES, Replica, Role
 from paxos.core.state_machine import StateMachine
-from paxos.core.thrifty import Thrifty
 from paxos.storage.base import StorageError, StorageFull
 
 if TYPE_CHECKING:

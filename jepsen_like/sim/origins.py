@@ -7,11 +7,11 @@ from typing import NamedTuple
 
 from jepsen_like.sim.invariants.ledger import Ledger
 from jepsen_like.sim.node import SimNode
+from paxos.core.consensus.value import Value
 from paxos.core.effects import Effect, Send
 from paxos.core.events import Event, PeerConnected, PeerDisconnected, Received
 from paxos.core.ids import Slot, Voter
 from paxos.core.messages import Accept, Supports
-from paxos.core.value import Value
 
 
 class Origin(NamedTuple):

@@ -18,7 +18,7 @@ from jepsen_like.sim.plan import Plan
 from jepsen_like.sim.rng import stream
 from jepsen_like.sim.schedule import Schedule
 from jepsen_like.sim.world import World
-from paxos.core.client_events import Done, Failed, Outcome, Refused
+from paxos.core.client.events import Done, Failed, Outcome, Refused
 from paxos.core.ids import Slot
 
 TIMEOUT_S = 120.0

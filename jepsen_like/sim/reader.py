@@ -17,7 +17,7 @@ from jepsen_like.sim.rng import stream
 from jepsen_like.sim.schedule import Schedule
 from jepsen_like.sim.world import World
 from jepsen_like.workload.registers import REGISTERS, operation
-from paxos.core.client_events import Done, Outcome
+from paxos.core.client.events import Done, Outcome
 from paxos.core.ids import Slot
 from paxos.core.messages import Level
 

@@ -15,7 +15,7 @@ from jepsen_like.history import Entry, EntryType
 from jepsen_like.sim.invariants import require
 from jepsen_like.sim.world import World
 from jepsen_like.workload.registers import SEPARATOR
-from paxos.core.client_events import Done, Failed, Outcome, Refused
+from paxos.core.client.events import Done, Failed, Outcome, Refused
 
 BUDGET = Budget(seconds=5.0, memory_bytes=100_000_000)
 """The checker's budget per object type. A run has a few hundred operations."""

@@ -16,7 +16,7 @@ from jepsen_like.sim.pacer import WorkloadClient
 from jepsen_like.sim.schedule import Schedule
 from jepsen_like.sim.world import World
 from jepsen_like.workload.registers import SCHEDULER, numbered
-from paxos.core.client_events import Outcome
+from paxos.core.client.events import Outcome
 from paxos.core.ids import Slot
 from statemachines.task_log import TaskLog, requests
 from statemachines.task_log.format import (

@@ -10,13 +10,13 @@ from typing import Protocol
 
 from jepsen_like.sim.invariants import Invariants, NodeFacts, describe
 from paxos.core.config import Configuration, Configurations
+from paxos.core.consensus.records import Recovered
 from paxos.core.errors import MachineIncompatible
-from paxos.core.executor import Unpack
-from paxos.core.hooks import rehearse
 from paxos.core.ids import Instant, Voter
 from paxos.core.limits import Limits, Timing
-from paxos.core.records import Recovered
 from paxos.core.replica import Replica, Role
+from paxos.core.serving.executor import Unpack
+from paxos.core.serving.hooks import rehearse
 from paxos.core.state_machine import (
     Batched,
     Guarded,

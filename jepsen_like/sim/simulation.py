@@ -14,8 +14,9 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
 
+from jepsen_like.checkers.acl import AclChecker
 from jepsen_like.checkers.fencing import FencingChecker
-from jepsen_like.checkers.rights import AclChecker
+from jepsen_like.sim.acl_client import AclClient
 from jepsen_like.sim.admin_steps import schedule_upgrade
 from jepsen_like.sim.administrator import Administrator
 from jepsen_like.sim.client import SimClient
@@ -35,7 +36,6 @@ from jepsen_like.sim.pacer import WorkloadClient, default_timeout_s
 from jepsen_like.sim.plan import Plan, generate_plan
 from jepsen_like.sim.reader import Reader
 from jepsen_like.sim.recorder import Recorder
-from jepsen_like.sim.rights_client import AclClient
 from jepsen_like.sim.rng import stream
 from jepsen_like.sim.rollout import Rollout
 from jepsen_like.sim.schedule import FaultRecord, Schedule, generate_schedule

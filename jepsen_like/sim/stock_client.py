@@ -15,7 +15,7 @@ from jepsen_like.sim.rollout import Rollout
 from jepsen_like.sim.schedule import Schedule
 from jepsen_like.sim.world import World
 from jepsen_like.workload.releases import STOCK, Add, Count, Double, Take
-from paxos.core.client_events import Done, Failed, Outcome
+from paxos.core.client.events import Done, Failed, Outcome
 from paxos.core.ids import Slot
 from paxos.core.messages import Level
 from statemachines.typed import request_bytes

@@ -23,7 +23,7 @@ from jepsen_like.sim.world import World
 from jepsen_like.workload.base import GeneratedOperation, InvalidResponse, Reply, View
 from jepsen_like.workload.registers import TASK_LOG, numbered
 from jepsen_like.workload.tasks import TASKS, drain_generator
-from paxos.core.client_events import Done, Failed, Outcome, Refused
+from paxos.core.client.events import Done, Failed, Outcome, Refused
 from paxos.core.ids import Slot
 from paxos.core.messages import Level
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import NamedTuple, Protocol
 
 from paxos.core.acl import ACCESS, AccessControlList, Grant, change, read_answer
-from paxos.core.client_events import Done
+from paxos.core.client.events import Done
 from paxos.core.ids import Slot
 
 

@@ -16,7 +16,7 @@ from typing import Any
 import trio
 from trio.lowlevel import current_trio_token
 
-from paxos.core.urgency import Urgent
+from paxos.core.client.urgency import Urgent
 
 _BYTES_ONLY = frozenset({bytes})
 

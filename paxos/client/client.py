@@ -1,4 +1,4 @@
-"""The trio client, which drives the sans-I/O client in ``paxos.core.client`` from one task.
+"""The trio client, which drives the sans-I/O client in ``paxos.core.client.protocol`` from one task.
 
 This module manages the connection, the handshake and the table of pending requests. The core client
 handles sessions, retries and failover to another replica.
@@ -40,10 +40,9 @@ from paxos.client.reachability import Reachability
 from paxos.client.recipes import RecipesMixin
 from paxos.client.undoable import execute_or_undo
 from paxos.clocks import read_suspended_us
-from paxos.core import client as pure
 from paxos.core.acl import NOT_ALLOWED
-from paxos.core.client import ClientOptions
-from paxos.core.client_events import (
+from paxos.core.client import protocol as pure
+from paxos.core.client.events import (
     Answered,
     ClientEffect,
     ClientEvent,
@@ -60,6 +59,7 @@ from paxos.core.client_events import (
     Transmit,
     Unknown,
 )
+from paxos.core.client.protocol import ClientOptions
 from paxos.core.config import FEATURE
 from paxos.core.errors import PaxosError
 from paxos.core.ids import NodeId, Slot

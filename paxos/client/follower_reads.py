@@ -16,7 +16,7 @@ import trio
 
 from paxos.client.admin.discovery import node_status
 from paxos.client.client import Client, running
-from paxos.core.client import ClientOptions
+from paxos.core.client.protocol import ClientOptions
 from paxos.core.config import FEATURE_FOLLOWER_READS
 from paxos.errors import NoReplicaReachable
 from paxos.exception_groups import unwrap_groups

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Literal, NamedTuple
 
 from paxos.client.argument_checks import check_choice
-from paxos.core.client_events import Done
+from paxos.core.client.events import Done
 from paxos.core.ids import Slot
 from paxos.core.messages import Level
 from statemachines.common.requests import check_seconds

@@ -7,7 +7,7 @@ from typing import Any, Protocol, final
 
 from trio.lowlevel import Abort, current_task
 
-from paxos.core.client_events import Outcome
+from paxos.core.client.events import Outcome
 
 Callback = Callable[[int, Outcome], None]
 """Called in a background task with a request's index and outcome. It must not block."""

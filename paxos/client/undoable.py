@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 import trio
 
 from paxos.client.argument_checks import validate_item
-from paxos.core.client_events import Done, Outcome
+from paxos.core.client.events import Done, Outcome
 from paxos.core.errors import PaxosError
 from paxos.core.ids import Slot
 

@@ -15,10 +15,10 @@ from paxos.core.config import (
     Member,
     Part,
 )
+from paxos.core.consensus.quorum import Quorums
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.ids import NodeId, Voter
 from paxos.core.limits import Limits, Timing
-from paxos.core.quorum import Quorums
 from paxos.runtime.options import NodeOptions
 from paxos.security.settings import TlsSettings
 from paxos.storage.base import Identity

@@ -7,7 +7,7 @@ two, the data directory keeps the command schemas of the last start in ``machine
 
 The check only reads the directory, and runs only when a schema has changed. It covers the slots
 before a state machine's first activation entry. From that entry on, the log itself says which
-commands were accepted; see ``paxos.core.versions``.
+commands were accepted; see ``paxos.core.serving.versions``.
 """
 
 from __future__ import annotations
@@ -22,15 +22,15 @@ from paxos import codec
 from paxos.cluster import write_durably
 from paxos.codec.snapshot import SnapshotInvalid
 from paxos.core.acl import ACCESS
+from paxos.core.consensus.records import replay
+from paxos.core.consensus.value import Value
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.ids import Slot
 from paxos.core.messages import Activate, Submit
-from paxos.core.records import replay
-from paxos.core.roster import ROSTER, names_in
+from paxos.core.serving.roster import ROSTER, names_in
+from paxos.core.serving.versions import VERSIONS, Versions
 from paxos.core.snapshot import SESSIONS, Snapshot
 from paxos.core.state_machine import StateMachine
-from paxos.core.value import Value
-from paxos.core.versions import VERSIONS, Versions
 from paxos.storage.base import StorageError
 from paxos.storage.read_only import open_snapshot, read_directory
 

@@ -20,7 +20,7 @@ format 2, or 3 if it names its requester. A ``PeerLogRecord`` needs format 3.
 
 Submissions, which the leader forwards without decoding, have a fixed header instead; see
 ``submission_header``. In a batch, a submission may be preceded by a string that names its sender.
-An array of byte strings is an activation or a rehearsal; see ``paxos.core.versions``.
+An array of byte strings is an activation or a rehearsal; see ``paxos.core.serving.versions``.
 """
 
 from paxos.codec.fields import (

@@ -19,9 +19,9 @@ from msgpack import Unpacker, UnpackException
 
 from paxos.codec.packer import packer
 from paxos.core.config import NODES_MAX, Configuration, Member, Part
+from paxos.core.consensus.quorum import Quorums, QuorumSets, QuorumSystem
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.ids import Voter
-from paxos.core.quorum import Quorums, QuorumSets, QuorumSystem
 
 CONFIGURATION_BYTES_MAX = 96 * 1024
 """Enough for the maximum number of members and explicit quorums, with the longest URLs."""

@@ -10,9 +10,9 @@ from collections.abc import Mapping
 from typing import Any
 
 from paxos.core.config import Configuration, Governing, Member, Part
+from paxos.core.consensus.quorum import Quorums, QuorumSets, QuorumSystem
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.ids import Voter
-from paxos.core.quorum import Quorums, QuorumSets, QuorumSystem
 
 
 def configuration_fields(active: Governing) -> dict[str, Any]:

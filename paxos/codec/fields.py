@@ -12,8 +12,9 @@ from msgpack import Unpacker, UnpackException, unpackb
 
 from paxos.codec import configuration as configuration_codec
 from paxos.codec.packer import packer
-from paxos.core.ballot import Ballot
 from paxos.core.config import Change, Configuration, Governing
+from paxos.core.consensus.ballot import Ballot
+from paxos.core.consensus.value import NOOP, Value
 from paxos.core.errors import ConfigurationInvalid, PaxosError
 from paxos.core.ids import Voter
 from paxos.core.messages import (
@@ -23,7 +24,6 @@ from paxos.core.messages import (
     SnapshotName,
     Status,
 )
-from paxos.core.value import NOOP, Value
 
 INTEGER_MAX = 2**63 - 1
 """The largest integer on the wire. The smallest is 0."""

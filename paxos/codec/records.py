@@ -22,7 +22,7 @@ from paxos.codec.fields import (
     wire_value,
 )
 from paxos.codec.packer import packer
-from paxos.core.records import (
+from paxos.core.consensus.records import (
     AcceptedRecord,
     DecidedRecord,
     IssuedRecord,
@@ -31,7 +31,7 @@ from paxos.core.records import (
     Record,
     WatermarkRecord,
 )
-from paxos.core.value import Value
+from paxos.core.consensus.value import Value
 
 RECORD_VERSION = 1
 """The base record format. Every record stores its format number, from 1 to 15."""

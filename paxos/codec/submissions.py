@@ -24,7 +24,6 @@ from paxos.codec.fields import (
     read_objects,
 )
 from paxos.codec.packer import packer
-from paxos.core import versions
 from paxos.core.acl import ACCESS
 from paxos.core.events import Submission
 from paxos.core.ids import ClientId, RequestNumber, SessionId
@@ -36,6 +35,7 @@ from paxos.core.messages import (
     UrgentSubmit,
     VersionEntry,
 )
+from paxos.core.serving import versions
 
 SUBMIT = 0x01
 """The tag byte of a Submit. The leader batches Submit and OpenSession without decoding them."""

@@ -18,9 +18,9 @@ from enum import IntEnum
 from itertools import pairwise
 from typing import NamedTuple
 
+from paxos.core.consensus.quorum import QuorumSystem
 from paxos.core.errors import ConfigurationInvalid, ensure
 from paxos.core.ids import NodeId, Slot, Voter
-from paxos.core.quorum import QuorumSystem
 
 FEATURE_FIRST = 1
 """The feature level that every release supports: fixed voters and no log compaction."""

@@ -14,9 +14,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from paxos.core.consensus.records import Record
 from paxos.core.ids import ClientId, NodeId, Slot
 from paxos.core.messages import ClientAnswer, PeerMessage, SnapshotName
-from paxos.core.records import Record
 from paxos.core.snapshot import Snapshot
 
 

@@ -19,7 +19,7 @@ from paxos.core.messages import (
 from paxos.core.snapshot import Snapshot
 
 if TYPE_CHECKING:
-    from paxos.core.executor import Executor
+    from paxos.core.serving.executor import Executor
 
 
 @dataclass(slots=True)

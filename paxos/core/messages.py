@@ -32,10 +32,10 @@ from dataclasses import dataclass
 from enum import IntEnum
 from typing import NamedTuple
 
-from paxos.core.ballot import Ballot
 from paxos.core.config import Configuration
+from paxos.core.consensus.ballot import Ballot
+from paxos.core.consensus.value import Value
 from paxos.core.ids import RequestNumber, SessionId, Slot
-from paxos.core.value import Value
 
 # --- between replicas ---------------------------------------------------------------------------
 

@@ -15,12 +15,6 @@ from enum import Enum
 from typing import TYPE_CHECKING, Any
 
 from paxos.core.acl import ACCESS, ADMINISTER, Grant, refusal
-from paxos.core.activation import Activation, MachineStatus
-from paxos.core.administration import Administration
-from paxos.core.agreement import Agreement, Decisions
-from paxos.core.ballot import BALLOT_ZERO, Ballot
-from paxos.core.catching_up import CatchUpTracker
-from paxos.core.client_routing import ClientRouting
 from paxos.core.config import (
     FEATURE_ACL,
     FEATURE_ROLLBACK_DETECTION,
@@ -28,9 +22,15 @@ from paxos.core.config import (
     Configurations,
     Governing,
 )
-from paxos.core.divergence.result_diff import Difference
+from paxos.core.consensus.agreement import Agreement, Decisions
+from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot
+from paxos.core.consensus.catch_up import CatchUpTracker
+from paxos.core.consensus.elector import Elector, Verdict
+from paxos.core.consensus.peer_log_positions import PeerLogs
+from paxos.core.consensus.proposer import Phase
+from paxos.core.consensus.records import Recovered
+from paxos.core.consensus.value import Value
 from paxos.core.effects import Effect, Persist, Reply, Send
-from paxos.core.elector import Elector, Verdict
 from paxos.core.events import (
     AdminRequested,
     ClientGone,
@@ -51,7 +51,6 @@ from paxos.core.events import (
     WatchCancelled,
     WatchRequested,
 )
-from paxos.core.executor import NO_SIZE_LIMIT, Executor, OnResults, Unpack
 from paxos.core.ids import ClientId, Instant, NodeId, SessionId, Slot, Voter
 from paxos.core.limits import DEFAULT_LIMITS, DEFAULT_TIMING, Limits, Timing
 from paxos.core.messages import (
@@ -88,15 +87,16 @@ from paxos.core.messages import (
     TakeOver,
     TakeSnapshot,
 )
-from paxos.core.peer_log_positions import PeerLogs
-from paxos.core.proposer import Phase
-from paxos.core.reads.handler import ReadHandler
-from paxos.core.reads.staleness import Staleness
-from paxos.core.records import Recovered
-from paxos.core.results import Applied
-from paxos.core.snapshots.coordinator import Snapshots
+from paxos.core.serving.administration import Administration
+from paxos.core.serving.client_connections import ClientRouting
+from paxos.core.serving.divergence.result_diff import Difference
+from paxos.core.serving.executor import NO_SIZE_LIMIT, Executor, OnResults, Unpack
+from paxos.core.serving.reads.handler import ReadHandler
+from paxos.core.serving.reads.staleness import Staleness
+from paxos.core.serving.results import Applied
+from paxos.core.serving.snapshots.coordinator import Snapshots
+from paxos.core.serving.version_activation import Activation, MachineStatus
 from paxos.core.state_machine import StateMachine
-from paxos.core.value import Value
 
 if TYPE_CHECKING:
     from random import Random

@@ -2,7 +2,7 @@
 
 ``paxos.codec.snapshot`` defines the encoding. Equal states at equal slots encode to identical bytes
 on every replica, so a download can resume from another peer. The one exception is the text of
-cached errors; see ``paxos.core.divergence.snapshot_digests``.
+cached errors; see ``paxos.core.serving.divergence.snapshot_digests``.
 """
 
 from __future__ import annotations

@@ -22,6 +22,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from typing import assert_never
 
+from paxos.core.consensus.thrifty import Thrifty
 from paxos.core.effects import (
     Compact,
     Effect,
@@ -35,7 +36,6 @@ from paxos.core.effects import (
 from paxos.core.events import Event, Received
 from paxos.core.ids import ClientId, Instant, Voter
 from paxos.core.messages import ClientAnswer, PeerMessage
-from paxos.core.thrifty import Thrifty
 
 
 class StepOrder:

@@ -25,8 +25,9 @@ from paxos.client.admin.node_connection import NodeConnection
 from paxos.client.client import Client
 from paxos.client.freshness import MAX_AGE_S, LevelName
 from paxos.core.acl import ACCESS
-from paxos.core.client import MACHINE_NAME_LENGTH_MAX
-from paxos.core.client_events import Done, Failed, Outcome, Unknown
+from paxos.core.client.events import Done, Failed, Outcome, Unknown
+from paxos.core.client.protocol import MACHINE_NAME_LENGTH_MAX
+from paxos.core.client.urgency import Urgent
 from paxos.core.ids import ClientId, RequestNumber, SessionId
 from paxos.core.messages import (
     CancelWatch,
@@ -46,7 +47,6 @@ from paxos.core.messages import (
     UrgentSubmit,
     Watch,
 )
-from paxos.core.urgency import Urgent
 from paxos.edge.upstream import ClientFactory
 from paxos.errors import RequestFailed, RequestRefused, encode_failed
 from paxos.runtime.node import Node

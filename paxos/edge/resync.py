@@ -16,7 +16,7 @@ from collections.abc import Iterator, Mapping, Sequence
 import trio
 
 from paxos.client.client import Client
-from paxos.core.client_events import Done
+from paxos.core.client.events import Done
 from paxos.core.state_machine import CommandFailed
 from paxos.edge.failures import store
 from paxos.edge.formats import read_full_revisions

@@ -12,7 +12,7 @@ import trio
 
 from paxos.clocks import read_suspended_us
 from paxos.core.ids import Instant, NodeId, Slot
-from paxos.core.reads.staleness import NEVER, Staleness, TimedRead
+from paxos.core.serving.reads.staleness import NEVER, Staleness, TimedRead
 
 
 class CopyStaleness(Staleness):

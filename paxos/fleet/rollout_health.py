@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from paxos.core.client_events import Done
+from paxos.core.client.events import Done
 from paxos.errors import RequestRefused
 from paxos.fleet.key_layout import parse_report_key, reports_prefix
 from paxos.fleet.reports import EdgeReport, ProgramReport

@@ -15,7 +15,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from paxos.core.client_events import Done
+from paxos.core.client.events import Done
 from paxos.errors import RequestRefused
 from paxos.fleet.rollout_plan import ABSENT, Plan, State, previous_prefix, state_key, value_key
 from paxos.fleet.sites import FleetClient

@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, Literal, Protocol, TypeVar
 
-from paxos.core.client_events import Done, Outcome
+from paxos.core.client.events import Done, Outcome
 from paxos.core.state_machine import CommandFailed
 from paxos.errors import RequestRefused
 from paxos.fleet.key_layout import ReportKey, parse_report_key

@@ -14,7 +14,7 @@ from typing import Final, TypeVar
 
 import trio
 
-from paxos.core.client import WINDOW_BYTES
+from paxos.core.client.protocol import WINDOW_BYTES
 from paxos.gateway.wire.exchange import overload_error
 from paxos.gateway.wire.limits import BULK_BYTES
 from paxos.gateway.wire.rpc import Call, Message

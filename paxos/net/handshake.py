@@ -17,7 +17,7 @@ Version 2 has these optional fields after the feature level, and ignores any oth
 
 - the names of the state machines
 - the last known end of the receiver's log, for rollback detection (see
-  ``paxos.core.peer_log_positions``)
+  ``paxos.core.consensus.peer_log_positions``)
 - the settings that must be the same on all nodes
 
 A node that looks for its cluster sends a *probe* instead of a ``Hello``. The other side answers and
@@ -180,7 +180,7 @@ Handshake = Hello | Welcome | Rejected
 def machines_text(names: Iterable[str]) -> str:
     """Return the names of state machines for a handshake: sorted, and truncated if too long.
 
-    The field is empty on nodes that run none or whose log has a roster (see ``paxos.core.roster``),
+    The field is empty on nodes that run none or whose log has a roster (see ``paxos.core.serving.roster``),
     and absent in releases that predate it.
     """
     return ", ".join(sorted(names))[:MACHINES_CHARS_MAX]

@@ -30,15 +30,15 @@ from paxos.cluster.http_addresses import with_consecutive_ports, with_http
 from paxos.cluster.machines import MachineInvalid, load_machines
 from paxos.cluster.storage import open_storage
 from paxos.codec.snapshot import encode, read
-from paxos.core import hooks, roster
 from paxos.core.acl import ACCESS, AccessControlList
 from paxos.core.config import FEATURE, Governing
 from paxos.core.errors import ensure
 from paxos.core.messages import SnapshotName
-from paxos.core.sessions import SessionTable
+from paxos.core.serving import hooks, roster
+from paxos.core.serving.sessions import SessionTable
+from paxos.core.serving.versions import VERSIONS, ActiveVersion, Versions
 from paxos.core.snapshot import SESSIONS, Snapshot, SnapshotPart
 from paxos.core.state_machine import Numbered, StateMachine, supported_versions
-from paxos.core.versions import VERSIONS, ActiveVersion, Versions
 from paxos.operations.membership_plans import DirectoryTaken
 from paxos.security.authority import ADMINISTRATOR, DIRECTORY, INITIAL_SETTINGS, Authority
 from paxos.storage.disk import create_private

@@ -21,12 +21,12 @@ from paxos.cluster import ClusterFile
 from paxos.cluster.machines import load_machines
 from paxos.cluster.replay_check import SCHEMAS_NAME, check_values
 from paxos.core.config import Configuration, Governing
-from paxos.core.executor import Executor
+from paxos.core.consensus.records import Held, replay
+from paxos.core.consensus.value import Value
 from paxos.core.ids import NodeId, Slot, Voter
 from paxos.core.messages import SnapshotName
-from paxos.core.records import Held, replay
+from paxos.core.serving.executor import Executor
 from paxos.core.snapshot import Snapshot
-from paxos.core.value import Value
 from paxos.operations.membership_plans import PlanRefused
 from paxos.replay.history import read_history
 from paxos.replay.startup import check_at_startup

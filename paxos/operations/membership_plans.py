@@ -11,9 +11,9 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from paxos.core.config import FEATURE_REHEARSALS, Configuration, Member, Part
+from paxos.core.consensus.quorum import Quorums, QuorumSets, QuorumSystem
 from paxos.core.errors import PaxosError
 from paxos.core.ids import NodeId, Voter
-from paxos.core.quorum import Quorums, QuorumSets, QuorumSystem
 
 
 class PlanRefused(PaxosError):

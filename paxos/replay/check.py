@@ -8,13 +8,13 @@ from pathlib import Path
 
 from paxos.codec.snapshot import SnapshotInvalid
 from paxos.core.config import FEATURE_VERSIONS
+from paxos.core.consensus.value import Value
 from paxos.core.errors import ConfigurationInvalid, MachineIncompatible, PaxosError
-from paxos.core.executor import Executor
 from paxos.core.ids import Slot
 from paxos.core.messages import Activate, SnapshotName
+from paxos.core.serving.executor import Executor
+from paxos.core.serving.versions import encode_batch_item
 from paxos.core.state_machine import StateMachine, supported_versions
-from paxos.core.value import Value
-from paxos.core.versions import encode_batch_item
 from paxos.replay.comparison import Comparison, ResultDifference, StateDifference
 from paxos.replay.history import History, read_history, slot_of
 from paxos.replay.record import RESULTS_NAME, Run

@@ -10,14 +10,14 @@ from operator import attrgetter
 
 from paxos import codec
 from paxos.core.config import FEATURE_VERSIONS, Configuration, Configurations
-from paxos.core.executor import Executor
-from paxos.core.hooks import read_snapshot
+from paxos.core.consensus.quorum import Quorums
+from paxos.core.consensus.value import Value
 from paxos.core.ids import RequestNumber, SessionId, Slot, Voter
 from paxos.core.messages import Proved, Result, SnapshotName, Submit
-from paxos.core.quorum import Quorums
-from paxos.core.results import REJECTED, Applied, comparable_result
+from paxos.core.serving.executor import Executor
+from paxos.core.serving.hooks import read_snapshot
+from paxos.core.serving.results import REJECTED, Applied, comparable_result
 from paxos.core.state_machine import Stamp, StateMachine
-from paxos.core.value import Value
 from paxos.replay.descriptions import could_be_error_text, describe_command, describe_results
 from paxos.replay.history import History, slot_of
 from paxos.replay.record import Entries, Run, chunks_digest, shorten, value_checksum

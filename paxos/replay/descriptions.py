@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import Any
 
 from paxos.core.messages import Result
-from paxos.core.results import REJECTED
+from paxos.core.serving.results import REJECTED
 from paxos.core.state_machine import CRASHED, StateMachine
 from paxos.logging.format_bytes import format_bytes, format_pair
 from paxos.replay.record import VERBATIM_BYTES_MAX

@@ -6,10 +6,10 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
+from paxos.core.consensus.records import Held, replay
+from paxos.core.consensus.value import Value
 from paxos.core.ids import Slot
 from paxos.core.messages import SnapshotName
-from paxos.core.records import Held, replay
-from paxos.core.value import Value
 from paxos.replay.record import Record, read_record, value_checksum
 from paxos.storage.read_only import read_directory
 

@@ -32,9 +32,9 @@ from typing import Any, NamedTuple
 
 from msgpack import Packer, UnpackException, unpackb
 
+from paxos.core.consensus.value import Value
 from paxos.core.ids import Slot
 from paxos.core.state_machine import StateMachine
-from paxos.core.value import Value
 
 RESULTS_NAME = "results.log"
 ROTATED_NAME = "results.before.log"

@@ -18,9 +18,9 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
-from paxos.core.ballot import BALLOT_ZERO
-from paxos.core.hooks import read_snapshot, summary
+from paxos.core.consensus.ballot import BALLOT_ZERO
 from paxos.core.ids import Slot, Voter
+from paxos.core.serving.hooks import read_snapshot, summary
 from paxos.replay.record import (
     VERBATIM_BYTES_MAX,
     Entries,
@@ -34,7 +34,7 @@ from paxos.replay.record import (
 
 if TYPE_CHECKING:
     from paxos.core.config import Configurations
-    from paxos.core.records import Held, Recovered
+    from paxos.core.consensus.records import Held, Recovered
     from paxos.core.replica import Replica
     from paxos.core.state_machine import StateMachine
     from paxos.logging.setup import NodeLog

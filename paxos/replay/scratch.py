@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, cast
 
-from paxos.core.hooks import read_snapshot, restore
+from paxos.core.serving.hooks import read_snapshot, restore
 from paxos.core.state_machine import StateMachine
 from statemachines import typed
 from statemachines.typed.plain_store import PlainStore

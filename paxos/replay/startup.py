@@ -17,13 +17,13 @@ from typing import Any, cast
 
 from paxos.codec.snapshot import SnapshotInvalid
 from paxos.core.config import Configurations
+from paxos.core.consensus.records import Recovered
+from paxos.core.consensus.value import Value
 from paxos.core.errors import MachineIncompatible
-from paxos.core.executor import Executor
-from paxos.core.hooks import read_snapshot, summary, take_state
-from paxos.core.records import Recovered
-from paxos.core.results import Applied
+from paxos.core.serving.executor import Executor
+from paxos.core.serving.hooks import read_snapshot, summary, take_state
+from paxos.core.serving.results import Applied
 from paxos.core.state_machine import StateMachine, Versioned
-from paxos.core.value import Value
 from paxos.replay.comparison import Comparison
 from paxos.replay.history import History, slot_of
 from paxos.replay.record import PYTHON, RESULTS_GLOB, Run

@@ -14,9 +14,9 @@ from types import MappingProxyType, TracebackType
 from typing import Any
 
 from paxos.core.acl import NotAllowed
-from paxos.core.divergence.result_diff import Difference
-from paxos.core.hooks import raise_if_fatal, summary
 from paxos.core.ids import NodeId, Slot, Voter
+from paxos.core.serving.divergence.result_diff import Difference
+from paxos.core.serving.hooks import raise_if_fatal, summary
 from paxos.logging.format_bytes import format_bytes, format_pair
 from paxos.logging.rate_limit import LogRateLimiter
 from paxos.logging.setup import NodeLog

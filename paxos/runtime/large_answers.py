@@ -15,7 +15,6 @@ from operator import itemgetter
 from typing import TYPE_CHECKING
 
 from paxos import codec
-from paxos.core.backpressure import Backpressure
 from paxos.core.ids import ClientId
 from paxos.core.messages import (
     Message,
@@ -27,6 +26,7 @@ from paxos.core.messages import (
     StatusAnswer,
     Watch,
 )
+from paxos.core.serving.backpressure import Backpressure
 from paxos.errors import RESULT_TOO_LARGE
 from paxos.transport import FRAME_BYTES_MAX
 

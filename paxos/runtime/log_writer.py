@@ -15,8 +15,8 @@ from collections import deque
 from queue import SimpleQueue
 from typing import TYPE_CHECKING, Protocol
 
+from paxos.core.consensus.records import AcceptedRecord, DecidedRecord, Record
 from paxos.core.messages import NO_LOG_END
-from paxos.core.records import AcceptedRecord, DecidedRecord, Record
 from paxos.storage.base import StorageFull
 from paxos.storage.rollback_detection import DetectsRollback
 

@@ -20,7 +20,7 @@ from paxos.core.ids import NodeId, Slot, Voter
 from paxos.runtime.connections import Member
 
 if TYPE_CHECKING:
-    from paxos.core.records import Recovered
+    from paxos.core.consensus.records import Recovered
 
 
 class PeerSet(NamedTuple):

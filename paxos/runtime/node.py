@@ -25,8 +25,10 @@ import trio
 
 from paxos import codec
 from paxos.clocks import read_suspended_us
-from paxos.core.client_events import Done
+from paxos.core.client.events import Done
 from paxos.core.config import FEATURE_ROSTER, Configurations, Governing, Part
+from paxos.core.consensus.records import PeerLogRecord
+from paxos.core.consensus.thrifty import Thrifty
 from paxos.core.effects import (
     Compact,
     SaveSnapshot,
@@ -73,14 +75,12 @@ from paxos.core.messages import (
     TransferLeader,
     Watch,
 )
-from paxos.core.reads.staleness import Staleness
-from paxos.core.records import PeerLogRecord
-from paxos.core.recursion import locate_counter
 from paxos.core.replica import ALL_ROLES, Replica, ReplicaStatus, Role
-from paxos.core.roster import ROSTER
+from paxos.core.serving.reads.staleness import Staleness
+from paxos.core.serving.recursion import locate_counter
+from paxos.core.serving.roster import ROSTER
 from paxos.core.state_machine import StateMachine
 from paxos.core.step_order import StepOrder
-from paxos.core.thrifty import Thrifty
 from paxos.errors import NoReplicaReachable, RequestRefused
 from paxos.exception_groups import unwrap_groups
 from paxos.logging import setup as log_setup
@@ -132,9 +132,9 @@ if TYPE_CHECKING:
     import random
 
     from paxos.client.client import Client
-    from paxos.core.executor import Executor
-    from paxos.core.results import Applied
-    from paxos.core.value import Value
+    from paxos.core.consensus.value import Value
+    from paxos.core.serving.executor import Executor
+    from paxos.core.serving.results import Applied
 
 
 def read_wall_clock_us() -> int:

@@ -13,10 +13,10 @@ from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 from paxos.codec.snapshot import SnapshotInvalid
-from paxos.core.ballot import Ballot
+from paxos.core.consensus.ballot import Ballot
+from paxos.core.consensus.records import Recovered, WatermarkRecord, replay
 from paxos.core.ids import Voter
 from paxos.core.messages import LogEnd, SnapshotName
-from paxos.core.records import Recovered, WatermarkRecord, replay
 from paxos.core.snapshot import Snapshot
 from paxos.runtime.snapshots.store import stored_snapshot
 from paxos.storage.base import (

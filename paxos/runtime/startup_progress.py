@@ -5,8 +5,8 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator
 
+from paxos.core.consensus.records import Recovered
 from paxos.core.ids import Slot
-from paxos.core.records import Recovered
 from paxos.core.snapshot import Snapshot, SnapshotPart
 from paxos.logging.setup import NodeLog
 

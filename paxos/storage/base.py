@@ -16,10 +16,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 
+from paxos.core.consensus.records import Record
 from paxos.core.errors import PaxosError
 from paxos.core.ids import NodeId, Slot
 from paxos.core.messages import SnapshotName
-from paxos.core.records import Record
 
 SLOT_UNBOUNDED: Slot = 2**63 - 1
 """Marks a range of lost slots as open-ended. Compare with it, but never iterate up to it."""

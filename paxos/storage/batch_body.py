@@ -13,9 +13,8 @@ from msgpack import Unpacker, UnpackException
 
 from paxos.codec import ProtocolError, decode_record, encode_record
 from paxos.codec.packer import packer
-from paxos.core.ballot import BALLOT_ZERO, Ballot
-from paxos.core.ids import Slot, Voter
-from paxos.core.records import (
+from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot
+from paxos.core.consensus.records import (
     AcceptedRecord,
     DecidedRecord,
     IssuedRecord,
@@ -24,6 +23,7 @@ from paxos.core.records import (
     Record,
     WatermarkRecord,
 )
+from paxos.core.ids import Slot, Voter
 
 
 def frame_record(record: Record) -> bytes:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from paxos.core.ballot import BALLOT_ZERO
+from paxos.core.consensus.ballot import BALLOT_ZERO
 from paxos.core.ids import Slot, Voter
 from paxos.storage.batch_body import HighWaterMarks, read_records
 from paxos.storage.recovery import Batch

@@ -14,7 +14,7 @@ import threading
 from collections.abc import Sequence
 from pathlib import Path
 
-from paxos.core.records import Record
+from paxos.core.consensus.records import Record
 from paxos.storage.base import Identity, StorageFull
 from paxos.storage.directory import lock_directory
 from paxos.storage.disk import Disk, Lock, RealDisk

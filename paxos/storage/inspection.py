@@ -11,10 +11,10 @@ from collections import Counter
 from dataclasses import dataclass
 from pathlib import Path
 
-from paxos.core.ballot import Ballot
+from paxos.core.consensus.ballot import Ballot
+from paxos.core.consensus.records import replay
 from paxos.core.ids import Slot
 from paxos.core.messages import SnapshotName
-from paxos.core.records import replay
 from paxos.storage.base import Damage, Identity
 from paxos.storage.disk import Disk, RealDisk
 from paxos.storage.read_only import read_directory

@@ -8,9 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from paxos.core.ballot import BALLOT_ZERO, Ballot
-from paxos.core.ids import NodeId, Slot, Voter
-from paxos.core.records import (
+from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot
+from paxos.core.consensus.records import (
     AcceptedRecord,
     DecidedRecord,
     IssuedRecord,
@@ -18,6 +17,7 @@ from paxos.core.records import (
     PromisedRecord,
     Record,
 )
+from paxos.core.ids import NodeId, Slot, Voter
 from paxos.storage.batch_body import read_records
 from paxos.storage.segment_format import CONTINUES, BatchHeader
 

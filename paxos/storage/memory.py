@@ -10,10 +10,10 @@ import hashlib
 import os
 from collections.abc import Callable, Sequence
 
+from paxos.core.consensus.records import AcceptedRecord, DecidedRecord, Record
 from paxos.core.ids import Slot
 from paxos.core.messages import LogEnd, SnapshotName
-from paxos.core.records import AcceptedRecord, DecidedRecord, Record
-from paxos.core.snapshots.compaction import SNAPSHOTS_KEPT
+from paxos.core.serving.snapshots.compaction import SNAPSHOTS_KEPT
 from paxos.storage.base import (
     Damage,
     DataDamaged,

@@ -30,7 +30,7 @@ import zlib
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from paxos.core.ballot import Ballot
+from paxos.core.consensus.ballot import Ballot
 from paxos.core.ids import Slot
 from paxos.storage.base import Identity
 

@@ -36,11 +36,11 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple, NoReturn
 
-from paxos.core.ballot import Ballot
+from paxos.core.consensus.ballot import Ballot
+from paxos.core.consensus.records import PeerLogRecord, Record
 from paxos.core.errors import ensure
 from paxos.core.ids import Slot, Voter
 from paxos.core.messages import LogEnd
-from paxos.core.records import PeerLogRecord, Record
 from paxos.storage.base import (
     DataDamaged,
     Identity,

@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
+from paxos.core.consensus.records import Record, replay
 from paxos.core.ids import Slot
 from paxos.core.messages import SnapshotName
-from paxos.core.records import Record, replay
 from paxos.storage.base import Damage, Loaded
 from paxos.storage.batch_body import uncompacted
 

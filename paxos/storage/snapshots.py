@@ -25,7 +25,7 @@ from typing import NamedTuple, NoReturn
 
 from paxos.core.ids import Slot
 from paxos.core.messages import SnapshotName
-from paxos.core.snapshots.compaction import SNAPSHOTS_KEPT
+from paxos.core.serving.snapshots.compaction import SNAPSHOTS_KEPT
 from paxos.storage.base import DataDamaged, StorageError, StorageFull
 from paxos.storage.directory import TEMPORARY_SUFFIX
 from paxos.storage.disk import Disk, File, ReadableDisk

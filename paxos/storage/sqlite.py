@@ -33,11 +33,11 @@ from pathlib import Path
 from typing import NamedTuple, NoReturn
 
 from paxos.codec import ProtocolError
-from paxos.core.ballot import BALLOT_ZERO, Ballot
 from paxos.core.config import FEATURE_FIRST, FEATURE_ROLLBACK_DETECTION
+from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot
+from paxos.core.consensus.records import AcceptedRecord, DecidedRecord, PeerLogRecord, Record
 from paxos.core.ids import Slot, Voter
 from paxos.core.messages import LogEnd
-from paxos.core.records import AcceptedRecord, DecidedRecord, PeerLogRecord, Record
 from paxos.storage.base import (
     SLOT_UNBOUNDED,
     DataDamaged,

@@ -12,10 +12,8 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from random import Random
 
-from paxos.core.ballot import Ballot
-from paxos.core.ids import Slot
-from paxos.core.messages import SnapshotName
-from paxos.core.records import (
+from paxos.core.consensus.ballot import Ballot
+from paxos.core.consensus.records import (
     AcceptedRecord,
     DecidedRecord,
     PromisedRecord,
@@ -23,11 +21,12 @@ from paxos.core.records import (
     WatermarkRecord,
     replay,
 )
-from paxos.core.value import Value
+from paxos.core.consensus.value import Value
+from paxos.core.ids import Slot
+from paxos.core.messages import SnapshotName
 from paxos.storage.base import DataDamaged, Loaded, Storage, StorageFull
 from paxos.storage.batch_body import uncompacted
 from paxos.storage.snapshots import PAYLOAD_BYTES, PIECE_BYTES
-from paxos.testing.storage_benches import StorageFixture, StorageOperation
 from paxos.testing.storage_cases import (
     Check,
     accepted_batch,
@@ -38,6 +37,7 @@ from paxos.testing.storage_cases import (
     record_batches,
     write,
 )
+from paxos.testing.storage_fixtures import StorageFixture, StorageOperation
 
 SIZES = (0, 1, PAYLOAD_BYTES - 1, PAYLOAD_BYTES, PAYLOAD_BYTES + 1, PIECE_BYTES + 5 * PAYLOAD_BYTES)
 

@@ -15,6 +15,8 @@ from typing import NamedTuple
 from paxos.codec import encode_sender, encode_submission, read_submission, unpack_batch
 from paxos.codec.snapshot import encode, read
 from paxos.core.config import Configuration, Configurations, Part
+from paxos.core.consensus.quorum import Quorums
+from paxos.core.consensus.records import AcceptedRecord, DecidedRecord, Record, replay
 from paxos.core.effects import (
     Compact,
     Effect,
@@ -48,8 +50,6 @@ from paxos.core.messages import (
     SnapshotName,
     Submit,
 )
-from paxos.core.quorum import Quorums
-from paxos.core.records import AcceptedRecord, DecidedRecord, Record, replay
 from paxos.core.replica import ALL_ROLES, Replica, Role
 from paxos.core.snapshot import Snapshot
 from paxos.core.state_machine import StateMachine

@@ -6,8 +6,8 @@ from collections.abc import Callable, Sequence
 from random import Random
 from typing import NoReturn
 
-from paxos.core.ballot import Ballot
-from paxos.core.records import (
+from paxos.core.consensus.ballot import Ballot
+from paxos.core.consensus.records import (
     AcceptedRecord,
     DecidedRecord,
     IssuedRecord,
@@ -15,9 +15,9 @@ from paxos.core.records import (
     Record,
     WatermarkRecord,
 )
-from paxos.core.value import NOOP, Value
+from paxos.core.consensus.value import NOOP, Value
 from paxos.storage.base import Storage, StorageError
-from paxos.testing.storage_benches import IDENTITY, StorageFixture
+from paxos.testing.storage_fixtures import IDENTITY, StorageFixture
 
 Check = Callable[[Callable[[], StorageFixture]], None]
 

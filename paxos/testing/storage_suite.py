@@ -11,7 +11,7 @@ Each check takes a factory of *benches*, which are data directories with fault i
         check(lambda: MyBench(tmp_path / secrets.token_hex(4)))
 
 Without pytest, call ``storage_suite.check_storage(MyBench)``. Example benches are in
-``paxos.testing.storage_benches``, and the snapshot checks in ``paxos.testing.snapshot_checks``.
+``paxos.testing.storage_fixtures``, and the snapshot checks in ``paxos.testing.snapshot_checks``.
 """
 
 from __future__ import annotations
@@ -20,8 +20,8 @@ from collections.abc import Callable
 from functools import partial
 from random import Random
 
-from paxos.core.ballot import Ballot
-from paxos.core.records import PromisedRecord, Record, replay
+from paxos.core.consensus.ballot import Ballot
+from paxos.core.consensus.records import PromisedRecord, Record, replay
 from paxos.storage.base import (
     DirectoryInUse,
     Identity,
@@ -33,20 +33,6 @@ from paxos.storage.base import (
 )
 from paxos.storage.segment_format import BLOCK, SECTOR
 from paxos.testing import snapshot_checks
-from paxos.testing.storage_benches import (
-    IDENTITY,
-    Act,
-    Bench,
-    MemoryBench,
-    MemoryFixture,
-    SegmentBench,
-    SegmentFixture,
-    SqliteBench,
-    SqliteFixture,
-    StorageFixture,
-    StorageOperation,
-    subsets,
-)
 from paxos.testing.storage_cases import (
     Check,
     StorageBroken,
@@ -59,6 +45,20 @@ from paxos.testing.storage_cases import (
     read,
     record_batches,
     write,
+)
+from paxos.testing.storage_fixtures import (
+    IDENTITY,
+    Act,
+    Bench,
+    MemoryBench,
+    MemoryFixture,
+    SegmentBench,
+    SegmentFixture,
+    SqliteBench,
+    SqliteFixture,
+    StorageFixture,
+    StorageOperation,
+    subsets,
 )
 
 __all__ = [

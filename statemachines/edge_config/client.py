@@ -14,8 +14,8 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import TypeVar
 
+from paxos.core.client.urgency import Handover, Urgent
 from paxos.core.state_machine import CommandFailed
-from paxos.core.urgency import Handover, Urgent
 from statemachines.common.client import Level, MachineClient
 
 # Re-exported, so that callers can import these errors from this module.

@@ -276,7 +276,7 @@ class EdgeConfig:
         self._restore_records(read_records(chunks))
 
     def _blank(self) -> EdgeConfig:
-        """Return an instance with no state; see ``paxos.core.hooks.empty_copies``."""
+        """Return an instance with no state; see ``paxos.core.serving.hooks.empty_copies``."""
         return EdgeConfig(self._limits)
 
     def _take_state(self, other: EdgeConfig) -> None:

@@ -13,8 +13,8 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 
+from paxos.core.client.urgency import Urgent
 from paxos.core.state_machine import CommandFailed
-from paxos.core.urgency import Urgent
 from statemachines.common.client import Level, MachineClient
 from statemachines.common.requests import MachineCaller
 from statemachines.task_log import requests, responses

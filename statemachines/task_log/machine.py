@@ -61,7 +61,7 @@ class TaskLog:
         ValueError: A limit exceeds what a snapshot record can hold.
     """
 
-    has_calendar_timers = True  # see ``paxos.core.timers``
+    has_calendar_timers = True  # see ``paxos.core.serving.timers``
     is_task_log = True
     """Marks this state machine as one where ``submit`` and ``claim`` permissions imply ``read``."""
 
@@ -223,7 +223,7 @@ class TaskLog:
         self._take_state(new)
 
     def _blank(self) -> TaskLog:
-        """Return an instance with no state; see ``paxos.core.hooks.empty_copies``."""
+        """Return an instance with no state; see ``paxos.core.serving.hooks.empty_copies``."""
         return TaskLog(self._limits)
 
     def _take_state(self, other: TaskLog) -> None:

@@ -27,7 +27,6 @@ from statemachines.typed.client import (
     Client,
     RequestNotKnown,
 )
-from statemachines.typed.forms import Form
 from statemachines.typed.layout import CHUNK_BYTES_MAX
 from statemachines.typed.machine import Machine
 from statemachines.typed.names import field
@@ -42,6 +41,7 @@ from statemachines.typed.serialization import (
     packer,
     to_bytes,
 )
+from statemachines.typed.serializers import Form
 from statemachines.typed.state import State, StateError
 
 __all__ = [

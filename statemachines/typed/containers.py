@@ -24,8 +24,8 @@ from traceback import walk_stack
 from typing import Any, ClassVar, Self
 
 from statemachines.typed.encoding import Mismatch
-from statemachines.typed.forms import Convert
 from statemachines.typed.layout import StateField
+from statemachines.typed.serializers import Convert
 from statemachines.typed.state import Guard, StateError
 
 _MISSING: Any = object()

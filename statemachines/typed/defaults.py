@@ -13,7 +13,7 @@ from typing import Any
 
 from statemachines.typed.arms import TAG_KEY, Schema, arms_of, content_of, is_plain, kind_of
 from statemachines.typed.encoding import Mismatch, from_bytes, to_bytes
-from statemachines.typed.forms import Convert
+from statemachines.typed.serializers import Convert
 from statemachines.typed.validation import validator
 
 DEFAULT_PREFIX = "\0"

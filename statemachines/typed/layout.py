@@ -9,9 +9,9 @@ from typing import Any, NamedTuple, get_args, get_origin
 from paxos.core.errors import ConfigurationInvalid
 from statemachines.typed.arms import SCALAR_TYPES, Schema, arms_of, content_of, is_plain, kind_of
 from statemachines.typed.encoding import from_bytes, to_bytes
-from statemachines.typed.forms import Convert, Serializer
 from statemachines.typed.names import declared_fields
 from statemachines.typed.serialization import form_of, unwrap_annotation
+from statemachines.typed.serializers import Convert, Serializer
 from statemachines.typed.state import State
 
 CHUNK_BYTES_MAX = 16 * 1024

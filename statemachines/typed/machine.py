@@ -22,7 +22,6 @@ from paxos.core.state_machine import (
 )
 from statemachines.typed import active_schema
 from statemachines.typed.encoding import Mismatch, to_bytes
-from statemachines.typed.forms import Convert
 from statemachines.typed.gate import SchemaGate
 from statemachines.typed.generation import Generation, Migration, Store
 from statemachines.typed.layout import CHUNK_BYTES_MAX
@@ -30,6 +29,7 @@ from statemachines.typed.plain_store import PlainStore
 from statemachines.typed.rejections import raise_with_class
 from statemachines.typed.requests import Command, Query, Watch, codec_of, decode, parse
 from statemachines.typed.schema import defaults_used
+from statemachines.typed.serializers import Convert
 from statemachines.typed.state import StateError
 from statemachines.typed.transactional_store import TransactionalStore
 
@@ -186,7 +186,7 @@ class Machine(Generic[S]):
         return clone
 
     def _blank(self) -> Machine[S] | None:
-        """Return an instance with no state; see ``paxos.core.hooks.empty_copies``."""
+        """Return an instance with no state; see ``paxos.core.serving.hooks.empty_copies``."""
         if not self._is_transactional:
             return None
         clone = copy.copy(self)

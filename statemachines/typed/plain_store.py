@@ -18,8 +18,8 @@ from statemachines.common.snapshot_records import cut_records, read_records
 from statemachines.typed.containers import Container
 from statemachines.typed.definitions import DATA_TYPES
 from statemachines.typed.encoding import Mismatch, from_bytes, to_bytes
-from statemachines.typed.forms import Serializer, fixed_tuple
 from statemachines.typed.layout import CHUNK_BYTES_MAX, Layout, StateField
+from statemachines.typed.serializers import Serializer, fixed_tuple
 
 R = TypeVar("R")
 

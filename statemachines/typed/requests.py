@@ -20,10 +20,10 @@ from paxos.core.state_machine import CommandFailed, Stamp
 from statemachines.common.requests import RequestInvalid
 from statemachines.typed.defaults import DEFAULT_PREFIX, make_default_adder, make_default_resolver
 from statemachines.typed.encoding import ITEMS_MAX, Mismatch, from_bytes, to_bytes
-from statemachines.typed.forms import Serializer
 from statemachines.typed.names import validate_name, wire_name
 from statemachines.typed.records import Decoding
 from statemachines.typed.serialization import form_of, record_serializer
+from statemachines.typed.serializers import Serializer
 from statemachines.typed.validation import validator
 
 S = TypeVar("S")

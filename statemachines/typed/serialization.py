@@ -14,9 +14,8 @@ from functools import cache, partial
 from types import NoneType, UnionType
 from typing import Annotated, Any, Final, Literal, NamedTuple, NewType, Union, get_args, get_origin
 
-from statemachines.typed import forms
+from statemachines.typed import serializers
 from statemachines.typed.encoding import ITEMS_MAX, SCALARS, Mismatch, from_bytes, packer, to_bytes
-from statemachines.typed.forms import Serializer
 from statemachines.typed.names import (
     DeclaredField,
     annotations_of,
@@ -26,6 +25,7 @@ from statemachines.typed.names import (
     is_record,
 )
 from statemachines.typed.records import Decoding, builder
+from statemachines.typed.serializers import Serializer
 
 __all__ = [
     "ITEMS_MAX",
@@ -92,14 +92,14 @@ def form_of(
         return _union_serializer(annotation, build)
     if kind is tuple and inner:
         if inner[-1] is Ellipsis:
-            return forms.variadic_tuple(build(inner[0]))
-        return forms.fixed_tuple([build(each) for each in inner])
+            return serializers.variadic_tuple(build(inner[0]))
+        return serializers.fixed_tuple([build(each) for each in inner])
     if kind is list and len(inner) == 1:
-        return forms.list_of(build(inner[0]))
+        return serializers.list_of(build(inner[0]))
     if kind in (set, frozenset) and len(inner) == 1:
-        return forms.set_of(kind, build(inner[0]))
+        return serializers.set_of(kind, build(inner[0]))
     if kind is dict and len(inner) == 2:
-        return forms.dict_of(build(inner[0]), build(inner[1]))
+        return serializers.dict_of(build(inner[0]), build(inner[1]))
     raise _unsupported(annotation)
 
 
@@ -109,11 +109,11 @@ def _unsupported(annotation: Any) -> TypeError:
 
 def _class_serializer(cls: type, enclosing: Within, decoding: Decoding) -> Serializer:
     if cls in SCALARS:
-        return forms.scalar(cls)
+        return serializers.scalar(cls)
     if issubclass(cls, Flag):
-        return forms.flags(cls)
+        return serializers.flags(cls)
     if issubclass(cls, Enum):
-        return forms.enum(cls, cls)
+        return serializers.enum(cls, cls)
     if is_record(cls):
         return _record(cls, fields_of(cls, enclosing, decoding), decoding)
     raise _unsupported(cls)
@@ -152,16 +152,16 @@ def _union_serializer(annotation: Any, build: Callable[[Any], Serializer]) -> Se
     for kind in dict.fromkeys(type(member) for member in members):
         if issubclass(kind, Flag):
             raise TypeError(f"{annotation} cannot be replicated: use {kind.__name__} itself")
-        classes.setdefault(kind, forms.enum(kind, [m for m in members if type(m) is kind]))
+        classes.setdefault(kind, serializers.enum(kind, [m for m in members if type(m) is kind]))
     if constants := [v for v in values if v is not None and not isinstance(v, Enum)]:
         if any(type(value) not in (str, bytes, int, bool) for value in constants):
             raise _unsupported(annotation)
-        plain.append(forms.literal(constants))
+        plain.append(serializers.literal(constants))
     arms = [*plain, *classes.values()]
     if not arms:
-        return forms.scalar(NoneType)
-    serializer = arms[0] if len(arms) == 1 else forms.union(plain, classes, str(annotation))
-    return forms.optional(serializer) if is_optional else serializer
+        return serializers.scalar(NoneType)
+    serializer = arms[0] if len(arms) == 1 else serializers.union(plain, classes, str(annotation))
+    return serializers.optional(serializer) if is_optional else serializer
 
 
 # --- records --------------------------------------------------------------------------------------

@@ -13,18 +13,19 @@ import pytest
 from tests.architecture.sources import Source, load_below, snippet
 from tests.architecture.test_imports import imports
 
-AGREEMENT = "paxos.core.agreement"
+AGREEMENT = "paxos.core.consensus.agreement"
 FORBIDDEN_MODULES = frozenset(
     {
         "administration",
         "barrier",
-        "catching_up",
+        "catch_up",
         "client",
-        "client_routing",
+        "client_connections",
         "coordinator",
         "elector",
         "executor",
         "replica",
+        "serving",
         "snapshots",
     }
 )
@@ -63,8 +64,8 @@ def test_forbidden_modules_exist() -> None:
 
 def test_transitive_import_of_a_forbidden_module_is_detected() -> None:
     sources = [
-        snippet("from paxos.core.value import Value", AGREEMENT),
-        snippet("from paxos.core import elector", "paxos.core.value"),
-        snippet("", "paxos.core.elector"),
+        snippet("from paxos.core.consensus.value import Value", AGREEMENT),
+        snippet("from paxos.core.consensus import elector", "paxos.core.consensus.value"),
+        snippet("", "paxos.core.consensus.elector"),
     ]
     assert transitive_imports(AGREEMENT, sources) & FORBIDDEN_MODULES == {"elector"}

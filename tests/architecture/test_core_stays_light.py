@@ -50,7 +50,7 @@ def loaded_after(modules: list[str], of: tuple[str, ...]) -> list[str]:
 
 def test_importing_the_core_loads_no_heavy_modules() -> None:
     modules = [source.module for source in load_below("paxos.core")]
-    assert "paxos.core.acceptor" in modules
+    assert "paxos.core.consensus.acceptor" in modules
     assert loaded_after(modules, HEAVY) == []
 
 

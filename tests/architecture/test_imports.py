@@ -86,7 +86,7 @@ BOUNDARIES = (
             "paxos.core.config.FEATURE_SCHEDULER",
             "paxos.core.errors",
             "paxos.core.state_machine",
-            "paxos.core.urgency",
+            "paxos.core.client.urgency",
             "paxos.errors",  # recipes tell a request that timed out from one that was rejected
             "paxos.input",
             "statemachines",
@@ -171,7 +171,7 @@ def test_package_imports_only_allowed_modules(line: ImportBoundary) -> None:
         ("paxos.core", "def f():\n    import random"),
         ("paxos.core", "import msgpack"),
         ("paxos.core", "from paxos import codec"),
-        ("statemachines", "from paxos.core.ballot import Ballot"),
+        ("statemachines", "from paxos.core.consensus.ballot import Ballot"),
         ("statemachines", "import time"),
         ("statemachines", "import datetime"),
         ("statemachines", "from uuid import uuid4"),

@@ -25,7 +25,7 @@ from tests.architecture.sources import (
     snippet,
 )
 
-CLOCK_FREE_MODULES = ("paxos.core.acceptor", "paxos.core.learner")
+CLOCK_FREE_MODULES = ("paxos.core.consensus.acceptor", "paxos.core.consensus.learner")
 TIME_WORDS = frozenset({"now", "deadline", "timeout", "instant", "elapsed"})
 TIME_TYPES = frozenset({"Instant"})
 

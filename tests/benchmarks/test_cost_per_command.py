@@ -17,8 +17,8 @@ from benchmarks import hot_path
 from benchmarks.call_counter import CallCounter
 from benchmarks.hot_path import CONFIG, MINIMAL, Leading, Load
 from paxos import codec
-from paxos.core.client import Client
-from paxos.core.client_events import Answered, Connected, Ended, Transmit
+from paxos.core.client.events import Answered, Connected, Ended, Transmit
+from paxos.core.client.protocol import Client
 from paxos.core.messages import (
     OpenSession,
     Result,

@@ -11,7 +11,7 @@ import pytest
 
 from paxos.client.admin.discovery import DiscoveryResult
 from paxos.core.config import FEATURE, Configuration, Governing, Member
-from paxos.core.quorum import Quorums
+from paxos.core.consensus.quorum import Quorums
 from paxos.testing.processes import free_base_port
 from tests.cli.replicas import Replicas, flip_a_bit, json_lines, paxos, replicas
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from paxos.cli.exits import Exit
-from paxos.core.records import replay
+from paxos.core.consensus.records import replay
 from paxos.storage.read_only import read_directory
 from tests.cli.replicas import Replicas, replicas, wait_until
 

@@ -13,7 +13,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from paxos.cli.demo.narrator import BARS, DemoReporter, sparkline
+from paxos.cli.demo.reporter import BARS, DemoReporter, sparkline
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.output import bytes_text, print_json, print_table, value_fields, value_text
 

@@ -11,7 +11,12 @@ from tests.cli.replicas import Replicas
 
 pytestmark = pytest.mark.processes
 
-NODE_ONLY = {"structlog", "asyncio", "paxos.core.executor", "statemachines.edge_config.machine"}
+NODE_ONLY = {
+    "structlog",
+    "asyncio",
+    "paxos.core.serving.executor",
+    "statemachines.edge_config.machine",
+}
 
 
 def imported_by(*arguments: str) -> set[str]:

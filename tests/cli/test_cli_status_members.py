@@ -13,7 +13,7 @@ from paxos.cli.connect import fetch_statuses
 from paxos.cli.options import Target
 from paxos.codec.configuration_json import configuration_fields
 from paxos.core.config import Configuration, Governing, Member, Part
-from paxos.core.quorum import Quorums
+from paxos.core.consensus.quorum import Quorums
 from paxos.errors import NoReplicaReachable
 
 URLS = {node: f"tcp://127.0.0.1:700{node}" for node in (1, 2, 3)}

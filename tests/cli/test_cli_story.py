@@ -10,7 +10,7 @@ import trio
 import trio.testing
 
 from paxos.cli.demo import scenario
-from paxos.cli.demo.narrator import DemoReporter
+from paxos.cli.demo.reporter import DemoReporter
 from paxos.cli.demo.scenario import DemoState, ScenarioFailed
 from paxos.core.state_machine import Stamp
 from paxos.errors import OutcomeUnknown, RequestRefused

@@ -9,7 +9,7 @@ import pytest
 from jepsen_like.checkers.linearizability import Result
 from jepsen_like.checkers.watches import CheckResult
 from jepsen_like.sim.simulation import Outcome
-from paxos.core.client_events import Done, Refused, Unknown
+from paxos.core.client.events import Done, Refused, Unknown
 from paxos.fleet.rollout_health import Health
 from statemachines.edge_config.client import Condition, EdgeConfigClient
 from statemachines.task_log.responses import Claimed, Extended, TaskRead

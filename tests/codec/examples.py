@@ -8,8 +8,19 @@ from typing import get_args
 from hypothesis import strategies as st
 
 from paxos.codec import INTEGER_MAX, TEXT_BYTES_MAX
-from paxos.core.ballot import BALLOT_ZERO, Ballot
 from paxos.core.config import Change, Configuration, Governing, Member, Part
+from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot
+from paxos.core.consensus.quorum import Quorums, QuorumSets
+from paxos.core.consensus.records import (
+    AcceptedRecord,
+    DecidedRecord,
+    IssuedRecord,
+    PeerLogRecord,
+    PromisedRecord,
+    Record,
+    WatermarkRecord,
+)
+from paxos.core.consensus.value import NOOP, Value
 from paxos.core.ids import Voter
 from paxos.core.messages import (
     NO_DIGEST,
@@ -65,17 +76,6 @@ from paxos.core.messages import (
     UrgentSubmit,
     Watch,
 )
-from paxos.core.quorum import Quorums, QuorumSets
-from paxos.core.records import (
-    AcceptedRecord,
-    DecidedRecord,
-    IssuedRecord,
-    PeerLogRecord,
-    PromisedRecord,
-    Record,
-    WatermarkRecord,
-)
-from paxos.core.value import NOOP, Value
 
 MESSAGE_TYPES: tuple[type[Message], ...] = get_args(Message)
 RECORD_TYPES: tuple[type[Record], ...] = get_args(Record)

@@ -17,9 +17,9 @@ from paxos.codec import INTEGER_MAX, ProtocolError
 from paxos.codec import configuration as configuration_codec
 from paxos.codec.configuration import CONFIGURATION_BYTES_MAX, QUORUM_SETS_MAX, URL_BYTES_MAX
 from paxos.core.config import NODES_MAX, Configuration, Governing, Member
+from paxos.core.consensus.quorum import Quorums, QuorumSets
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.ids import Voter
-from paxos.core.quorum import Quorums, QuorumSets
 from tests.codec.examples import (
     CONFIGURATION,
     SMALL_CONFIGURATION,

@@ -8,8 +8,8 @@ from __future__ import annotations
 import pytest
 
 from paxos import codec
+from paxos.core.consensus.records import Record
 from paxos.core.messages import Message
-from paxos.core.records import Record
 from tests.codec.examples import MESSAGES, RECORDS
 
 MESSAGES_1 = {

@@ -10,8 +10,8 @@ import pytest
 from paxos import codec
 from paxos.codec import configuration as configuration_codec
 from paxos.core.config import Configuration, Governing
+from paxos.core.consensus.records import Record
 from paxos.core.messages import Message
-from paxos.core.records import Record
 from tests.codec.examples import (
     CONFIGURATION,
     MESSAGES_2,

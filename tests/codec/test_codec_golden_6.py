@@ -6,9 +6,9 @@ import pytest
 
 from paxos import codec
 from paxos.core.messages import Activate, Malformed, OpenSession
-from paxos.core.results import REJECTED
+from paxos.core.serving.results import REJECTED
+from paxos.core.serving.versions import encode_batch_item
 from paxos.core.state_machine import CRASHED
-from paxos.core.versions import encode_batch_item
 from tests.codec.examples import MESSAGES_6
 
 FRAMES = ["33 91 c3 94 a3696e76 01 02 c402 7b7d", "33 91 c2"]

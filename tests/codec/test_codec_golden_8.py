@@ -7,11 +7,11 @@ import pytest
 from paxos import codec
 from paxos.codec import configuration
 from paxos.core.config import Configuration
+from paxos.core.consensus.quorum import Quorums
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.ids import Voter
 from paxos.core.messages import Activate, Malformed, Rehearse, Rehearsed, UrgentSubmit
-from paxos.core.quorum import Quorums
-from paxos.core.versions import CHECKED_BYTES, ResultHash, encode_batch_item
+from paxos.core.serving.versions import CHECKED_BYTES, ResultHash, encode_batch_item
 
 
 def test_rehearsal_report_bytes_are_unchanged():

@@ -8,10 +8,10 @@ from __future__ import annotations
 import pytest
 
 from paxos import codec
-from paxos.core.ballot import Ballot
+from paxos.core.consensus.ballot import Ballot
+from paxos.core.consensus.records import Record
+from paxos.core.consensus.value import NOOP
 from paxos.core.messages import Accept, Decided, Message, Promise, Report
-from paxos.core.records import Record
-from paxos.core.value import NOOP
 from tests.codec.examples import DATED, RECORDS_DATED
 
 BALLOT = Ballot(7, 2)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from paxos import codec
-from paxos.core.ballot import Ballot
+from paxos.core.consensus.ballot import Ballot
 from paxos.core.messages import Accept, Decided, Promise, Report
 from tests.codec.examples import CHAINED, RECORDS_CHAINED
 

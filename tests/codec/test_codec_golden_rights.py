@@ -9,13 +9,13 @@ import pytest
 
 from paxos import codec
 from paxos.core.acl import ACCESS
-from paxos.core.ballot import Ballot
 from paxos.core.config import Change, Configuration
+from paxos.core.consensus.ballot import Ballot
+from paxos.core.consensus.quorum import Quorums
+from paxos.core.consensus.records import AcceptedRecord, DecidedRecord, Record
+from paxos.core.consensus.value import Value
 from paxos.core.ids import Voter
 from paxos.core.messages import OpenSession, Proved, Submit
-from paxos.core.quorum import Quorums
-from paxos.core.records import AcceptedRecord, DecidedRecord, Record
-from paxos.core.value import Value
 
 GRANT = Submit(5, 9, 8, ACCESS, (b"grant",))
 GRANT_BYTES = "0b 0000000000000005 0000000000000009 08 a7 2e616363657373 c405 6772616e74"

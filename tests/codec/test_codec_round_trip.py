@@ -10,6 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from paxos import codec
+from paxos.core.consensus.records import Record
 from paxos.core.messages import (
     AdminAnswer,
     ClientAnswer,
@@ -28,7 +29,6 @@ from paxos.core.messages import (
     Submit,
     Watch,
 )
-from paxos.core.records import Record
 from paxos.transport import FRAME_BYTES_MAX
 from tests.codec.examples import (
     MESSAGE_TYPES,

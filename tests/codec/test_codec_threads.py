@@ -6,10 +6,10 @@ import threading
 from collections.abc import Iterator
 
 from paxos import codec
-from paxos.core.ballot import Ballot
+from paxos.core.consensus.ballot import Ballot
+from paxos.core.consensus.records import AcceptedRecord
+from paxos.core.consensus.value import Value
 from paxos.core.messages import Accepted
-from paxos.core.records import AcceptedRecord
-from paxos.core.value import Value
 
 
 def test_concurrent_encoding_in_two_threads_corrupts_neither_result() -> None:

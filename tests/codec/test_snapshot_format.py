@@ -18,8 +18,8 @@ from paxos.codec.snapshot import (
     verify,
 )
 from paxos.core.config import Configuration, Governing, Member, Part
+from paxos.core.consensus.quorum import Quorums
 from paxos.core.ids import Voter
-from paxos.core.quorum import Quorums
 from paxos.core.snapshot import SESSIONS, Snapshot, SnapshotHead, SnapshotPart
 
 VOTERS = [Voter(n, 100 + n) for n in (1, 2, 3)]

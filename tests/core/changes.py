@@ -6,9 +6,9 @@ from collections.abc import Iterable
 from typing import Any
 
 from paxos.core.config import Configuration, Member, Part
+from paxos.core.consensus.quorum import Quorums
 from paxos.core.ids import NodeId
 from paxos.core.messages import AdminAnswer, Reconfigure, Status
-from paxos.core.quorum import Quorums
 from paxos.testing.stepped import SteppedCluster
 from tests.core.test_replica import machines
 

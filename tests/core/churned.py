@@ -8,18 +8,18 @@ from __future__ import annotations
 
 import random
 
-from paxos.core.ballot import Ballot
 from paxos.core.config import Configuration, Configurations, Member, Part
+from paxos.core.consensus.ballot import Ballot
+from paxos.core.consensus.quorum import Quorums
+from paxos.core.consensus.records import AcceptedRecord
+from paxos.core.consensus.value import Value
 from paxos.core.effects import Effect, Persist, Send
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.events import Event, PeerConnected
 from paxos.core.ids import NodeId, Slot, Voter
 from paxos.core.limits import Limits
 from paxos.core.messages import Accept, OpenSession, Reconfigure, Status
-from paxos.core.quorum import Quorums
-from paxos.core.records import AcceptedRecord
 from paxos.core.replica import ALL_ROLES
-from paxos.core.value import Value
 from paxos.testing.stepped import WITNESS_ROLES, InFlightMessage, SteppedCluster
 from tests.core.test_replica import machines
 

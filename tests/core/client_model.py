@@ -14,8 +14,7 @@ from random import Random
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from paxos.core.client import Client, ClientOptions
-from paxos.core.client_events import (
+from paxos.core.client.events import (
     Answered,
     ClientEffect,
     ClientEvent,
@@ -31,6 +30,7 @@ from paxos.core.client_events import (
     Transmit,
     Unknown,
 )
+from paxos.core.client.protocol import Client, ClientOptions
 from paxos.core.messages import (
     CancelWatch,
     ClientAnswer,

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from paxos.core.config import FEATURE, Configuration
+from paxos.core.consensus.quorum import Quorums
 from paxos.core.events import PeerConnected, PeerDisconnected
 from paxos.core.ids import Voter
 from paxos.core.messages import Reconfigure, Results, Submit, TakeSnapshot
-from paxos.core.quorum import Quorums
 from paxos.testing.stepped import SteppedCluster
 
 

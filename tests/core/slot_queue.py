@@ -9,14 +9,14 @@ from __future__ import annotations
 from heapq import heappop, heappush
 from itertools import count
 
-from paxos.core.ballot import BALLOT_ZERO
-from paxos.core.client import ClientOptions
+from paxos.core.client.protocol import ClientOptions
 from paxos.core.config import Configuration, Configurations
+from paxos.core.consensus.ballot import BALLOT_ZERO
+from paxos.core.consensus.proposer import Proposer
+from paxos.core.consensus.quorum import Quorums
 from paxos.core.ids import ClientId, Instant, Voter
 from paxos.core.limits import DEFAULT_TIMING, Limits
 from paxos.core.messages import Promise
-from paxos.core.proposer import Proposer
-from paxos.core.quorum import Quorums
 
 COMMAND_BYTES = 100
 COST_S = 15e-6

@@ -34,7 +34,8 @@ import zlib
 from pathlib import Path
 
 from paxos.codec import encode_submission, wrap_submission
-from paxos.core.ballot import Ballot
+from paxos.core.consensus.ballot import Ballot
+from paxos.core.consensus.proposer import Phase
 from paxos.core.effects import Compact, Effect, Persist, Reply, SaveSnapshot
 from paxos.core.events import Event, Received
 from paxos.core.ids import ClientId, NodeId, SessionId, Slot
@@ -47,7 +48,6 @@ from paxos.core.messages import (
     TakeOver,
     TakeSnapshot,
 )
-from paxos.core.proposer import Phase
 from paxos.core.replica import Replica
 from paxos.testing.stepped import InFlightMessage, MessageFilter, SteppedCluster
 from tests.core.changes import member_roles, next_configuration

@@ -6,14 +6,11 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from paxos.core.acceptor import Acceptor
-from paxos.core.ballot import BALLOT_ZERO, Ballot
 from paxos.core.config import Change, Configuration, Governing
-from paxos.core.effects import Effect, Persist, Send
-from paxos.core.ids import Voter
-from paxos.core.messages import Accept, Accepted, Compacted, Prepare, Promise, SnapshotName
-from paxos.core.quorum import Quorums
-from paxos.core.records import (
+from paxos.core.consensus.acceptor import Acceptor
+from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot
+from paxos.core.consensus.quorum import Quorums
+from paxos.core.consensus.records import (
     AcceptedRecord,
     DecidedRecord,
     Held,
@@ -24,8 +21,11 @@ from paxos.core.records import (
     replay,
     subtract_range,
 )
+from paxos.core.consensus.value import Value
+from paxos.core.effects import Effect, Persist, Send
+from paxos.core.ids import Voter
+from paxos.core.messages import Accept, Accepted, Compacted, Prepare, Promise, SnapshotName
 from paxos.core.snapshot import Snapshot, SnapshotHead
-from paxos.core.value import Value
 
 B1, B2, B3 = Ballot(1, 1), Ballot(2, 2), Ballot(3, 3)
 

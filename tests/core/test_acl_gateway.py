@@ -14,9 +14,9 @@ from paxos.core.acl import (
     grant_fault,
     plain,
 )
-from paxos.core.authorizer import Authorizer
 from paxos.core.config import FEATURE_KV
-from paxos.core.sessions import SessionTable
+from paxos.core.serving.authorizer import Authorizer
+from paxos.core.serving.sessions import SessionTable
 from paxos.core.state_machine import (
     FROM_FEATURE_KV,
     CommandFailed,

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from paxos.core.ballot import Ballot
 from paxos.core.config import FEATURE_FOLLOWER_READS, Configuration
+from paxos.core.consensus.ballot import Ballot
+from paxos.core.consensus.quorum import Quorums
 from paxos.core.events import ClientGone, ReadsRequested, Received
 from paxos.core.ids import Instant, NodeId, Voter
 from paxos.core.limits import Limits
@@ -20,16 +21,15 @@ from paxos.core.messages import (
     Redirect,
     Status,
 )
-from paxos.core.quorum import Quorums
-from paxos.core.reads.barrier import ReadBarrier, RemoteRequest
-from paxos.core.reads.staleness import (
+from paxos.core.replica import Role
+from paxos.core.serving.reads.barrier import ReadBarrier, RemoteRequest
+from paxos.core.serving.reads.staleness import (
     BARRIER_REQUESTS_MAX,
     BARRIER_RESPONSES_MAX,
     NEVER,
     Staleness,
     TimedRead,
 )
-from paxos.core.replica import Role
 from paxos.testing.stepped import InFlightMessage, SteppedCluster
 from tests.core.test_replica import answers, machines, others, put
 

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from paxos.core.backpressure import RESUMED_MAX, Backpressure
 from paxos.core.events import ClientGone, ReadsRequested, WatchCancelled, WatchRequested
 from paxos.core.ids import NodeId
 from paxos.core.messages import FreshRead, Level, Read, ReadAnswer, Watch
-from paxos.core.reads.staleness import TimedRead
+from paxos.core.serving.backpressure import RESUMED_MAX, Backpressure
+from paxos.core.serving.reads.staleness import TimedRead
 from paxos.testing.stepped import SteppedCluster
 from tests.core.test_replica import put, started
 

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from paxos.core.config import Configuration
+from paxos.core.consensus.quorum import Quorums
 from paxos.core.ids import Voter
 from paxos.core.messages import Level, Read
-from paxos.core.quorum import Quorums
-from paxos.core.reads.barrier import ReadBarrier
+from paxos.core.serving.reads.barrier import ReadBarrier
 
 VOTERS = tuple(Voter(node, 1) for node in (1, 2, 3))
 LIVE = (Configuration(1, Quorums.majority(VOTERS)),)

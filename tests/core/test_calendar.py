@@ -7,10 +7,10 @@ from collections.abc import Iterable
 import pytest
 
 from paxos import codec
-from paxos.core.executor import Executor
+from paxos.core.consensus.value import Value
 from paxos.core.messages import OpenSession, Submit
+from paxos.core.serving.executor import Executor
 from paxos.core.state_machine import Stamp
-from paxos.core.value import Value
 
 
 class StampRecorder:

@@ -11,6 +11,7 @@ from __future__ import annotations
 import pytest
 
 from paxos.core.config import Change
+from paxos.core.consensus.value import Value
 from paxos.core.events import Received
 from paxos.core.ids import Instant, NodeId, Slot
 from paxos.core.limits import Timing
@@ -24,7 +25,6 @@ from paxos.core.messages import (
     Status,
     TakeSnapshot,
 )
-from paxos.core.value import Value
 from paxos.testing.stepped import InFlightMessage
 from tests.core.changes import (
     complete_change,

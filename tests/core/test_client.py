@@ -11,8 +11,7 @@ from typing import get_args
 
 import pytest
 
-from paxos.core.client import Client, ClientOptions
-from paxos.core.client_events import (
+from paxos.core.client.events import (
     Answered,
     ClientEffect,
     ClientEvent,
@@ -28,6 +27,7 @@ from paxos.core.client_events import (
     Transmit,
     Unknown,
 )
+from paxos.core.client.protocol import Client, ClientOptions
 from paxos.core.ids import RequestName
 from paxos.core.messages import (
     CancelWatch,

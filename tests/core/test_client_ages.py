@@ -6,8 +6,7 @@ import random
 
 import pytest
 
-from paxos.core.client import Client
-from paxos.core.client_events import (
+from paxos.core.client.events import (
     Answered,
     Connect,
     Connected,
@@ -17,6 +16,7 @@ from paxos.core.client_events import (
     Refused,
     Transmit,
 )
+from paxos.core.client.protocol import Client
 from paxos.core.config import FEATURE_FOLLOWER_READS
 from paxos.core.messages import FreshAnswer, FreshRead, Level, Read, ReadAnswer, Status
 

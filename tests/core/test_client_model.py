@@ -6,8 +6,8 @@ import pytest
 from hypothesis import HealthCheck, Phase, settings
 from hypothesis.stateful import run_state_machine_as_test
 
-from paxos.core.client import Client, _Query, _Request, _Session
-from paxos.core.client_events import ClientEffect, Refused, Unknown
+from paxos.core.client.events import ClientEffect, Refused, Unknown
+from paxos.core.client.protocol import Client, _Query, _Request, _Session
 from paxos.core.messages import Results
 from tests.core.client_model import ClientMachine
 

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from paxos.core.client_routing import ClientRouting, Routes
 from paxos.core.limits import Limits
 from paxos.core.messages import Level, Read, Watch
+from paxos.core.serving.client_connections import ClientRouting, Routes
 
 LIMITS = Limits(reads_max=2, watches_max=2, routes_max=2)
 

@@ -10,12 +10,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from paxos.core.config import Configuration, Member, Part
+from paxos.core.consensus.quorum import Quorums
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.ids import Instant, Voter
 from paxos.core.limits import Limits
 from paxos.core.messages import SnapshotName
-from paxos.core.quorum import Quorums
-from paxos.core.snapshots.compaction import PIN_TIMEOUT_S, Compaction, covered_by_voters
+from paxos.core.serving.snapshots.compaction import PIN_TIMEOUT_S, Compaction, covered_by_voters
 
 LIMITS = Limits(snapshot_log_bytes=1000, snapshot_entries=10)
 VOTERS = [Voter(n, 100 + n) for n in (1, 2, 3)]

@@ -19,9 +19,9 @@ from paxos.core.config import (
     Member,
     Part,
 )
+from paxos.core.consensus.quorum import Quorums, QuorumSets
 from paxos.core.errors import ConfigurationInvalid, InvariantBroken
 from paxos.core.ids import Slot, Voter
-from paxos.core.quorum import Quorums, QuorumSets
 
 VOTERS = tuple(Voter(node, 100 + node) for node in (1, 2, 3))
 A, B, C = VOTERS

@@ -6,15 +6,15 @@ from collections.abc import Iterable
 
 import pytest
 
-from paxos.core.divergence.result_diff import (
+from paxos.core.ids import RequestName, Voter
+from paxos.core.messages import GaveResults, Malformed, OpenSession, Proved, Submit
+from paxos.core.serving.divergence.result_diff import (
     EXCHANGE_MESSAGES_MAX,
     RESULT_BYTES_MAX,
     RESULT_REPEATS,
     Difference,
     Differences,
 )
-from paxos.core.ids import RequestName, Voter
-from paxos.core.messages import GaveResults, Malformed, OpenSession, Proved, Submit
 
 A, B = Voter(1, 101), Voter(2, 102)
 

@@ -8,15 +8,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from paxos.core.config import Configuration
-from paxos.core.divergence.detector import (
+from paxos.core.consensus.quorum import Quorums
+from paxos.core.ids import Voter
+from paxos.core.messages import NO_DIGEST, SnapshotName, StateDigest
+from paxos.core.serving.divergence.detector import (
     BISECTION_STEPS_MAX,
     SNAPSHOTS_COMPARED,
     Divergence,
     opposing_majority,
 )
-from paxos.core.ids import Voter
-from paxos.core.messages import NO_DIGEST, SnapshotName, StateDigest
-from paxos.core.quorum import Quorums
 
 VOTERS = [Voter(n, 100 + n) for n in range(1, 7)]
 A, B, C, D, E, F = VOTERS

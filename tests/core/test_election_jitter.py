@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import random
 
-from paxos.core.ballot import Ballot
 from paxos.core.config import Configuration, Configurations
-from paxos.core.elector import Elector
+from paxos.core.consensus.ballot import Ballot
+from paxos.core.consensus.elector import Elector
+from paxos.core.consensus.quorum import Quorums
 from paxos.core.ids import Instant, Voter
 from paxos.core.limits import Timing
 from paxos.core.messages import Heartbeat
-from paxos.core.quorum import Quorums
 
 VOTERS = [Voter(node, 7) for node in (1, 2, 3)]
 CONFIGURATIONS = Configurations(Configuration(1, Quorums.majority(VOTERS)), 8)

@@ -6,15 +6,15 @@ import random
 
 import pytest
 
-from paxos.core.ballot import BALLOT_ZERO, Ballot
 from paxos.core.config import Change, Configuration, Configurations, Member, Part
+from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot
+from paxos.core.consensus.elector import Elector, Verdict
+from paxos.core.consensus.quorum import Quorums
 from paxos.core.effects import Send
-from paxos.core.elector import Elector, Verdict
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.ids import Instant, Voter
 from paxos.core.limits import DEFAULT_TIMING, Timing
 from paxos.core.messages import NO_DIGEST, Heartbeat, HeartbeatAnswer
-from paxos.core.quorum import Quorums
 
 ME, SECOND, THIRD = VOTERS = tuple(Voter(node, 100 + node) for node in (1, 2, 3))
 CONFIGURATIONS = Configurations(Configuration(1, Quorums.majority(VOTERS)), 16)

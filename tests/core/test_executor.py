@@ -9,15 +9,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from paxos.core.config import Configuration, Governing
+from paxos.core.consensus.quorum import Quorums
+from paxos.core.consensus.value import NOOP, Value
 from paxos.core.errors import ConfigurationInvalid, InvariantBroken
-from paxos.core.executor import RESULTS_WINDOW_SLOTS, SLOT_OVERHEAD_BYTES, Executor
 from paxos.core.ids import Voter
 from paxos.core.messages import Malformed, OpenSession, Result, Status, Submit
-from paxos.core.quorum import Quorums
-from paxos.core.sessions import CHUNK_BYTES, SessionTable
+from paxos.core.serving.executor import RESULTS_WINDOW_SLOTS, SLOT_OVERHEAD_BYTES, Executor
+from paxos.core.serving.sessions import CHUNK_BYTES, SessionTable
 from paxos.core.snapshot import SESSIONS, Snapshot, SnapshotHead, SnapshotPart
 from paxos.core.state_machine import Stamp
-from paxos.core.value import NOOP, Value
 
 ACTIVE_CONFIGURATIONS = (Governing(1, Configuration(1, Quorums.majority([Voter(1, 1)]))),)
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from paxos.core.acl import ACCESS, Grant, change
-from paxos.core.executor import Executor
+from paxos.core.consensus.value import Value
 from paxos.core.messages import OpenSession, Proved, Status, Submit
+from paxos.core.serving.executor import Executor
 from paxos.core.state_machine import Ownership, RequiredPermission, SharedUse, StoredNeed
-from paxos.core.value import Value
 
 
 class Lockers:

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from paxos.core.effects import Effect, Send, StoreChunk
 from paxos.core.ids import Instant, Voter
 from paxos.core.messages import SnapshotChunk, SnapshotName, SnapshotRequest
-from paxos.core.snapshots.fetcher import FAILURE_PAUSE_S, Fetcher
+from paxos.core.serving.snapshots.fetcher import FAILURE_PAUSE_S, Fetcher
 
 TIMEOUT_S = 5.0
 A, B, C = Voter(1, 1), Voter(2, 2), Voter(3, 3)

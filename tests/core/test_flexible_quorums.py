@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from paxos.core.config import Configuration, Member, Part
+from paxos.core.consensus.quorum import Quorums, QuorumSets
+from paxos.core.consensus.records import AcceptedRecord, DecidedRecord
 from paxos.core.ids import NodeId, Voter
 from paxos.core.limits import Limits
 from paxos.core.messages import Accept, OpenSession, SessionOpened, Status
-from paxos.core.quorum import Quorums, QuorumSets
-from paxos.core.records import AcceptedRecord, DecidedRecord
 from paxos.testing.stepped import SteppedCluster
 from tests.core.changes import complete_change, request_change, started
 from tests.core.test_replica import machines, put

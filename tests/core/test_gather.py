@@ -7,10 +7,10 @@ import math
 import pytest
 
 from paxos.codec import encode_submission, read_submission
+from paxos.core.consensus.group_commit import BUSY_WINDOW_S, MISSES_MAX, PAUSE_S, WAIT_MAX_S
+from paxos.core.consensus.proposal_queue import SHARE_BYTES, ProposalQueue
 from paxos.core.events import Submitted
-from paxos.core.gather import BUSY_WINDOW_S, MISSES_MAX, PAUSE_S, WAIT_MAX_S
 from paxos.core.messages import OpenSession
-from paxos.core.proposal_queue import SHARE_BYTES, ProposalQueue
 from paxos.testing.stepped import SteppedCluster
 
 SLOT_S = 0.001

@@ -6,8 +6,9 @@ import dataclasses
 
 import pytest
 
-from paxos.core.ballot import Ballot
 from paxos.core.config import Configuration, Member, Part
+from paxos.core.consensus.ballot import Ballot
+from paxos.core.consensus.quorum import Quorums
 from paxos.core.events import ClientGone, DiskFull, Received
 from paxos.core.ids import NodeId, Voter
 from paxos.core.messages import (
@@ -18,7 +19,6 @@ from paxos.core.messages import (
     TakeOver,
     TransferLeader,
 )
-from paxos.core.quorum import Quorums
 from paxos.testing.stepped import InFlightMessage, SteppedCluster
 from tests.core.changes import complete_change, member_roles, started
 

@@ -13,13 +13,13 @@ from unittest.mock import Mock
 import pytest
 
 from paxos.codec.snapshot import SnapshotInvalid
-from paxos.core import hooks
 from paxos.core.config import FEATURE, FEATURE_STRICT_BATCHES
+from paxos.core.consensus.value import Value
 from paxos.core.errors import Abort, MachineIncompatible
-from paxos.core.executor import Executor
 from paxos.core.messages import OpenSession, Proved, Status, Submit
+from paxos.core.serving import hooks
+from paxos.core.serving.executor import Executor
 from paxos.core.state_machine import CRASHED, CommandFailed, RequiredPermission
-from paxos.core.value import Value
 from tests.core.test_executor import ACTIVE_CONFIGURATIONS
 
 

@@ -8,16 +8,16 @@ import pytest
 
 from paxos.core.acl import ACCESS, ADMINISTER, Grant, change
 from paxos.core.config import Change, Configuration, Governing
+from paxos.core.consensus.quorum import Quorums
+from paxos.core.consensus.value import Value
 from paxos.core.errors import InvariantBroken
-from paxos.core.executor import Executor
 from paxos.core.ids import Voter
 from paxos.core.messages import Malformed, OpenSession, Proved, Result, Status, Submit
-from paxos.core.quorum import Quorums
-from paxos.core.results import Applied
-from paxos.core.sessions import SessionTable
+from paxos.core.serving.executor import Executor
+from paxos.core.serving.results import Applied
+from paxos.core.serving.sessions import SessionTable
 from paxos.core.snapshot import SESSIONS
 from paxos.core.state_machine import CommandFailed, RequiredPermission, Stamp
-from paxos.core.value import Value
 
 INITIAL_CONFIGURATION = Configuration(1, Quorums.majority([Voter(1, 1)]))
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from paxos.core.config import FEATURE_CHAINED_TIME, Configuration
+from paxos.core.consensus.quorum import Quorums
+from paxos.core.consensus.replicated_clock import CHECKPOINT_US, TIMER_CHECKPOINT_US
 from paxos.core.ids import Instant, Voter
 from paxos.core.messages import Accept, OpenSession
-from paxos.core.quorum import Quorums
-from paxos.core.replicated_clock import CHECKPOINT_US, TIMER_CHECKPOINT_US
 from paxos.core.state_machine import Stamp
 from paxos.testing.stepped import SteppedCluster
 from statemachines.edge_config.lease_requests import grant_command

@@ -7,11 +7,11 @@ from collections.abc import Iterable
 import pytest
 
 from paxos.core.config import Configuration, Governing
-from paxos.core.executor import Executor
+from paxos.core.consensus.quorum import Quorums
+from paxos.core.consensus.value import Value
 from paxos.core.ids import Voter
-from paxos.core.quorum import Quorums
+from paxos.core.serving.executor import Executor
 from paxos.core.state_machine import Stamp, pass_time
-from paxos.core.value import Value
 from tests.core.test_executor import Tally
 
 ACTIVE_CONFIGURATIONS = (Governing(1, Configuration(1, Quorums.majority([Voter(1, 1)]))),)

@@ -7,13 +7,14 @@ import dataclasses
 import pytest
 
 from paxos.core.config import FEATURE, Configuration, Member, Part
+from paxos.core.consensus.membership import WAITERS_MAX
+from paxos.core.consensus.quorum import Quorums
 from paxos.core.events import (
     ClientGone,
     PeerConnected,
     PeerDisconnected,
 )
 from paxos.core.ids import NodeId, Voter
-from paxos.core.membership import WAITERS_MAX
 from paxos.core.messages import (
     AdminAnswer,
     OpenSession,
@@ -24,7 +25,6 @@ from paxos.core.messages import (
     Status,
     TransferLeader,
 )
-from paxos.core.quorum import Quorums
 from paxos.testing.stepped import InFlightMessage, SteppedCluster
 from tests.core.changes import (
     RolesByNode,

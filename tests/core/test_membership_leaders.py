@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from paxos.core.ballot import Ballot
 from paxos.core.config import Configuration
+from paxos.core.consensus.ballot import Ballot
+from paxos.core.consensus.value import Value
 from paxos.core.events import (
     ReadsRequested,
     Received,
@@ -33,7 +34,6 @@ from paxos.core.messages import (
     Status,
     TakeOver,
 )
-from paxos.core.value import Value
 from paxos.testing.stepped import InFlightMessage, SteppedCluster
 from tests.core.changes import (
     complete_change,

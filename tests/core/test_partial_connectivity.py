@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import pytest
 
-from paxos.core.ballot import Ballot
+from paxos.core.consensus.ballot import Ballot
 from paxos.core.events import Received
 from paxos.core.ids import NodeId
 from paxos.core.messages import OpenSession, Prepare, SessionOpened

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from paxos.core.ballot import Ballot
+from paxos.core.consensus.ballot import Ballot
 from paxos.core.effects import Compact, Effect, Persist, Reply, Send
 from paxos.core.events import DeadlinePassed, DiskFull, Event, Received, Submitted
 from paxos.core.ids import ClientId, Instant, Voter

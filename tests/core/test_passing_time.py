@@ -8,12 +8,12 @@ import pytest
 
 from paxos import codec
 from paxos.core.config import Configuration
-from paxos.core.executor import Executor
+from paxos.core.consensus.quorum import Quorums
+from paxos.core.consensus.value import Value
 from paxos.core.ids import Voter
 from paxos.core.messages import OpenSession, Submit
-from paxos.core.quorum import Quorums
+from paxos.core.serving.executor import Executor
 from paxos.core.state_machine import Stamp, Timed
-from paxos.core.value import Value
 from paxos.testing.stepped import SteppedCluster
 
 SECOND = 1_000_000

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from paxos.core.ballot import BALLOT_ZERO
+from paxos.core.consensus.ballot import BALLOT_ZERO
+from paxos.core.consensus.peer_log_positions import PeerLogs
+from paxos.core.consensus.records import PeerLogRecord, replay
 from paxos.core.effects import Persist
 from paxos.core.events import DiskFull, PeerConnected, Received
 from paxos.core.ids import NodeId, Voter
 from paxos.core.messages import NO_LOG_END, Heartbeat, LogEnd, OpenSession
-from paxos.core.peer_log_positions import PeerLogs
-from paxos.core.records import PeerLogRecord, replay
 from paxos.testing.stepped import SteppedCluster
 from tests.core.test_replica import others, started
 

@@ -7,16 +7,16 @@ import math
 
 import pytest
 
-from paxos.core.ballot import BALLOT_ZERO, Ballot
 from paxos.core.config import FEATURE, FEATURE_CALENDAR, Change, Configuration, Configurations
+from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot
+from paxos.core.consensus.proposer import Phase, Proposer, outweighs
+from paxos.core.consensus.quorum import Quorums
+from paxos.core.consensus.replicated_clock import Moment
+from paxos.core.consensus.value import NOOP, Value
 from paxos.core.effects import Effect, Persist, Send
 from paxos.core.ids import Instant, Voter
 from paxos.core.limits import DEFAULT_TIMING, Limits
 from paxos.core.messages import Accept, HeartbeatAnswer, Prepare, Promise, Report
-from paxos.core.proposer import Phase, Proposer, outweighs
-from paxos.core.quorum import Quorums
-from paxos.core.replicated_clock import Moment
-from paxos.core.value import NOOP, Value
 
 ME, SECOND, THIRD = VOTERS = tuple(Voter(node, 100 + node) for node in (1, 2, 3))
 LATER = DEFAULT_TIMING.resend_interval_s

@@ -9,9 +9,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from paxos.core.config import Configuration, Configurations
+from paxos.core.consensus.quorum import Quorums
 from paxos.core.errors import ConfigurationInvalid, InvariantBroken, ensure
 from paxos.core.ids import Voter
-from paxos.core.quorum import Quorums
 
 
 def voters(count: int) -> frozenset[Voter]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from paxos.core.consensus.value import NOOP
 from paxos.core.events import DiskFull, ReadsRequested, Received
 from paxos.core.ids import NodeId
 from paxos.core.messages import (
@@ -17,7 +18,6 @@ from paxos.core.messages import (
     Report,
     SessionOpened,
 )
-from paxos.core.value import NOOP
 from paxos.testing.stepped import InFlightMessage, SteppedCluster
 from tests.core.test_replica import answers, machines, others, put, read, started
 

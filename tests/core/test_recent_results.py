@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from paxos.core.divergence.recent_results import BUFFER_BYTES_MAX, RecentResults
+from paxos.core.serving.divergence.recent_results import BUFFER_BYTES_MAX, RecentResults
 
 
 def add(recent: RecentResults, *pieces: bytes) -> None:

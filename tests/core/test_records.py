@@ -6,10 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from paxos.core.ballot import BALLOT_ZERO, Ballot
-from paxos.core.ids import Voter
-from paxos.core.messages import LogEnd
-from paxos.core.records import (
+from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot
+from paxos.core.consensus.records import (
     AcceptedRecord,
     DecidedRecord,
     Held,
@@ -20,7 +18,9 @@ from paxos.core.records import (
     WatermarkRecord,
     replay,
 )
-from paxos.core.value import NOOP, Value
+from paxos.core.consensus.value import NOOP, Value
+from paxos.core.ids import Voter
+from paxos.core.messages import LogEnd
 
 V, W = Value(1, b"v"), Value(2, b"w")
 B1, B2 = Ballot(1, 1), Ballot(2, 2)

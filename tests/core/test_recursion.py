@@ -8,8 +8,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from paxos.core import recursion
 from paxos.core.errors import ConfigurationInvalid
+from paxos.core.serving import recursion
 from tests.core.test_hooks import Replica
 
 

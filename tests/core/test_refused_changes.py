@@ -8,10 +8,10 @@ from collections.abc import Callable
 import pytest
 
 from paxos.core.config import FEATURE, Configuration, Member, Part
+from paxos.core.consensus.membership import Membership, VoterStatus, blockers, change_error
+from paxos.core.consensus.quorum import Quorums
 from paxos.core.ids import Instant, Voter
-from paxos.core.membership import Membership, VoterStatus, blockers, change_error
 from paxos.core.messages import AdminAnswer, Status
-from paxos.core.quorum import Quorums
 
 VOTERS = tuple(Voter(node, 100 + node) for node in (1, 2, 3))
 MEMBERS = (*(Member(*voter, Part.VOTER, f"tcp://h{voter.node}:1") for voter in VOTERS[:2]),)

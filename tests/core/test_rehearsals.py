@@ -11,8 +11,6 @@ from paxos import codec
 from paxos.core.config import FEATURE_REHEARSALS
 from paxos.core.errors import InvariantBroken, MachineIncompatible
 from paxos.core.events import Received
-from paxos.core.executor import Executor
-from paxos.core.hooks import rehearse
 from paxos.core.ids import Instant, Voter
 from paxos.core.messages import (
     Activate,
@@ -24,9 +22,11 @@ from paxos.core.messages import (
     Submit,
     TransferLeader,
 )
-from paxos.core.rehearsal import STEP_BYTES, Rehearsals
+from paxos.core.serving.executor import Executor
+from paxos.core.serving.hooks import rehearse
+from paxos.core.serving.rehearsal import STEP_BYTES, Rehearsals
+from paxos.core.serving.versions import CHECKED_BYTES
 from paxos.core.state_machine import Stamp
-from paxos.core.versions import CHECKED_BYTES
 from tests.core.test_versions import (
     Broken,
     Letters,

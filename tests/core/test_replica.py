@@ -10,9 +10,13 @@ import pytest
 
 from benchmarks.call_counter import CallCounter
 from paxos.codec import unpack_batch, wrap_submission
-from paxos.core.ballot import BALLOT_ZERO, Ballot
-from paxos.core.catching_up import CATCH_UP_REPEAT, CATCH_UP_SWITCH_AFTER
 from paxos.core.config import Configuration, Configurations
+from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot
+from paxos.core.consensus.catch_up import CATCH_UP_REPEAT, CATCH_UP_SWITCH_AFTER
+from paxos.core.consensus.proposer import Phase
+from paxos.core.consensus.quorum import Quorums
+from paxos.core.consensus.records import DecidedRecord, WatermarkRecord, replay
+from paxos.core.consensus.value import NOOP, Value
 from paxos.core.effects import Effect, Persist, Reply, Send
 from paxos.core.events import (
     ClientGone,
@@ -53,13 +57,9 @@ from paxos.core.messages import (
     Submit,
     Watch,
 )
-from paxos.core.proposer import Phase
-from paxos.core.quorum import Quorums
-from paxos.core.reads.handler import POLL_ALL_WATCHES_MAX
-from paxos.core.records import DecidedRecord, WatermarkRecord, replay
 from paxos.core.replica import Replica, Role
+from paxos.core.serving.reads.handler import POLL_ALL_WATCHES_MAX
 from paxos.core.state_machine import Stamp, StateMachine
-from paxos.core.value import NOOP, Value
 from paxos.testing.stepped import InFlightMessage, SteppedCluster
 
 

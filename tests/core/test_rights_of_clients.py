@@ -7,6 +7,8 @@ from typing import Any
 from paxos import codec
 from paxos.core.acl import ACCESS, ADMINISTER, Grant, change
 from paxos.core.config import Configuration
+from paxos.core.consensus.quorum import Quorums
+from paxos.core.consensus.value import Value
 from paxos.core.events import ReadsRequested, WatchRequested
 from paxos.core.ids import NodeId, Voter
 from paxos.core.messages import (
@@ -27,8 +29,6 @@ from paxos.core.messages import (
     TransferLeader,
     Watch,
 )
-from paxos.core.quorum import Quorums
-from paxos.core.value import Value
 from paxos.testing.stepped import SteppedCluster
 from tests.core.changes import member_roles, next_configuration, request_change, started
 from tests.core.test_replica import put

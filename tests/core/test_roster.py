@@ -7,16 +7,16 @@ from dataclasses import replace
 import pytest
 
 from paxos import codec
-from paxos.core import roster
 from paxos.core.config import FEATURE, FEATURE_ROSTER, Configuration, Governing
+from paxos.core.consensus.quorum import Quorums
+from paxos.core.consensus.value import Value
 from paxos.core.errors import MachineIncompatible
-from paxos.core.executor import Executor
 from paxos.core.ids import Voter
 from paxos.core.messages import Activate, Reconfigure, Status
-from paxos.core.quorum import Quorums
+from paxos.core.serving import roster
+from paxos.core.serving.executor import Executor
+from paxos.core.serving.versions import encode_batch_item
 from paxos.core.state_machine import UNKNOWN_MACHINE
-from paxos.core.value import Value
-from paxos.core.versions import encode_batch_item
 from paxos.testing.stepped import SteppedCluster
 from tests.core import deployments
 from tests.core.test_versions import Broken, Notes, Notes2, Notes3, Only3, letters

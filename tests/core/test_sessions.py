@@ -10,14 +10,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from paxos.core.acl import Grant, change
-from paxos.core.authorizer import Authorizer
+from paxos.core.consensus.value import NOOP, Value
 from paxos.core.errors import InvariantBroken
-from paxos.core.executor import Executor
 from paxos.core.messages import Malformed, OpenSession, Result, Status, Submit
-from paxos.core.recursion import RECURSION_BUDGET
-from paxos.core.sessions import SessionTable
+from paxos.core.serving.authorizer import Authorizer
+from paxos.core.serving.executor import Executor
+from paxos.core.serving.recursion import RECURSION_BUDGET
+from paxos.core.serving.sessions import SessionTable
 from paxos.core.state_machine import CommandFailed, Stamp, StateMachine
-from paxos.core.value import NOOP, Value
 
 Batch = list[Submit | OpenSession | Malformed]
 

@@ -12,8 +12,11 @@ from hypothesis import strategies as st
 
 from paxos.codec import snapshot as snapshot_format
 from paxos.core.acl import ADMINISTER, Grant
-from paxos.core.ballot import BALLOT_ZERO, Ballot
 from paxos.core.config import FEATURE_FIRST, Configuration, Governing, Member, Part
+from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot
+from paxos.core.consensus.quorum import Quorums
+from paxos.core.consensus.records import AcceptedRecord, DecidedRecord, WatermarkRecord
+from paxos.core.consensus.value import Value
 from paxos.core.effects import (
     Compact,
     Effect,
@@ -68,13 +71,10 @@ from paxos.core.messages import (
     TakeOver,
     TakeSnapshot,
 )
-from paxos.core.quorum import Quorums
-from paxos.core.records import AcceptedRecord, DecidedRecord, WatermarkRecord
+from paxos.core.serving.snapshots.compaction import PIN_TIMEOUT_S
+from paxos.core.serving.snapshots.coordinator import REQUESTS_MAX
 from paxos.core.snapshot import Snapshot
-from paxos.core.snapshots.compaction import PIN_TIMEOUT_S
-from paxos.core.snapshots.coordinator import REQUESTS_MAX
 from paxos.core.state_machine import Stamp, StateMachine
-from paxos.core.value import Value
 from paxos.testing.stepped import SteppedCluster
 
 TINY = Limits(

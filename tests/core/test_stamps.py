@@ -6,10 +6,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from paxos.core.ballot import Ballot
+from paxos.core.consensus.ballot import Ballot
+from paxos.core.consensus.replicated_clock import CORRECTION_MIN, Moment, ReplicatedClock
+from paxos.core.consensus.value import Value
 from paxos.core.ids import Instant, Voter
-from paxos.core.replicated_clock import CORRECTION_MIN, Moment, ReplicatedClock
-from paxos.core.value import Value
 
 VOTERS = tuple(Voter(node, 1) for node in range(1, 6))
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from paxos.core.consensus.proposal_queue import SHARE_BYTES, WRITER_CLASS_TTL_S, ProposalQueue
 from paxos.core.ids import ClientId
-from paxos.core.proposal_queue import SHARE_BYTES, WRITER_CLASS_TTL_S, ProposalQueue
 from tests.core.slot_queue import PipelineModel, median
 
 LARGE = 1024 * 1024

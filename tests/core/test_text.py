@@ -6,8 +6,11 @@ import pytest
 
 from paxos.core import events as e
 from paxos.core import messages as m
-from paxos.core.ballot import BALLOT_ZERO, Ballot
 from paxos.core.config import Change, Configuration, Governing
+from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot
+from paxos.core.consensus.quorum import Quorums
+from paxos.core.consensus.records import PromisedRecord
+from paxos.core.consensus.value import NOOP, Value
 from paxos.core.effects import (
     Compact,
     Persist,
@@ -18,10 +21,7 @@ from paxos.core.effects import (
     StoreChunk,
 )
 from paxos.core.ids import Voter
-from paxos.core.quorum import Quorums
-from paxos.core.records import PromisedRecord
 from paxos.core.snapshot import Snapshot, SnapshotHead
-from paxos.core.value import NOOP, Value
 
 B = Ballot(3, 1)
 READ = m.Read(4, m.Level.LINEARIZABLE, "kv", b"q", 0)

@@ -6,12 +6,12 @@ import math
 
 import pytest
 
+from paxos.core.consensus.thrifty import BATCH_MAX, HEDGE_S, Thrifty
 from paxos.core.effects import Send
 from paxos.core.events import Submitted
 from paxos.core.ids import Instant
 from paxos.core.limits import Timing
 from paxos.core.messages import Accept, CatchUp, Heartbeat, OpenSession
-from paxos.core.thrifty import BATCH_MAX, HEDGE_S, Thrifty
 from paxos.testing.stepped import SteppedCluster
 
 TIMING = Timing()

@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 
 from paxos.core.config import FEATURE, Configuration
+from paxos.core.consensus.quorum import Quorums
 from paxos.core.ids import Voter
-from paxos.core.quorum import Quorums
+from paxos.core.serving.timers import BACKOFF_MAX_US, Timers
 from paxos.core.state_machine import Stamp
-from paxos.core.timers import BACKOFF_MAX_US, Timers
 from paxos.testing.stepped import SteppedCluster
 from tests.core.test_hooks import each_error, machine_with, raising, returning
 from tests.core.test_passing_time import SECOND, Alarm, set_alarm

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from paxos.core.consensus.records import AcceptedRecord, DecidedRecord, WatermarkRecord
 from paxos.core.events import ReadsRequested
 from paxos.core.ids import NodeId
 from paxos.core.messages import Level, Read, ReadAnswer
-from paxos.core.records import AcceptedRecord, DecidedRecord, WatermarkRecord
 from paxos.testing.stepped import SteppedCluster
 from tests.core.changes import started
 from tests.core.test_replica import put

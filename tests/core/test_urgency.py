@@ -5,13 +5,13 @@ from __future__ import annotations
 import pytest
 
 from paxos import codec
-from paxos.core.backpressure import RESUMED_MAX, Backpressure
-from paxos.core.client import WINDOW_BYTES
-from paxos.core.client_events import Connected, Disconnected, Ended, Transmit
+from paxos.core.client.events import Connected, Disconnected, Ended, Transmit
+from paxos.core.client.protocol import WINDOW_BYTES
+from paxos.core.client.urgency import Handover, Urgent
 from paxos.core.config import FEATURE_URGENT
+from paxos.core.consensus.proposal_queue import ProposalQueue
 from paxos.core.messages import Level, Overloaded, Read, Results, Submit, UrgentSubmit, Watch
-from paxos.core.proposal_queue import ProposalQueue
-from paxos.core.urgency import Handover, Urgent
+from paxos.core.serving.backpressure import RESUMED_MAX, Backpressure
 from tests.core.slot_queue import PipelineModel
 from tests.core.test_client import FAR_DEADLINE, A, B, client_with_session, done
 

@@ -7,10 +7,8 @@ from functools import partial
 import pytest
 
 from paxos import codec
-from paxos.core import versions
-from paxos.core.activation import RECHECK_S, SCHEMA_CACHE_SIZE
 from paxos.core.config import FEATURE, FEATURE_VERSIONS, Part
-from paxos.core.divergence.detector import NOT_COMPUTED
+from paxos.core.consensus.value import Value
 from paxos.core.effects import Send
 from paxos.core.errors import (
     CommandUnreadable,
@@ -20,7 +18,6 @@ from paxos.core.errors import (
     StatesDiffer,
 )
 from paxos.core.events import PeerConnected, Received, SnapshotFetched
-from paxos.core.executor import Executor
 from paxos.core.limits import Limits
 from paxos.core.messages import (
     Accept,
@@ -37,9 +34,12 @@ from paxos.core.messages import (
     TakeSnapshot,
     VersionEntry,
 )
-from paxos.core.results import REJECTED
+from paxos.core.serving import versions
+from paxos.core.serving.divergence.detector import NOT_COMPUTED
+from paxos.core.serving.executor import Executor
+from paxos.core.serving.results import REJECTED
+from paxos.core.serving.version_activation import RECHECK_S, SCHEMA_CACHE_SIZE
 from paxos.core.state_machine import CRASHED, CommandFailed, start_at_newest
-from paxos.core.value import Value
 from paxos.testing.stepped import WITNESS_ROLES
 from tests.core import deployments
 from tests.core.changes import change, member_roles, request_change

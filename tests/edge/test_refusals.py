@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from trio.testing import trio_test
 
 from paxos.client.sync.wrappers import run_sync
-from paxos.core.client import ClientOptions
+from paxos.core.client.protocol import ClientOptions
 from paxos.core.state_machine import CommandFailed, Stamp
 from paxos.edge.saved_conflicts import read_conflict
 from paxos.errors import OutcomeUnknown, RequestForbidden, RequestRefused

@@ -16,7 +16,7 @@ from typing import Any
 import trio
 
 from paxos.client.freshness import Answer
-from paxos.core.client_events import Done
+from paxos.core.client.events import Done
 from paxos.core.state_machine import CommandFailed, Stamp
 from paxos.edge.conflicts import Rules, UploadResult
 from paxos.edge.follower import Follower

@@ -6,8 +6,8 @@ import sys
 import pytest
 
 from jepsen_like.cli.program import main
-from paxos.core.learner import Learner
-from paxos.core.quorum import Quorums
+from paxos.core.consensus.learner import Learner
+from paxos.core.consensus.quorum import Quorums
 
 
 @pytest.fixture

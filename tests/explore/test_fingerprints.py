@@ -8,7 +8,7 @@ import pytest
 from jepsen_like.explore.bounds import Bounds, voter
 from jepsen_like.explore.fingerprints import Fingerprints, Unordered
 from jepsen_like.explore.node import Action, Node
-from paxos.core.ballot import Ballot
+from paxos.core.consensus.ballot import Ballot
 from paxos.core.messages import Prepare
 
 

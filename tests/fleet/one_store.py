@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 import trio
 
-from paxos.core.client_events import Done, Failed, Outcome
+from paxos.core.client.events import Done, Failed, Outcome
 from paxos.core.state_machine import CommandFailed, Stamp
 from paxos.errors import OutcomeUnknown, RequestRefused
 from statemachines.common.client import Level

@@ -8,16 +8,20 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
+from paxos.core.value import Value
 from statemachines.edge_config_format import EdgeConfigLimits
 from statemachines.task_log_format import TaskLogLimits
 
 import paxos
 from paxos import codec, typed
-from paxos.core.executor import Executor
-from paxos.core.value import Value
 from statemachines.config_copy import ConfigCopy
 from statemachines.edge_config import EdgeConfig
 from statemachines.task_log import TaskLog
+
+try:
+    from paxos.core.serving.executor import Executor
+except ModuleNotFoundError:  # a release before 0.7.0 is being recorded
+    from paxos.core.executor import Executor
 
 CONFIG_LIMITS = EdgeConfigLimits(
     key_bytes_max=40,

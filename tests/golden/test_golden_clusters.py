@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from paxos import cluster, service
-from paxos.core.records import (
+from paxos.core.consensus.records import (
     AcceptedRecord,
     DecidedRecord,
     IssuedRecord,

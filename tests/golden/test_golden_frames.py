@@ -15,7 +15,9 @@ import pytest
 from hypothesis import given, settings
 
 from paxos import codec
-from paxos.core.ballot import Ballot
+from paxos.core.consensus.ballot import Ballot
+from paxos.core.consensus.records import Record
+from paxos.core.consensus.value import Value
 from paxos.core.messages import (
     NO_LOG_END,
     Accept,
@@ -31,8 +33,6 @@ from paxos.core.messages import (
     Rehearsed,
     Supports,
 )
-from paxos.core.records import Record
-from paxos.core.value import Value
 from tests.codec import examples
 from tests.golden import release
 

@@ -44,8 +44,8 @@ from jepsen_like.harness.scenario import (
 from jepsen_like.harness.subject import Subject
 from jepsen_like.history import Entry
 from jepsen_like.sim.client_driver import ClientDriver
-from paxos.core.executor import Executor
 from paxos.core.messages import Status
+from paxos.core.serving.executor import Executor
 from paxos.core.state_machine import CommandFailed, Stamp
 from tests.harness import planted
 

@@ -13,7 +13,7 @@ from jepsen_like.harness.run import Run
 from jepsen_like.harness.runner import run_scenario
 from jepsen_like.harness.scenario import Ask, Kill, PowerCut, Read, Scenario, Snapshot, Upgrade
 from jepsen_like.harness.subject import Subject
-from paxos.core.activation import Activation
+from paxos.core.serving.version_activation import Activation
 from paxos.testing.display import make_display
 from paxos.testing.state_machine_suite import Exercise, check_state_machine
 from paxos.testing.typed_requests import encode_request

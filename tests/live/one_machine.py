@@ -22,7 +22,7 @@ from jepsen_like.live.plan import Plan
 from jepsen_like.live.recorder import Clock, Recorder
 from paxos.client.client import Answer, Client
 from paxos.cluster.machines import load_machines
-from paxos.core.client_events import Done
+from paxos.core.client.events import Done
 from paxos.core.state_machine import CommandFailed, Stamp, StateMachine, pass_time
 from paxos.errors import OutcomeUnknown, RequestFailed, RequestRefused
 

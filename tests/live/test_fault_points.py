@@ -9,8 +9,8 @@ import pytest
 import trio
 
 from jepsen_like.live.fault_points import DiskFaults, FaultPoints, FaultyClock, FaultyDisk
-from paxos.core.ballot import Ballot
-from paxos.core.records import PromisedRecord
+from paxos.core.consensus.ballot import Ballot
+from paxos.core.consensus.records import PromisedRecord
 from paxos.storage.base import Identity, StorageFailed, StorageFull
 from paxos.storage.segments import SegmentStorage, create, open_segments
 from paxos.testing.disk import ModelDisk

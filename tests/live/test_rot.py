@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from jepsen_like.live.bit_rot import (
+from jepsen_like.live.disk_corruption import (
     ByteRange,
     Corruption,
     TargetKind,
@@ -18,9 +18,9 @@ from jepsen_like.live.bit_rot import (
     pick_range,
     record_ranges,
 )
-from paxos.core.ballot import Ballot
-from paxos.core.records import AcceptedRecord, PromisedRecord, WatermarkRecord
-from paxos.core.value import Value
+from paxos.core.consensus.ballot import Ballot
+from paxos.core.consensus.records import AcceptedRecord, PromisedRecord, WatermarkRecord
+from paxos.core.consensus.value import Value
 from paxos.storage.base import Identity
 from paxos.storage.directory import IDENTITY_NAME
 from paxos.storage.scrub import scrub

@@ -11,7 +11,7 @@ A directory may hold two formats. A ``*.toml`` file defines one mutant:
     tests = ["tests/core/test_a.py"]   # instead of a simulation: the tests that find it
 
     [[edit]]                           # one or more
-    file = "paxos/core/acceptor.py"    # from the root of the checkout
+    file = "paxos/core/consensus/acceptor.py"    # from the root of the checkout
     old = "..."                        # must occur exactly once
     new = "..."
 

@@ -77,7 +77,7 @@ def test_control_run_without_mutants_has_no_failures() -> None:
 
 # --- invalid mutants -----------------------------------------------------------------------------
 
-EDIT = '[[edit]]\nfile = "paxos/core/quorum.py"\nold = "class Quorums"\nnew = "class Quora"\n'
+EDIT = '[[edit]]\nfile = "paxos/core/consensus/quorum.py"\nold = "class Quorums"\nnew = "class Quora"\n'
 NAMED = 'id = "X1"\ntitle = "t"\n'
 
 
@@ -102,13 +102,13 @@ def test_invalid_mutant_file_is_rejected_with_its_name(tmp_path: Path, text: str
     ("file", "old", "complaint"),
     [
         ("jepsen_like/history.py", "import", "is no file of paxos"),
-        ("../paxos/core/quorum.py", "import", "is no file of paxos"),
-        ("paxos/core/quorum.py", "self.voters", r"occurs \d+ times, not once"),
-        ("paxos/core/quorum.py", "class Quorums:", "is no Python"),
+        ("../paxos/core/consensus/quorum.py", "import", "is no file of paxos"),
+        ("paxos/core/consensus/quorum.py", "self.voters", r"occurs \d+ times, not once"),
+        ("paxos/core/consensus/quorum.py", "class Quorums:", "is no Python"),
     ],
 )
 def test_inapplicable_edit_is_rejected(tmp_path: Path, file: str, old: str, complaint: str) -> None:
-    for each in ("paxos/core/quorum.py", "jepsen_like/history.py"):
+    for each in ("paxos/core/consensus/quorum.py", "jepsen_like/history.py"):
         (tmp_path / each).parent.mkdir(parents=True)
         shutil.copy(ROOT / each, tmp_path / each)
     with pytest.raises(PatchInvalid, match=complaint):

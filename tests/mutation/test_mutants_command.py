@@ -15,15 +15,15 @@ id = "X1"
 title = "a comment"
 tests = ["tests/core/test_quorum.py"]
 [[edit]]
-file = "paxos/core/quorum.py"
+file = "paxos/core/consensus/quorum.py"
 old = "class Quorums:"
 new = "class Quorums:  # nothing"
 """
 
 DIFF = """\
-diff --git a/paxos/core/quorum.py b/paxos/core/quorum.py
---- a/paxos/core/quorum.py
-+++ b/paxos/core/quorum.py
+diff --git a/paxos/core/consensus/quorum.py b/paxos/core/consensus/quorum.py
+--- a/paxos/core/consensus/quorum.py
++++ b/paxos/core/consensus/quorum.py
 @@ -38,3 +38,3 @@
              )
 -        if self.phase1 + self.phase2 <= n:
@@ -78,7 +78,10 @@ def test_no_runnable_mutant_exits_with_2(tmp_path: Path) -> None:
 def test_mutant_that_no_longer_applies_exits_with_3(tmp_path: Path) -> None:
     (tmp_path / "x1.toml").write_text(COMMENT.replace('old = "class', 'old = "no class'))
     done = run("--from", str(tmp_path))
-    assert "INVALID: X1: in paxos/core/quorum.py the text to replace occurs 0 times" in done.stdout
+    assert (
+        "INVALID: X1: in paxos/core/consensus/quorum.py the text to replace occurs 0 times"
+        in done.stdout
+    )
     assert done.return_value == 3
 
 

@@ -9,7 +9,7 @@ from paxos.client.admin.discovery import DiscoveryResult
 from paxos.client.admin.requests import AdminDone, AdminRefused
 from paxos.codec.configuration_json import configuration_fields
 from paxos.core.config import Configuration, Governing, Member, Part
-from paxos.core.quorum import Quorums
+from paxos.core.consensus.quorum import Quorums
 from paxos.errors import OutcomeUnknown
 from paxos.operations.join_directory import NewNode
 

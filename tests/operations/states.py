@@ -10,10 +10,10 @@ from paxos import codec, service
 from paxos.client.client import Client
 from paxos.cluster import ClusterFile
 from paxos.core.config import Governing
-from paxos.core.executor import Executor
+from paxos.core.consensus.value import Value
 from paxos.core.messages import OpenSession, Submit
+from paxos.core.serving.executor import Executor
 from paxos.core.snapshot import Snapshot
-from paxos.core.value import Value
 from statemachines.edge_config.client import put_command
 from tests.operations.clusters import THREE
 

@@ -16,7 +16,7 @@ from paxos.codec.snapshot import read
 from paxos.core.acl import ACCESS, ADMINISTER, AccessControlList, Grant
 from paxos.core.config import Governing
 from paxos.core.errors import ConfigurationInvalid
-from paxos.core.sessions import SessionTable
+from paxos.core.serving.sessions import SessionTable
 from paxos.core.snapshot import SESSIONS, Snapshot, SnapshotPart
 from paxos.operations.bootstrap import SESSION_IDS_SKIPPED, BootstrapPlan, bootstrap_from
 from paxos.operations.membership_plans import DirectoryTaken

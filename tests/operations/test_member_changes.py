@@ -12,7 +12,7 @@ from paxos import cluster as cluster_file
 from paxos.client.admin.requests import AdminDone, AdminRefused
 from paxos.cluster import ClusterFile
 from paxos.core.config import Configuration, Member, Part
-from paxos.core.quorum import Quorums
+from paxos.core.consensus.quorum import Quorums
 from paxos.errors import OutcomeUnknown
 from paxos.operations import membership_plans as plans
 from paxos.operations.changes import CatchUpTimeout, Changes, JoinRequest

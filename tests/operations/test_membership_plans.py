@@ -7,8 +7,8 @@ from dataclasses import replace
 import pytest
 
 from paxos.core.config import FEATURE, Part
+from paxos.core.consensus.quorum import Quorums, QuorumSets
 from paxos.core.errors import ConfigurationInvalid
-from paxos.core.quorum import Quorums, QuorumSets
 from paxos.operations import membership_plans as plans
 from paxos.operations.membership_plans import PlanRefused, QuorumChoice
 from tests.operations.clusters import THREE, configuration, member

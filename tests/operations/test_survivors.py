@@ -13,13 +13,13 @@ from paxos import cluster as cluster_file
 from paxos import service
 from paxos.cluster import ClusterFile
 from paxos.codec.snapshot import encode
-from paxos.core.ballot import Ballot
 from paxos.core.config import Change, Configuration, Member, Part
+from paxos.core.consensus.ballot import Ballot
+from paxos.core.consensus.quorum import Quorums
+from paxos.core.consensus.records import AcceptedRecord, DecidedRecord, Record
+from paxos.core.consensus.value import Value
 from paxos.core.ids import Slot
-from paxos.core.quorum import Quorums
-from paxos.core.records import AcceptedRecord, DecidedRecord, Record
 from paxos.core.snapshot import Snapshot
-from paxos.core.value import Value
 from paxos.operations.bootstrap import BootstrapPlan, bootstrap_from
 from paxos.operations.disaster_recovery import (
     RecoveredState,

@@ -12,12 +12,22 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from paxos.core.acceptor import Acceptor
-from paxos.core.ballot import BALLOT_ZERO, Ballot
 from paxos.core.config import Change, Configuration, Configurations
+from paxos.core.consensus.acceptor import Acceptor
+from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot
+from paxos.core.consensus.learner import Learner
+from paxos.core.consensus.proposer import Proposer
+from paxos.core.consensus.quorum import Quorums
+from paxos.core.consensus.records import (
+    AcceptedRecord,
+    IssuedRecord,
+    PromisedRecord,
+    Record,
+    replay,
+)
+from paxos.core.consensus.value import NOOP, Value
 from paxos.core.effects import Effect, Persist, Send
 from paxos.core.ids import Instant, Voter
-from paxos.core.learner import Learner
 from paxos.core.limits import DEFAULT_LIMITS, DEFAULT_TIMING
 from paxos.core.messages import (
     Accept,
@@ -31,17 +41,7 @@ from paxos.core.messages import (
     Results,
     Submit,
 )
-from paxos.core.proposer import Proposer
-from paxos.core.quorum import Quorums
-from paxos.core.records import (
-    AcceptedRecord,
-    IssuedRecord,
-    PromisedRecord,
-    Record,
-    replay,
-)
 from paxos.core.replica import Role
-from paxos.core.value import NOOP, Value
 from paxos.testing.stepped import SteppedCluster
 
 V, W = Value(1, b"v"), Value(2, b"w")

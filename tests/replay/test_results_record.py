@@ -6,9 +6,9 @@ import os
 
 import pytest
 
-from paxos.core.ballot import Ballot
-from paxos.core.records import Held
-from paxos.core.value import Value
+from paxos.core.consensus.ballot import Ballot
+from paxos.core.consensus.records import Held
+from paxos.core.consensus.value import Value
 from paxos.replay.history import History
 from paxos.replay.record import RESULTS_GLOB, RecordWriter, Run, read_record, value_checksum
 

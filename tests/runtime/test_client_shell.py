@@ -16,7 +16,7 @@ from paxos import Done, Failed, Outcome, Refused, codec
 from paxos import cluster as cluster_file
 from paxos.client import client as client_module
 from paxos.client.client import running
-from paxos.core.client import ClientOptions
+from paxos.core.client.protocol import ClientOptions
 from paxos.core.limits import Limits
 from paxos.core.messages import Submit
 from paxos.transport import Channel

@@ -11,9 +11,9 @@ import transports
 from paxos import cluster
 from paxos.cluster import ClusterFile, ClusterFileInvalid, NodeEntry
 from paxos.core.config import FEATURE, Part
+from paxos.core.consensus.quorum import Quorums
 from paxos.core.ids import Voter
 from paxos.core.limits import Limits, Timing
-from paxos.core.quorum import Quorums
 from paxos.runtime.options import NodeOptions
 
 PATH = Path("somewhere/cluster.toml")

@@ -10,9 +10,9 @@ import trio
 import paxos
 from paxos.codec.configuration_json import configuration_fields
 from paxos.core.config import Configuration, Governing, Member, Part
+from paxos.core.consensus.quorum import Quorums
 from paxos.core.ids import Voter
 from paxos.core.limits import Timing
-from paxos.core.quorum import Quorums
 from paxos.runtime.connections import REMOVAL_GRACE_FACTOR
 from paxos.runtime.node import Node
 from paxos.runtime.removal import (

@@ -18,7 +18,7 @@ from paxos import cluster as cluster_file
 from paxos.client import client as client_module
 from paxos.client.access import Access
 from paxos.core.acl import Grant
-from paxos.core.client_events import Done
+from paxos.core.client.events import Done
 from paxos.net.peer_identity import Role
 from paxos.runtime.lifecycle import Lifecycle
 from paxos.security import credentials

@@ -15,7 +15,7 @@ import paxos
 from paxos import cluster as cluster_file
 from paxos import service
 from paxos.client.admin.node_connection import NodeConnection, connect_to_node
-from paxos.core.client_events import Done, Failed
+from paxos.core.client.events import Done, Failed
 from paxos.core.messages import Level, OpenSession, Read, Results, SessionOpened, Status, Submit
 from paxos.edge.site import open_edge
 from paxos.runtime import large_answers

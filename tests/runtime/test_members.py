@@ -14,9 +14,9 @@ import paxos
 from paxos.client.admin.requests import AdminRefused
 from paxos.cluster import NodeEntry
 from paxos.core.config import Configuration, Member, Part
+from paxos.core.consensus.quorum import Quorums
 from paxos.core.ids import Voter
 from paxos.core.limits import Limits
-from paxos.core.quorum import Quorums
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 

@@ -12,6 +12,7 @@ import trio
 
 from paxos.codec import snapshot as snapshot_format
 from paxos.core.config import Configuration, Governing
+from paxos.core.consensus.quorum import Quorums
 from paxos.core.effects import StoreChunk
 from paxos.core.errors import InvariantBroken
 from paxos.core.events import (
@@ -23,7 +24,6 @@ from paxos.core.events import (
 )
 from paxos.core.ids import Voter
 from paxos.core.messages import SnapshotName
-from paxos.core.quorum import Quorums
 from paxos.core.snapshot import Snapshot, SnapshotHead, SnapshotPart
 from paxos.runtime.options import NodeOptions
 from paxos.runtime.snapshots import store as snapshots

@@ -12,8 +12,8 @@ import pytest
 import paxos
 from paxos.cluster import NodeEntry
 from paxos.core.config import Configuration, Member, Part
+from paxos.core.consensus.quorum import Quorums
 from paxos.core.limits import Limits
-from paxos.core.quorum import Quorums
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 

@@ -7,15 +7,15 @@ from collections.abc import Sequence
 
 import pytest
 
-from paxos.core.ballot import Ballot
 from paxos.core.config import Change, Configuration
+from paxos.core.consensus.ballot import Ballot
+from paxos.core.consensus.quorum import Quorums
+from paxos.core.consensus.records import AcceptedRecord, PromisedRecord, Record
+from paxos.core.consensus.value import Value
 from paxos.core.effects import Persist, Send
 from paxos.core.ids import Voter
 from paxos.core.limits import Limits
 from paxos.core.messages import CatchUp, SnapshotName
-from paxos.core.quorum import Quorums
-from paxos.core.records import AcceptedRecord, PromisedRecord, Record
-from paxos.core.value import Value
 from paxos.runtime.log_writer import (
     CHANGE_BYTES_MAX,
     WRITE_OVERHEAD,

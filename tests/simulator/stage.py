@@ -11,8 +11,16 @@ import pytest
 from jepsen_like.sim.clock import Clock
 from jepsen_like.sim.invariants import Invariants, Violation
 from jepsen_like.workload.registers import REGISTERS, make_machines, operation
-from paxos.core.ballot import BALLOT_ZERO, Ballot
 from paxos.core.config import Configuration, Configurations
+from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot
+from paxos.core.consensus.quorum import Quorums
+from paxos.core.consensus.records import (
+    AcceptedRecord,
+    IssuedRecord,
+    Record,
+    Recovered,
+)
+from paxos.core.consensus.value import Value
 from paxos.core.events import Received
 from paxos.core.ids import Instant, Voter
 from paxos.core.limits import DEFAULT_LIMITS, Limits
@@ -25,16 +33,8 @@ from paxos.core.messages import (
     Promise,
     Report,
 )
-from paxos.core.quorum import Quorums
-from paxos.core.records import (
-    AcceptedRecord,
-    IssuedRecord,
-    Record,
-    Recovered,
-)
 from paxos.core.replica import Replica
 from paxos.core.state_machine import Stamp
-from paxos.core.value import Value
 
 VOTERS = tuple(Voter(node, node * 11) for node in (1, 2, 3))
 ONE, TWO = Value(1, b"one"), Value(1, b"two")

@@ -11,9 +11,9 @@ from collections.abc import Iterator
 
 from jepsen_like.workload.registers import EDGE_CONFIG, REGISTERS, Registers, operation
 from paxos import codec
-from paxos.core.executor import Executor
+from paxos.core.consensus.value import Value
 from paxos.core.messages import OpenSession, Submit
-from paxos.core.value import Value
+from paxos.core.serving.executor import Executor
 from statemachines.edge_config.client import (
     Condition,
     Delete,

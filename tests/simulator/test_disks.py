@@ -12,12 +12,12 @@ from jepsen_like.sim.disk import NodeDisk, SimDisk
 from jepsen_like.sim.invariants import Violation
 from jepsen_like.sim.log_disk import LogDisk
 from jepsen_like.sim.plan import REAL_LOG_LIMITS
-from paxos.core.ballot import Ballot
+from paxos.core.consensus.ballot import Ballot
+from paxos.core.consensus.records import AcceptedRecord, PromisedRecord, Record, replay
+from paxos.core.consensus.value import Value
 from paxos.core.effects import Persist, Send
 from paxos.core.ids import Voter
 from paxos.core.messages import Accepted
-from paxos.core.records import AcceptedRecord, PromisedRecord, Record, replay
-from paxos.core.value import Value
 from paxos.storage.base import DataDamaged, StorageFailed, StorageFull
 from paxos.storage.segments import SegmentStorage
 

@@ -28,11 +28,11 @@ from jepsen_like.sim.simulation import Simulation, simulate
 from jepsen_like.sim.world import World
 from jepsen_like.workload.registers import make_machines
 from paxos import codec
-from paxos.core.ballot import Ballot
 from paxos.core.config import FEATURE, Configuration
+from paxos.core.consensus.ballot import Ballot
+from paxos.core.consensus.quorum import Quorums
 from paxos.core.ids import Voter
 from paxos.core.messages import Accepted, Prepare
-from paxos.core.quorum import Quorums
 from paxos.core.replica import Replica
 
 VOTERS = tuple(Voter(node, node * 11) for node in (1, 2, 3))

@@ -7,14 +7,14 @@ from collections.abc import Callable
 import pytest
 
 from jepsen_like.workload.registers import operation
-from paxos.core.messages import Accepted, Prepare, Promise, Report
-from paxos.core.records import (
+from paxos.core.consensus.records import (
     AcceptedRecord,
     DecidedRecord,
     IssuedRecord,
     PromisedRecord,
 )
-from paxos.core.value import Value
+from paxos.core.consensus.value import Value
+from paxos.core.messages import Accepted, Prepare, Promise, Report
 from tests.simulator.stage import HIGH, LOW, ONE, TWO, VOTERS, ScriptedCluster, violates
 
 

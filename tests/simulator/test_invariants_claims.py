@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from paxos.core.ballot import BALLOT_ZERO
 from paxos.core.config import Change, Configuration, Member, Part
+from paxos.core.consensus.ballot import BALLOT_ZERO
+from paxos.core.consensus.quorum import Quorums
+from paxos.core.consensus.value import Value
 from paxos.core.ids import Voter
 from paxos.core.messages import (
     Accepted,
@@ -16,8 +18,6 @@ from paxos.core.messages import (
     PeerMessage,
     Prepare,
 )
-from paxos.core.quorum import Quorums
-from paxos.core.value import Value
 from tests.simulator.stage import HIGH, LOW, VOTERS, ScriptedCluster, violates
 
 NEW = Voter(4, 44)

@@ -7,11 +7,11 @@ import pytest
 from jepsen_like.sim.clock import EPOCH_US, Clock
 from jepsen_like.sim.invariants.clocks import ClockChecker
 from jepsen_like.sim.invariants.violation import Violation
-from paxos.core.ballot import Ballot
 from paxos.core.config import Configuration
+from paxos.core.consensus.ballot import Ballot
+from paxos.core.consensus.quorum import Quorums
+from paxos.core.consensus.value import Value
 from paxos.core.ids import Voter
-from paxos.core.quorum import Quorums
-from paxos.core.value import Value
 
 S = 1_000_000
 YEAR = 365 * 24 * 3600 * S

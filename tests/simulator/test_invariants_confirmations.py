@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from jepsen_like.workload.registers import REGISTERS
-from paxos.core.ballot import BALLOT_ZERO
+from paxos.core.consensus.ballot import BALLOT_ZERO
 from paxos.core.effects import Reply
 from paxos.core.events import ReadsRequested
 from paxos.core.messages import HeartbeatAnswer, Level, Read, ReadAnswer, Status

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from paxos.core.ballot import BALLOT_ZERO, Ballot
+from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot
+from paxos.core.consensus.records import IssuedRecord
 from paxos.core.events import DeadlinePassed
 from paxos.core.limits import DEFAULT_TIMING
 from paxos.core.messages import Heartbeat, HeartbeatAnswer
-from paxos.core.records import IssuedRecord
 from tests.simulator.stage import HIGH, LOW, VOTERS, ScriptedCluster, violates
 
 LONG_S = 10 * DEFAULT_TIMING.election_timeout_s

@@ -12,8 +12,17 @@ from jepsen_like.sim.invariants.quorums import require_intersection
 from jepsen_like.sim.plan import generate_plan
 from jepsen_like.sim.world import STEPS_AT_ONE_INSTANT_MAX, World
 from paxos.codec import wrap_submission
-from paxos.core.ballot import BALLOT_ZERO, Ballot
 from paxos.core.config import Configuration, Configurations
+from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot
+from paxos.core.consensus.proposer import InFlight
+from paxos.core.consensus.quorum import Quorums
+from paxos.core.consensus.records import (
+    AcceptedRecord,
+    Held,
+    IssuedRecord,
+    PromisedRecord,
+    Recovered,
+)
 from paxos.core.events import (
     ClientGone,
     DeadlinePassed,
@@ -26,15 +35,6 @@ from paxos.core.events import (
 from paxos.core.ids import Instant
 from paxos.core.limits import Limits
 from paxos.core.messages import Accepted, Level, Promise, Read, Watch
-from paxos.core.proposer import InFlight
-from paxos.core.quorum import Quorums
-from paxos.core.records import (
-    AcceptedRecord,
-    Held,
-    IssuedRecord,
-    PromisedRecord,
-    Recovered,
-)
 from paxos.core.replica import Replica
 from tests.simulator.stage import HIGH, LOW, ONE, TWO, VOTERS, ScriptedCluster, violates
 

@@ -7,8 +7,11 @@ from dataclasses import replace
 import pytest
 
 from jepsen_like.sim.invariants import NodeFacts
-from paxos.core.ballot import BALLOT_ZERO, Ballot
 from paxos.core.config import Change, Configuration, Governing, Member, Part
+from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot
+from paxos.core.consensus.quorum import Quorums
+from paxos.core.consensus.records import DecidedRecord, Held, IssuedRecord, Recovered
+from paxos.core.consensus.value import Value
 from paxos.core.effects import Reply
 from paxos.core.events import AdminRequested, SnapshotFetched
 from paxos.core.ids import Voter
@@ -21,10 +24,7 @@ from paxos.core.messages import (
     SnapshotName,
     Status,
 )
-from paxos.core.quorum import Quorums
-from paxos.core.records import DecidedRecord, Held, IssuedRecord, Recovered
 from paxos.core.snapshot import Snapshot, SnapshotHead
-from paxos.core.value import Value
 from tests.simulator.stage import HIGH, LOW, ONE, TWO, VOTERS, ScriptedCluster, violates
 
 NEW = Voter(4, 44)

@@ -17,8 +17,18 @@ from jepsen_like.sim.coverage import (
     never_hit,
     total,
 )
-from paxos.core.ballot import BALLOT_ZERO, Ballot
 from paxos.core.config import Configuration, Configurations
+from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot
+from paxos.core.consensus.quorum import Quorums
+from paxos.core.consensus.records import (
+    AcceptedRecord,
+    DecidedRecord,
+    Held,
+    PromisedRecord,
+    Recovered,
+    WatermarkRecord,
+)
+from paxos.core.consensus.value import NOOP, Value
 from paxos.core.effects import Reply
 from paxos.core.events import (
     DeadlinePassed,
@@ -47,17 +57,7 @@ from paxos.core.messages import (
     Results,
     Status,
 )
-from paxos.core.quorum import Quorums
-from paxos.core.records import (
-    AcceptedRecord,
-    DecidedRecord,
-    Held,
-    PromisedRecord,
-    Recovered,
-    WatermarkRecord,
-)
 from paxos.core.replica import Replica
-from paxos.core.value import NOOP, Value
 from tests.simulator.stage import VOTERS, ScriptedCluster
 
 CONFIGURATIONS = Configurations(Configuration(1, Quorums.majority(VOTERS)), alpha=2)

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from jepsen_like.checkers.rights import ADMINISTER, AccessAttempt, AclChecker, Permission, covers
+from jepsen_like.checkers.acl import ADMINISTER, AccessAttempt, AclChecker, Permission, covers
 from jepsen_like.sim.plan import generate_profile_plan
 from jepsen_like.sim.simulation import simulate
-from paxos.core import authorizer
 from paxos.core.acl import AccessControlList, Grant
+from paxos.core.serving import authorizer
 from paxos.core.state_machine import RequiredPermission
 
 FIRST = (1, True, Permission("anna", ADMINISTER, ""))

@@ -10,10 +10,10 @@ from jepsen_like.sim.invariants.requests import find_evicted_session_use
 from jepsen_like.sim.invariants.violation import Violation
 from jepsen_like.workload.registers import REGISTERS, operation
 from paxos.codec import encode_submission, wrap_submission
+from paxos.core.consensus.value import Value
 from paxos.core.messages import OpenSession, Submit
 from paxos.core.snapshot import SESSIONS, Snapshot, SnapshotHead, SnapshotPart
 from paxos.core.state_machine import Stamp
-from paxos.core.value import Value
 from tests.simulator.stage import LOW, ScriptedCluster
 
 

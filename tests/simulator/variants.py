@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
-from paxos.core.acceptor import Acceptor
-from paxos.core.ballot import Ballot
+from paxos.core.consensus.acceptor import Acceptor
+from paxos.core.consensus.ballot import Ballot
+from paxos.core.consensus.proposer import Proposer
 from paxos.core.effects import Effect, Persist
 from paxos.core.ids import Instant, Slot, Voter
 from paxos.core.messages import Accept, Prepare, Report, SnapshotChunk
-from paxos.core.proposer import Proposer
 from paxos.core.replica import Replica
-from paxos.core.snapshots.fetcher import Fetcher
+from paxos.core.serving.snapshots.fetcher import Fetcher
 
 
 class _LaxAcceptor(Acceptor):

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from paxos.core.acl import ACCESS, Grant, change
 from paxos.core.config import FEATURE, Configuration, Governing
-from paxos.core.executor import Executor
+from paxos.core.consensus.quorum import Quorums
+from paxos.core.consensus.value import Value
 from paxos.core.ids import Voter
 from paxos.core.messages import OpenSession, Proved, Status, Submit
-from paxos.core.quorum import Quorums
-from paxos.core.value import Value
+from paxos.core.serving.executor import Executor
 from statemachines.edge_config.machine import EdgeConfig
 from statemachines.task_log.machine import TaskLog
 

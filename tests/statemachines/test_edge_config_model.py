@@ -25,10 +25,10 @@ from hypothesis.stateful import (
 )
 
 from paxos.core.config import FEATURE
-from paxos.core.executor import Executor
+from paxos.core.consensus.value import Value
 from paxos.core.messages import OpenSession, Result, Status, Submit
+from paxos.core.serving.executor import Executor
 from paxos.core.state_machine import CommandFailed, Stamp
-from paxos.core.value import Value
 from statemachines.edge_config import client, lease_requests
 from statemachines.edge_config.client import Condition, Delete, Event, Get, KeyValue, Put
 from statemachines.edge_config.format import BYTES, EdgeConfigLimits

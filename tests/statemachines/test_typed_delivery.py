@@ -12,9 +12,9 @@ from hypothesis import given
 import paxos
 from jepsen_like.harness.typed_strategies import values_of
 from paxos import CommandFailed, RequiredPermission, Stamp, typed
-from paxos.core.authorizer import Authorizer
 from paxos.core.config import FEATURE
-from paxos.core.sessions import SessionTable
+from paxos.core.serving.authorizer import Authorizer
+from paxos.core.serving.sessions import SessionTable
 from paxos.errors import RequestFailed, RequestForbidden
 from statemachines.typed.client import FALLBACK_CALLS
 from statemachines.typed.defaults import make_default_adder, make_default_resolver

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 import pytest
 
 from paxos import typed
-from paxos.core.hooks import read_snapshot
+from paxos.core.serving.hooks import read_snapshot
 
 ENTRIES = 50_000
 

@@ -15,10 +15,8 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from paxos.core.ballot import Ballot
-from paxos.core.ids import Slot
-from paxos.core.messages import SnapshotName
-from paxos.core.records import (
+from paxos.core.consensus.ballot import Ballot
+from paxos.core.consensus.records import (
     AcceptedRecord,
     DecidedRecord,
     Held,
@@ -28,7 +26,9 @@ from paxos.core.records import (
     WatermarkRecord,
     replay,
 )
-from paxos.core.value import Value
+from paxos.core.consensus.value import Value
+from paxos.core.ids import Slot
+from paxos.core.messages import SnapshotName
 from paxos.storage.base import DataDamaged, Identity, Loaded
 from paxos.storage.batch_body import read_records
 from paxos.storage.read_only import read_directory

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from paxos.codec import ProtocolError
-from paxos.core.ballot import Ballot
-from paxos.core.records import (
+from paxos.core.consensus.ballot import Ballot
+from paxos.core.consensus.records import (
     AcceptedRecord,
     DecidedRecord,
     IssuedRecord,
@@ -20,7 +20,7 @@ from paxos.core.records import (
     WatermarkRecord,
     replay,
 )
-from paxos.core.value import Value
+from paxos.core.consensus.value import Value
 from paxos.storage.base import (
     SLOT_UNBOUNDED,
     Damage,

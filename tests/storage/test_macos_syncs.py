@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 from paxos.cluster import write_durably
-from paxos.core.ballot import Ballot
-from paxos.core.records import AcceptedRecord
-from paxos.core.value import Value
+from paxos.core.consensus.ballot import Ballot
+from paxos.core.consensus.records import AcceptedRecord
+from paxos.core.consensus.value import Value
 from paxos.storage.base import Identity
 from paxos.storage.disk import RealDisk
 from paxos.storage.segment_format import BLOCK

@@ -14,15 +14,15 @@ from random import Random
 
 import pytest
 
-from paxos.core.ballot import Ballot
-from paxos.core.records import AcceptedRecord, Record
-from paxos.core.value import Value
+from paxos.core.consensus.ballot import Ballot
+from paxos.core.consensus.records import AcceptedRecord, Record
+from paxos.core.consensus.value import Value
 from paxos.storage.base import Identity, StorageFailed, StorageFull
 from paxos.storage.disk import RealDisk
 from paxos.storage.segment_format import BLOCK
 from paxos.storage.segments import SPARE_BYTES, SegmentStorage, create, open_segments
 from paxos.testing.disk import Crashed, ModelDisk
-from paxos.testing.storage_benches import subsets
+from paxos.testing.storage_fixtures import subsets
 
 HERE = Path("/data/node")
 SEGMENT_BYTES = 6 * BLOCK

@@ -9,12 +9,18 @@ from random import Random
 
 import pytest
 
-from paxos.core.ballot import Ballot
 from paxos.core.config import FEATURE_ROLLBACK_DETECTION
+from paxos.core.consensus.ballot import Ballot
+from paxos.core.consensus.records import (
+    AcceptedRecord,
+    PeerLogRecord,
+    PromisedRecord,
+    Record,
+    replay,
+)
+from paxos.core.consensus.value import Value
 from paxos.core.ids import Voter
 from paxos.core.messages import LogEnd
-from paxos.core.records import AcceptedRecord, PeerLogRecord, PromisedRecord, Record, replay
-from paxos.core.value import Value
 from paxos.storage import sqlite
 from paxos.storage.base import Identity
 from paxos.storage.memory import MemoryStorage

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from paxos.core.ballot import Ballot
-from paxos.core.records import AcceptedRecord, DecidedRecord, Record
-from paxos.core.value import Value
+from paxos.core.consensus.ballot import Ballot
+from paxos.core.consensus.records import AcceptedRecord, DecidedRecord, Record
+from paxos.core.consensus.value import Value
 from paxos.storage import segments, sqlite
 from paxos.storage.base import Identity, Storage, StorageError, WrongIdentity
 from paxos.storage.disk import RealDisk

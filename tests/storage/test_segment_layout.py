@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from paxos.core.ballot import Ballot
+from paxos.core.consensus.ballot import Ballot
 from paxos.storage.base import Identity
 from paxos.storage.segment_format import (
     BITMAP_BYTES,

@@ -17,9 +17,9 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from paxos.core.ballot import Ballot
-from paxos.core.records import AcceptedRecord, DecidedRecord, PromisedRecord, Record
-from paxos.core.value import Value
+from paxos.core.consensus.ballot import Ballot
+from paxos.core.consensus.records import AcceptedRecord, DecidedRecord, PromisedRecord, Record
+from paxos.core.consensus.value import Value
 from paxos.storage.base import (
     DataDamaged,
     DirectoryInUse,
@@ -527,8 +527,8 @@ def test_process_killed_while_writing_loses_nothing_it_had_acknowledged(tmp_path
     program = textwrap.dedent("""
         import sys
         from pathlib import Path
-        from paxos.core.ballot import Ballot
-        from paxos.core.records import PromisedRecord
+        from paxos.core.consensus.ballot import Ballot
+        from paxos.core.consensus.records import PromisedRecord
         from paxos.storage.segments import open_segments
         storage = open_segments(Path(sys.argv[1]), segment_bytes=1 << 16)
         start = len(storage.load().records)

@@ -12,10 +12,10 @@ from pathlib import Path
 
 import pytest
 
-from paxos.core.ballot import Ballot
+from paxos.core.consensus.ballot import Ballot
+from paxos.core.consensus.records import AcceptedRecord, DecidedRecord, PromisedRecord, Record
+from paxos.core.consensus.value import Value
 from paxos.core.messages import SnapshotName
-from paxos.core.records import AcceptedRecord, DecidedRecord, PromisedRecord, Record
-from paxos.core.value import Value
 from paxos.storage.base import DataDamaged, Identity, StorageError, StorageFailed
 from paxos.storage.scrub import scrub
 from paxos.storage.segment_format import (

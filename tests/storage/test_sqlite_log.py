@@ -11,11 +11,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from paxos.core.ballot import Ballot
 from paxos.core.config import Change, Configuration
-from paxos.core.ids import Voter
-from paxos.core.quorum import Quorums
-from paxos.core.records import (
+from paxos.core.consensus.ballot import Ballot
+from paxos.core.consensus.quorum import Quorums
+from paxos.core.consensus.records import (
     AcceptedRecord,
     DecidedRecord,
     IssuedRecord,
@@ -24,7 +23,8 @@ from paxos.core.records import (
     WatermarkRecord,
     replay,
 )
-from paxos.core.value import NOOP, Value
+from paxos.core.consensus.value import NOOP, Value
+from paxos.core.ids import Voter
 from paxos.storage import segments
 from paxos.storage.base import (
     SLOT_UNBOUNDED,

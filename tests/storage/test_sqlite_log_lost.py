@@ -11,12 +11,12 @@ from pathlib import Path
 
 import pytest
 
-from paxos.core.ballot import Ballot
 from paxos.core.config import FEATURE_MEMBERSHIP, FEATURE_ROLLBACK_DETECTION
+from paxos.core.consensus.ballot import Ballot
+from paxos.core.consensus.records import AcceptedRecord, PeerLogRecord, Record
+from paxos.core.consensus.value import Value
 from paxos.core.ids import Voter
 from paxos.core.messages import LogEnd
-from paxos.core.records import AcceptedRecord, PeerLogRecord, Record
-from paxos.core.value import Value
 from paxos.storage.base import DataDamaged, Identity, StorageFailed, StorageFull
 from paxos.storage.read_only import DATABASE_NAME, LOG_NAME
 from paxos.storage.scrub import scrub

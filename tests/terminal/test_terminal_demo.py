@@ -17,7 +17,7 @@ KINDS = {
 }
 
 NARRATION_PROGRAM = """
-from paxos.cli.demo.narrator import DemoReporter
+from paxos.cli.demo.reporter import DemoReporter
 reporter = DemoReporter()
 with reporter.section("It begins"):
     reporter.info("|" + reporter.draw([0, 1, 8]) + "|")

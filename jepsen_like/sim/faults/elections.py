@@ -13,7 +13,7 @@ from jepsen_like.sim.faults.links import cut
 from jepsen_like.sim.faults.targets import ActiveFault, Injector, Undo
 from jepsen_like.sim.node import SimNode
 from jepsen_like.sim.partitions import links_between
-from paxos.core.records import IssuedRecord, Record
+from paxos.core.consensus.records import IssuedRecord, Record
 
 LOSS = 0.9
 """Loss rate for the messages of a node that is about to crash."""

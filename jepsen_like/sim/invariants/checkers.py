@@ -29,6 +29,16 @@ from jepsen_like.sim.invariants.timeline import Timeline
 from jepsen_like.sim.invariants.violation import require
 from jepsen_like.sim.invariants.watermarks import WatermarkChecker
 from paxos.core.config import Configuration, Configurations
+from paxos.core.consensus.records import (
+    AcceptedRecord,
+    DecidedRecord,
+    IssuedRecord,
+    PeerLogRecord,
+    PromisedRecord,
+    Record,
+    Recovered,
+    WatermarkRecord,
+)
 from paxos.core.effects import Reply
 from paxos.core.events import (
     AdminRequested,
@@ -70,16 +80,6 @@ from paxos.core.messages import (
     SnapshotOffer,
     SnapshotRequest,
     TakeOver,
-)
-from paxos.core.records import (
-    AcceptedRecord,
-    DecidedRecord,
-    IssuedRecord,
-    PeerLogRecord,
-    PromisedRecord,
-    Record,
-    Recovered,
-    WatermarkRecord,
 )
 from paxos.core.replica import Replica
 from paxos.core.state_machine import StateMachine

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from jepsen_like.sim.clock import EPOCH_US, Clock
 from jepsen_like.sim.invariants.violation import require
-from paxos.core.ballot import Ballot
 from paxos.core.config import FEATURE_CHAINED_TIME, Configuration
+from paxos.core.consensus.ballot import Ballot
+from paxos.core.consensus.replicated_clock import CORRECTION_MIN, FIRST_STEP_MAX, Moment
+from paxos.core.consensus.value import Value
 from paxos.core.ids import NodeId, Slot
-from paxos.core.replicated_clock import CORRECTION_MIN, FIRST_STEP_MAX, Moment
-from paxos.core.value import Value
 
 ROUNDING_US = 100
 """Tolerance for rounding in conversions between node clocks and simulation time."""

@@ -15,7 +15,7 @@ from collections.abc import Mapping
 from jepsen_like.sim.invariants.facts import NodeFacts
 from jepsen_like.sim.invariants.timeline import Timeline
 from jepsen_like.sim.invariants.violation import require
-from paxos.core.ballot import Ballot
+from paxos.core.consensus.ballot import Ballot
 from paxos.core.ids import ClientId, NodeId, Slot, Voter
 from paxos.core.messages import HeartbeatAnswer, Read, ReadAnswer, Status
 from paxos.core.replica import Replica

@@ -14,13 +14,13 @@ from dataclasses import dataclass, field
 from jepsen_like.sim.invariants.facts import NodeFacts
 from jepsen_like.sim.invariants.timeline import Timeline
 from jepsen_like.sim.invariants.violation import require
-from paxos.core.ballot import BALLOT_ZERO, Ballot
 from paxos.core.config import Configuration
+from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot
+from paxos.core.consensus.quorum import QuorumSystem
+from paxos.core.consensus.records import IssuedRecord
 from paxos.core.ids import Slot, Voter
 from paxos.core.limits import Timing
 from paxos.core.messages import Heartbeat, HeartbeatAnswer
-from paxos.core.quorum import QuorumSystem
-from paxos.core.records import IssuedRecord
 from paxos.core.replica import Replica
 
 SENT_MAX = 256

@@ -10,12 +10,12 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 
 from jepsen_like.sim.coverage import CoverageCounters
-from paxos.core.ballot import BALLOT_ZERO, Ballot
 from paxos.core.config import Configuration, Configurations
+from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot
+from paxos.core.consensus.records import Record, Recovered
+from paxos.core.consensus.value import Value
 from paxos.core.ids import ClientId, Slot, Voter
 from paxos.core.messages import Accept, LogEnd, Read
-from paxos.core.records import Record, Recovered
-from paxos.core.value import Value
 
 
 @dataclass(slots=True)

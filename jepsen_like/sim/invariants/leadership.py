@@ -10,7 +10,7 @@ from jepsen_like.sim.coverage import CoverageCounters
 from jepsen_like.sim.invariants.ledger import Ledger
 from jepsen_like.sim.invariants.quorums import PhaseOneChecker
 from jepsen_like.sim.invariants.violation import require
-from paxos.core.ballot import Ballot
+from paxos.core.consensus.ballot import Ballot
 
 HEALED_LEADERS_MAX = 6
 """Maximum number of new leaders after healing, allowing for campaigns already in progress."""

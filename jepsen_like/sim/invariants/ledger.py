@@ -9,12 +9,12 @@ from jepsen_like.sim.coverage import CoverageCounters
 from jepsen_like.sim.invariants.clocks import ClockChecker
 from jepsen_like.sim.invariants.timeline import Timeline
 from jepsen_like.sim.invariants.violation import require
-from paxos.core.ballot import Ballot
 from paxos.core.config import Configuration
+from paxos.core.consensus.ballot import Ballot
+from paxos.core.consensus.records import AcceptedRecord
+from paxos.core.consensus.value import Value
 from paxos.core.ids import NodeId, Slot, Voter
 from paxos.core.messages import Accept
-from paxos.core.records import AcceptedRecord
-from paxos.core.value import Value
 
 
 class Ledger:

@@ -15,8 +15,8 @@ from jepsen_like.sim.invariants.facts import NodeFacts
 from jepsen_like.sim.invariants.ledger import Ledger
 from jepsen_like.sim.invariants.timeline import Timeline
 from jepsen_like.sim.invariants.violation import require
-from paxos.core.ballot import Ballot
 from paxos.core.config import Configuration
+from paxos.core.consensus.ballot import Ballot
 from paxos.core.events import AdminRequested
 from paxos.core.ids import ClientId, NodeId, Slot, Voter
 from paxos.core.messages import AdminAnswer, Reconfigure, Settled, Status, TakeOver

@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING
 
 from jepsen_like.sim.coverage import CoverageCounters
 from jepsen_like.sim.invariants.violation import require
-from paxos.core.ballot import Ballot
 from paxos.core.config import Configuration
+from paxos.core.consensus.ballot import Ballot
+from paxos.core.consensus.learner import Learner
 from paxos.core.ids import NodeId, Slot, Voter
-from paxos.core.learner import Learner
 from paxos.core.messages import Accept, Prepare, Promise, Report
 
 if TYPE_CHECKING:

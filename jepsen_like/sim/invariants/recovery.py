@@ -14,8 +14,8 @@ from jepsen_like.sim.invariants.ledger import Ledger
 from jepsen_like.sim.invariants.timeline import Timeline
 from jepsen_like.sim.invariants.violation import require
 from paxos.core.config import Configuration
+from paxos.core.consensus.value import Value
 from paxos.core.ids import Slot, Voter
-from paxos.core.value import Value
 
 
 class RecoveryChecker:

@@ -8,9 +8,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from paxos.codec import unpack_batch
+from paxos.core.consensus.value import Value
 from paxos.core.ids import Slot
 from paxos.core.messages import OpenSession, Proved, Submit, VersionEntry
-from paxos.core.value import Value
 
 
 def describe_request(command: bytes, slot: Slot, chosen: Mapping[Slot, Value]) -> str:

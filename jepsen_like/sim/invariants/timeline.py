@@ -13,8 +13,8 @@ from jepsen_like.sim.coverage import CoverageCounters
 from jepsen_like.sim.invariants.quorums import require_intersection
 from jepsen_like.sim.invariants.violation import require
 from paxos.core.config import Configuration, Configurations, Governing, Part
+from paxos.core.consensus.value import Value
 from paxos.core.ids import Slot, Voter
-from paxos.core.value import Value
 
 
 class Timeline:

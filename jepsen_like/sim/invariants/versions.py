@@ -1,7 +1,7 @@
 """Invariant 20: a version or a new command takes effect at one slot, and loses no data.
 
 ``StockModel`` predicts every result of ``jepsen_like.workload.releases`` from the chosen log alone.
-It shares no logic with the state machine or with ``paxos.core.versions``.
+It shares no logic with the state machine or with ``paxos.core.serving.versions``.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from jepsen_like.workload.releases import (
 from paxos.codec import unpack_batch
 from paxos.core.ids import Slot
 from paxos.core.messages import Activate, Submit
-from paxos.core.roster import ROSTER
+from paxos.core.serving.roster import ROSTER
 from paxos.core.state_machine import CommandFailed, Stamp
 from statemachines.typed import NOT_KNOWN
 

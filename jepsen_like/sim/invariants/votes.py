@@ -9,10 +9,16 @@ from __future__ import annotations
 
 from jepsen_like.sim.invariants.facts import NodeFacts
 from jepsen_like.sim.invariants.violation import require
-from paxos.core.agreement import Agreement
-from paxos.core.ballot import Ballot
+from paxos.core.consensus.agreement import Agreement
+from paxos.core.consensus.ballot import Ballot
+from paxos.core.consensus.records import (
+    AcceptedRecord,
+    IssuedRecord,
+    PeerLogRecord,
+    PromisedRecord,
+    Record,
+)
 from paxos.core.messages import Accepted, Prepare, Promise
-from paxos.core.records import AcceptedRecord, IssuedRecord, PeerLogRecord, PromisedRecord, Record
 from paxos.core.replica import Replica
 
 # --- staged records and in-memory state ---

@@ -19,6 +19,7 @@ from jepsen_like.sim.invariants.machines import StateMachines
 from jepsen_like.sim.invariants.timeline import Timeline
 from jepsen_like.sim.invariants.violation import require
 from paxos.core.config import Configurations
+from paxos.core.consensus.records import WatermarkRecord
 from paxos.core.ids import Slot
 from paxos.core.messages import (
     Accept,
@@ -35,7 +36,6 @@ from paxos.core.messages import (
     Promise,
     SnapshotOffer,
 )
-from paxos.core.records import WatermarkRecord
 from paxos.core.replica import Replica
 
 ADVERTISED_WATERMARK: Mapping[type, Callable[[Any], Slot]] = {

@@ -20,7 +20,7 @@ from paxos.cli.bench.measure import Load, Tally, Window, server_cpu
 from paxos.cli.connect import fetch_statuses, open_client
 from paxos.cli.options import Target
 from paxos.client.client import Client
-from paxos.core.client_events import Done, Failed, Outcome, Refused, Unknown
+from paxos.core.client.events import Done, Failed, Outcome, Refused, Unknown
 from paxos.errors import OutcomeUnknown, RequestFailed, RequestRefused
 
 RETRY_S = 0.1

@@ -18,7 +18,7 @@ from paxos.cli.config.common import (
 )
 from paxos.cli.config.key_arguments import key_argument, key_hint
 from paxos.cli.config.transaction_document import parse_transaction
-from paxos.cli.config.typed_values import describe_mismatch, encoding_hints, matches_input
+from paxos.cli.config.value_comparison import describe_mismatch, encoding_hints, matches_input
 from paxos.cli.connect import run
 from paxos.cli.document_file import read_document, read_value
 from paxos.cli.help_examples import CommandWithExamples

@@ -26,8 +26,8 @@ from paxos.cluster import ClusterFile, NodeEntry
 from paxos.cluster.machines import DEFAULT_MACHINES
 from paxos.codec.snapshot import SnapshotInvalid
 from paxos.core.acl import ACCESS
+from paxos.core.serving.versions import VERSIONS
 from paxos.core.snapshot import SESSIONS, Snapshot
-from paxos.core.versions import VERSIONS
 from paxos.input.text import read_text
 from paxos.operations.backups import (
     BackupHeader,

@@ -18,7 +18,7 @@ import trio
 
 from paxos import cluster, service
 from paxos.cli.connect import exit_statuses, fetch_statuses
-from paxos.cli.demo.narrator import DemoReporter
+from paxos.cli.demo.reporter import DemoReporter
 from paxos.cli.demo.scenario import STEPS, DemoState, ScenarioFailed, Step, run_scenario
 from paxos.cli.exits import Exit
 from paxos.cli.help_examples import CommandWithExamples

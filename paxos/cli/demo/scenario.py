@@ -22,7 +22,7 @@ from paxos.operations.status import NodeResponse
 from statemachines.edge_config.format import JSON
 
 if TYPE_CHECKING:
-    from paxos.cli.demo.narrator import DemoReporter
+    from paxos.cli.demo.reporter import DemoReporter
     from paxos.testing.processes import ReplicaProcesses
     from statemachines.edge_config.client import EdgeConfigClient, Put
 

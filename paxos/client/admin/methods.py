@@ -26,7 +26,7 @@ from paxos.client.admin.discovery import (
 )
 from paxos.client.admin.explain import Explanation, explain_request
 from paxos.client.admin.requests import AdminDone
-from paxos.core import client as pure
+from paxos.core.client import protocol as pure
 from paxos.core.config import Configuration, Governing
 from paxos.core.ids import NodeId, RequestName, Slot
 from paxos.core.messages import (

@@ -38,8 +38,8 @@ from paxos.client.client import Answer, Callback, Client, LevelName
 from paxos.client.freshness import freshness
 from paxos.client.recipes import RecipesMixin
 from paxos.client.undoable import execute_or_undo
-from paxos.core.client import check_name
-from paxos.core.client_events import Done, Failed, Outcome, Refused, Unknown
+from paxos.core.client.events import Done, Failed, Outcome, Refused, Unknown
+from paxos.core.client.protocol import check_name
 from paxos.core.errors import PaxosError
 from paxos.core.ids import Slot
 

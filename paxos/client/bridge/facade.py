@@ -10,7 +10,7 @@ from paxos.client.argument_checks import validate_items
 from paxos.client.bridge.requests import CommandTarget, QueryTarget
 from paxos.client.client import Callback, LevelName
 from paxos.client.freshness import freshness
-from paxos.core.client_events import Refused
+from paxos.core.client.events import Refused
 
 if TYPE_CHECKING:
     from paxos.client.bridge.thread import ClientThread

@@ -15,7 +15,7 @@ import trio
 from paxos.client.client import Answer, Callback, Client
 from paxos.client.freshness import Freshness
 from paxos.client.pending_call import collector
-from paxos.core.client_events import Done, Failed, Outcome, Refused, Unknown
+from paxos.core.client.events import Done, Failed, Outcome, Refused, Unknown
 
 ResultCallback = Callable[[Any, BaseException | None], None]
 """A callback for a request's result or error. It is called once, in the client thread."""

@@ -36,7 +36,7 @@ from paxos.client.sync.wrappers import (
     sync_factory,
     sync_method,
 )
-from paxos.core.client_events import Done, Outcome
+from paxos.core.client.events import Done, Outcome
 from paxos.core.ids import Slot
 from paxos.errors import RequestRefused
 from statemachines.edge_config.json_client import Change, ConfigStore

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from paxos.client.client import LevelName
 from paxos.client.sync.wrappers import AsyncAdapter, SyncWrapper, T_co, sync_method
-from paxos.core.client_events import Outcome
+from paxos.core.client.events import Outcome
 from paxos.fleet import fleet, rollouts, schemas
 
 if TYPE_CHECKING:

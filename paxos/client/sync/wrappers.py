@@ -23,7 +23,7 @@ from paxos.core.ids import Slot
 if TYPE_CHECKING:
     from paxos.client.leases import Leases
     from paxos.client.sync.client import Client
-    from paxos.core.client_events import Done
+    from paxos.core.client.events import Done
     from statemachines.common.client import Undo
     from statemachines.recipes.protocols import Cleanup, KeptLease, RecipeClient
 

@@ -36,7 +36,7 @@ from paxos.runtime.redaction import SNAPSHOT_FAILED
 from paxos.storage.base import DataDamaged, StorageFull
 
 if TYPE_CHECKING:
-    from paxos.core.executor import Executor
+    from paxos.core.serving.executor import Executor
     from paxos.runtime.options import NodeOptions
     from paxos.storage.base import SnapshotWriter, Storage
 

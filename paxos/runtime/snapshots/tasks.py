@@ -24,8 +24,8 @@ from paxos.runtime.snapshots.server import Fetcher, SnapshotServer
 from paxos.runtime.snapshots.store import EmitEvent, Progress, SnapshotFetcher, SnapshotSaver
 
 if TYPE_CHECKING:
-    from paxos.core.executor import Executor
     from paxos.core.limits import Limits
+    from paxos.core.serving.executor import Executor
     from paxos.runtime.connections import Connections
     from paxos.runtime.options import NodeOptions
     from paxos.storage.base import Storage

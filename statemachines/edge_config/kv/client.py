@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final, cast
 
+from paxos.core.client.urgency import Urgent
 from paxos.core.state_machine import CommandFailed
-from paxos.core.urgency import Urgent
 from paxos.errors import RequestForbidden
 from statemachines.common.client import Level, MachineClient
 from statemachines.common.fields import Fields

@@ -1,0 +1,108 @@
+"""The ``InstrumentedMachine`` wrappers for versioned and typed state machines.
+
+The replica detects these interfaces by their members, so each needs its own wrapper class.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+
+from jepsen_like.harness import properties
+from jepsen_like.harness.instrumented_machine import MACHINE, InstrumentedMachine, Position
+from jepsen_like.harness.log_entries import Adoption, Migration
+from jepsen_like.harness.oracle import Oracle
+from jepsen_like.harness.reference import Reference
+from paxos.core.serving.hooks import rehearse
+from paxos.core.state_machine import (
+    HasSchema,
+    Stamp,
+    StateMachine,
+    Versioned,
+    supported_versions,
+)
+
+
+class InstrumentedVersioned(InstrumentedMachine):
+    """A ``InstrumentedMachine`` state machine that implements ``Versioned``."""
+
+    def __init__(
+        self, node: str, oracle: Oracle, reference: Reference, position: Callable[[], Position]
+    ) -> None:
+        super().__init__(node, oracle, reference, position)
+        self.oldest_version, self.machine_version = supported_versions(self._machine)
+        self._version = self.oldest_version
+
+    def migrate(self, at: Stamp) -> None:
+        """Run one migration, and compare the state with the reference."""
+        self._run(Migration(self._oracle.time.shifted(at)))
+
+    def rehearse(self, version: int, at: Stamp) -> Iterable[bytes]:
+        """Try the migration on a copy of the state. A failure would block the upgrade forever."""
+        at = self._oracle.time.shifted(at)
+        entry = Migration(at.at_version(version))
+        try:
+            first, second = (
+                b"".join(rehearse(MACHINE, self._machine, version, at)) for _ in range(2)
+            )
+        except Exception as error:
+            self._on_error(entry, error)
+            raise
+        text = "after {}, a copy on {} has the snapshot {}; a second copy has {}"
+        args = (entry, self._node, *properties.side_by_side(first, second))
+        properties.require(first == second, properties.SAME_STATE, text, *args)
+        return [first]
+
+
+class InstrumentedTyped(InstrumentedVersioned):
+    """A ``InstrumentedMachine`` state machine that implements ``HasSchema``."""
+
+    def __init__(
+        self, node: str, oracle: Oracle, reference: Reference, position: Callable[[], Position]
+    ) -> None:
+        super().__init__(node, oracle, reference, position)
+        self._version = self.machine_version
+        self._adoption: Adoption | None = None
+
+    @property
+    def _typed_machine(self) -> HasSchema:
+        assert isinstance(self._machine, HasSchema)
+        return self._machine
+
+    def describe(self) -> bytes:
+        """Delegate to the wrapped state machine."""
+        return self._typed_machine.describe()
+
+    def common_schema(
+        self, version: int, described: Sequence[bytes], active: bytes, may_widen: bool
+    ) -> bytes | None:
+        """Delegate to the wrapped state machine."""
+        return self._typed_machine.common_schema(version, described, active, may_widen)
+
+    def disabled(self) -> Sequence[str]:
+        """Delegate to the wrapped state machine."""
+        return self._typed_machine.disabled()
+
+    def adopt(self, version: int, schema: bytes) -> None:
+        """Switch to a version and schema, and compare the state with the reference."""
+        slot, is_restoring = self._position()
+        self._adoption = Adoption(schema, Stamp(slot, 0, 0).at_version(version))
+        if not is_restoring:  # otherwise ``restore`` follows, which adopts it on a new instance
+            self._run(self._adoption)
+
+    def _new_machine(self) -> StateMachine:
+        machine = super()._new_machine()
+        if self._adoption is not None and (error := self._adoption.run(machine).error):
+            self._on_error(self._adoption, error)
+        return machine
+
+
+def instrument(
+    node: str, oracle: Oracle, reference: Reference, position: Callable[[], Position]
+) -> InstrumentedMachine:
+    """Return a node's wrapped state machine, which has the same version interfaces."""
+    kind = (
+        InstrumentedVersioned if isinstance(reference.machine, Versioned) else InstrumentedMachine
+    )
+    if isinstance(reference.machine, HasSchema):
+        kind = InstrumentedTyped
+    return kind(node, oracle, reference, position)

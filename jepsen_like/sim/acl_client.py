@@ -1,0 +1,171 @@
+"""Simulated authenticated clients that test access control lists (ACLs).
+
+The first two clients grant and revoke permissions, while all clients read and write keys inside and
+outside the granted paths. A check at the end of the run verifies that each request was allowed or
+denied according to the permissions in effect at its slot.
+"""
+
+from __future__ import annotations
+
+import random
+from functools import partial
+
+from jepsen_like.checkers.acl import ADMINISTER, AccessAttempt, AclChecker, Permission
+from jepsen_like.sim.client_driver import ClientDriver
+from jepsen_like.sim.invariants import Invariants
+from jepsen_like.sim.pacer import WorkloadClient
+from jepsen_like.sim.rng import stream
+from jepsen_like.sim.schedule import Schedule
+from jepsen_like.sim.world import World
+from jepsen_like.workload.registers import LOCKS, numbered
+from paxos.core.acl import ACCESS, Grant, change
+from paxos.core.client.events import Done, Failed, Outcome, Unknown
+from paxos.core.messages import Level
+from statemachines.edge_config.client import get_query, put_command, watch_query
+
+ADMINISTRATORS = 2
+PATHS = ("", "site-1", "site-1/cam", "site-10")
+"""The paths on which permissions are granted."""
+
+KEYS = ("site-1/fps", "site-1/cam/fps", "site-1/camera", "site-10/fps", "site-2")
+
+DENIED_PREFIX = "not allowed: "
+"""The prefix of a permission-denied error."""
+
+
+class AclClient(WorkloadClient):
+    """An authenticated client. See ``WorkloadClient`` for the other arguments.
+
+    Args:
+        checker: Collects all clients' grants and requests for the final check.
+    """
+
+    stream_name = "rights operation"
+
+    def __init__(
+        self,
+        world: World,
+        driver: ClientDriver,
+        schedule: Schedule,
+        invariants: Invariants,
+        checker: AclChecker,
+    ) -> None:
+        super().__init__(world, driver, schedule, invariants.histories)
+        self._coverage = invariants.coverage
+        self._checker = checker
+        self._final_rng = stream(world.seed, "rights finals", self.number)
+        self._sequence = 0
+        driver.name = name_of(self.number)
+
+    def start(self) -> None:
+        """Start the workload. The first client also creates the initial grants."""
+        if self.number == 1:
+            self._bootstrap_acl()
+        super().start()
+
+    def finish(self) -> None:
+        """Stop the workload and read this client's permissions, which is always allowed."""
+        self._is_running = False
+        self._begin(1)
+        callback = partial(self._on_done, None, 0)
+        self._driver.read(Level.LINEARIZABLE, ACCESS, b"mine", self._timeout_s, callback)
+        self._driver.flush()
+
+    def _bootstrap_acl(self) -> None:
+        names = range(1, ADMINISTRATORS + 1)
+        self._change("grant", [Permission(name_of(number), ADMINISTER, "") for number in names], 0)
+
+    def _run_turn(self, number: int, rng: random.Random, timeout_s: float) -> None:
+        if self.number <= ADMINISTRATORS and rng.random() < 0.5:
+            who = name_of(rng.randint(2, self._plan.clients))
+            permission = Permission(who, rng.choice(("read", "write")), rng.choice(PATHS))
+            if rng.random() < 0.1:
+                permission = Permission(name_of(2), ADMINISTER, "")
+            self._change(rng.choice(("grant", "grant", "revoke")), [permission], number, timeout_s)
+            return
+        key = rng.choice(KEYS)
+        if rng.random() < self._plan.reads:
+            needed = Permission(name_of(self.number), "read", key)
+            callback = partial(self._on_done, needed, number)
+            self._begin(1)
+            if rng.random() < 0.3:
+                timeout_s = min(timeout_s, self._plan.timing.election_timeout_s)
+                self._driver.watch(LOCKS, watch_query(key, 0, exact=True), timeout_s, callback)
+            else:
+                level = rng.choice((Level.LINEARIZABLE, *Level))
+                self._driver.read(level, LOCKS, get_query(key), timeout_s, callback)
+            self._driver.flush()
+        else:
+            self._put(key, number, timeout_s)
+
+    # --- requests ---
+
+    def _change(
+        self, verb: str, permissions: list[Permission], turn: int, timeout_s: float | None = None
+    ) -> None:
+        """Grant or revoke permissions."""
+        grants = [
+            Grant(who, r, "" if r == ADMINISTER else LOCKS, path) for who, r, path in permissions
+        ]
+        callback = partial(self._on_change_done, verb == "grant", permissions, turn)
+        self._begin(1)
+        wait = self._timeout_s if timeout_s is None else timeout_s
+        self._driver.submit(ACCESS, [change(verb, grants)], wait, [callback])
+        self._driver.flush()
+
+    def _put(self, key: str, turn: int, timeout_s: float) -> None:
+        # Number each command so that the checkers can detect duplicate execution.
+        self._sequence += 1
+        command = numbered(self.number << 32 | self._sequence, put_command(key, b"x"))
+        floor = self._histories.min_slot()
+        needed = Permission(name_of(self.number), "write", key)
+        self._begin(1)
+        callback = partial(self._on_put_done, command, floor, needed, turn)
+        self._driver.submit(LOCKS, [command], timeout_s, [callback])
+        self._driver.flush()
+
+    # --- outcomes ---
+
+    def _on_change_done(
+        self, is_grant: bool, permissions: list[Permission], turn: int, outcome: Outcome
+    ) -> None:
+        if isinstance(outcome, Done):
+            self._checker.changes += [
+                (outcome.slot, is_grant, permission) for permission in permissions
+            ]
+        elif isinstance(outcome, Unknown):
+            self._checker.unknown_changes += [(is_grant, permission) for permission in permissions]
+        needed = Permission(name_of(self.number), ADMINISTER, "")
+        self.completed += isinstance(outcome, Done | Failed)
+        self._on_done(needed, turn, outcome)
+        is_final = isinstance(outcome, Done | Failed) or outcome.reason.startswith(DENIED_PREFIX)
+        if not turn and not is_final:  # a denial means that the second client created grants first
+            self._world.after(self._think_s, self._bootstrap_acl)
+
+    def _on_put_done(
+        self, command: bytes, floor: int, needed: Permission, turn: int, outcome: Outcome
+    ) -> None:
+        if isinstance(outcome, Failed):
+            self.completed += 1  # denied, so it never reached the state machine
+        else:
+            self._report_outcome(command, floor, outcome)
+        self._on_done(needed, turn, outcome)
+
+    def _on_done(self, needed: Permission | None, turn: int, outcome: Outcome) -> None:
+        """Record whether an operation was allowed or denied, and continue the workload."""
+        self._end(outcome)
+        refused = isinstance(outcome, Failed) and outcome.reason.startswith(DENIED_PREFIX)
+        if needed is not None and (refused or isinstance(outcome, Done)):
+            assert isinstance(outcome, Done | Failed)
+            self._checker.attempts.append(AccessAttempt(outcome.slot, needed, not refused))
+            if refused:
+                self._coverage.hit("right was missing")
+        if turn:
+            self._next_turn(turn)
+        elif needed is None and not isinstance(outcome, Done):
+            self._world.after(self._think_s, self.finish)
+
+
+def name_of(number: int) -> str:
+    """Return a client's authenticated name."""
+    return f"client-{number}"

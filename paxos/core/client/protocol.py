@@ -1,0 +1,1104 @@
+"""The client protocol without I/O: sessions, retries, deadlines and failover between endpoints.
+
+Each operation is identified by a *token*. The caller supplies events, the time and the randomness,
+and executes the returned effects. These rules are the client's half of exactly-once execution:
+
+- Within a session, a request number always identifies the same command. The pair acts as an
+  idempotency key.
+- A token ends once, with one of four outcomes: Done or Failed (applied), Refused (not applied, and
+  never will be), or Unknown (possibly applied).
+- The outcome is Refused only if no attempt is in doubt. An attempt is in doubt from when it is sent
+  until a response rejects it. If the connection closes first, it stays in doubt permanently.
+
+Only ``WINDOW_BYTES`` of commands are in flight. The rest wait here, where reads, watches and urgent
+commands (see ``urgency``) can overtake them, and not in a socket buffer or at the leader.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from enum import Enum
+from heapq import heapify, heappop, heappush
+from itertools import islice
+from operator import attrgetter
+from typing import TYPE_CHECKING, Any, assert_never
+
+from paxos.core.client.events import (
+    Answered,
+    ClientEffect,
+    ClientEvent,
+    Connect,
+    Connected,
+    DeadlinePassed,
+    Disconnected,
+    Done,
+    Ended,
+    Failed,
+    Outcome,
+    ReadsAnswered,
+    Refused,
+    Transmit,
+    Unknown,
+)
+from paxos.core.client.urgency import Handover, Urgent
+from paxos.core.config import FEATURE, FEATURE_FOLLOWER_READS, FEATURE_URGENT
+from paxos.core.ids import RequestName, RequestNumber, SessionId, Slot
+from paxos.core.messages import (
+    AdminAnswer,
+    CancelWatch,
+    ClientAnswer,
+    FreshAnswer,
+    FreshRead,
+    Level,
+    OpenSession,
+    Overloaded,
+    Read,
+    ReadAnswer,
+    Redirect,
+    Results,
+    SessionOpened,
+    SnapshotChunk,
+    SnapshotOffer,
+    Status,
+    StatusAnswer,
+    Submit,
+    UrgentSubmit,
+    Watch,
+)
+
+if TYPE_CHECKING:
+    from random import Random
+
+
+MACHINE_NAME_LENGTH_MAX = 255
+"""The maximum length of a state machine name, in characters."""
+
+
+WINDOW_BYTES = 2 * 1024 * 1024
+"""No further command is sent while this many bytes are in flight. That fills two batches."""
+
+
+_URGENT_RESERVE_DIVISOR = 8
+"""Urgent commands may exceed ``requests_max`` and ``window_max`` by one part in this many."""
+
+
+_KEEPALIVE = 0
+"""The read number of a keepalive probe. It is lower than every token."""
+
+
+_LINEARIZABLE = Level.LINEARIZABLE
+
+
+_sent = attrgetter("sent")
+
+_token_of = attrgetter("token")
+
+
+def _failed(slot: Slot, data: bytes) -> Failed:
+    return Failed(slot, _text(data))
+
+
+# The outcome for each status that means "applied". This is a table because it is used for every
+# command, and a lookup is cheaper than a function call.
+_APPLIED: dict[int, Callable[[Slot, bytes], Done | Failed]] = {
+    Status.DONE.value: Done,
+    Status.FAILED.value: _failed,
+}
+
+
+@dataclass(frozen=True, slots=True)
+class ClientOptions:
+    """The limits and timeouts of one client. Sizes are in bytes and durations in seconds.
+
+    Attributes:
+        command_bytes_max: A longer command is refused without being sent.
+        requests_max: The maximum number of unfinished commands, reads and watches. Further ones are
+            refused without being sent.
+        window_max: The maximum number of request numbers assigned above ``acked_through``. Keep it
+            well below the replicas' ``session_requests_max``, so that they never have to refuse.
+        submission_commands_max: The maximum number of commands in one Submit. The leader never
+            splits a Submit across slots, so a small value reduces latency for other clients. A
+            larger one saves little.
+        submission_bytes_max: The maximum size of the commands in one Submit. A single command may
+            exceed it.
+        backoff_min_s: The initial delay before trying another endpoint. Jitter reduces it by up to
+            half.
+        backoff_max_s: The maximum delay. The delay doubles after each failed round of all
+            endpoints.
+        silence_timeout_s: The response timeout. The client abandons a connection that is silent for
+            this long while a response is due. It is also the connect timeout.
+        watch_silence_timeout_s: The idle timeout while only watches are pending. After half of it,
+            the client sends a keepalive probe, which any replica answers immediately. This detects
+            a hung replica or a dead connection.
+        silence_timeout_max_s: The maximum response timeout. After each timeout on an established
+            connection, the timeout grows by a factor of up to two, because early retries would slow
+            an overloaded cluster further. A response that completes a command or read resets the
+            timeout to ``silence_timeout_s``.
+        query_bytes_max: A longer query of a read or watch is refused without being sent. The
+            default leaves space in a frame for the other fields.
+    """
+
+    command_bytes_max: int = 2 * 1024 * 1024
+    requests_max: int = 65_536
+    window_max: int = 8_192
+    submission_commands_max: int = 100
+    submission_bytes_max: int = 256 * 1024
+    backoff_min_s: float = 0.1
+    backoff_max_s: float = 1.0
+    silence_timeout_s: float = 2.0
+    watch_silence_timeout_s: float = 5.0
+    silence_timeout_max_s: float = 16.0
+    query_bytes_max: int = 8 * 1024 * 1024 - 2048
+
+
+# --- client state ---
+
+
+class _Session:
+    """A session and its outstanding requests."""
+
+    __slots__ = ("id", "next_number", "offset", "sent")
+
+    def __init__(self, session: SessionId) -> None:
+        self.id = session
+        self.next_number: RequestNumber = 1
+        """The next request number to assign."""
+        self.offset = 0
+        """The bytes of all commands that were assigned a number."""
+        self.sent: dict[RequestNumber, _Request] = {}
+        """The unfinished requests, by ascending number. Each was sent at least once."""
+
+    @property
+    def acked_through(self) -> RequestNumber:
+        """Every request up to this number has ended."""
+        return next(iter(self.sent), self.next_number) - 1
+
+
+class _Request:
+    """One command. ``frame`` and ``maybe_applied`` track its attempts."""
+
+    __slots__ = (
+        "command",
+        "frame",
+        "kind",
+        "machine",
+        "maybe_applied",
+        "number",
+        "offset",
+        "session",
+        "size",
+        "token",
+    )
+
+    def __init__(self, token: int, machine: str, command: bytes, size: int) -> None:
+        self.token = token
+        self.machine = machine
+        self.command = command
+        self.size = size
+        self.kind = Submit
+        self.offset = 0
+        """The session's ``offset`` before this command."""
+        self.session: _Session | None = None
+        self.number: RequestNumber = 0
+        self.frame: RequestNumber = 0
+        """The first request number of the unanswered Submit that holds this command, or 0."""
+        self.maybe_applied = False
+        """Whether an attempt was still unanswered when its connection closed."""
+
+    @property
+    def name(self) -> RequestName | None:
+        """The request name, or None until a number is assigned."""
+        return None if self.session is None else RequestName(self.session.id, self.number)
+
+
+class _Query:
+    """One read or watch. Its token is also its number on the wire."""
+
+    __slots__ = ("message", "reason", "sent_at", "token")
+
+    def __init__(self, message: Read | Watch) -> None:
+        self.token = message.number
+        self.message = message
+        self.reason = ""
+        """The reason for the last refusal, if the read is being retried."""
+        self.sent_at = 0.0
+        """When it was sent on the current connection, on a clock that includes suspended time."""
+
+
+class _ConnectionState(Enum):
+    """The state of the client's connection."""
+
+    DISCONNECTED = "disconnected"
+    """The client connects to ``_here`` at ``_dial_at`` if it has work by then."""
+    CONNECTING = "connecting"
+    UP = "up"
+
+
+class Client:
+    """A client of one cluster, without I/O.
+
+    The runtime calls ``submit``, ``read``, ``watch`` and ``cancel`` any number of times, and then
+    ``flush`` once. It calls ``handle`` for each event. It executes the effects that ``flush`` and
+    ``handle`` return, in order.
+
+    Args:
+        endpoints: The replicas' addresses, as opaque strings. The first is tried first.
+        rng: Generates nonces and backoff jitter.
+        options: Limits and timeouts.
+
+    Raises:
+        ValueError: ``endpoints`` is empty.
+    """
+
+    def __init__(
+        self, endpoints: Sequence[str], rng: Random, options: ClientOptions = ClientOptions()
+    ) -> None:
+        if not endpoints:
+            raise ValueError("a client needs at least one endpoint")
+        self._seed_endpoints = tuple(
+            dict.fromkeys(endpoints)
+        )  # a duplicate would break the rotation
+        self._endpoints = self._seed_endpoints  # the configured endpoints plus discovered ones
+        self._rng = rng
+        self._options = options
+        self._seen_through: Slot = 0
+        # Tokens below _flushed may be sent. The rest wait for flush().
+        self._next_token = 1
+        self._flushed = 1
+        self._holds: list[int] = []  # ascending; commands from the first token on are not sent
+        self._open: dict[int, _Request | _Query] = {}  # every token that has not ended
+        self._deadlines: list[tuple[float, int, list[int]]] = []  # (time, start, [start, stop])
+        self._pending_effects: list[ClientEffect] = []  # effects for the next flush() or handle()
+        # Each request is either in _unsent, by token, or in its session's `sent`.
+        self._unsent: dict[int, _Request] = {}
+        self._urgent: dict[int, bool] = {}  # unsent urgent tokens, and whether holds apply to them
+        self._last_nowait_token = 0  # the last command whose caller did not wait for it
+        self._session: _Session | None = None  # the session for new requests
+        self._sessions: dict[SessionId, _Session] = {}  # also expired ones with open requests
+        self._nonce = 0  # of the session being opened, or 0
+        self._opening = False  # whether OpenSession was sent on this connection
+        self._resend = False  # whether a numbered request may need to be sent on this connection
+        self._submit_after = -math.inf  # after Overloaded, submit nothing before this time
+        # Unfinished reads and watches, by token. Each is in exactly one of these three.
+        self._unsent_queries: dict[int, _Query] = {}
+        self._reads: dict[int, _Query] = {}  # sent on this connection
+        self._watches: dict[int, _Query] = {}  # sent on this connection
+        self._canceled_watches: list[int] = []  # canceled watches whose CancelWatch is not yet sent
+        self._query_after = -math.inf  # after a refused read, send no read before this time
+        self._at_limit_since = math.inf  # since when excess reads were retried without success
+        # The connection.
+        self._state = _ConnectionState.DISCONNECTED
+        self._endpoint = self._endpoints[0]  # the current endpoint, or the next to connect to
+        self._position = 0  # the index in _endpoints of the last one tried
+        self._dial_at = -math.inf
+        self._idle_since = -math.inf  # when the last message arrived, or the wait began
+        self._probed_at = math.inf  # when a keepalive probe was sent since then
+        self._feature = FEATURE  # the connected replica's highest feature level
+        self._suspended_s = 0.0  # this machine's total suspended time, as last reported
+        self._is_leader = (
+            False  # whether the replica is presumed to lead; cleared by a refused read
+        )
+        self._consecutive_failures = 0  # failed connections since the last response
+        self._response_timeout_s = options.silence_timeout_s  # the current response timeout
+        self._consecutive_redirects = 0  # consecutive redirects without progress
+        self._last_failed = ""  # the last failed endpoint; redirects to it are ignored for a while
+        self._last_failure = ""
+        self._avoid_until = -math.inf
+        self._delay_reason = "no replica answered"  # why requests are delayed, for error messages
+        self._response_handlers: dict[
+            type[ClientAnswer], Callable[[Any, float, list[ClientEffect]], None]
+        ]
+        self._response_handlers = {
+            SessionOpened: self._handle_session_opened,
+            Results: self._handle_results,
+            Overloaded: self._handle_overloaded,
+            ReadAnswer: self._handle_read_answer,
+            FreshAnswer: self._handle_read_answer,
+            StatusAnswer: self._handle_unsolicited,
+            AdminAnswer: self._handle_unsolicited,
+            SnapshotOffer: self._handle_unsolicited,
+            SnapshotChunk: self._handle_unsolicited,
+        }
+
+    # --- public interface ---
+
+    @property
+    def seen_through(self) -> Slot:
+        """The highest slot in any response so far."""
+        return self._seen_through
+
+    @property
+    def free_capacity(self) -> int:
+        """The number of further requests that ``requests_max`` allows."""
+        return self._options.requests_max - len(self._open)
+
+    @property
+    def oldest(self) -> tuple[RequestName | None, str]:
+        """The request name of the oldest sent, unfinished command (or None), and why it waits.
+
+        Replicas can be queried for that name. They know nothing of a command that was not sent.
+        """
+        waiting = (request for each in self._sessions.values() for request in each.sent.values())
+        oldest = min(waiting, key=_token_of, default=None)
+        return None if oldest is None else oldest.name, self._delay_reason
+
+    def observe_slot(self, slot: Slot) -> None:
+        """Record a slot that another client has seen, so that session reads reflect it too."""
+        self._seen_through = max(self._seen_through, slot)
+
+    def switch_endpoint(self, endpoint: str, now: float) -> list[ClientEffect]:
+        """Switch to another endpoint, and retry all unanswered requests there."""
+        out = self._take_pending_effects()
+        self._reconnect(endpoint, now)
+        return self._run_due_work(now, out)
+
+    def update_endpoints(self, endpoints: Sequence[str]) -> None:
+        """Replace the discovered endpoints with the current members' addresses.
+
+        The new order is: configured endpoints that are members, other members, and then configured
+        endpoints that are not members. The last group is kept because the client may reach the
+        members through a proxy, under other names. Endpoints discovered earlier are dropped, so
+        that the list does not grow as members are replaced.
+        """
+        members = [each for each in dict.fromkeys(endpoints) if each]
+        member_seeds = [each for each in self._seed_endpoints if each in members]
+        others = [each for each in members if each not in member_seeds]
+        non_members = [each for each in self._seed_endpoints if each not in members]
+        self._endpoints = (*member_seeds, *others, *non_members)
+
+    def submit(
+        self, machine: str, commands: Sequence[bytes], deadline: float, awaited: bool = True
+    ) -> range:
+        """Queue commands to be applied exactly once each. The next ``flush`` sends them.
+
+        They are normally applied in this order, but a failure may reorder them.
+
+        Args:
+            machine: The name of the state machine.
+            commands: The arguments for its ``apply``.
+            deadline: When unanswered commands end as Refused or Unknown. May be infinite.
+            awaited: Whether the caller waits for the outcomes before it continues.
+
+        Returns:
+            One token per command. Each ends exactly once, unless it is canceled.
+
+        Raises:
+            ValueError: The name is too long.
+        """
+        check_name(machine)
+        start = self._next_token
+        tokens = range(start, start + len(commands))
+        self._next_token = tokens.stop
+        options = self._options
+        open_requests, unsent = self._open, self._unsent
+        if len(commands) > self.free_capacity and not self._fits_reserve(commands):
+            self._pending_effects.extend(
+                [Ended(token, self._overload_refusal()) for token in tokens]
+            )
+            return tokens
+        limit, token = options.command_bytes_max, start
+        for original in commands:
+            command = (
+                original if type(original) is bytes else bytes(original)
+            )  # the caller may reuse it
+            if (size := len(command)) > limit:
+                text = f"a command may have {limit} bytes, not {size}"
+                self._pending_effects.append(Ended(token, Refused(text)))
+            else:
+                open_requests[token] = unsent[token] = _Request(token, machine, command, size)
+                if not awaited:
+                    self._last_nowait_token = token
+                elif command is not original and isinstance(original, Urgent):
+                    self._mark_urgent(unsent[token], isinstance(original, Handover))
+            token += 1
+        self._add_deadline(deadline, start, token)
+        return tokens
+
+    def _fits_reserve(self, commands: Sequence[bytes]) -> bool:
+        capacity = self.free_capacity + self._options.requests_max // _URGENT_RESERVE_DIVISOR
+        return len(commands) <= capacity and all(isinstance(each, Urgent) for each in commands)
+
+    def _mark_urgent(self, request: _Request, is_handover: bool) -> None:
+        if not (is_handover and self._last_nowait_token in self._open):
+            request.kind = UrgentSubmit
+            self._urgent[request.token] = is_handover
+
+    def read(
+        self,
+        level: Level,
+        machine: str,
+        query: bytes,
+        deadline: float,
+        at_least: Slot | None = None,
+        max_age: int | None = None,
+    ) -> int:
+        """Queue a read of a state machine. The next ``flush`` sends it.
+
+        Args:
+            level: The consistency level.
+            machine: The name of the state machine.
+            query: The argument for its ``query``.
+            deadline: When the read ends as Refused. May be infinite.
+            at_least: The slot that a SESSION or bounded-staleness read must reflect. Defaults to
+                the highest slot seen.
+            max_age: The staleness bound in microseconds. Any replica may serve the read, from a
+                state that reflects every write acknowledged at least that long before. 0 means
+                linearizable. If set, it overrides ``level``.
+
+        Returns:
+            A token that ends as Done, Failed or Refused.
+
+        Raises:
+            ValueError: The name is too long.
+        """
+        return self.read_all(level, machine, (query,), deadline, at_least, max_age)[0]
+
+    def read_all(
+        self,
+        level: Level,
+        machine: str,
+        queries: Sequence[bytes],
+        deadline: float,
+        at_least: Slot | None = None,
+        max_age: int | None = None,
+    ) -> range:
+        """Queue several reads more efficiently than ``read`` does, and return their tokens."""
+        check_name(machine)
+        if at_least is None:
+            at_least = self._seen_through if level is Level.SESSION or max_age else 0
+        numbered = enumerate(map(bytes, queries), self._next_token)
+        if max_age is None:
+            return self._queue_queries(
+                [Read(n, level, machine, q, at_least) for n, q in numbered], deadline
+            )
+        level = Level.LINEARIZABLE
+        reads = [FreshRead(n, level, machine, q, at_least, max_age) for n, q in numbered]
+        return self._queue_queries(reads, deadline)
+
+    def watch(self, machine: str, query: bytes, deadline: float) -> int:
+        """Queue a watch, which waits for a state machine event and survives reconnections.
+
+        Args:
+            machine: The name of the state machine.
+            query: The argument for its ``watch``.
+            deadline: When the watch ends as Refused. May be infinite.
+
+        Returns:
+            A token that ends as Done, Failed or Refused.
+
+        Raises:
+            ValueError: The name is too long.
+        """
+        check_name(machine)
+        watch = Watch(self._next_token, machine, bytes(query), self._seen_through)
+        return self._queue_queries((watch,), deadline)[0]
+
+    def cancel(self, token: int) -> None:
+        """Cancel ``token``, so that it gets no outcome. A command may still be applied.
+
+        Finished and unknown tokens are ignored.
+        """
+        entry = self._open.get(token)
+        if entry is not None:
+            self._forget(entry)
+
+    def abandon(self, reason: str) -> list[ClientEffect]:
+        """End every operation now: as Unknown if it may have been applied, or else as Refused."""
+        out = self._take_pending_effects()
+        for entry in list(self._open.values()):
+            if isinstance(entry, _Request) and (entry.frame or entry.maybe_applied):
+                self._end(entry, Unknown(f"it was sent, and then {reason}", entry.name), out)
+            else:
+                self._end(entry, Refused(reason), out)
+        return out
+
+    def hold_commands(self) -> int:
+        """Keep later commands unsent until the result is passed to ``release_commands``."""
+        self._holds.append(self._next_token)
+        return self._next_token
+
+    def release_commands(self, hold: int) -> None:
+        """End a hold. The next ``flush`` sends the commands that no other hold delays."""
+        self._holds.remove(hold)
+
+    def flush(self, now: float, slept: float = 0.0) -> list[ClientEffect]:
+        """Send the queued operations. Consecutive commands for one machine share a Submit.
+
+        Args:
+            now: Monotonic seconds. This clock may stop while the machine is suspended.
+            slept: The total suspended time that ``now`` did not count, in seconds.
+        """
+        self._flushed, self._suspended_s = self._next_token, slept
+        return self._run_due_work(now, self._take_pending_effects())
+
+    def handle(self, event: ClientEvent, now: float, slept: float = 0.0) -> list[ClientEffect]:
+        """Handle an event and return the effects in order. The clocks are as for ``flush``."""
+        self._suspended_s = slept
+        out = self._take_pending_effects()
+        match event:
+            case Answered(message=Redirect(), leader_url=leader_url):
+                self._handle_redirect(leader_url, now)
+            case Answered(message=message):
+                self._idle_since, self._probed_at = now, math.inf
+                self._consecutive_failures = 0
+                self._response_handlers[type(message)](message, now, out)
+            case ReadsAnswered(messages=messages):
+                self._idle_since, self._probed_at = now, math.inf
+                self._consecutive_failures = 0
+                for message in messages:
+                    self._handle_read_answer(message, now, out)
+            case Connected(endpoint=endpoint, feature=feature):
+                self._feature = feature
+                self._handle_connected(endpoint, now)
+            case Disconnected(endpoint=endpoint, why=reason):
+                if endpoint == self._endpoint and self._state is not _ConnectionState.DISCONNECTED:
+                    self._fail_over(now, reason)
+            case DeadlinePassed():
+                pass  # Timers are checked after every event.
+            case _:
+                assert_never(event)
+        return self._run_due_work(now, out)
+
+    def next_deadline(self) -> float:
+        """Return when the next ``DeadlinePassed`` event is due, or infinity if none is."""
+        due = self._deadlines[0][0] if self._deadlines else math.inf
+        if self._state is _ConnectionState.DISCONNECTED:
+            return min(due, self._dial_at) if self._open else due
+        if self._state is _ConnectionState.UP:
+            # _settle() has already reset any expired pause to -inf.
+            for pause in (self._submit_after, self._query_after):
+                if pause != -math.inf:
+                    due = min(due, pause)
+        response_due = self._response_deadline()
+        return min(due, self._idle_deadline(response_due), self._probe_at(response_due))
+
+    # --- responses ---
+
+    def _handle_session_opened(
+        self, message: SessionOpened, now: float, out: list[ClientEffect]
+    ) -> None:
+        if not self._nonce or message.nonce != self._nonce:
+            return  # A response to a duplicate OpenSession. One session is enough.
+        if message.session in self._sessions:
+            return  # Invalid: this session's request numbers are already in use.
+        self._nonce, self._opening = 0, False
+        self._session = self._sessions[message.session] = _Session(message.session)
+        self._reset_retry_state()
+
+    def _handle_results(self, message: Results, now: float, out: list[ClientEffect]) -> None:
+        session = self._sessions.get(message.session)
+        if session is None:
+            return
+        self._reset_retry_state()
+        sent, open_requests = session.sent, self._open
+        expired: dict[int, _Request] = {}
+        for number, status, slot, data in message.results:
+            request = sent.get(number)
+            if request is None:
+                continue  # Already ended: a duplicate response, or one after the deadline.
+            if status in _APPLIED:
+                token = request.token
+                del sent[number], open_requests[token]
+                out.append(Ended(token, _APPLIED[status](slot, data)))
+            elif request.frame or request.maybe_applied:
+                self._handle_rejected(request, status, _text(data), expired, out)
+        self._seen_through = max([self._seen_through, *[slot for _, _, slot, _ in message.results]])
+        if expired:
+            self._unsent = expired | self._unsent
+        self._retire(session)
+
+    def _handle_rejected(
+        self,
+        request: _Request,
+        status: int,
+        reason: str,
+        expired: dict[int, _Request],
+        out: list[ClientEffect],
+    ) -> None:
+        """Handle a rejected attempt. If an earlier attempt is in doubt, the outcome is Unknown."""
+        session = request.session
+        assert session is not None
+        if status == Status.EXPIRED and session is self._session:
+            self._session = None
+        if request.maybe_applied:
+            detail = f"an earlier attempt had no answer; now: {reason}"
+            self._end(request, Unknown(detail, request.name), out)
+        elif status == Status.EXPIRED:
+            del session.sent[request.number]
+            request.session, request.number, request.frame = None, 0, 0
+            expired[request.token] = request
+        else:
+            self._end(request, Refused(reason), out)
+
+    def _handle_overloaded(self, message: Overloaded, now: float, out: list[ClientEffect]) -> None:
+        first = message.first
+        if first == 0:
+            if not self._opening or message.session != self._nonce:
+                return
+            self._opening = False
+        elif not self._mark_for_resend(message.session, first):
+            return
+        self._delay_reason = message.reason
+        hint = min(message.retry_after_ms / 1000, self._options.backoff_max_s)
+        self._submit_after = max(self._submit_after, now + max(hint, self._backoff(0)))
+
+    def _mark_for_resend(self, session_id: SessionId, first: RequestNumber) -> bool:
+        """Mark the Submit that starts at ``first`` for resending. Return whether it was found."""
+        session = self._sessions.get(session_id)
+        if session is None:
+            return False
+        found = False
+        for number in range(max(first, session.acked_through + 1), session.next_number):
+            request = session.sent.get(number)
+            if request is None:
+                continue
+            if request.frame != first:
+                break
+            request.frame = 0
+            found = self._resend = True
+        return found
+
+    def _handle_read_answer(self, message: ReadAnswer, now: float, out: list[ClientEffect]) -> None:
+        token, status = message.number, message.status
+        if token == _KEEPALIVE:
+            self._response_timeout_s = self._options.silence_timeout_s
+            return
+        if status not in _APPLIED:
+            self._handle_refused_query(token, _text(message.data), now, out)
+            return
+        pending = (
+            self._reads.pop(token, None)
+            or self._watches.pop(token, None)
+            or self._unsent_queries.pop(
+                token, None
+            )  # it was requeued, but this response is still valid
+        )
+        if pending is None:
+            return
+        request = pending.message
+        linearizable = isinstance(request, Read) and request.level is _LINEARIZABLE
+        if linearizable and not isinstance(message, FreshAnswer):
+            self._reset_retry_state()
+        if pending.reason:
+            self._at_limit_since = math.inf  # retrying at this replica works
+        self._response_timeout_s = self._options.silence_timeout_s
+        if message.slot > self._seen_through:
+            self._seen_through = message.slot
+        del self._open[token]
+        outcome = _APPLIED[status](message.slot, message.data)
+        if isinstance(request, FreshRead) and isinstance(outcome, Done):
+            reported_age_s = message.age / 1e6 if isinstance(message, FreshAnswer) else 0.0
+            outcome.age = reported_age_s + now + self._suspended_s - pending.sent_at
+        out.append(Ended(token, outcome))
+
+    def _handle_refused_query(
+        self, token: int, reason: str, now: float, out: list[ClientEffect]
+    ) -> None:
+        """Retry a linearizable read. End any other read or watch as Refused."""
+        pending = self._reads.get(token) or self._watches.get(token)
+        if pending is None:
+            return
+        request = pending.message
+        if not isinstance(request, Read) or request.level is not _LINEARIZABLE:
+            del (self._reads if isinstance(request, Read) else self._watches)[token]
+            del self._open[token]
+            out.append(Ended(token, Refused(reason)))
+            return
+        pending.reason = reason
+        is_scheduled = self._query_after != -math.inf
+        keep_connection = is_scheduled or self._should_keep_connection(pending, now)
+        self._unsent_queries[token] = self._reads.pop(token)
+        if not keep_connection:
+            self._reconnect(self._next_endpoint(), now + self._backoff(0))
+        elif not is_scheduled:
+            self._query_after = now + self._backoff(0)
+
+    def _should_keep_connection(self, refused: _Query, now: float) -> bool:
+        """Decide whether to keep the connection after a refused read, and count the refusal."""
+        if refused is next(iter(self._reads.values())):
+            # The leader may just be busy. Fail over only if it refuses again without progress.
+            is_leader, self._is_leader = self._is_leader, False
+            return is_leader
+        # The replica admitted earlier reads, so it is probably at ``Limits.reads_max``. Failing
+        # over would discard them, and the next replica would refuse in the same way.
+        self._at_limit_since = min(self._at_limit_since, now)
+        if now < self._at_limit_since + self._response_timeout_s:
+            return True
+        self._back_off_timeout()
+        return False
+
+    def _handle_unsolicited(
+        self, message: ClientAnswer, now: float, out: list[ClientEffect]
+    ) -> None:
+        """Ignore a response to a kind of request that this client never sends."""
+
+    def _handle_redirect(self, leader_url: str | None, now: float) -> None:
+        if self._state is not _ConnectionState.UP:
+            return  # From the previous connection, whose redirect was already followed.
+        self._consecutive_failures = 0
+        if leader_url is None:
+            self._delay_reason = "no replica led"
+        elif leader_url == self._last_failed and self._last_failure:
+            self._delay_reason = f"the leader could not be used: {self._last_failure}"
+        else:
+            self._delay_reason = f"the leader, said to be at {leader_url}, did not take it"
+        if leader_url in (None, self._endpoint) or (
+            leader_url == self._last_failed and now < self._avoid_until
+        ):
+            target, is_immediate = self._next_endpoint(), False
+        else:
+            assert leader_url is not None
+            target, is_immediate = leader_url, self._consecutive_redirects == 0
+        self._consecutive_redirects += 1
+        self._reconnect(target, now if is_immediate else now + self._backoff(0))
+
+    # --- connection management ---
+
+    def _handle_connected(self, endpoint: str, now: float) -> None:
+        if endpoint == self._endpoint and self._state is _ConnectionState.CONNECTING:
+            self._state = _ConnectionState.UP
+            self._is_leader = True
+            self._idle_since, self._probed_at = now, math.inf
+
+    def _reset_retry_state(self) -> None:
+        """Reset the retry state after a response that only a leader sends."""
+        self._is_leader = True
+        self._consecutive_redirects = 0
+        self._response_timeout_s = self._options.silence_timeout_s
+        self._delay_reason = "too much was waiting before it"
+
+    def _response_deadline(self) -> float:
+        """Return when the response timeout expires, or infinity if no response is due."""
+        idle_since = self._idle_since
+        if self._state is _ConnectionState.CONNECTING:
+            return idle_since + self._options.silence_timeout_s
+        if self._state is _ConnectionState.UP and self._reads:
+            return idle_since + self._response_timeout_s
+        if self._state is _ConnectionState.UP and (self._opening or self._awaits_results()):
+            return max(idle_since, self._submit_after) + self._response_timeout_s
+        return math.inf
+
+    def _awaits_results(self) -> bool:
+        """Whether a numbered request has not ended."""
+        return any(map(_sent, self._sessions.values()))
+
+    def _idle_deadline(self, response_due: float) -> float:
+        """Return when a silent connection is abandoned, or infinity if never."""
+        if response_due == math.inf and self._watches:
+            return self._probed_at + self._keepalive_interval_s
+        return response_due
+
+    def _probe_at(self, response_due: float) -> float:
+        """Return when to send a keepalive probe, or infinity if none is needed."""
+        if response_due == math.inf and self._watches and self._probed_at == math.inf:
+            return self._idle_since + self._keepalive_interval_s
+        return math.inf
+
+    @property
+    def _keepalive_interval_s(self) -> float:
+        return max(self._options.watch_silence_timeout_s, self._response_timeout_s) / 2
+
+    def _back_off_timeout(self) -> None:
+        """Double the response timeout, with jitter, up to ``silence_timeout_max_s``.
+
+        A timeout may mean that the whole cluster is overloaded, so the next replica gets more time.
+        """
+        options = self._options
+        limit = min(2.0 * self._response_timeout_s, options.silence_timeout_max_s)
+        jittered = limit * (1.0 - self._rng.random() / 2)
+        self._response_timeout_s = max(jittered, options.silence_timeout_s)
+
+    def _fail_over(self, now: float, reason: str = "") -> None:
+        """Fail over to the next endpoint: immediately the first time, then with backoff."""
+        failures = self._consecutive_failures
+        self._consecutive_failures += 1
+        self._delay_reason = "no replica answered"
+        self._last_failed, self._last_failure = self._endpoint, reason
+        self._avoid_until = now + self._options.silence_timeout_s
+        pause = self._backoff((failures - 1) // len(self._endpoints)) if failures else 0.0
+        self._reconnect(self._next_endpoint(), now + pause)
+
+    def _next_endpoint(self) -> str:
+        if self._endpoint in self._endpoints:
+            self._position = self._endpoints.index(self._endpoint)
+        self._position = (self._position + 1) % len(self._endpoints)
+        return self._endpoints[self._position]
+
+    def _backoff(self, doublings: int) -> float:
+        options = self._options
+        limit = min(options.backoff_min_s * 2.0 ** min(doublings, 32), options.backoff_max_s)
+        return limit * (1.0 - self._rng.random() / 2)
+
+    def _reconnect(self, endpoint: str, dial_at: float) -> None:
+        """Abandon the connection. Its unanswered commands are permanently in doubt."""
+        for session in self._sessions.values():
+            for request in session.sent.values():
+                if request.frame:
+                    request.maybe_applied = True
+                    request.frame = 0
+        self._resend = True
+        self._opening = False
+        self._unsent_queries = self._reads | self._watches | self._unsent_queries
+        self._reads, self._watches = {}, {}
+        self._canceled_watches.clear()
+        self._submit_after = self._query_after = -math.inf
+        self._at_limit_since = math.inf
+        self._is_leader = False
+        self._state = _ConnectionState.DISCONNECTED
+        self._endpoint = endpoint
+        self._dial_at = dial_at
+
+    # --- timers and bookkeeping ---
+
+    def _take_pending_effects(self) -> list[ClientEffect]:
+        out, self._pending_effects = self._pending_effects, []
+        return out
+
+    def _run_due_work(self, now: float, out: list[ClientEffect]) -> list[ClientEffect]:
+        """Perform all work that is due. This runs after every event."""
+        self._expire(now, out)
+        response_due = self._response_deadline()
+        if now >= self._idle_deadline(response_due):
+            if self._state is _ConnectionState.UP and now >= response_due:
+                self._back_off_timeout()
+            self._fail_over(now)
+        if self._state is _ConnectionState.UP:
+            idle, has_no_watches = response_due == math.inf, not self._watches
+            self._send(now, out)
+            if idle and (has_no_watches or self._response_deadline() != math.inf):
+                # No response was due until now, so the silence does not count.
+                self._idle_since, self._probed_at = now, math.inf
+            elif now >= self._probe_at(self._response_deadline()):
+                self._probed_at = now
+                out.append(Transmit(Read(_KEEPALIVE, Level.LOCAL, "", b"", 0)))
+        elif self._state is _ConnectionState.DISCONNECTED and self._open and now >= self._dial_at:
+            self._state = _ConnectionState.CONNECTING
+            self._idle_since = now
+            out.append(Connect(self._endpoint))
+        return out
+
+    def _expire(self, now: float, out: list[ClientEffect]) -> None:
+        """End the operations whose deadline has passed, and drop obsolete deadlines."""
+        heap, open_requests = self._deadlines, self._open
+        while heap:
+            deadline, _, tokens = heap[0]
+            start, stop = tokens
+            while start < stop and start not in open_requests:
+                start += 1
+            tokens[0] = start
+            if start < stop and deadline > now:
+                return
+            heappop(heap)
+            for token in range(start, stop):
+                entry = open_requests.get(token)
+                if entry is not None:
+                    self._end(entry, self._timeout_outcome(entry), out)
+
+    def _timeout_outcome(self, entry: _Request | _Query) -> Refused | Unknown:
+        if isinstance(entry, _Query):
+            return Refused(entry.reason or f"no answer before the deadline: {self._delay_reason}")
+        if entry.frame or entry.maybe_applied:
+            return Unknown("it was sent, and no answer came before the deadline", entry.name)
+        return Refused(f"it was not taken before the deadline: {self._delay_reason}")
+
+    def _end(self, entry: _Request | _Query, outcome: Outcome, out: list[ClientEffect]) -> None:
+        self._forget(entry)
+        out.append(Ended(entry.token, outcome))
+
+    def _forget(self, entry: _Request | _Query) -> None:
+        token = entry.token
+        del self._open[token]
+        if isinstance(entry, _Query):
+            self._unsent_queries.pop(token, None)
+            self._reads.pop(token, None)
+            if self._watches.pop(token, None) is not None:
+                self._canceled_watches.append(token)
+            return
+        if entry.session is None:
+            del self._unsent[token]
+            self._urgent.pop(token, None)
+        else:
+            del entry.session.sent[entry.number]
+            self._retire(entry.session)
+
+    def _retire(self, session: _Session) -> None:
+        """Forget an expired session once it has no unfinished requests."""
+        if session is not self._session and not session.sent:
+            self._sessions.pop(session.id, None)
+
+    def _add_deadline(self, deadline: float, start: int, stop: int) -> None:
+        if deadline == math.inf:
+            return
+        heap, open_requests = self._deadlines, self._open
+        if len(heap) > 2 * len(open_requests) + 64:
+            # Most heap entries are for finished tokens, stuck behind an unfinished token's entry.
+            heap[:] = [
+                due for due in heap if any(token in open_requests for token in range(*due[2]))
+            ]
+            heapify(heap)
+        heappush(heap, (deadline, start, [start, stop]))
+
+    def _queue_queries(self, messages: Sequence[Read | Watch], deadline: float) -> range:
+        """Queue reads or watches, numbered with the next tokens. Refuse those over the limits."""
+        tokens = range(self._next_token, self._next_token + len(messages))
+        self._next_token = tokens.stop
+        capacity, open_requests, unsent = (
+            max(self.free_capacity, 0),
+            self._open,
+            self._unsent_queries,
+        )
+        limit = self._options.query_bytes_max
+        for message in messages[:capacity]:
+            if len(message.query) > limit:
+                text = f"a query may have {limit} bytes, not {len(message.query)}"
+                self._pending_effects.append(Ended(message.number, Refused(text)))
+            else:
+                open_requests[message.number] = unsent[message.number] = _Query(message)
+        for token in tokens[capacity:]:
+            self._pending_effects.append(Ended(token, self._overload_refusal()))
+        if capacity:
+            self._add_deadline(deadline, tokens.start, tokens.stop)
+        return tokens
+
+    def _overload_refusal(self) -> Refused:
+        limit = self._options.requests_max
+        return Refused(f"a client may have {limit} requests under way, and these would be more")
+
+    # --- sending ---
+
+    def _send(self, now: float, out: list[ClientEffect]) -> None:
+        if self._canceled_watches:
+            out.extend([Transmit(CancelWatch(token)) for token in self._canceled_watches])
+            self._canceled_watches.clear()
+        if now >= self._query_after:
+            self._query_after = -math.inf
+            if self._unsent_queries:
+                self._send_queries(now, out)
+        if now >= self._submit_after:
+            self._submit_after = -math.inf
+            self._send_requests(out)
+        if self._urgent and self._session is not None:
+            self._send_urgent(self._session, out)
+
+    def _send_queries(self, now: float, out: list[ClientEffect]) -> None:
+        remaining: dict[int, _Query] = {}
+        for token, pending in self._unsent_queries.items():
+            if token >= self._flushed:
+                remaining[token] = pending
+                continue
+            message = pending.message
+            (self._reads if isinstance(message, Read) else self._watches)[token] = pending
+            pending.sent_at = now + self._suspended_s
+            if isinstance(message, FreshRead) and self._feature < FEATURE_FOLLOWER_READS:
+                message = Read(token, message.level, message.machine, message.query, 0)
+            out.append(Transmit(message))
+        self._unsent_queries = remaining
+
+    def _send_requests(self, out: list[ClientEffect]) -> None:
+        if self._resend:
+            self._resend = False
+            for session in self._sessions.values():
+                unanswered = [r for r in session.sent.values() if not r.frame]
+                self._transmit(session, unanswered, out)
+        token_limit = min(self._flushed, self._holds[0]) if self._holds else self._flushed
+        if next(iter(self._unsent), token_limit) >= token_limit:
+            return
+        if self._session is not None:
+            self._transmit(self._session, self._assign_numbers(self._session, token_limit), out)
+        elif not self._opening:
+            self._opening = True
+            self._nonce = self._nonce or 1 + self._rng.getrandbits(62)
+            out.append(Transmit(OpenSession(self._nonce)))
+
+    def _send_urgent(self, session: _Session, out: list[ClientEffect]) -> None:
+        """Send the urgent commands that the window, a hold or backpressure has left unsent."""
+        window = self._options.window_max
+        last = session.acked_through + window + window // _URGENT_RESERVE_DIVISOR
+        token_limit = min([self._flushed, *self._holds[:1]])
+        batch: list[_Request] = []
+        for token, is_held in list(self._urgent.items()):
+            if token not in self._unsent:
+                del self._urgent[token]
+            elif (
+                token < (token_limit if is_held else self._flushed) and session.next_number <= last
+            ):
+                del self._urgent[token]
+                request = session.sent[session.next_number] = self._unsent.pop(token)
+                request.session, request.number = session, session.next_number
+                request.offset = session.offset
+                session.next_number += 1
+                batch.append(request)
+        self._transmit(session, batch, out)
+
+    def _assign_numbers(self, session: _Session, token_limit: int) -> list[_Request]:
+        """Assign request numbers to the commands below a token, as far as the window allows."""
+        unsent, sent = self._unsent, session.sent
+        number, offset, acked_through = session.next_number, session.offset, session.acked_through
+        capacity = self._options.window_max - (number - 1 - acked_through)
+        window_end = (sent[acked_through + 1].offset if sent else offset) + WINDOW_BYTES
+        batch: list[_Request] = []
+        for token, request in islice(unsent.items(), max(capacity, 0)):
+            if token >= token_limit or offset >= window_end:
+                break
+            request.session = session
+            request.number = number
+            request.offset = offset
+            sent[number] = request
+            number += 1
+            offset += request.size
+            batch.append(request)
+        session.next_number, session.offset = number, offset
+        if len(batch) == len(unsent):
+            unsent.clear()
+        else:
+            for request in batch:
+                del unsent[request.token]
+        return batch
+
+    def _transmit(
+        self, session: _Session, requests: list[_Request], out: list[ClientEffect]
+    ) -> None:
+        """Send numbered requests in ascending order, in as few Submits as the limits allow."""
+        if not requests:
+            return
+        options, acked_through = self._options, session.acked_through
+        commands: list[bytes] = []
+        first = next_number = bytes_left = 0
+        machine, kind = "", Submit
+        if self._feature < FEATURE_URGENT:
+            for request in requests:
+                request.kind = Submit
+        for request in requests:
+            number, size = request.number, request.size
+            if (
+                number != next_number
+                or size > bytes_left
+                or request.machine != machine
+                or request.kind is not kind
+                or len(commands) == options.submission_commands_max
+            ):
+                if commands:
+                    submit = kind(session.id, first, acked_through, machine, tuple(commands))
+                    out.append(Transmit(submit))
+                commands, first, machine, kind = [], number, request.machine, request.kind
+                bytes_left = options.submission_bytes_max
+            commands.append(request.command)
+            request.frame = first
+            bytes_left -= size
+            next_number = number + 1
+        out.append(Transmit(kind(session.id, first, acked_through, machine, tuple(commands))))
+
+
+def check_name(machine: str) -> None:
+    """Raise ValueError if the state machine name is too long."""
+    if len(machine) > MACHINE_NAME_LENGTH_MAX:
+        raise ValueError(
+            f"a state machine's name has at most {MACHINE_NAME_LENGTH_MAX} characters:"
+            f" {machine[:40]!r}..."
+        )
+
+
+def _text(data: bytes) -> str:
+    return data.decode(errors="replace")

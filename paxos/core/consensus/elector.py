@@ -1,0 +1,626 @@
+"""Leader election and failover: heartbeats, failure detection, pre-votes and stepping down.
+
+The elector affects only liveness. A wrong verdict causes delay, never data loss. It ensures that a
+leader is elected in bounded time once some node can reach quorums (invariant 13), and that a node
+returning from a partition does not depose a working leader.
+
+Terms:
+
+- A peer is *reached* if it responded to a heartbeat that this node sent within the last election
+  timeout.
+- A peer is *sound* if it can vote, which means that its disk is not full.
+- A peer is *connected* for a ballot if it is reached, sound, and has promised no higher ballot.
+- A heartbeat response that names no connected leader is a *pre-vote*.
+
+Only a full voter of a live configuration, or a proposer that is not an acceptor, campaigns.
+Learners, witnesses and removed nodes never do. A node waits a limited time for a node of higher
+priority to campaign first, and a leader transfers leadership to such a node.
+
+A command's result can depend on the Python version. While versions are mixed, only a node with the
+most common version may lead, so that clients get the results that most replicas have.
+
+Based on OmniPaxos (Ng et al., EuroSys 2023), section 5: elect a quorum-connected node, regardless
+of the connectivity between the others.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from collections.abc import Callable, Collection, Set
+from dataclasses import dataclass
+from enum import Enum
+from functools import partial
+from typing import TYPE_CHECKING
+
+from paxos.core.config import Configurations
+from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot
+from paxos.core.effects import Send
+from paxos.core.ids import Instant, NodeId, Slot, Voter
+from paxos.core.limits import Timing
+from paxos.core.messages import (
+    NO_DIGEST,
+    NO_LOG_END,
+    Heartbeat,
+    HeartbeatAnswer,
+    LogEnd,
+    StateDigest,
+)
+
+if TYPE_CHECKING:
+    from random import Random
+
+STUCK_TIMEOUTS = 3
+"""A leader steps down if its pending work makes no progress for this many election timeouts."""
+
+PREFERENCE_TIMEOUTS = 4
+"""The number of election timeouts before a leader transfers to a higher-priority voter.
+
+That voter must stay connected for the whole time.
+"""
+
+
+class Verdict(Enum):
+    """The action that the elector recommends."""
+
+    WAIT = "wait"
+    READ_ONLY = "only read"
+    CAMPAIGN = "campaign"
+    STEP_DOWN = "give way"
+
+
+@dataclass(slots=True)
+class PeerResponse:
+    """One voter's latest response to this node's heartbeats.
+
+    Attributes:
+        sent_at: When the heartbeat was sent.
+        answer: The response.
+        rank: A sort key that puts responsive voters first. The first element is the negated number
+            of the last broadcast heartbeat that the voter answered on its current connection. The
+            second is how many responses to that heartbeat arrived before this voter's.
+    """
+
+    sent_at: float
+    answer: HeartbeatAnswer
+    rank: tuple[int, int]
+
+
+_NO_RANK = (0, 0)
+"""The ``turn`` of a voter that is disconnected or has answered no broadcast. It sorts last."""
+
+
+class Elector:
+    """One node's view of which nodes are reachable and which should lead.
+
+    Args:
+        me: This node.
+        configurations: The voters of each slot.
+        timing: Timeouts and intervals.
+        rng: Adds jitter to timeouts, so that nodes do not campaign simultaneously.
+        may_campaign: Whether this node has the proposer role.
+        now: The node's clocks.
+        is_acceptor: Whether this node is an acceptor. An acceptor may lead only as a full voter.
+    """
+
+    def __init__(
+        self,
+        me: Voter,
+        configurations: Configurations,
+        timing: Timing,
+        rng: Random,
+        may_campaign: bool,
+        now: Instant,
+        is_acceptor: bool = True,
+    ) -> None:
+        self._me = me
+        self._configurations = configurations
+        self._timing = timing
+        self._rng = rng
+        self._may_campaign = may_campaign
+        self._is_acceptor = is_acceptor
+        # The number of the last heartbeat. It starts at a random value, so that a response to a
+        # heartbeat from before a restart is not mistaken for a current one.
+        self._number = self._initial_number = rng.getrandbits(48)
+        self._sent: dict[int, Instant] = {}  # the send time of each recent heartbeat
+        self._next_heartbeat_at = now.monotonic
+        self._responses: dict[Voter, PeerResponse] = {}
+        self._responded_at: dict[
+            Voter, float
+        ] = {}  # each voter's last response time; never expires
+        self._response_counts: dict[int, int] = {}  # the response count of each recent broadcast
+        self._highest_promised = BALLOT_ZERO
+        self._leader = BALLOT_ZERO  # the ballot of the last known connected leader
+        self._leader_at = -math.inf
+        # The earliest time for the next campaign. A leader's heartbeats postpone it.
+        has_others = configurations.latest.voters != (me,)  # a sole voter needs no jitter
+        self._election_at = now.monotonic + self._random_timeout(0.0) * has_others
+        self.is_campaign_due = False
+        """Whether a campaign is due but blocked. The caller rechecks after every message."""
+        self._preempted = BALLOT_ZERO  # the ballot that this node led with when preempted
+        self._reported_leader = BALLOT_ZERO  # the connected leader named in that rejection
+        self._recampaigned_at = -math.inf  # when it last campaigned after being preempted
+        self._decided_at = now.monotonic  # when this leader last decided a slot or was idle
+        self._confirmed_at = now.monotonic  # when it last confirmed reads or had none
+        self._catching_up: tuple[Slot, float] | None = None  # the last catch-up slot and its time
+        # Samples of decided_through, one per heartbeat interval, for measuring replication lag.
+        self._decided_samples: list[tuple[float, Slot]] = []
+        self._python_versions: dict[
+            Voter, str
+        ] = {}  # peers' Python versions; empty if as on this node
+        self._deferring_at = math.inf  # when it began to defer to a higher priority
+        self._preferred: tuple[Voter, float] | None = None  # best successor, and since when
+
+    # --- the current view ---
+
+    def leader(self, now: Instant) -> Ballot:
+        """Return the ballot of the current connected leader, or BALLOT_ZERO if none is known.
+
+        A leader counts only if its last heartbeat arrived within the election timeout.
+        """
+        if now.monotonic - self._leader_at < self._timing.election_timeout_s:
+            return self._leader
+        return BALLOT_ZERO
+
+    def reachable(self, now: Instant) -> dict[Voter, HeartbeatAnswer]:
+        """Return the peers that responded to a heartbeat sent within the election timeout."""
+        since = now.monotonic - self._timing.election_timeout_s
+        return {
+            v: response.answer
+            for v, response in self._responses.items()
+            if response.sent_at > since
+        }
+
+    def seconds_since_response(self, voter: Voter, now: Instant) -> float | None:
+        """Return the seconds since a voter's last response, or None if it never responded."""
+        responded_at = self._responded_at.get(voter)
+        return None if responded_at is None else now.monotonic - responded_at
+
+    def connected(self, ballot: Ballot, promised: Ballot, now: Instant) -> set[Voter]:
+        """Return the voters that could accept at ``ballot``.
+
+        ``promised`` is this node's promise.
+        """
+        reachable = self.reachable(now).items()
+        voters = {v for v, answer in reachable if answer.sound and answer.promised <= ballot}
+        if promised <= ballot:
+            voters.add(self._me)
+        return voters
+
+    @property
+    def highest_promised(self) -> Ballot:
+        """The highest promise that this node has seen. A new campaign must exceed it."""
+        return self._highest_promised
+
+    def observe_promise(self, ballot: Ballot) -> None:
+        """Record a promise made by any node."""
+        self._highest_promised = max(self._highest_promised, ballot)
+
+    # --- heartbeats ---
+
+    def heartbeat(
+        self,
+        ballot: Ballot,
+        connected: bool,
+        decided_through: Slot,
+        now: Instant,
+        *,
+        snapshot: StateDigest = NO_DIGEST,
+        results: StateDigest = NO_DIGEST,
+        extra_nodes: Collection[NodeId] = (),
+        log_end: LogEnd = NO_LOG_END,
+    ) -> list[Send]:
+        """Send the next numbered heartbeat to every other member of a live configuration.
+
+        Args:
+            ballot: The ballot that this node leads with, or BALLOT_ZERO.
+            connected: Whether this node is able to lead.
+            decided_through: The end of this node's decided prefix.
+            now: The node's clocks.
+            snapshot: The digest of this node's latest durable snapshot.
+            results: The digest of this node's results up to some slot.
+            extra_nodes: Prospective members, which also get the heartbeat.
+            log_end: This node's log position, if it is to be reported.
+        """
+        self._number += 1
+        self._sent[self._number] = now
+        self._response_counts[self._number] = 0
+        self._next_heartbeat_at = now.monotonic + self._timing.heartbeat_interval_s
+        oldest = now.monotonic - self._timing.election_timeout_s
+        while self._sent[first := next(iter(self._sent))].monotonic < oldest:
+            del self._sent[first]
+            self._response_counts.pop(first, None)
+        self._responses = {
+            v: response for v, response in self._responses.items() if response.sent_at >= oldest
+        }
+        self._sample_decided(decided_through, now)
+        digests = (snapshot, results)
+        message = Heartbeat(
+            self._number, ballot, connected, decided_through, *digests, log_end=log_end
+        )
+        nodes = self._configurations.member_nodes(decided_through)
+        recipients = sorted({*nodes, *extra_nodes}) if extra_nodes else nodes
+        return [Send(node, message) for node in recipients if node != self._me.node]
+
+    def heartbeat_quorum(
+        self,
+        ballot: Ballot,
+        decided_through: Slot,
+        now: Instant,
+        *,
+        snapshot: StateDigest,
+        results: Callable[[Voter], StateDigest],
+    ) -> list[Send] | None:
+        """Send a leader's next heartbeat to just enough voters to confirm a read.
+
+        The recipients form a phase-2 quorum with this node. Voters that answered the latest
+        broadcast heartbeat fastest are preferred. The regular broadcast is not postponed, so if a
+        recipient is silent, the next broadcast completes the round and reorders the voters.
+
+        Args:
+            ballot: The ballot that this node leads with.
+            decided_through: The end of this node's decided prefix.
+            now: The node's clocks.
+            snapshot: The digest of this node's latest durable snapshot.
+            results: Returns the results digest to send to a voter.
+
+        Returns:
+            The messages, or None if too few voters are reached.
+        """
+        recipients: list[Voter] = []
+        live = self._configurations.live(decided_through)
+        incomplete = [c for c in live if not c.quorums.is_phase2({self._me})]
+        for voter in sorted(self.reachable(now), key=lambda v: self._responses[v].rank):
+            if any(voter in c.voters for c in incomplete):
+                recipients.append(voter)
+                incomplete = [
+                    c for c in incomplete if not c.quorums.is_phase2({self._me, *recipients})
+                ]
+        if incomplete:
+            return None
+        self._number += 1
+        self._sent[self._number] = now
+        make_heartbeat = partial(Heartbeat, self._number, ballot, True, decided_through, snapshot)
+        return [Send(voter.node, make_heartbeat(results(voter))) for voter in recipients]
+
+    def _sample_decided(self, decided_through: Slot, now: Instant) -> None:
+        samples, interval = self._decided_samples, self._timing.heartbeat_interval_s
+        if not samples or now.monotonic >= samples[-1][0] + interval:
+            samples.append((now.monotonic, decided_through))
+        oldest = now.monotonic - self._timing.election_timeout_s - 2 * interval
+        while samples[0][0] < oldest:
+            del samples[0]
+
+    @property
+    def number(self) -> int:
+        """The number of the last heartbeat sent."""
+        return self._number
+
+    def has_sent(self, number: int) -> bool:
+        """Whether this node has sent heartbeat ``number`` since it started."""
+        return self._initial_number < number <= self._number
+
+    def heartbeat_due(self, now: Instant) -> bool:
+        """Whether it is time for a heartbeat."""
+        return now.monotonic >= self._next_heartbeat_at
+
+    def handle_heartbeat(self, sender: Voter, heartbeat: Heartbeat, now: Instant) -> None:
+        """Update the presumed leader from the sender's leadership claim."""
+        if heartbeat.ballot == BALLOT_ZERO or heartbeat.ballot.node != sender.node:
+            if self._leader.node == sender.node:
+                self._lose_leader(now)
+        elif not heartbeat.connected:
+            if self._leader == heartbeat.ballot:
+                self._lose_leader(now)
+        elif heartbeat.ballot >= self.leader(now):
+            self._follow(heartbeat.ballot, now)
+
+    def handle_answer(self, sender: Voter, answer: HeartbeatAnswer, now: Instant) -> bool:
+        """Record a response to one of this node's recent heartbeats.
+
+        Returns:
+            Whether the wall-clock reading in the response is current. It is current if the response
+                is the sender's newest and was not delayed for long, for example by a process pause
+                or a suspend.
+        """
+        self.observe_promise(answer.promised)
+        sent = self._sent.get(answer.number)
+        previous = self._responses.get(sender)
+        if sent is None or (previous is not None and previous.answer.number > answer.number):
+            return False
+        rank = _NO_RANK if previous is None else previous.rank
+        earlier_count = self._response_counts.get(answer.number)
+        if earlier_count is not None:
+            rank = (-answer.number, earlier_count)
+            self._response_counts[answer.number] = earlier_count + 1
+        self._responses[sender] = PeerResponse(sent.monotonic, answer, rank)
+        self._responded_at[sender] = now.monotonic
+        is_newer = previous is None or previous.answer.number < answer.number
+        return is_newer and now.elapsed - sent.elapsed <= self._timing.election_timeout_s * 1e6
+
+    def handle_connected(self, now: Instant) -> None:
+        """Schedule an immediate heartbeat, to learn the state of a newly connected peer."""
+        self._next_heartbeat_at = now.monotonic
+
+    def set_python_version(self, peer: Voter, python: str) -> None:
+        """Record a peer's Python version. An empty string means the same as this node's."""
+        self._python_versions[peer] = python
+
+    def handle_disconnected(self, peer: Voter, now: Instant) -> None:
+        """Handle a closed connection. If it was the leader's, poll the other nodes at once."""
+        self._python_versions.pop(peer, None)
+        previous = self._responses.get(peer)
+        if previous is not None:
+            previous.rank = _NO_RANK
+        if peer.node == self._leader.node:
+            self._lose_leader(now)
+            self._next_heartbeat_at = now.monotonic
+
+    # --- state transitions ---
+
+    def on_elected(self, now: Instant) -> None:
+        """Record that this node has become the leader."""
+        self._decided_at = self._confirmed_at = now.monotonic
+        self._preempted = BALLOT_ZERO
+        self._leader = BALLOT_ZERO
+        self.is_campaign_due = False
+        self._deferring_at = math.inf
+        self._preferred = None
+
+    def on_progress(self, now: Instant) -> None:
+        """Record that this leader decided a slot."""
+        self._decided_at = now.monotonic
+
+    def on_reads_confirmed(self, now: Instant) -> None:
+        """Record that this leader completed a read barrier."""
+        self._confirmed_at = now.monotonic
+
+    def on_preempted(self, ballot: Ballot, leader: Ballot, now: Instant) -> None:
+        """Record that this node, leading with ``ballot``, was preempted by a higher ballot.
+
+        ``leader`` is the connected leader named in the rejection, if any. This node waits a random
+        fraction of a timeout for a connected leader with a higher ballot. If none appears, it
+        campaigns again, because the higher ballot may belong to a node that can never lead.
+        """
+        self._preempted = ballot
+        self._reported_leader = leader
+        self._election_at = now.monotonic + self._random_timeout(0.0)
+        self.is_campaign_due = False
+
+    def on_step_down(self, now: Instant) -> None:
+        """Delay this node's next campaign after it steps down, so that others campaign first."""
+        delay_s = self._random_timeout(1.0 + 2.0 * self._rng.random())
+        has_others = self._configurations.latest.voters != (self._me,)
+        self._election_at = now.monotonic + delay_s * has_others
+        self.is_campaign_due = False
+
+    def on_campaign(self, now: Instant) -> None:
+        """Record a new campaign, and schedule the next one after a random timeout."""
+        if self._preempted != BALLOT_ZERO:
+            self._recampaigned_at = now.monotonic
+            self._preempted = BALLOT_ZERO
+        self._election_at = now.monotonic + self._random_timeout(1.0)
+        self.is_campaign_due = False
+        self._deferring_at = math.inf
+
+    def on_catch_up(self, has_won: bool, now: Instant) -> None:
+        """Record catch-up progress.
+
+        Args:
+            has_won: Whether this node has won a ballot and waits only for catch-up. If so, the
+                campaign timeout is extended.
+            now: The node's clocks.
+        """
+        if self._catching_up is not None:
+            self._catching_up = (self._catching_up[0], now.monotonic)
+        if has_won:
+            self._election_at = now.monotonic + self._random_timeout(1.0)
+            self.is_campaign_due = False
+
+    # --- eligibility and successors ---
+
+    def is_eligible(self, decided_through: Slot) -> bool:
+        """Whether this node may campaign at all."""
+        full = not self._is_acceptor or self.may_lead(self._me, decided_through)
+        return self._may_campaign and full
+
+    def may_lead(self, voter: Voter, decided_through: Slot) -> bool:
+        """Whether a node may lead.
+
+        It must be a full voter of a live configuration, and must not run a Python version that is
+        less common than another among the full voters.
+        """
+        if self._has_minority_python(voter):
+            return False
+        live = self._configurations.live(decided_through)
+        return any(voter in configuration.full_voters for configuration in live)
+
+    def _has_minority_python(self, voter: Voter) -> bool:
+        """Whether another Python version is more common among the connected full voters."""
+        if not any(self._python_versions.values()):
+            return False
+        voters = self._configurations.latest.full_voters
+        versions = [python for peer, python in self._python_versions.items() if peer in voters]
+        counts = Counter([*versions, *[""] * (self._me in voters)])
+        return counts[self._python_versions.get(voter, "")] < max(counts.values(), default=0)
+
+    def priority(self, voter: Voter) -> int:
+        """Return a node's priority in the latest configuration."""
+        member = self._configurations.latest.member(voter.node)
+        return 0 if member is None else member.priority
+
+    def replication_lag(self, voter: Voter) -> Slot:
+        """Return a peer's replication lag in slots.
+
+        The peer's last response is compared with this node's decided prefix as it was one to three
+        heartbeat intervals before the answered heartbeat was sent. The earlier value is used
+        because a follower may learn of a decision only with the next heartbeat.
+        """
+        response = self._responses[voter]
+        before = response.sent_at - self._timing.heartbeat_interval_s
+        slots = [slot for at, slot in self._decided_samples if at <= before]
+        reference = slots[-1] if slots else self._decided_samples[0][1]
+        return max(0, reference - response.answer.decided_through)
+
+    def successors(self, ballot: Ballot, decided_through: Slot, now: Instant) -> list[Voter]:
+        """Return the nodes that could take over from this leader of ``ballot``, best first.
+
+        They are the full voters of the latest configuration that are connected and caught up.
+        """
+        alpha = self._configurations.alpha
+        full = self._configurations.latest.full_voters
+        candidates = [
+            (-self.priority(voter), -answer.decided_through, voter)
+            for voter, answer in self.reachable(now).items()
+            if voter in full and self.may_lead(voter, decided_through)
+            if answer.sound and answer.promised <= ballot and self.replication_lag(voter) <= alpha
+        ]
+        return [voter for _, _, voter in sorted(candidates)]
+
+    def preferred_leader(self, ballot: Ballot, decided_through: Slot, now: Instant) -> Voter | None:
+        """Return the higher-priority voter to which this leader should transfer, if any.
+
+        The voter must have been eligible for ``PREFERENCE_TIMEOUTS`` election timeouts, so that a
+        flapping node does not cause repeated transfers. The same delay applies before it is
+        returned again.
+        """
+        best = next(iter(self.successors(ballot, decided_through, now)), None)
+        if best is None or self.priority(best) <= self.priority(self._me):
+            self._preferred = None
+        elif self._preferred is None or self._preferred[0] != best:
+            self._preferred = (best, now.monotonic)
+        elif now.monotonic - self._preferred[1] > PREFERENCE_TIMEOUTS * (
+            self._timing.election_timeout_s
+        ):
+            self._preferred = None
+            return best
+        return None
+
+    # --- verdicts ---
+
+    def next_deadline(self) -> float:
+        """Return when the next heartbeat or election timer is due, in monotonic seconds."""
+        if self.is_campaign_due or not self._may_campaign:
+            return self._next_heartbeat_at
+        return min(self._next_heartbeat_at, self._election_at)
+
+    def check_leader(
+        self,
+        ballot: Ballot,
+        promised: Ballot,
+        decided_through: Slot,
+        has_work: bool,
+        has_reads: bool,
+        now: Instant,
+        *,
+        disk_full: bool = False,
+    ) -> Verdict:
+        """Decide whether a leader should continue. This is called at every heartbeat.
+
+        Progress is tracked separately for slots and reads, because read barriers complete even when
+        a disk hangs. Barriers also need no disk space. If full disks are the only obstacle to
+        deciding slots, the leader keeps confirming reads until another node leads. The argument
+        ``disk_full`` says whether this node's disk is full.
+        """
+        self._election_at = now.monotonic + self._random_timeout(1.0)
+        if not has_work:
+            self._decided_at = now.monotonic
+        if not has_reads:
+            self._confirmed_at = now.monotonic
+        if self._has_minority_python(self._me):
+            return Verdict.STEP_DOWN
+        live = self._configurations.live(decided_through)
+        supporters = {v for v, answer in self.reachable(now).items() if answer.promised <= ballot}
+        if not all(c.quorums.is_phase2(supporters | {self._me}) for c in live):
+            return Verdict.STEP_DOWN
+        progress_at = min(self._decided_at, self._confirmed_at)
+        if now.monotonic - progress_at > STUCK_TIMEOUTS * self._timing.election_timeout_s:
+            return Verdict.STEP_DOWN
+        connected = self.connected(ballot, promised, now)
+        can_decide = not disk_full and all(c.quorums.is_phase2(connected) for c in live)
+        return Verdict.WAIT if can_decide else Verdict.READ_ONLY
+
+    def check_follower(self, decided_through: Slot, now: Instant) -> Verdict:
+        """Decide whether a non-leader should campaign. Called at deadlines and on responses."""
+        if not self._may_campaign or now.monotonic < self._election_at:
+            return Verdict.WAIT
+        if self.leader(now) != BALLOT_ZERO:
+            self._preempted = BALLOT_ZERO
+            self._election_at = self._leader_at + self._random_timeout(1.0)
+            return Verdict.WAIT
+        if not self.is_eligible(decided_through):
+            self.is_campaign_due = False
+            self._election_at = now.monotonic + self._random_timeout(1.0)
+            return Verdict.WAIT
+        self.is_campaign_due = True
+        if not self._has_support(decided_through, now) or self._is_lagging(decided_through, now):
+            return Verdict.WAIT
+        return Verdict.WAIT if self._should_defer(decided_through, now) else Verdict.CAMPAIGN
+
+    def _has_support(self, decided_through: Slot, now: Instant) -> bool:
+        """Whether enough voters support a campaign.
+
+        Normally, quorums must have pre-voted. If this node was just preempted and no leader with a
+        higher ballot is known, it is enough that quorums are reachable.
+        """
+        reachable = {v: answer for v, answer in self.reachable(now).items() if answer.sound}
+        timeout = self._timing.election_timeout_s
+        if self._preempted != BALLOT_ZERO and now.monotonic - self._recampaigned_at > timeout:
+            reported_leader = max((a.leader for a in reachable.values()), default=BALLOT_ZERO)
+            if max(reported_leader, self._reported_leader) <= self._preempted:
+                return self._has_quorums({self._me, *reachable}, decided_through)
+        pre_votes = {v for v, a in reachable.items() if a.leader.node in (0, self._me.node)}
+        return self._has_quorums(pre_votes | {self._me}, decided_through)
+
+    def _is_lagging(self, decided_through: Slot, now: Instant) -> bool:
+        """Whether a reached voter is ahead of this node, and catch-up is still progressing."""
+        if all(a.decided_through <= decided_through for a in self.reachable(now).values()):
+            self._catching_up = None
+            return False
+        if self._catching_up is None or decided_through > self._catching_up[0]:
+            self._catching_up = (decided_through, now.monotonic)
+            return True
+        return now.monotonic - self._catching_up[1] < self._timing.election_timeout_s
+
+    def _should_defer(self, decided_through: Slot, now: Instant) -> bool:
+        """Whether to let a reached, caught-up voter of higher priority campaign first.
+
+        This node defers for at most one election timeout.
+        """
+        own_priority = self.priority(self._me)
+        has_better_candidate = any(
+            self.priority(voter) > own_priority and self.may_lead(voter, decided_through)
+            for voter, answer in self.reachable(now).items()
+            if answer.sound and answer.decided_through >= decided_through
+        )
+        if not has_better_candidate:
+            self._deferring_at = math.inf
+            return False
+        self._deferring_at = min(self._deferring_at, now.monotonic)
+        return now.monotonic - self._deferring_at < self._timing.election_timeout_s
+
+    def _has_quorums(self, voters: Set[Voter], decided_through: Slot) -> bool:
+        return all(
+            c.quorums.is_phase1(voters) and c.quorums.is_phase2(voters)
+            for c in self._configurations.live(decided_through)
+        )
+
+    def _follow(self, leader: Ballot, now: Instant) -> None:
+        self._leader = leader
+        self._leader_at = now.monotonic
+        self._preempted = BALLOT_ZERO
+        self._election_at = now.monotonic + self._random_timeout(1.0)
+        self.is_campaign_due = False
+        self._deferring_at = math.inf
+
+    def _lose_leader(self, now: Instant) -> None:
+        """Start failover early, because the leader disconnected or reported that it cannot lead."""
+        self._leader = BALLOT_ZERO
+        self._leader_at = -math.inf
+        jitter = self._rng.random() * 2 * self._timing.heartbeat_interval_s
+        self._election_at = min(self._election_at, now.monotonic + jitter)
+        self.is_campaign_due = False
+
+    def _random_timeout(self, minimum: float) -> float:
+        """Return a random duration between ``minimum`` and ``least + 1`` election timeouts."""
+        return self._timing.election_timeout_s * (minimum + self._rng.random())

@@ -1,0 +1,790 @@
+"""The Paxos proposer, which wins a ballot in phase 1 and assigns values to slots in phase 2.
+
+It tracks issued ballots, phase-1 reports, queued submissions and proposals in flight. Promises are
+counted only here, as sets of voters. Accepted votes are counted by the learner.
+
+Invariants:
+
+- A ballot is issued only once, and proposes at most one value per slot (invariant 3).
+- A value that may already be chosen is proposed again (invariant 4).
+- A slot is proposed only with promises from a phase-1 quorum of that slot's configuration
+  (invariant 8). This is checked for each slot when it is proposed, because membership changes and
+  log corruption at a voter make the quorum depend on the slot.
+
+See Paxos Made Simple, sections 2.2 and 3, and docs/protocol.md.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Mapping, Set
+from dataclasses import dataclass, field
+from enum import Enum
+from operator import attrgetter
+
+from paxos.core.config import (
+    FEATURE_CALENDAR,
+    FEATURE_CHAINED_TIME,
+    Change,
+    Configuration,
+    Configurations,
+)
+from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot
+from paxos.core.consensus.proposal_queue import Batch, ProposalQueue
+from paxos.core.consensus.records import IssuedRecord
+from paxos.core.consensus.replicated_clock import Moment, ReplicatedClock
+from paxos.core.consensus.value import NOOP, Value
+from paxos.core.effects import Effect, Persist, Send
+from paxos.core.ids import ClientId, Instant, Slot, Voter
+from paxos.core.limits import Limits, Timing
+from paxos.core.messages import Accept, HeartbeatAnswer, Prepare, Promise, Report
+
+
+class Phase(Enum):
+    """The state of a proposer's current ballot."""
+
+    IDLE = "idle"
+    PREPARING = "preparing"
+    LEADING = "leading"
+    READING = "reading"
+    """The ballot is won, but the proposer only confirms reads and proposes nothing new."""
+
+
+@dataclass(slots=True)
+class InFlight:
+    """A proposed value that is not yet known decided. ``sent_at`` is when it was last sent."""
+
+    value: Value
+    sent_at: float
+    batch: Batch | None = None
+    """The batch that the value was built from, if it was submitted to this node."""
+
+
+_NEVER = Instant(0.0, 0)
+_sent_at = attrgetter("sent_at")
+
+
+@dataclass(slots=True)
+class Attempt:
+    """A proposer's state for one ballot. All of it is discarded when the ballot ends.
+
+    None of this state, and in particular no promise, may count for another ballot.
+
+    Attributes:
+        pending: Submissions that are waiting for a slot.
+        started_at: When the Prepare was first created.
+        prepared_at: When the Prepare was last sent.
+        parts: The parts of incomplete promises, by voter and ``Promise.above``.
+        promised: The voters whose promise is complete.
+        unknown: For each voter, the inclusive ranges of slots that its promise does not cover
+            because of corruption.
+        compacted_through: The highest slot that any voter has compacted. Slots up to it must be
+            learned by catch-up, and are never proposed.
+        missing_promises: Whether promises are missing for a live configuration, the pending
+            configuration, or the next slot.
+        pending_configuration: A configuration to propose once its voters have promised.
+        reports: The winning report for each slot that is not yet proposed. See ``outweighs``.
+        highest_reported: The highest slot in any report.
+        next_slot: The next slot to propose.
+        in_flight: The undecided proposals, in slot order.
+        unwritten_slot: The slot of the last new batch until it is durable in the local acceptor,
+            then 0.
+        announced_through: The last watermark (commit index) sent.
+        notice_at: When to send the watermark in a heartbeat, unless an Accept carries it first.
+        change: A membership change that takes the next free slot, ahead of ``pending``.
+        requester: The name of the change's requester. If set, the change waits until all earlier
+            slots are decided.
+        is_due: Whether a state machine timer has expired, which requires a batch, even an empty
+            one.
+        preamble: The activation entries that each new batch of a new cluster starts with.
+        pause: While it is set, commands and timers wait. It is a slot, and the entries that the
+            batch in that slot consists of, if any.
+    """
+
+    pending: ProposalQueue
+    started_at: Instant = _NEVER
+    prepared_at: Instant = _NEVER
+    parts: dict[Voter, dict[Slot, Promise]] = field(default_factory=dict)
+    promised: set[Voter] = field(default_factory=set)
+    unknown: dict[Voter, tuple[tuple[Slot, Slot], ...]] = field(default_factory=dict)
+    compacted_through: Slot = 0
+    missing_promises: bool = False
+    pending_configuration: Configuration | None = None
+    reports: dict[Slot, Report] = field(default_factory=dict)
+    highest_reported: Slot = 0
+    next_slot: Slot = 0
+    in_flight: dict[Slot, InFlight] = field(default_factory=dict)
+    unwritten_slot: Slot = 0
+    announced_through: Slot = 0
+    notice_at: float = math.inf
+    change: Change | None = None
+    requester: str = ""
+    is_due: bool = False
+    preamble: bytes = b""
+    pause: tuple[Slot, bytes] | None = None
+
+
+class Proposer:
+    """The proposer role of one node.
+
+    Args:
+        me: This node. A proposer does not have to be a voter.
+        configurations: The voters of each slot, and alpha.
+        issued: The highest ballot that this node has ever issued, from its records.
+        limits: Size and count limits.
+        timing: Timeouts and intervals.
+
+    Attributes:
+        phase: The state of the current ballot. Treat it as read-only.
+        ballot: The current ballot, or the previous one while idle.
+    """
+
+    def __init__(
+        self,
+        me: Voter,
+        configurations: Configurations,
+        issued: Ballot,
+        limits: Limits,
+        timing: Timing,
+    ) -> None:
+        self._me = me
+        self._configurations = configurations
+        self._issued = issued
+        self._limits = limits
+        self._timing = timing
+        self._enter(Phase.IDLE)
+        self.ballot = BALLOT_ZERO
+        self._attempt = self._new_attempt()
+        self._issuing = False  # whether the last issued ballot is not yet durable
+        self._clock = ReplicatedClock()
+
+    def _new_attempt(self) -> Attempt:
+        return Attempt(ProposalQueue(self._limits.batch_bytes_max))
+
+    @property
+    def issued(self) -> Ballot:
+        """The highest ballot this node ever issued. Never decreases."""
+        return self._issued
+
+    def _enter(self, phase: Phase) -> None:
+        self.phase = phase
+        self.leading = phase is Phase.LEADING
+        """Whether phase 1 is complete, no higher ballot was seen, and this node proposes."""
+
+    @property
+    def can_confirm_reads(self) -> bool:
+        """Whether this node can confirm reads: it won phase 1 and has seen no higher ballot."""
+        return self.phase in (Phase.LEADING, Phase.READING)
+
+    @property
+    def issuing(self) -> bool:
+        """Whether the last issued ballot is not yet durable. If so, no new one is issued."""
+        return self._issuing
+
+    @property
+    def promised(self) -> Set[Voter]:
+        """The voters whose promise for the current ballot is complete."""
+        return self._attempt.promised
+
+    @property
+    def pending_bytes(self) -> int:
+        """Bytes of submissions that have no slot yet."""
+        return self._attempt.pending.waiting_bytes
+
+    @property
+    def pending(self) -> Iterable[bytes]:
+        """Submissions that have no slot yet."""
+        return self._attempt.pending
+
+    @property
+    def is_gathering(self) -> bool:
+        """Whether the queued submissions are waiting for those of other busy connections."""
+        return self._attempt.pending.deadline < math.inf
+
+    @property
+    def in_flight(self) -> Mapping[Slot, InFlight]:
+        """The undecided proposals, by slot."""
+        return self._attempt.in_flight
+
+    @property
+    def has_work(self) -> bool:
+        """Whether this node leads and has commands or slots that are not yet decided."""
+        attempt = self._attempt
+        return self.leading and bool(
+            attempt.in_flight
+            or attempt.pending.waiting_bytes > 0
+            or attempt.next_slot <= max(attempt.highest_reported, self._pad_through)
+        )
+
+    @property
+    def is_changing(self) -> bool:
+        """Whether a membership change is in flight, or was reported and must be proposed again."""
+        values = (
+            *(proposal.value for proposal in self._attempt.in_flight.values()),
+            *(report.value for report in self._attempt.reports.values()),
+        )
+        return any(value.change is not None for value in values)
+
+    def may_read(self, decided_through: Slot) -> bool:
+        """Whether this node is certain to know every value that an earlier ballot chose.
+
+        Three conditions must hold:
+
+        - A phase-1 quorum of *every* live configuration has promised, including configurations that
+          became live after this node began to lead.
+        - Each slot in the window has such a quorum without the voters whose entry for it is
+          corrupt.
+        - Every slot that those voters reported or compacted is known decided here.
+        """
+        reported = decided_through >= max(
+            self._attempt.highest_reported, self._attempt.compacted_through
+        )
+        return (
+            reported
+            and self._has_promises(decided_through)
+            and self._has_intact_quorums(decided_through)
+        )
+
+    def is_outbid_by(self, ballot: Ballot) -> bool:
+        """Whether this node has an active ballot and ``ballot`` is higher."""
+        return self.phase is not Phase.IDLE and ballot > self.ballot
+
+    # --- phase 1 ---
+
+    def campaign(
+        self, above: Ballot, decided_through: Slot, ahead: Mapping[Slot, Value], now: Instant
+    ) -> list[Effect]:
+        """Start phase 1 with a ballot higher than ``above`` and than any issued before.
+
+        ``ahead`` holds the values known decided above a gap. Their slots are never proposed again.
+
+        The Prepare is sent only after the ballot is durably recorded as issued. Otherwise the
+        ballot could be reused after a crash, and collect promises for two different proposals.
+        """
+        self.stop()
+        self._issued = max(self._issued, above).next_for(self._me.node)
+        self.ballot = self._issued
+        self._enter(Phase.PREPARING)
+        self._attempt.started_at = now
+        self._issuing = self._attempt.missing_promises = True
+        for slot, value in ahead.items():
+            self._merge(Report(slot, None, value))
+        sends = self._prepares(decided_through, now)
+        if self._me not in self._voters(decided_through):
+            # A non-voter still needs its own Prepare, to learn that the ballot is durable.
+            sends = (*sends, Send(self._me.node, Prepare(self.ballot, decided_through)))
+        return [Persist((IssuedRecord(self.ballot),), sends)]
+
+    def handle_own_prepare(self, prepare: Prepare) -> None:
+        """Handle this node's own Prepare, which shows that the issued ballot is durable."""
+        if prepare.ballot == self._issued:
+            self._issuing = False
+
+    def handle_promise(
+        self, sender: Voter, promise: Promise, decided_through: Slot, now: Instant
+    ) -> list[Report]:
+        """Handle one part of an acceptor's promise.
+
+        Returns:
+            The reports of decided values if this part completes the promise, otherwise an empty
+                list.
+        """
+        attempt = self._attempt
+        if self.phase is Phase.IDLE or promise.ballot != self.ballot:
+            return []
+        if sender in attempt.promised:
+            return []
+        parts = self._collect_parts(sender, promise, decided_through)
+        if parts is None:
+            return []
+        attempt.promised.add(sender)
+        waited_us = (
+            now.elapsed - attempt.started_at.elapsed
+        )  # the promise may be for any resent Prepare
+        if waited_us <= self._timing.election_timeout_s * 1e6:
+            # An older clock reading may have been queued during a process pause or a suspend.
+            self._clock.record_reading(sender, promise.clock, now)
+        self.note_compacted(max(part.compacted_through for part in parts))
+        unknown = tuple(dict.fromkeys(each for part in parts for each in part.unknown))
+        if unknown:
+            attempt.unknown[sender] = unknown
+        reports = [report for part in parts for report in part.reports]
+        for report in reports:
+            self._merge(report)
+        attempt.missing_promises = self._promises_missing(decided_through)
+        return [report for report in reports if report.ballot is None]
+
+    def note_compacted(self, through: Slot) -> None:
+        """Record that an acceptor compacted the slots up to ``through``, so they are decided."""
+        self._attempt.compacted_through = max(self._attempt.compacted_through, through)
+
+    def is_catching_up(self, decided_through: Slot) -> bool:
+        """Whether the ballot is won, but this node must learn compacted slots before it leads."""
+        return (
+            self.phase is Phase.PREPARING
+            and decided_through < self._attempt.compacted_through
+            and self._has_promises(decided_through)
+        )
+
+    def seek(self, configuration: Configuration | None, decided_through: Slot) -> bool:
+        """Set or clear the pending configuration, whose voters' promises are also collected.
+
+        Returns:
+            Whether a phase-1 quorum of ``configuration`` has already promised.
+        """
+        attempt = self._attempt
+        attempt.pending_configuration = configuration
+        if configuration is None:
+            return False
+        attempt.missing_promises = self._promises_missing(decided_through)
+        return configuration.quorums.is_phase1(attempt.promised)
+
+    def reach_out(self, decided_through: Slot, now: Instant) -> list[Effect]:
+        """Send Prepare to each voter of a live or pending configuration that has not promised."""
+        if self.phase is Phase.IDLE or self._issuing:
+            return []
+        self._attempt.missing_promises = self._promises_missing(decided_through)
+        return self._repeat_prepare(decided_through, now)
+
+    def start_leading(self, decided_through: Slot) -> bool:
+        """Start leading if phase 1 is complete for every live configuration.
+
+        Returns:
+            Whether this call made the node the leader.
+        """
+        attempt = self._attempt
+        if self.phase is not Phase.PREPARING:
+            return False
+        if decided_through < attempt.compacted_through or not self._has_promises(decided_through):
+            return False
+        self._enter(Phase.LEADING)
+        attempt.missing_promises = False
+        attempt.next_slot = decided_through + 1
+        attempt.reports = {s: r for s, r in attempt.reports.items() if s > decided_through}
+        attempt.announced_through = 0
+        return True
+
+    def enter_read_only(self) -> None:
+        """Stop making new proposals at the current ballot, but continue to confirm reads."""
+        self._enter(Phase.READING)
+        self._attempt.change = None
+        self._attempt.pending.clear()
+
+    def stop(self) -> None:
+        """Abandon the current ballot. Nothing is ever sent at that ballot again."""
+        self._enter(Phase.IDLE)
+        self._attempt = self._new_attempt()
+
+    # --- phase 2 ---
+
+    def submit(self, client: ClientId, submission: bytes, is_urgent: bool = False) -> bool:
+        """Queue a client's submission for the next batch.
+
+        Returns:
+            False if the queue is full. The client must retry later.
+        """
+        attempt = self._attempt
+        total = attempt.pending.waiting_bytes + len(submission)
+        if attempt.pending.waiting_bytes and total > self._limits.pending_bytes_max:
+            return False  # an empty queue admits any size, so large submissions cannot starve
+        attempt.pending.add(
+            attempt.pending.urgent_lane(client) if is_urgent else client, submission
+        )
+        return True
+
+    def forget(self, client: ClientId) -> None:
+        """Drop the queued submissions of a disconnected client.
+
+        The client retries at another node. Proposing both attempts would add load to a cluster that
+        may already be too slow for its clients.
+        """
+        self._attempt.pending.forget(client)
+
+    def submit_change(self, change: Change | None, changer: str = "") -> None:
+        """Reserve the next free slot for a membership change.
+
+        Args:
+            change: The change, or None to withdraw it.
+            changer: The requester's name. If set, the change is proposed only when all earlier
+                slots are decided, because the requester's permission is checked against that state.
+                Nothing new is proposed until then.
+        """
+        self._attempt.change = change
+        self._attempt.requester = "" if change is None else changer
+
+    def request_timer_batch(self, due: int, latest_stamp: int, now: Instant) -> None:
+        """Request a batch if replicated time has reached ``due`` and nothing is in flight.
+
+        Any batch advances the time in the log and so fires the timers. If no commands are queued,
+        an empty batch is proposed.
+        """
+        attempt = self._attempt
+        attempt.is_due = not attempt.in_flight and self._clock.time(latest_stamp, now) >= due
+
+    @property
+    def is_activating(self) -> bool:
+        """Whether there is a preamble or a pause. Each applied slot may then change it."""
+        return bool(self._attempt.preamble) or self._attempt.pause is not None
+
+    @property
+    def highest_reported(self) -> Slot:
+        """The last slot whose value may come from another ballot."""
+        return self._attempt.highest_reported
+
+    def set_pause(self, pause: tuple[Slot, bytes] | None) -> bool:
+        """Pause or resume new batches; see ``Attempt.pause``. Return whether that is a change."""
+        before, self._attempt.pause = self._attempt.pause, pause
+        return pause != before
+
+    def set_preamble(self, entries: bytes, is_urgent: bool) -> None:
+        """Start each new batch with ``entries``. If urgent, do not wait for a command."""
+        attempt = self._attempt
+        attempt.preamble = entries
+        if entries and is_urgent and not attempt.in_flight:
+            attempt.is_due = True
+
+    def propose(self, decided_through: Slot, latest_stamp: int, now: Instant) -> list[Accept]:
+        """Assign values to slots, as far as the alpha window and the promises allow.
+
+        The order of precedence is:
+
+        1. A reported slot gets the value that may already be chosen there.
+        2. A gap below a reported slot gets a no-op.
+        3. A waiting membership change.
+        4. A batch of queued submissions. A new batch forms only when this node's write of the
+           previous one is durable, from the submissions that arrived in the meantime.
+        5. No-ops, until the log reaches the first slot of the latest configuration.
+        """
+        attempt = self._attempt
+        accepts: list[Accept] = []
+        if self.phase is not Phase.LEADING:
+            return accepts
+        attempt.pending.tick(now.monotonic)
+        if attempt.next_slot <= decided_through:
+            self._skip_decided(decided_through, now)
+        window_end = decided_through + self._configurations.alpha
+        while attempt.next_slot <= window_end:
+            slot = attempt.next_slot
+            report = attempt.reports.get(slot)
+            if report is not None and report.ballot is None:
+                del attempt.reports[slot]
+                self._clock.on_recovered(report.value, latest_stamp, now)
+                attempt.next_slot += 1  # already decided
+                continue
+            reported = report is not None or slot < attempt.highest_reported
+            if not reported and not self._has_new_value(slot, now):
+                break
+            if not reported and attempt.requester and slot != decided_through + 1:
+                break
+            configuration = self._configurations.at(slot)
+            voters = self._promised_for(slot)
+            if slot <= attempt.compacted_through or not configuration.quorums.is_phase1(voters):
+                attempt.missing_promises = True
+                break
+            batch = None
+            if report is not None:
+                value = attempt.reports.pop(slot).value
+                self._clock.on_recovered(value, latest_stamp, now)
+            elif reported:
+                value = NOOP
+            else:
+                value, batch = self._new_value(slot, decided_through, latest_stamp, now)
+            attempt.next_slot += 1
+            attempt.in_flight[slot] = InFlight(value, now.monotonic, batch)
+            accepts.append(Accept(self.ballot, slot, value, decided_through))
+            attempt.announced_through = decided_through
+            attempt.notice_at = math.inf
+        return accepts
+
+    def _skip_decided(self, decided_through: Slot, now: Instant) -> None:
+        """Skip the slots that were decided at other ballots, which may not be applied yet."""
+        attempt = self._attempt
+        for slot in sorted(slot for slot in attempt.reports if slot <= decided_through):
+            report = attempt.reports.pop(slot)
+            if slot >= attempt.next_slot and report.ballot is None:
+                self._clock.on_recovered(report.value, 0, now)
+        attempt.next_slot = decided_through + 1
+
+    def written(self, ballot: Ballot, slot: Slot) -> None:
+        """Record that ``slot`` is durable in the local acceptor, so the next batch can form."""
+        if ballot == self.ballot and slot >= self._attempt.unwritten_slot:
+            self._attempt.unwritten_slot = 0
+
+    def handle_decided(self, slot: Slot, value: Value) -> bool:
+        """Record a decision from any source.
+
+        Returns:
+            False if the value differs from this ballot's proposal for the slot. A higher ballot
+                then decided it, and the caller must stop this ballot.
+        """
+        if self.phase is Phase.IDLE:
+            return True
+        proposal = self._attempt.in_flight.pop(slot, None)
+        if proposal is not None:
+            if proposal.batch is not None:
+                self._attempt.pending.on_decided(proposal.batch)
+            return proposal.value is value or proposal.value == value
+        self._merge(Report(slot, None, value))
+        return True
+
+    def handle_installed(self, through: Slot) -> bool:
+        """Record that an installed snapshot covers every slot up to ``through``.
+
+        Returns:
+            False if one of those slots was still in flight. The snapshot does not reveal which
+                value was decided there, so the caller must stop this ballot as if it were a
+                different one.
+        """
+        lost = [slot for slot in self._attempt.in_flight if slot <= through]
+        for slot in lost:
+            del self._attempt.in_flight[slot]
+        return not lost
+
+    def owe_notice(self, decided_through: Slot, now: Instant) -> None:
+        """Schedule a heartbeat with the new watermark, in case no Accept carries it first."""
+        attempt = self._attempt
+        if attempt.announced_through < decided_through and attempt.notice_at == math.inf:
+            attempt.notice_at = now.monotonic + self._timing.notice_interval_s
+
+    def told(self, decided_through: Slot) -> None:
+        """Record that heartbeats with this watermark were sent."""
+        self._attempt.announced_through = decided_through
+        self._attempt.notice_at = math.inf
+
+    def read_clock(self, sender: Voter, answer: HeartbeatAnswer, now: Instant) -> None:
+        """Record the wall clock from a heartbeat response, whether or not this node leads."""
+        self._clock.record_reading(sender, answer.clock, now)
+
+    def record_applied_time(self, moment: Moment, now: Instant) -> None:
+        """Record the latest timestamp that this node has applied."""
+        self._clock.on_applied(moment, now)
+
+    def start_clock(self, decided_through: Slot, now: Instant) -> None:
+        """Initialize the replicated clock when this node starts leading."""
+        self._clock.record_reading(self._me, now.wall, now)
+        self._clock.start_leading(frozenset(self._voters(decided_through)), self.ballot)
+
+    # --- retransmission and timers ---
+
+    def next_deadline(self) -> float:
+        """Return when ``resend``, a batch or a watermark heartbeat is due, in monotonic seconds."""
+        attempt = self._attempt
+        interval = self._timing.resend_interval_s
+        due = min(attempt.notice_at, attempt.pending.deadline)
+        if attempt.missing_promises and not self._issuing:
+            due = min(due, attempt.prepared_at.monotonic + interval)
+        if attempt.in_flight:
+            oldest = min(map(_sent_at, attempt.in_flight.values()))
+            due = min(due, oldest + interval)
+        return due
+
+    def notice_due(self, now: Instant) -> bool:
+        """Whether a heartbeat with the latest watermark is due."""
+        return now.monotonic >= self._attempt.notice_at
+
+    def resend(
+        self, votes: Mapping[Slot, Set[Voter]], decided_through: Slot, now: Instant
+    ) -> list[Effect]:
+        """Retransmit the requests that have had no response for ``resend_interval_s``.
+
+        Send queues and connections may drop messages.
+
+        Args:
+            votes: The voters that have accepted each slot in flight.
+            decided_through: The watermark to include.
+            now: The node's clocks.
+        """
+        attempt = self._attempt
+        # Use the same arithmetic as ``next_deadline``. With different rounding, a deadline could
+        # fire forever without anything being due.
+        interval = self._timing.resend_interval_s
+        sends: list[Effect] = []
+        due = now.monotonic >= attempt.prepared_at.monotonic + interval
+        if attempt.missing_promises and not self._issuing and due:
+            sends.extend(self._repeat_prepare(decided_through, now))
+        for slot, proposal in attempt.in_flight.items():
+            if now.monotonic >= proposal.sent_at + interval:
+                proposal.sent_at = now.monotonic
+                accept = Accept(self.ballot, slot, proposal.value, decided_through)
+                missing = (v for v in self._configurations.at(slot).voters if v not in votes[slot])
+                sends.extend(Send(voter.node, accept) for voter in missing)
+        return sends
+
+    def resend_to(
+        self, peer: Voter, votes: Mapping[Slot, Set[Voter]], decided_through: Slot
+    ) -> list[Effect]:
+        """Retransmit all unanswered requests to a voter that has reconnected."""
+        attempt = self._attempt
+        sends: list[Effect] = []
+        missing = peer in self._voters(decided_through) and peer not in attempt.promised
+        if attempt.missing_promises and missing and not self._issuing:
+            prepare = Send(peer.node, Prepare(self.ballot, decided_through))
+            sends.append(Persist((), (prepare,)))
+        for slot, proposal in attempt.in_flight.items():
+            if peer in self._configurations.at(slot).quorums.voters and peer not in votes[slot]:
+                accept = Accept(self.ballot, slot, proposal.value, decided_through)
+                sends.append(Send(peer.node, accept))
+        return sends
+
+    @property
+    def _pad_through(self) -> Slot:
+        """The last slot before the latest configuration takes effect."""
+        return self._configurations.latest_first - 1
+
+    def _voters(self, decided_through: Slot) -> list[Voter]:
+        """Return the voters of the live configurations and of the pending configuration."""
+        configurations = self._configurations.live(decided_through)
+        if self._attempt.pending_configuration is not None:
+            configurations = (*configurations, self._attempt.pending_configuration)
+        return sorted({voter for configuration in configurations for voter in configuration.voters})
+
+    def _has_promises(self, decided_through: Slot) -> bool:
+        """Whether phase 1 is complete for every live configuration."""
+        live = self._configurations.live(decided_through)
+        return all(
+            configuration.quorums.is_phase1(self._attempt.promised) for configuration in live
+        )
+
+    def _promises_missing(self, decided_through: Slot) -> bool:
+        """Whether promises are missing for a live configuration or the pending one."""
+        pending_configuration = self._attempt.pending_configuration
+        pending_incomplete = (
+            pending_configuration is not None
+            and not pending_configuration.quorums.is_phase1(self._attempt.promised)
+        )
+        is_complete = self._has_promises(decided_through) and self._has_intact_quorums(
+            decided_through
+        )
+        return pending_incomplete or not is_complete
+
+    def _has_intact_quorums(self, decided_through: Slot) -> bool:
+        """Whether every slot in the alpha window has a phase-1 quorum despite log corruption.
+
+        A voter does not count for a slot whose entry in its log is corrupt. The result is trivially
+        true if no voter has reported corruption.
+        """
+        if not self._attempt.unknown:
+            return True
+        end = decided_through + self._configurations.alpha
+        return all(
+            self._configurations.at(slot).quorums.is_phase1(self._promised_for(slot))
+            for slot in range(decided_through + 1, end + 1)
+        )
+
+    def _promised_for(self, slot: Slot) -> Set[Voter]:
+        """Return the voters that have promised and whose entry for ``slot`` is not corrupt."""
+        attempt = self._attempt
+        if not attempt.unknown:
+            return attempt.promised
+        return {
+            voter
+            for voter in attempt.promised
+            if not any(first <= slot <= last for first, last in attempt.unknown.get(voter, ()))
+        }
+
+    def _prepares(self, decided_through: Slot, now: Instant) -> tuple[Send, ...]:
+        self._attempt.prepared_at = now
+        prepare = Prepare(self.ballot, decided_through)
+        voters = self._voters(decided_through)
+        return tuple(
+            Send(voter.node, prepare) for voter in voters if voter not in self._attempt.promised
+        )
+
+    def _repeat_prepare(self, decided_through: Slot, now: Instant) -> list[Effect]:
+        if self._attempt.promised.issuperset(self._voters(decided_through)):
+            self._attempt.prepared_at = now
+            return []
+        return [Persist((), self._prepares(decided_through, now))]
+
+    def _collect_parts(
+        self, sender: Voter, promise: Promise, decided_through: Slot
+    ) -> list[Promise] | None:
+        """Store one part of a promise.
+
+        Returns:
+            The sender's parts once they cover every slot above ``decided_through``, otherwise None.
+        """
+        parts = self._attempt.parts.setdefault(sender, {})
+        parts[promise.above] = promise
+        used: list[Promise] = []
+        covered: Slot | None = decided_through
+        while covered is not None:
+            part = next((each for each in parts.values() if goes_on(each, covered)), None)
+            if part is None:
+                return None
+            used.append(part)
+            covered = part.through
+        del self._attempt.parts[sender]
+        return used
+
+    def _merge(self, report: Report) -> None:
+        """Keep the winning report for a slot: a decided value, else the highest ballot."""
+        attempt = self._attempt
+        slot = report.slot
+        attempt.highest_reported = max(attempt.highest_reported, slot)
+        if slot < attempt.next_slot:
+            return  # already proposed, and a ballot must never propose two values for a slot
+        current = attempt.reports.get(slot)
+        if current is None or outweighs(report.ballot, current.ballot):
+            attempt.reports[slot] = report
+
+    def _has_new_value(self, slot: Slot, now: Instant) -> bool:
+        """Whether there is a new value to propose for ``slot``."""
+        attempt = self._attempt
+        if attempt.change is not None:
+            return True
+        if attempt.pause is not None:
+            return bool(self._entries_for(slot)) or slot < self._configurations.latest_first
+        if attempt.pending.waiting_bytes:
+            return not attempt.unwritten_slot and attempt.pending.is_due(now.monotonic)
+        return attempt.is_due or slot < self._configurations.latest_first
+
+    def _entries_for(self, slot: Slot) -> bytes:
+        pause = self._attempt.pause
+        return pause[1] if pause is not None and pause[0] == slot else b""
+
+    def _new_value(
+        self, slot: Slot, decided_through: Slot, latest_stamp: int, now: Instant
+    ) -> tuple[Value, Batch | None]:
+        """Build the value for a slot for which phase 1 reported nothing."""
+        attempt, configuration = self._attempt, self._configurations.at(slot)
+        if attempt.change is not None:
+            change, attempt.change = attempt.change, None
+            requester, attempt.requester = attempt.requester.encode(), ""
+            return Value(None, requester, change), None
+        if attempt.pause is None:
+            commands, is_needed = attempt.preamble, attempt.pending.waiting_bytes or attempt.is_due
+        else:
+            commands = self._entries_for(slot)
+            is_needed = bool(commands)
+        if not is_needed:
+            return NOOP, None
+        attempt.is_due = False
+        if self._me in configuration.quorums.voters:
+            attempt.unwritten_slot = slot
+            self._clock.record_reading(self._me, now.wall, now)
+        batch = None
+        if attempt.pending.waiting_bytes and attempt.pause is None:
+            batch = attempt.pending.take(now.monotonic)
+            commands += b"".join(batch.submissions)
+        voters = configuration.quorums.voters
+        if configuration.feature < FEATURE_CALENDAR:
+            return Value(self._clock.stamp(voters, latest_stamp, now), commands), batch
+        follows = None
+        if slot > decided_through + 1 and configuration.feature >= FEATURE_CHAINED_TIME:
+            follows = max(self._clock.last.time, latest_stamp)
+        time, calendar = self._clock.moment(voters, latest_stamp, now)
+        return Value(time, commands, None, calendar, follows), batch
+
+
+def goes_on(part: Promise, covered: Slot) -> bool:
+    """Whether a promise part covers the slot immediately above ``covered``."""
+    return part.above <= covered and (part.through is None or part.through > covered)
+
+
+def outweighs(ballot: Ballot | None, known: Ballot | None) -> bool:
+    """Whether a report at ``ballot`` overrides an earlier report at the ballot ``known``.
+
+    A ballot of None marks a decided value.
+    """
+    return known is not None and (ballot is None or ballot > known)

@@ -1,0 +1,1 @@
+"""What a replica does with decided slots: execution, sessions, reads, watches and snapshots."""

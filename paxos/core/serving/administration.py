@@ -1,0 +1,394 @@
+"""The leader's handling of membership changes and leadership transfers.
+
+``Administration`` combines the promises from ``agreement``, reachability from the elector, and the
+change in progress from ``membership``. It proposes a change only when the new voters are ready. A
+change is *settled* once a quorum of the new full voters has durably stored all earlier slots as
+decided. A leader that a change removes keeps leading until that change is settled and another node
+takes over.
+
+Safety does not depend on this module: ``agreement`` ensures that each slot is decided by its own
+voters, whatever is requested here.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from paxos.core.acl import ADMINISTER, AccessControlList, Grant, refusal
+from paxos.core.config import FEATURE, FEATURE_MEMBERSHIP, Change, Configuration
+from paxos.core.consensus.agreement import Agreement
+from paxos.core.consensus.ballot import Ballot
+from paxos.core.consensus.elector import Elector
+from paxos.core.consensus.membership import (
+    WAITERS_MAX,
+    Answer,
+    Membership,
+    VoterStatus,
+    Waiter,
+    blockers,
+)
+from paxos.core.effects import Effect, Reply, Send
+from paxos.core.ids import ClientId, Instant, NodeId, Slot, Voter
+from paxos.core.messages import (
+    AdminAnswer,
+    Reconfigure,
+    Settle,
+    Settled,
+    Status,
+    TakeOver,
+    TransferLeader,
+)
+
+REQUEST_TIMEOUT_FACTOR = 10
+"""A blocked change or leadership transfer is refused after this many election timeouts."""
+
+
+@dataclass(slots=True)
+class LeaderTransfer:
+    """A requested leadership transfer: its target, its deadline and the waiting clients."""
+
+    target: Voter
+    deadline: float
+    waiters: list[Waiter]
+
+
+class Administration:
+    """Handles administrative requests while this node leads.
+
+    Args:
+        me: This node.
+        is_acceptor: Whether this node is an acceptor. An acceptor may lead only as a full voter.
+        agreement: Proposes changes, and tracks promises and voters.
+        elector: Tracks which nodes are reachable and could lead.
+        election_timeout_s: See ``Timing``.
+    """
+
+    def __init__(
+        self,
+        me: Voter,
+        is_acceptor: bool,
+        agreement: Agreement,
+        elector: Elector,
+        election_timeout_s: float,
+    ) -> None:
+        self._me = me
+        self._is_acceptor = is_acceptor
+        self._agreement = agreement
+        self._configurations = agreement.configurations
+        self._proposer = agreement.proposer
+        self._elector = elector
+        self._request_timeout_s = REQUEST_TIMEOUT_FACTOR * election_timeout_s
+        self._membership = Membership(self._request_timeout_s)
+        self._timeout_s = election_timeout_s
+        self._requester = ""  # the requester of the current change, in a cluster with ACLs
+        self._transfer: LeaderTransfer | None = None
+        self._takeover_sent: tuple[Voter, float] | None = (
+            None  # the TakeOver target and first send time
+        )
+        self._features: dict[Voter, int] = {me: FEATURE}  # each node's highest feature level
+        self.seen_configuration = agreement.configurations.latest
+        """The latest configuration that ``on_reconfigured`` has seen."""
+
+    # --- state ---
+
+    @property
+    def _decided_through(self) -> Slot:
+        return self._agreement.learner.decided_through
+
+    @property
+    def settled(self) -> bool:
+        """Whether this node knows that the latest configuration is settled."""
+        return self._membership.is_settled(self._configurations.latest.version)
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether no change is requested or unsettled, which is the usual case."""
+        return self._membership.is_idle(self._configurations.latest.version)
+
+    @property
+    def requested_nodes(self) -> tuple[NodeId, ...]:
+        """The members of the requested configuration."""
+        requested = self._membership.requested
+        return () if requested is None else tuple(member.node for member in requested.members)
+
+    def describe_change(self, now: Instant) -> str:
+        """Describe what the requested change is waiting for. Empty if there is no change."""
+        requested = self._membership.requested
+        if requested is None:
+            return ""
+        reasons = "; ".join(self._blockers(requested, now)) or "on its way"
+        return f"to configuration {requested.version}: {reasons}"
+
+    def is_removed(self) -> bool:
+        """Whether this node is a former member that is in no live configuration."""
+        latest = self._configurations.latest
+        return (
+            self._is_acceptor
+            and self._me.node < latest.next_node
+            and self._me.node not in self._configurations.member_nodes(self._decided_through)
+        )
+
+    # --- events ---
+
+    def on_connected(self, peer: Voter, feature: int) -> None:
+        """Record the feature level of a newly connected peer."""
+        self._features[peer] = feature
+
+    def on_disconnected(self, peer: Voter) -> None:
+        """Forget a disconnected peer's feature level, unless the peer is a member."""
+        if peer not in self._configurations.latest.everyone:
+            self._features.pop(peer, None)
+
+    def on_client_closed(self, client: ClientId) -> None:
+        """Forget a disconnected client. Its requested operation continues."""
+        self._membership.forget(client)
+        if self._transfer is not None:
+            waiting = [waiter for waiter in self._transfer.waiters if waiter[0] != client]
+            self._transfer.waiters = waiting
+
+    def stop(self) -> list[ClientId]:
+        """Reset after losing leadership, and return the waiting clients to redirect."""
+        waiting = self._membership.stop()
+        if self._transfer is not None:
+            waiting.extend(client for client, _ in self._transfer.waiters)
+            self._transfer = None
+        self._takeover_sent = None
+        return waiting
+
+    def on_reconfigured(self, now: Instant) -> list[Effect]:
+        """Request promises from a newly decided configuration's voters before it takes effect."""
+        latest, previous = self._configurations.latest, self.seen_configuration
+        self.seen_configuration = latest
+        if latest.version == previous.version:
+            return []
+        # Process every change in order. Otherwise a client whose change lost to a competing one
+        # could be told "done" when the last change settles, and wipe a machine that is still a
+        # member.
+        effects = [
+            effect
+            for first, configuration in self._configurations.after(previous.version)
+            for effect in replies(
+                self._membership.on_decided(configuration, first - self._configurations.alpha)
+            )
+        ]
+        self._proposer.seek(None, self._decided_through)
+        self._elector.handle_connected(now)
+        return [*effects, *self._proposer.reach_out(self._decided_through, now)]
+
+    # --- membership changes ---
+
+    def on_reconfigure(
+        self, client: ClientId, request: Reconfigure, now: Instant, requester: str = ""
+    ) -> list[Effect]:
+        """Handle a change request. ``requester`` is the requester's name in a cluster with ACLs."""
+        latest, requested = self._configurations.latest, request.configuration
+        waiter = (client, request.number)
+        if self._membership.requested is None:
+            self._requester = requester
+        answer = self._membership.enqueue(waiter, requested, latest, self._features, now)
+        if answer is not None:
+            return [Reply(client, answer)]
+        if self._membership.requested != requested:
+            return []
+        self._proposer.seek(requested, self._decided_through)
+        self._elector.handle_connected(now)
+        return self._proposer.reach_out(self._decided_through, now)
+
+    def authorize_change(self, acl: AccessControlList) -> list[Effect]:
+        """Refuse the requested change if the current ACL does not permit its requester."""
+        requested = self._membership.requested
+        if requested is None or self._proposer.is_changing or acl.administers(self._requester):
+            return []
+        text = str(refusal(self._requester, Grant(self._requester, ADMINISTER)))
+        refused = self._membership.refuse(text, self._decided_through)
+        self._proposer.submit_change(None)
+        self._proposer.seek(None, self._decided_through)
+        return replies(refused)
+
+    def advance(self, now: Instant) -> list[Effect]:
+        """Propose the requested change once its voters are ready."""
+        requested = self._membership.requested
+        if requested is None:
+            return []
+        if self._proposer.is_changing:
+            self._proposer.submit_change(None)
+            return []  # this change is in flight, or another one that must finish first
+        reasons = self._blockers(requested, now)
+        self._proposer.submit_change(None if reasons else Change(requested), self._requester)
+        refused = self._membership.expire(reasons, self._decided_through, now)
+        if self._membership.requested is None:
+            self._proposer.seek(None, self._decided_through)
+        return replies(refused)
+
+    def _blockers(self, requested: Configuration, now: Instant) -> list[str]:
+        """Return the reasons why this leader cannot propose ``requested`` yet."""
+        latest = self._configurations.latest
+        if not self.settled and self._can_settle(latest, now):
+            missing = ", ".join(f"n{v.node}" for v in self._membership.unsettled(latest))
+            return [f"configuration {latest.version} is not settled: {missing} must confirm it"]
+        statuses = {voter: self._voter_status(voter, now) for voter in requested.voters}
+        return blockers(requested, latest, statuses, self._configurations.alpha)
+
+    def _can_settle(self, latest: Configuration, now: Instant) -> bool:
+        """Whether enough full voters are available to settle ``latest``.
+
+        If not, the next change must not wait for ``latest`` to settle, because that change may
+        replace the unavailable voters. Settling it also settles all earlier changes.
+        """
+        eligible = {voter for voter, answer in self._elector.reachable(now).items() if answer.sound}
+        return latest.quorums.is_phase2(latest.full_voters & (eligible | {self._me}))
+
+    def _voter_status(self, voter: Voter, now: Instant) -> VoterStatus:
+        promised = voter in self._proposer.promised
+        if voter == self._me:
+            return VoterStatus(True, not self._agreement.disk_full, False, 0, promised)
+        answer = self._elector.reachable(now).get(voter)
+        if answer is None:
+            return VoterStatus(promised=promised)
+        has_higher_promise = answer.promised > self._proposer.ballot
+        return VoterStatus(
+            True, answer.sound, has_higher_promise, self._elector.replication_lag(voter), promised
+        )
+
+    # --- settling ---
+
+    def must_settle(self, is_retry: bool) -> bool:
+        """Whether to send Settle for the latest configuration now."""
+        latest, through = self._configurations.latest, self._configurations.latest_first - 1
+        if self.settled or self._decided_through < through:
+            return False
+        return is_retry or not self._membership.is_settle_sent(latest)
+
+    def request_settle(self) -> tuple[Settle, list[Voter]]:
+        """Return the Settle message and the voters yet to confirm, possibly including this node."""
+        latest, through = self._configurations.latest, self._configurations.latest_first - 1
+        self._membership.mark_settle_sent(latest)
+        return Settle(through), self._membership.unsettled(latest)
+
+    def on_settled(self, sender: Voter, m: Settled, now: Instant) -> list[Effect]:
+        """Handle a node's confirmation that its decisions are durable."""
+        latest, through = self._configurations.latest, self._configurations.latest_first - 1
+        if m.through < through or self.settled:
+            return []
+        answers = self._membership.handle_settled(sender, latest, through)
+        transfer = self.transfer_leadership(now) if self._is_leaving() else []
+        return [*replies(answers), *transfer]
+
+    # --- leadership transfer ---
+
+    def on_transfer(self, client: ClientId, request: TransferLeader, now: Instant) -> list[Effect]:
+        """Handle a request to transfer leadership."""
+        number = request.number
+        if request.to == self._me.node:
+            text = f"n{self._me.node} leads already"
+            return [Reply(client, AdminAnswer(number, Status.DONE, self._decided_through, text))]
+        eligible = self._elector.successors(self._proposer.ballot, self._decided_through, now)
+        to = next((voter for voter in eligible if request.to in (0, voter.node)), None)
+        text = self._transfer_error(request.to, to, eligible)
+        if to is None or text:
+            return [Reply(client, AdminAnswer(number, Status.REFUSED, self._decided_through, text))]
+        if self._transfer is None:
+            self._transfer = LeaderTransfer(to, now.monotonic + self._request_timeout_s, [])
+        self._transfer.waiters.append((client, number))
+        return self.transfer_leadership(now)
+
+    def _transfer_error(self, requested: NodeId, to: Voter | None, eligible: list[Voter]) -> str:
+        if self._configurations.latest.feature < FEATURE_MEMBERSHIP:
+            return f"a lead is handed over from feature version {FEATURE_MEMBERSHIP} on: upgrade"
+        if to is None:
+            names = ", ".join(f"n{voter.node}" for voter in eligible) or "nobody"
+            problem = f"n{requested} cannot lead now" if requested else "nobody could lead instead"
+            return (
+                f"{problem}: it takes a full voter that answers, votes, and has caught up"
+                f" (at present: {names})"
+            )
+        if self._transfer is not None and self._transfer.target != to:
+            return f"the lead is being handed over to n{self._transfer.target.node} already"
+        if self._transfer is not None and len(self._transfer.waiters) >= WAITERS_MAX:
+            return "too many wait for the hand-over that is under way"
+        return ""
+
+    def transfer_leadership(self, now: Instant) -> list[Effect]:
+        """Send TakeOver to the node that should lead instead of this one, if any.
+
+        This node leads until it is preempted, so there is no outage if the target cannot take over.
+        """
+        ballot, transfer = self._proposer.ballot, self._transfer
+        to: Voter | None = None
+        if transfer is not None and now.monotonic >= transfer.deadline:
+            self._transfer = None
+            text = (
+                f"n{transfer.target.node} did not take over in time: look at its disk and its links"
+            )
+            return transfer_replies(transfer, Status.REFUSED, self._decided_through, text)
+        if transfer is not None:
+            to = transfer.target
+        elif self._is_leaving():
+            to = self._successor(now)
+        elif self._may_transfer_by_priority():
+            to = self._elector.preferred_leader(ballot, self._decided_through, now)
+        if to is None:
+            return []
+        if self._takeover_sent is None or self._takeover_sent[0] != to:
+            self._takeover_sent = (to, now.monotonic)
+        return [Send(to.node, TakeOver(ballot))]
+
+    def _may_transfer_by_priority(self) -> bool:
+        """Whether leadership may be transferred to a voter of higher priority.
+
+        No membership change may be in progress, and the feature level must support TakeOver.
+        """
+        is_stable = self.settled and self._membership.requested is None
+        return is_stable and self._configurations.latest.feature >= FEATURE_MEMBERSHIP
+
+    def _successor(self, now: Instant) -> Voter | None:
+        """Choose the node that should lead next.
+
+        The choice is kept for one election timeout, so that two successors do not compete.
+        """
+        eligible = self._elector.successors(self._proposer.ballot, self._decided_through, now)
+        if (
+            self._takeover_sent is not None
+            and now.monotonic - self._takeover_sent[1] < self._timeout_s
+        ):
+            eligible = [voter for voter in eligible if voter == self._takeover_sent[0]] or eligible
+        else:
+            self._takeover_sent = None
+        return eligible[0] if eligible else None
+
+    def on_preempted(self, ballot: Ballot) -> tuple[bool, list[Effect]]:
+        """Handle preemption by a higher ballot.
+
+        Returns:
+            Whether the preemption was an intended leadership transfer, and the responses for the
+                clients that requested the transfer.
+        """
+        transfer = self._transfer
+        if transfer is None or transfer.target.node != ballot.node:
+            is_target = (
+                self._takeover_sent is not None and self._takeover_sent[0].node == ballot.node
+            )
+            return is_target or self._is_leaving(), []
+        self._transfer = None
+        text = f"n{ballot.node} takes over with ballot {ballot}"
+        return True, transfer_replies(transfer, Status.DONE, self._decided_through, text)
+
+    def _is_leaving(self) -> bool:
+        """Whether a settled change has removed this node from the full voters."""
+        full = self._configurations.latest.full_voters
+        return self._is_acceptor and self.settled and self._me not in full
+
+
+def replies(answers: list[Answer]) -> list[Effect]:
+    """Wrap responses in ``Reply`` effects."""
+    return [Reply(client, answer) for client, answer in answers]
+
+
+def transfer_replies(
+    transfer: LeaderTransfer, status: Status, slot: Slot, text: str
+) -> list[Effect]:
+    """Return a response for every client that waits for the leadership transfer."""
+    answers = [
+        (client, AdminAnswer(number, status, slot, text)) for client, number in transfer.waiters
+    ]
+    return replies(answers)

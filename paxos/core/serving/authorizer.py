@@ -1,0 +1,147 @@
+"""Authorization of commands, queries and session use against the ACL.
+
+The state machine declares what a request accesses (``Guarded``). The authorizer checks that against
+the ACL at the same log position, and rejects the whole request if any permission is missing. A
+session belongs to the authenticated client name that opened it. To a client with any other name,
+the session appears expired.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from itertools import takewhile
+
+from paxos.core.acl import (
+    ACCESS,
+    ADMINISTER,
+    THROUGH,
+    AccessControlList,
+    Grant,
+    hidden_refusal,
+    not_owner,
+    plain,
+    refusal,
+)
+from paxos.core.config import (
+    FEATURE,
+    FEATURE_HIDDEN_PATHS,
+    FEATURE_LRU_TIEBREAK,
+    FEATURE_OWNERS,
+    FEATURE_SHARED_USE,
+)
+from paxos.core.ids import SessionId
+from paxos.core.serving.sessions import Session, SessionTable
+from paxos.core.state_machine import (
+    FromFeature,
+    Guarded,
+    Ownership,
+    RequiredPermission,
+    SharedUse,
+    StateMachine,
+    StoredNeed,
+)
+
+_DEFAULT_COMMAND_NEEDS = (RequiredPermission("write"),)
+_DEFAULT_QUERY_NEEDS = (RequiredPermission("read"),)
+_ADMINISTER = RequiredPermission(ADMINISTER)
+
+
+class Authorizer:
+    """Checks permissions for one node's state machines.
+
+    Args:
+        machines: State machines by the name that commands use.
+        sessions: The session table.
+
+    Attributes:
+        acl: The ACL. It is enforced only once it has a grant.
+    """
+
+    def __init__(self, machines: Mapping[str, StateMachine], sessions: SessionTable) -> None:
+        self.acl = AccessControlList()
+        self._sessions = sessions
+        self.set_machines(machines)
+
+    def set_machines(self, machines: Mapping[str, StateMachine]) -> None:
+        """Set the state machines whose requests are checked."""
+        self.acl.task_logs = [n for n, m in machines.items() if getattr(m, "is_task_log", False)]
+        self._guarded = {n: m for n, m in machines.items() if isinstance(m, Guarded)}
+
+    def open_session(self, name: str) -> SessionId:
+        """Open a session for ``name``. A client without permissions gets an unusable ID."""
+        if not self.acl.grants:
+            return self._sessions.open()
+        if not self.acl.is_known(name):
+            return self._sessions.skip_id()
+        return self._sessions.open(name, lru_tiebreak=self.acl.feature >= FEATURE_LRU_TIEBREAK)
+
+    def session_of(self, session: SessionId, name: str) -> Session | None:
+        """Return the session and mark it as used if the client ``name`` opened it, else None."""
+        if name and self._sessions.owner(session) == name:
+            return self._sessions.use(session)
+        return None
+
+    def check_command(self, name: str, machine: str, command: bytes) -> None:
+        """Check that ``name`` has every permission that the command needs.
+
+        Raises:
+            NotAllowed: A permission is missing.
+            CommandFailed: The command is malformed.
+        """
+        guarded = self._guarded.get(machine)
+        needs: Iterable[RequiredPermission | Ownership]
+        needs = _DEFAULT_COMMAND_NEEDS if guarded is None else guarded.command_needs(command)
+        if (feature := self.acl.feature) < FEATURE:
+            needs = takewhile(
+                lambda n: not isinstance(n, FromFeature) or n.feature <= feature, needs
+            )
+        # A command's refusal is replicated state, so its text depends on the feature level.
+        self._check(name, machine, needs, hide_paths=self.acl.feature >= FEATURE_HIDDEN_PATHS)
+
+    def check_query(self, name: str, machine: str, query: bytes) -> None:
+        """Check that ``name`` may read everything that a query or watch could return.
+
+        Raises:
+            NotAllowed: A permission is missing.
+            CommandFailed: The query is malformed.
+        """
+        guarded = self._guarded.get(machine)
+        needs = _DEFAULT_QUERY_NEEDS if guarded is None else guarded.query_needs(query)
+        self._check(name, machine, needs, hide_paths=True)
+
+    def _check(
+        self,
+        name: str,
+        machine: str,
+        needs: Iterable[RequiredPermission | Ownership],
+        *,
+        hide_paths: bool,
+    ) -> None:
+        if machine == ACCESS:
+            return  # the ACL checks its own commands and queries
+        if THROUGH in name:  # checked first, because ownership compares only the caller's name
+            caller, _, gateway = name.partition(THROUGH)
+            self.acl.check_impersonation(gateway, caller)
+        for need in needs:
+            if isinstance(need, Ownership):
+                if not self._owns(name, machine, need):
+                    raise not_owner(name, need)
+            elif self.acl.why(name, machine, need) is None:
+                is_stored_path = hide_paths and isinstance(need, StoredNeed)
+                if (
+                    is_stored_path
+                    and self.acl.why(name, machine, RequiredPermission("read", need.path)) is None
+                ):
+                    raise hidden_refusal(name, need.right, machine)
+                raise refusal(name, Grant(name, need.right, machine, need.path or ""))
+
+    def _owns(self, name: str, machine: str, ownership: Ownership) -> bool:
+        acl = self.acl
+        if ownership.owner:
+            if ownership.owner == plain(name) or acl.why(name, machine, _ADMINISTER):
+                return True
+            if not isinstance(ownership, SharedUse) or acl.feature < FEATURE_SHARED_USE:
+                return False
+        return acl.feature < FEATURE_OWNERS or all(
+            acl.why(name, machine, need) is not None for need in ownership.fallback
+        )

@@ -1,0 +1,762 @@
+"""The executor, which applies decided values to the state machines in slot order.
+
+It maintains ``applied_through``, replicated time, the session table and the running digest of
+results. It is the only place in the core that decodes commands.
+
+Invariants:
+
+- Slots are applied without gaps (invariant 5).
+- Replicas have equal states at equal slots (invariant 6). An exception from a command becomes that
+  command's result, identically on every replica. Only the exceptions that depend on the node
+  propagate; see ``paxos.core.serving.hooks``.
+- Each request is applied at most once, however often it is retried (invariant 9).
+"""
+
+from __future__ import annotations
+
+import sys
+from collections import deque
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from functools import partial
+from hashlib import blake2b
+from itertools import chain, groupby, repeat
+from operator import attrgetter
+from typing import cast
+
+from paxos.core.acl import ACCESS, AuditEntry, NotAllowed, no_rights, plain
+from paxos.core.config import (
+    FEATURE_FIRST,
+    FEATURE_OWNERS,
+    FEATURE_ROSTER,
+    FEATURE_VERSIONS,
+    Governing,
+)
+from paxos.core.consensus.replicated_clock import CHECKPOINT_US, TIMER_CHECKPOINT_US, Moment
+from paxos.core.consensus.value import Value
+from paxos.core.errors import CommandUnreadable, ConfigurationInvalid, InvariantBroken, ensure
+from paxos.core.ids import SessionId, Slot
+from paxos.core.messages import Malformed, OpenSession, Proved, Result, Status, Submit, VersionEntry
+from paxos.core.serving import hooks
+from paxos.core.serving.authorizer import Authorizer
+from paxos.core.serving.divergence.recent_results import RecentResults
+from paxos.core.serving.divergence.snapshot_digests import (
+    SnapshotDigest,
+    SnapshotDigests,
+    omits_error_texts,
+)
+from paxos.core.serving.recursion import set_recursion_budget
+from paxos.core.serving.results import Applied, describe_failure, result_pieces
+from paxos.core.serving.sessions import Session, SessionTable
+from paxos.core.serving.timers import Timers
+from paxos.core.serving.versions import SWITCH_PREFIX, VERSIONS, Versions, incompatible_error
+from paxos.core.snapshot import SESSIONS, Snapshot, SnapshotHead, SnapshotPart
+from paxos.core.state_machine import (
+    CRASHED,
+    CommandFailed,
+    ReportsChangedQueries,
+    ReportsChanges,
+    Stamp,
+    StateMachine,
+    Watchable,
+    batched,
+)
+
+Submissions = Iterable[Submit | OpenSession | Malformed | Proved | VersionEntry]
+
+Unpack = Callable[[bytes], Submissions]
+"""Decodes a batch into submissions. It is injected because the core does not import the codec."""
+
+
+ErrorCallback = Callable[[str, Slot, BaseException], None]
+"""A callback for unexpected exceptions and permission errors: (machine name, slot, exception)."""
+
+OnResults = Callable[[Slot, list[bytes]], None]
+"""A callback that receives each batch's slot and its ``result_pieces``."""
+
+Apply = Callable[[bytes, Stamp], object]
+"""A state machine's ``apply``. It should return bytes, but user code may return anything."""
+
+# These are built for every command, so bypass the slower NamedTuple constructors.
+_new_stamp: Callable[[tuple[int, int, int]], Stamp] = partial(tuple.__new__, Stamp)
+_new_result: Callable[[tuple[int, int, int, bytes]], Result] = partial(tuple.__new__, Result)
+
+# Cached, because enum member lookups are slow.
+_DONE, _FAILED = Status.DONE, Status.FAILED
+
+
+NOTHING_APPLIED = Applied()
+
+SLOT_OVERHEAD_BYTES = 64
+"""The per-slot overhead counted in ``log_bytes``. It affects replicated state: never change it."""
+
+RESULTS_WINDOW_SLOTS = 65_536
+"""The minimum number of recent slots for which the results digest is kept."""
+
+NO_SIZE_LIMIT = sys.maxsize
+"""A size limit that no state reaches."""
+
+_SAME_MACHINES_HINT = (
+    "every node must run the cluster's state machines; before you add one, start the previous code"
+    " and run `paxos upgrade`"
+)
+
+_RESULTS_BYTES = 8  # the length of the digest prefix kept for each slot
+_BYTES_ONLY = {bytes}
+_CRASHED = CRASHED.encode()
+
+
+class Executor:
+    """One node's state machines and their position in the log.
+
+    Args:
+        machines: State machines by the name that commands use; see ``paxos.core.serving.roster``.
+        unpack: Decodes a batch.
+        sessions_max: See ``Limits``.
+        session_requests_max: See ``Limits``.
+
+    Attributes:
+        on_error: A replaceable callback for unexpected state machine exceptions and permission
+            errors. It does not affect results.
+        on_results: An optional callback for the results of each batch.
+        acl: The ACL.
+        versions: The versions of the state machines.
+        snapshot_digests: The digests of the snapshots that were written or restored, from feature
+            level 6 on.
+    """
+
+    def __init__(
+        self,
+        machines: Mapping[str, StateMachine],
+        unpack: Unpack,
+        sessions_max: int,
+        session_requests_max: int,
+    ) -> None:
+        self.on_error: ErrorCallback = _ignore_error
+        ensure(SESSIONS not in machines, "a state machine needs a name")
+        for reserved in (ACCESS, VERSIONS):
+            ensure(reserved not in machines, f"no state machine can be named {reserved}")
+        self.on_results: OnResults | None = None
+        self._machines: Mapping[str, StateMachine] = dict(sorted(machines.items()))
+        self.versions = Versions(self._machines)
+        self.versions.on_roster = self._sync_roster
+        self.snapshot_digests = SnapshotDigests()
+        self._watchable = {n: m for n, m in self._machines.items() if isinstance(m, Watchable)}
+        self._change_trackers = {
+            n: m for n, m in self._machines.items() if isinstance(m, ReportsChanges)
+        }
+        self._query_trackers = {
+            n: m for n, m in self._machines.items() if isinstance(m, ReportsChangedQueries)
+        }
+        self._unpack = unpack
+        self._sessions_max = sessions_max
+        self._session_requests_max = session_requests_max
+        self._sessions = SessionTable(sessions_max)
+        self._authorizer = Authorizer(self._machines, self._sessions)
+        self.acl = self._authorizer.acl
+        self.acl.feature = FEATURE_FIRST
+        self._applied_through: Slot = 0
+        self.moment = Moment(0, 0)
+        """Replicated time and the corresponding calendar time."""
+        self._has_calendar = False  # whether a two-part timestamp was applied
+        self.log_bytes = 0
+        """Size of all values applied so far, ``SLOT_OVERHEAD_BYTES`` for each slot included."""
+        self._results_digest = b""  # covers all results so far
+        self._recent = RecentResults()
+        # For each slot above ``_window_after``, the first bytes of the results digest as of that
+        # slot.
+        self._window_after: Slot = 0
+        self._window = bytearray()
+        self._digest = (-1, 0, b"")  # the last attempt at a state digest: slot, size limit, result
+        self._sync_roster()
+
+    def _sync_roster(self) -> None:
+        """Limit everything that is replicated to the running state machines.
+
+        A pending one still answers reads, from the initial state that it will start with.
+        """
+        self._machines = self.versions.running
+        self._batched = {n: batched(m) for n, m in self._machines.items()}
+        self._timers = Timers(self._machines, self._report_error)
+        self._authorizer.set_machines(self._machines)
+
+    @property
+    def applied_through(self) -> Slot:
+        """The state reflects exactly the slots up to and including this one."""
+        return self._applied_through
+
+    @property
+    def has_started(self) -> bool:
+        """Whether any batch was applied, in this cluster or the one that it was restored from."""
+        return bool(self._results_digest)
+
+    @property
+    def time(self) -> int:
+        """Replicated time in microseconds: the highest timestamp applied so far."""
+        return self.moment.time
+
+    @property
+    def due(self) -> int | None:
+        """The replicated time at which a state machine's timer needs a batch, or None."""
+        return self._timers.next_batch_at() if self._has_calendar else None
+
+    @property
+    def next_batch_at(self) -> int | None:
+        """The replicated time at which a timer or a checkpoint of the clock needs a batch."""
+        if (due := self.due) is not None:
+            return min(due, self.time + TIMER_CHECKPOINT_US)
+        return self.time + CHECKPOINT_US if self._has_calendar else None
+
+    def timer_errors(self) -> dict[str, str]:
+        """Return the cause for each state machine whose timer is failing."""
+        return self._timers.errors() if self._has_calendar else {}
+
+    @property
+    def sessions(self) -> int:
+        """The number of sessions in the table."""
+        return len(self._sessions)
+
+    def session(self, session_id: SessionId) -> tuple[Session | None, bool]:
+        """Return a session without marking it as used, and whether its ID was ever assigned."""
+        return self._sessions.peek(session_id)
+
+    @property
+    def results_digest(self) -> bytes:
+        """A hash chain over the results of all batches so far. Empty before the first batch."""
+        return self._results_digest
+
+    def results_digest_at(self, slot: Slot) -> bytes | None:
+        """Return the first bytes of ``results_digest`` as of ``slot``, or None if not kept.
+
+        They are kept for the last ``RESULTS_WINDOW_SLOTS`` slots, but not for slots before a
+        restored snapshot.
+        """
+        offset = (slot - self._window_after - 1) * _RESULTS_BYTES
+        if not 0 <= offset < len(self._window):
+            return None
+        return bytes(self._window[offset : offset + _RESULTS_BYTES])
+
+    def submissions_in(self, value: Value) -> Submissions:
+        """Decode the submissions in a value."""
+        return self._unpack(value.commands)
+
+    def recent_results_at(self, slot: Slot) -> list[bytes]:
+        """Return a slot's results in the format of ``result_pieces``, if they are still kept."""
+        return self._recent.find_by_prefix(b"%d [" % slot)
+
+    def apply(self, slot: Slot, value: Value, feature: int = FEATURE_FIRST) -> Applied:
+        """Apply one decided value. Slots must come in order, each once.
+
+        Args:
+            slot: The next slot.
+            value: Its value.
+            feature: The feature level of the configuration that governs ``slot``. It selects the
+                rules, so that they change at the same slot on every replica and in every replay.
+        """
+        if slot != self._applied_through + 1:
+            raise InvariantBroken(f"slot {slot} after {self._applied_through}")
+        self._applied_through = slot
+        self.acl.feature = feature
+        self.log_bytes += value.size + SLOT_OVERHEAD_BYTES
+        applied = NOTHING_APPLIED
+        if value.stamp is not None:
+            counter, budget_delta = set_recursion_budget()
+            try:
+                if value.commands.startswith(SWITCH_PREFIX):
+                    self.versions.switch(self._unpack(value.commands), self._stamp(0))
+                before, self.moment = self.moment, self.moment.after(value)
+                self._has_calendar |= value.calendar is not None
+                if not self._results_digest:
+                    self.versions.start(self._unpack(value.commands), self._stamp(0))
+                if self._timers.machines and self._has_calendar:
+                    time, calendar = self.moment
+                    jumped = calendar - before.calendar != time - before.time
+                    self._timers.fire(time, self._stamp, jumped)
+                applied = self._apply_batch(slot, value)
+            finally:
+                counter.value += budget_delta
+            pieces = result_pieces(slot, applied, feature < FEATURE_VERSIONS)
+            joined = b"\0".join(pieces)
+            self._recent.add(pieces, joined)
+            chained = b"%b\0%b" % (self._results_digest, joined)
+            self._results_digest = blake2b(chained, digest_size=16).digest()
+            if self.on_results is not None:
+                self.on_results(slot, pieces)
+        elif value.commands:
+            self._audit_membership_change(slot, value)
+        self._record_results_digest()
+        return applied
+
+    def _audit_membership_change(self, slot: Slot, value: Value) -> None:
+        """Add a membership change and its requester to the audit log."""
+        assert value.change is not None
+        requester = value.commands.decode(errors="replace")
+        action = f"change members to configuration {value.change.configuration.version}"
+        self.acl.did.append(AuditEntry(slot, self.moment.calendar, requester, action))
+
+    def _record_results_digest(self) -> None:
+        self._window += self._results_digest[:_RESULTS_BYTES].ljust(_RESULTS_BYTES, b"\0")
+        if len(self._window) >= 2 * RESULTS_WINDOW_SLOTS * _RESULTS_BYTES:
+            self._window_after += RESULTS_WINDOW_SLOTS
+            del self._window[: RESULTS_WINDOW_SLOTS * _RESULTS_BYTES]
+
+    def _report_error(self, machine: str, error: BaseException) -> None:
+        self.on_error(machine, self._applied_through, error)
+
+    def _stamp(self, position: int, machine: str = "") -> Stamp:
+        """Return the stamp for a position in the slot that is being applied."""
+        time, calendar = self.moment
+        at = _new_stamp((self._applied_through, position, time))
+        if self._has_calendar:
+            at.calendar = calendar
+        if self.acl.feature >= FEATURE_OWNERS:
+            at.feature = self.acl.feature
+        if machine in self.versions.active:
+            at.version = self.versions.version_of(machine)
+        return at
+
+    def _apply_batch(self, slot: Slot, value: Value) -> Applied:
+        applied = Applied()
+        position, name = 0, ""
+        for submission in self._unpack(value.commands):
+            if isinstance(submission, Submit):
+                position = self._apply_submit(submission, position, applied, name)
+            elif isinstance(submission, OpenSession):
+                applied.opened.append((submission.nonce, self._authorizer.open_session(name)))
+            elif isinstance(submission, Proved):
+                name = submission.name
+                continue
+            elif isinstance(submission, VersionEntry):
+                self.versions.apply(submission, self._stamp(position), self._unpack(value.commands))
+            else:
+                failed = Result(submission.first, Status.REFUSED, slot, b"malformed submission")
+                applied.results_for(submission.session, name).append(failed)
+            name = ""
+        return applied
+
+    def query(self, machine: str, query: bytes, name: str = "") -> tuple[Status, bytes]:
+        """Query a state machine on behalf of ``name``. An exception becomes a FAILED result."""
+        machines = self.versions.machines
+        if machine not in machines and not (machine == ACCESS and name):
+            return Status.FAILED, self._unknown_machine(machine)
+        try:
+            if machine == ACCESS:
+                return Status.DONE, self.acl.query(name, query)
+            if self.acl.grants:
+                self._authorizer.check_query(name, machine, query)
+            return Status.DONE, hooks.checked_result(machines[machine].query(query))
+        except BaseException as error:  # noqa: BLE001 - the exception becomes the result
+            return Status.FAILED, self._failure(machine, error)
+
+    def changed_watches(self, *, by_query: bool) -> dict[str, Collection[bytes]]:
+        """Return the watch queries that may have had events since the previous call, by machine.
+
+        If a state machine is missing from the result, all its watches must be polled.
+        """
+        changed: dict[str, Collection[bytes]] = {}
+        query_trackers = self._query_trackers if by_query else {}
+        for name, tracker in query_trackers.items():
+            try:
+                if (queries := hooks.checked_queries(tracker.stirred_queries())) is not None:
+                    changed[name] = queries
+            except BaseException as error:  # noqa: BLE001 - polling every watch is always correct
+                hooks.raise_if_fatal(error)
+                self._report_error(name, error)
+        for name, machine in self._change_trackers.items():
+            try:
+                if name not in query_trackers and not hooks.checked_change_flag(machine.stirs()):
+                    changed[name] = ()
+            except BaseException as error:  # noqa: BLE001 - polling every watch is always correct
+                hooks.raise_if_fatal(error)
+                self._report_error(name, error)
+        return changed
+
+    def watch(
+        self, machine: str, query: bytes, name: str = "", *, is_new: bool = True
+    ) -> tuple[Status, bytes] | None:
+        """Poll a watch on behalf of ``name``. Return None if there is no event yet.
+
+        Permissions are checked for every result. They are also checked before polling if
+        ``is_new``, which means that the watch is new or the ACL has changed.
+        """
+        if machine not in self.versions.machines:
+            return Status.FAILED, self._unknown_machine(machine)
+        watched = self._watchable.get(machine)
+        if watched is None:
+            return Status.FAILED, f"state machine {machine!r} cannot be watched".encode()
+        try:
+            if is_new and self.acl.grants:
+                self._authorizer.check_query(name, machine, query)
+            answer = watched.watch(query)
+            if answer is not None and not is_new and self.acl.grants:
+                self._authorizer.check_query(name, machine, query)
+            return None if answer is None else (Status.DONE, hooks.checked_result(answer))
+        except BaseException as error:  # noqa: BLE001 - the exception becomes the result
+            return Status.FAILED, self._failure(machine, error)
+
+    def snapshot(self, timeline: tuple[Governing, ...]) -> Snapshot:
+        """Return a point-in-time snapshot at ``applied_through``.
+
+        Its parts can be read later and incrementally, but only once, and only until the next
+        snapshot is taken.
+
+        Args:
+            timeline: The configurations of the following slots. See ``Configurations.governing``.
+        """
+        head = self._head(timeline)
+        digest = SnapshotDigest(head) if omits_error_texts(timeline) else None
+        hash_ = None if digest is None else digest.sessions.update
+        sections = [(SESSIONS, iter(self._sessions.capture(hash_)))]
+        if self.acl.grants:
+            sections.append((ACCESS, self.acl.capture(self._sessions.owners())))
+        sections.append((VERSIONS, iter(self.versions.capture())))
+        sections += [(name, hooks.take_snapshot(each)) for name, each in self._machines.items()]
+
+        def parts() -> Iterator[SnapshotPart]:
+            for section, chunks in sections:
+                for chunk in chunks:
+                    yield SnapshotPart(section, chunk)
+
+        def hashed_parts() -> Iterator[SnapshotPart]:
+            assert digest is not None
+            yield from digest.hash_parts(parts())
+            self.snapshot_digests.add(head.through, digest.digest())
+
+        return Snapshot(head, parts if digest is None else hashed_parts)
+
+    def _head(self, timeline: tuple[Governing, ...]) -> SnapshotHead:
+        time, calendar = self.moment
+        return SnapshotHead(
+            self._applied_through,
+            time,
+            self.log_bytes,
+            self._results_digest,
+            timeline,
+            calendar if self._has_calendar else None,
+        )
+
+    def release_snapshot(self) -> None:
+        """Free the resources of the latest snapshot, which will not be read to the end."""
+        self._sessions.release()
+
+    def restore(self, snapshot: Snapshot) -> bool:
+        """Replace the whole state with a snapshot from an executor with the same state machines.
+
+        Returns:
+            False if the snapshot has only a head, because a node without state machines created it.
+                The state is then unchanged.
+
+        Raises:
+            ConfigurationInvalid: The snapshot has different state machines. The state is now
+                unusable.
+            MachineIncompatible: The code cannot run the snapshot's versions, or cannot restore it.
+                The state is now unusable.
+            InvariantBroken: The snapshot is malformed. The state is now unusable.
+        """
+        parts = iter(snapshot.parts())
+        first = next(parts, None)
+        if first is None:
+            return False
+        head = snapshot.head
+        digest = SnapshotDigest(head)
+        self.versions.restore(())
+        feature = min(
+            (each.configuration.feature for each in head.governing), default=FEATURE_FIRST
+        )
+        # Such a snapshot has the initial states of whichever state machines its node had.
+        precedes_roster = feature >= FEATURE_ROSTER and not head.results_digest
+        missing = dict.fromkeys((SESSIONS, ACCESS, *self.versions.machines))
+        parts = digest.hash_parts(chain((first,), parts))
+        for section, section_parts in groupby(parts, key=attrgetter("section")):
+            if section == VERSIONS:  # it precedes the state machines
+                self.versions.restore(part.chunk for part in section_parts)
+                self.versions.sync_roster(head.through, has_started=self.has_started)
+                continue
+            if section not in (SESSIONS, ACCESS) and section not in self._machines:
+                if precedes_roster:
+                    continue
+                raise ConfigurationInvalid(
+                    f"the snapshot at slot {head.through} holds state of {section!r}, which this"
+                    f" node does not run (it runs: {', '.join(self._machines) or 'nothing'}):"
+                    f" {_SAME_MACHINES_HINT}"
+                )
+            text = f"the snapshot at slot {head.through} holds {section!r} twice"
+            ensure(section in missing, text)
+            del missing[section]
+            self._adopt_version(section, head)
+            self._restore_section(section, (part.chunk for part in section_parts))
+        ensure(SESSIONS not in missing, f"the snapshot at slot {head.through} has no sessions")
+        for name in missing:
+            if name == ACCESS or (name in self._machines and not precedes_roster):
+                self._adopt_version(name, head)
+                self._restore_empty(name, head.through)
+        if omits_error_texts(head.governing):
+            deque(self._sessions.chunks(digest.sessions.update), maxlen=0)
+            self.snapshot_digests.add(head.through, digest.digest())
+        self._set_position(head, feature)
+        return True
+
+    def empty_copy(self) -> Executor | None:
+        """Return an executor in which another thread may restore a snapshot, if that is safe."""
+        machines = hooks.empty_copies(self.versions.machines)
+        if not machines:
+            return None
+        return Executor(machines, self._unpack, self._sessions_max, self._session_requests_max)
+
+    def install(self, restored: Executor) -> None:
+        """Like ``restore``, but take over the snapshot that an ``empty_copy`` has restored."""
+        self.continue_from(restored)
+        for name, machine in self._machines.items():
+            self._adopt_version(name, self._head(()))
+            hooks.take_state(machine, restored._machines[name])
+        if (digest := restored.snapshot_digests.get(self._applied_through)) is not None:
+            self.snapshot_digests.add(self._applied_through, digest)
+
+    def continue_from(self, other: Executor) -> None:
+        """Copy all replicated state of another executor, except that of its state machines."""
+        acl = other.acl.capture(other._sessions.owners()) if other.acl.grants else ()
+        self._restore_section(SESSIONS, other._sessions.chunks())
+        self._restore_section(ACCESS, acl)
+        self.versions.restore(other.versions.capture())
+        self.versions.sync_roster(other.applied_through, has_started=self.has_started)
+        self._set_position(other._head(()), other.acl.feature)
+
+    def _set_position(self, head: SnapshotHead, feature: int) -> None:
+        self._applied_through = head.through
+        self.acl.feature = feature
+        self._has_calendar = head.calendar is not None
+        self.moment = Moment(head.time, head.time if head.calendar is None else head.calendar)
+        self.log_bytes, self._results_digest = head.log_bytes, head.results_digest
+        self._window_after, self._window = head.through - 1, bytearray()
+        self._recent = RecentResults()
+        self._record_results_digest()
+
+    def _adopt_version(self, section: str, head: SnapshotHead) -> None:
+        """Switch a state machine to a snapshot's version. Before the first batch, it has none."""
+        if section in self._machines and head.results_digest:
+            self.versions.adopt(section, head.through)
+
+    def _restore_empty(self, name: str, through: Slot) -> None:
+        """Restore a state machine that has no chunks in the snapshot.
+
+        Either its state was empty, or it did not exist. If the machine rejects empty input, the
+        node stops. Starting with a fresh machine instead could apply commands that other replicas
+        rejected, or the reverse.
+        """
+        try:
+            self._restore_section(name, ())
+        except MemoryError:
+            raise
+        except Exception as error:
+            raise ConfigurationInvalid(
+                f"the snapshot at slot {through} holds no state of {name!r}, which this node runs:"
+                f" {_SAME_MACHINES_HINT}"
+            ) from error
+
+    def _restore_section(self, section: str, chunks: Iterable[bytes]) -> None:
+        if section == ACCESS:
+            self._sessions.set_owners(self.acl.restore(chunks))
+        elif section == SESSIONS:
+            self._sessions.restore(chunks)
+        else:
+            hooks.restore(section, self._machines[section], chunks)
+
+    def digest(self, bytes_max: int = NO_SIZE_LIMIT) -> bytes:
+        """Return a digest of the whole replicated state at ``applied_through``.
+
+        All replicas have equal digests at equal slots. This reads the whole state, so avoid it on
+        hot paths. The digest is empty if a state machine's ``snapshot`` raises.
+
+        Args:
+            bytes_max: Stop reading after about this many bytes, and return an empty digest.
+        """
+        slot, tried_bytes, digest = self._digest
+        if slot != self._applied_through or (not digest and bytes_max > tried_bytes):
+            digest = self._compute_digest(bytes_max)
+            self._digest = (self._applied_through, bytes_max, digest)
+        return digest
+
+    def _compute_digest(self, bytes_max: int) -> bytes:
+        total, bytes_left = blake2b(digest_size=16), bytes_max
+        time, calendar = self.moment
+        header = f"{self._applied_through} {time}"
+        total.update((f"{header} {calendar}" if self._has_calendar else header).encode())
+        with_texts = self.acl.feature < FEATURE_VERSIONS
+        for chunk in self._sessions.chunks(None if with_texts else total.update):
+            bytes_left -= len(chunk)
+            if bytes_left < 0:
+                return b""
+            if with_texts:
+                total.update(chunk)
+        total.update(b"".join(self.versions.capture()))
+        if self.acl.grants:
+            total.update(b"".join(self.acl.capture(self._sessions.owners())))
+        for name, machine in self._machines.items():
+            # Chunk boundaries are not part of the state, so they must not affect the digest.
+            part = blake2b(digest_size=16)
+            try:
+                for chunk in hooks.read_snapshot(machine):
+                    bytes_left -= len(chunk)
+                    if bytes_left < 0:
+                        return b""
+                    part.update(chunk)
+            except MemoryError:
+                raise
+            except Exception as error:  # noqa: BLE001 - a status request must not stop the node
+                self.on_error(name, self._applied_through, error)
+                return b""
+            total.update(name.encode() + b"\0" + part.digest())
+        return total.digest()
+
+    def _apply_submit(self, submit: Submit, position: int, applied: Applied, name: str) -> int:
+        slot, session_id = self._applied_through, submit.session
+        out = (
+            applied.results_for(session_id, name)
+            if name
+            else applied.results.setdefault(session_id, [])
+        )
+        # Without any grant, everything is allowed, so skip the permission checks.
+        authorizer = self._authorizer if self.acl.grants else None
+        if authorizer is None:
+            session = self._sessions.use(session_id)
+        else:
+            session = authorizer.session_of(session_id, name)
+        if session is None:
+            status, reason = self._session_error(session_id, name)
+            numbers = range(submit.first, submit.first + len(submit.commands))
+            out.extend(Result(n, status, slot, reason) for n in numbers)
+            return position
+        session.acknowledge(submit.acked_through)
+        acked_through, results = session.acked_through, session.results
+        highest = acked_through + self._session_requests_max
+        if authorizer is None and len(submit.commands) > 1:
+            new_results = self._apply_batched(submit, session, highest, position)
+            if new_results:
+                out.extend(new_results)
+                return position + len(new_results)
+        apply, (time, calendar) = self._apply_function(submit.machine, name), self.moment
+        has_calendar, feature = self._has_calendar, self.acl.feature
+        version = self.versions.version_of(submit.machine) if self.versions.active else 1
+        for request, command in enumerate(submit.commands, submit.first):
+            if request <= acked_through:
+                continue
+            result = results.get(request)
+            if result is None:
+                if request > highest:
+                    out.append(Result(request, Status.REFUSED, slot, b"too many requests open"))
+                    continue
+                # An exception becomes the command's result, identically on every replica.
+                try:
+                    if authorizer is not None:
+                        authorizer.check_command(name, submit.machine, command)
+                    at = _new_stamp((slot, position, time))
+                    if has_calendar:
+                        at.calendar = calendar
+                    if feature >= FEATURE_OWNERS:
+                        at.feature = feature
+                        if authorizer is not None:
+                            at.caller = plain(name)
+                        if version > 1:
+                            at.version = version
+                    returned = apply(command, at)
+                    data = returned if type(returned) is bytes else hooks.checked_result(returned)
+                    status = _DONE
+                except BaseException as error:  # noqa: BLE001 - the exception becomes the result
+                    status, data = _FAILED, self._command_failure(submit.machine, error)
+                result = results[request] = _new_result((request, status, slot, data))
+                position += 1
+            out.append(result)
+        if authorizer is None and self.acl.grants:
+            session.owner = name  # this session made the first grant; it needs an owner to retry
+        return position
+
+    def _apply_batched(
+        self, submit: Submit, session: Session, highest: int, position: int
+    ) -> list[Result]:
+        """Apply a submission with one ``apply_all`` call, and return the results.
+
+        If the state machine has no ``apply_all``, or any command is a retry or over the session's
+        limit, apply nothing and return an empty list.
+        """
+        machine, commands = self._batched.get(submit.machine), submit.commands
+        requests = range(submit.first, submit.first + len(commands))
+        if (
+            machine is None
+            or submit.first <= session.acked_through
+            or requests[-1] > highest
+            or not session.results.keys().isdisjoint(requests)
+        ):
+            return []
+        slot = self._applied_through
+        try:
+            returned = machine.apply_all(commands, self._stamp(position, submit.machine))
+            items = hooks.checked_results(returned, len(commands), self.acl.feature)
+        except BaseException as error:  # noqa: BLE001 - the exception becomes every result
+            reason = self._command_failure(submit.machine, error)
+            items = None
+        else:
+            reason = b"apply_all did not return one result for each command"
+        if items is None:
+            new_results = [Result(request, _FAILED, slot, reason) for request in requests]
+        elif set(map(type, items)) == _BYTES_ONLY:
+            done = zip(requests, repeat(_DONE), repeat(slot), items)
+            new_results = list(
+                map(_new_result, cast("Iterable[tuple[int, int, int, bytes]]", done))
+            )
+        else:
+            new_results = [
+                Result(request, _DONE, slot, item)
+                if isinstance(item, bytes)
+                else Result(request, _FAILED, slot, self._describe(submit.machine, item))
+                for request, item in zip(requests, items, strict=True)
+            ]
+        session.results.update(zip(requests, new_results, strict=True))
+        return new_results
+
+    def _session_error(self, session_id: SessionId, name: str) -> tuple[Status, bytes]:
+        """Return the status and reason for a submission that has no usable session.
+
+        A session that was opened before the first grant is reported as expired to every client. The
+        client then opens a new session, and its permissions are checked on that one. They cannot be
+        checked earlier, because the leader may not have recorded who sent this submission.
+        """
+        exists = session_id in self._sessions
+        if self.acl.grants and not exists and not self.acl.is_known(name):
+            return Status.REFUSED, self._failure(ACCESS, no_rights(name))
+        return Status.EXPIRED, b"session expired"
+
+    def _command_failure(self, machine: str, error: BaseException) -> bytes:
+        if isinstance(error, CommandUnreadable):
+            raise incompatible_error(machine, self._applied_through, str(error)) from None
+        return self._failure(machine, error)
+
+    def _failure(self, machine: str, error: BaseException) -> bytes:
+        """Return the result for a hook's exception, or raise it if it depends on this node."""
+        hooks.raise_if_fatal(error)
+        return self._describe(machine, error)
+
+    def _describe(self, machine: str, error: BaseException) -> bytes:
+        text = describe_failure(error, self.acl.feature)
+        is_rejection = isinstance(error, CommandFailed) and not text.startswith(_CRASHED)
+        if not is_rejection or isinstance(error, NotAllowed):
+            self._report_error(machine, error)
+        return text
+
+    def _apply_function(self, machine: str, name: str) -> Apply:
+        if machine in self._machines:
+            return self._machines[machine].apply
+        if machine == ACCESS and name:
+            return partial(self.acl.apply, name)
+        text = self._unknown_machine(machine).decode()
+
+        def refuse(_command: bytes, _at: Stamp) -> bytes:
+            raise CommandFailed(text)
+
+        return refuse
+
+    def _unknown_machine(self, machine: str) -> bytes:
+        names = ", ".join(self._machines) or "none"
+        return f"no state machine is named {machine!r}; this cluster has: {names}".encode()
+
+
+def _ignore_error(_machine: str, _slot: Slot, _error: BaseException) -> None:
+    pass

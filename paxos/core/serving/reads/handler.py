@@ -1,0 +1,345 @@
+"""Read and watch handling for one replica.
+
+``ReadHandler`` serves a read once the local state satisfies its consistency level:
+
+- A local read is served at once, and a session read once slot ``at_least`` is applied.
+- A linearizable read waits for the leader's read barrier (ReadIndex). See ``barrier``.
+- A bounded-staleness or follower read waits until the state is known to be fresh enough. See
+  ``staleness``.
+
+Watches are polled after slots are applied. Responses to both are subject to backpressure.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from paxos.core.acl import ACCESS
+from paxos.core.config import (
+    FEATURE_FOLLOWER_READS,
+)
+from paxos.core.consensus.agreement import Agreement
+from paxos.core.consensus.elector import Elector
+from paxos.core.effects import Effect, Reply, Send
+from paxos.core.events import (
+    ReadsRequested,
+    WatchCancelled,
+    WatchRequested,
+)
+from paxos.core.ids import ClientId, Instant, Voter
+from paxos.core.limits import Timing
+from paxos.core.messages import (
+    BarrierAnswer,
+    BarrierRequest,
+    FreshAnswer,
+    FreshRead,
+    Level,
+    Read,
+    ReadAnswer,
+    Status,
+    Watch,
+)
+from paxos.core.serving.backpressure import SMALL_ANSWER_BYTES_MAX, Backpressure
+from paxos.core.serving.client_connections import ClientRouting
+from paxos.core.serving.executor import Executor
+from paxos.core.serving.reads.barrier import ReadBarrier, RemoteRequest
+from paxos.core.serving.reads.staleness import Staleness, TimedRead, with_arrival_time
+from paxos.core.serving.snapshots.coordinator import Snapshots
+
+POLL_ALL_WATCHES_MAX = 32
+"""Up to this many pending watches are all polled when one of them may have an event.
+
+That is cheap, and gives idle watches their progress notifications as early as possible.
+"""
+
+
+class ReadHandler:
+    """The reads and watches of one replica's clients.
+
+    Args:
+        me: This node.
+        agreement: Provides the ballots, the decided prefix and the configurations.
+        elector: Provides the leader, and numbers the heartbeats.
+        executor: Runs queries and watches.
+        snapshots: Provides the digests for heartbeats.
+        clients: Holds the pending watches, and the reads that wait for a slot.
+        is_executor: Whether this node runs state machines.
+        timing: Timeouts and intervals.
+        send_heartbeats: Sends the next heartbeat to all members.
+        redirect: Redirects clients to the presumed leader.
+
+    Attributes:
+        barrier: The reads that wait for a quorum to confirm this node's leadership.
+        staleness: The known staleness of the state, and the reads that wait for a fresher state.
+        backpressure: The requests that are deferred until their client reads its responses.
+    """
+
+    def __init__(
+        self,
+        me: Voter,
+        agreement: Agreement,
+        elector: Elector,
+        executor: Executor,
+        snapshots: Snapshots,
+        clients: ClientRouting,
+        *,
+        is_executor: bool,
+        timing: Timing,
+        send_heartbeats: Callable[[Instant, list[Effect]], None],
+        redirect: Callable[[list[ClientId], Instant, list[Effect]], None],
+    ) -> None:
+        self._me = me
+        self._configurations = agreement.configurations
+        self._acceptor = agreement.acceptor
+        self._learner = agreement.learner
+        self._proposer = agreement.proposer
+        self._elector = elector
+        self._executor = executor
+        self._snapshots = snapshots
+        self._clients = clients
+        self._is_executor = is_executor
+        self._send_heartbeats = send_heartbeats
+        self._redirect = redirect
+        self.barrier = ReadBarrier()
+        self.staleness = Staleness(elector.number, timing)
+        self.backpressure = Backpressure()
+        self._last_poll = (executor.acl.version, 0)  # the ACL and slot of the last watch poll
+
+    # --- client requests ---
+
+    def on_reads(self, event: ReadsRequested, now: Instant, out: list[Effect]) -> None:
+        """Serve, queue, redirect or refuse each read, according to its consistency level."""
+        redirected: list[ClientId] = []
+        for client, read in event.reads:
+            is_fresh = type(read) is FreshRead and (
+                self._has_follower_reads or self._proposer.can_confirm_reads
+            )
+            linearizable = read.level is Level.LINEARIZABLE and not is_fresh
+            if linearizable and not self._proposer.can_confirm_reads:
+                redirected.append(client)
+            elif not self._is_executor:
+                self._redirect_or_refuse(client, read.number, now, out)
+            elif isinstance(read, FreshRead):
+                self._on_fresh_read(client, read, now, out)
+            elif not linearizable and self._is_fresh_enough(read):
+                self._serve(client, read, out)
+            elif not self._clients.admit_read(client):
+                self._refuse(client, read.number, b"too many reads of this client wait", out)
+            elif linearizable:
+                self.barrier.add((client, read))
+            else:
+                self._clients.await_slot(read.at_least, client, read)
+        self._redirect(redirected, now, out)
+
+    def _is_fresh_enough(self, read: Read) -> bool:
+        return read.level is Level.LOCAL or read.at_least <= self._executor.applied_through
+
+    def _on_fresh_read(
+        self, client: ClientId, read: FreshRead, now: Instant, out: list[Effect]
+    ) -> None:
+        """Serve a read from the local state once that state is known to be fresh enough."""
+        applied = self._executor.applied_through
+        timed_read = with_arrival_time(read, now)
+        if self.staleness.is_fresh_enough(timed_read, applied) and read.at_least <= applied:
+            self._serve(client, timed_read, out)
+        elif self._clients.admit_read(client):
+            self.staleness.wait(client, timed_read)
+        else:
+            self._refuse(client, read.number, b"too many reads of this client wait", out)
+
+    def on_client_closed(self, client: ClientId) -> None:
+        """Drop the deferred requests of a disconnected client, and its reads at a barrier."""
+        self.backpressure.forget(client)
+        self.barrier.forget(client)
+        self.staleness.forget(client)
+
+    # --- the read barrier, on the leader ---
+
+    def begin_round(self, now: Instant, out: list[Effect]) -> None:
+        """Send a heartbeat that confirms leadership for all reads that are waiting."""
+        if not self._proposer.may_read(self._learner.decided_through):
+            return  # an earlier ballot may have chosen values that are not yet known here
+        through = self._learner.decided_through
+        heartbeats = None
+        if self._proposer.leading:
+            heartbeats = self._elector.heartbeat_quorum(
+                self._proposer.ballot,
+                through,
+                now,
+                snapshot=self._snapshots.digest,
+                results=self._snapshots.results,
+            )
+        if heartbeats is None:
+            self._send_heartbeats(now, out)
+        else:
+            out.extend(heartbeats)
+        self.barrier.begin(self._elector.number, through)
+        self.confirm(self._me, self._elector.number, now, out)
+
+    def confirm(self, voter: Voter, number: int, now: Instant, out: list[Effect]) -> None:
+        """Count a voter's confirmation of heartbeat ``number``. With a quorum, serve the reads."""
+        live = self._configurations.live(self._learner.decided_through)
+        required, served = self.barrier.confirm(voter, number, live)
+        if not served:
+            return
+        self._elector.on_reads_confirmed(now)
+        for each in served:
+            if isinstance(each, RemoteRequest):
+                answer = BarrierAnswer(each.number, self._proposer.ballot, required)
+                out.append(Send(each.node, answer))
+            else:
+                self._clients.await_slot(required, *each)
+        self.serve_ready(out)
+        if self.barrier.wants_round:
+            self.begin_round(now, out)
+
+    def on_barrier_request(self, sender: Voter, m: BarrierRequest, out: list[Effect]) -> None:
+        """Respond to a barrier request, or queue it for the next round.
+
+        The caller must have checked that this node can confirm reads, and that ``m.promised`` does
+        not preempt its ballot.
+        """
+        through = self._learner.decided_through
+        if self._proposer.may_read(through) and all(
+            # The sender read its promised ballot after it recorded the request time, so that
+            # promise confirms this node's leadership for this request. It does not do so for other
+            # reads, which may have arrived later.
+            configuration.quorums.is_phase2({self._me, sender})
+            for configuration in self._configurations.live(through)
+        ):
+            out.append(Send(sender.node, BarrierAnswer(m.number, self._proposer.ballot, through)))
+        else:
+            self.barrier.enqueue(RemoteRequest(sender.node, m.number))
+
+    def abandon(self) -> list[ClientId]:
+        """Reset the barrier after losing leadership, and return the clients to redirect."""
+        clients = [client for client, _ in self.barrier.abandon()]
+        for client in clients:
+            self._clients.release_read(client)
+        return clients
+
+    # --- follower reads ---
+
+    def request_barrier(self, now: Instant, out: list[Effect]) -> None:
+        """Request a read barrier from the leader, which may be this node.
+
+        If no leader can provide one in time, refuse or redirect the waiting reads.
+        """
+        leader = (
+            self._me.node if self._proposer.can_confirm_reads else self._elector.leader(now).node
+        )
+        may_request = leader == self._me.node or self._has_follower_reads
+        if leader and may_request and not self.staleness.is_overdue(now):
+            out.extend(self.staleness.enqueue(leader, self._acceptor.promised, now))
+            return
+        problem = self.staleness.describe_failure(leader, now, self._executor.applied_through)
+        reason = f"n{self._me.node} {problem}".encode()
+        for client, read in self.staleness.abandon():
+            self._clients.release_read(client)
+            if may_request:
+                self._refuse(client, read.number, reason, out)
+            else:
+                self._redirect([client], now, out)
+
+    def on_barrier_answer(self, m: BarrierAnswer, out: list[Effect]) -> None:
+        """Serve the reads that waited for this response, once its slot is applied."""
+        for client, read in self.staleness.on_response(m.number, m.decided_through):
+            self._clients.await_slot(max(m.decided_through, read.at_least), client, read)
+        self.serve_ready(out)
+
+    @property
+    def _has_follower_reads(self) -> bool:
+        return self._configurations.latest.feature >= FEATURE_FOLLOWER_READS
+
+    # --- watches ---
+
+    def on_watch(self, event: WatchRequested, now: Instant, out: list[Effect]) -> None:
+        """Register a watch and poll it once."""
+        client, watch = event.client, event.watch
+        if not self._is_executor:
+            self._redirect_or_refuse(client, watch.number, now, out)
+        elif self._clients.add_watch(client, watch):
+            self._poll_watch(client, watch, True, out)
+        else:
+            self._refuse(client, watch.number, b"too many watches of this client wait", out)
+
+    def on_watch_cancelled(self, event: WatchCancelled, now: Instant, out: list[Effect]) -> None:
+        """Drop a pending or deferred watch."""
+        self._clients.drop_watch(event.client, event.number)
+        self.backpressure.cancel(event.client, event.number)
+
+    def poll_watches(self, out: list[Effect]) -> None:
+        """Poll the watches that may have new events."""
+        (acl, through), clients = self._last_poll, self._clients
+        self._last_poll = (self._executor.acl.version, self._executor.applied_through)
+        acl_changed = acl != self._executor.acl.version
+        has_many = clients.watch_counts.total() > POLL_ALL_WATCHES_MAX
+        changed = self._executor.changed_watches(by_query=has_many)
+        has_new = acl_changed or clients.max_watch_slot > through
+        if not has_new and not any(changed.get(machine, True) for machine in clients.watch_counts):
+            return  # fast path: this runs for every slot
+        pending = (
+            clients.matching_watches(changed) if has_many and not has_new else clients.watches()
+        )
+        for client, watch in pending:
+            is_new = acl_changed or watch.at_least > through
+            if is_new or watch.machine not in changed or watch.query in changed[watch.machine]:
+                self._poll_watch(client, watch, is_new, out)
+
+    def _poll_watch(self, client: ClientId, watch: Watch, is_new: bool, out: list[Effect]) -> None:
+        slot = self._executor.applied_through
+        if slot < watch.at_least:
+            return
+        if client in self.backpressure.congested:
+            self._clients.drop_watch(client, watch.number)
+            self.backpressure.defer(client, watch)
+            return
+        name = self._clients.name(client) if self._executor.acl.grants else ""
+        answer = self._executor.watch(watch.machine, watch.query, name, is_new=is_new)
+        if answer is not None:
+            self._clients.drop_watch(client, watch.number)
+            if len(answer[1]) > SMALL_ANSWER_BYTES_MAX:
+                self.backpressure.count(client, len(answer[1]))
+            out.append(Reply(client, ReadAnswer(watch.number, answer[0], slot, answer[1])))
+
+    # --- responses ---
+
+    def serve_ready(self, out: list[Effect]) -> None:
+        """Serve the waiting reads whose required slot is applied."""
+        for client, read in self._clients.take_ready_reads(self._executor.applied_through):
+            self._serve(client, read, out)
+
+    def _serve(self, client: ClientId, read: Read, out: list[Effect]) -> None:
+        # A read of no state machine is a health probe or a barrier, and has a small response.
+        if client in self.backpressure.congested and read.machine:
+            self.backpressure.defer(client, read)
+            return
+        name = ""
+        if self._executor.acl.grants or read.machine == ACCESS:
+            name = self._clients.name(client)
+        status, data = self._executor.query(read.machine, read.query, name)
+        slot = self._executor.applied_through
+        if len(data) > SMALL_ANSWER_BYTES_MAX:
+            self.backpressure.count(client, len(data))
+        answer = ReadAnswer(read.number, status, slot, data)
+        if isinstance(read, TimedRead):
+            answer = FreshAnswer(
+                read.number, status, slot, data, self.staleness.age(read.arrived_at, slot)
+            )
+        out.append(Reply(client, answer))
+
+    def _redirect_or_refuse(
+        self, client: ClientId, number: int, now: Instant, out: list[Effect]
+    ) -> None:
+        """Handle a read or watch on a node that runs no state machines.
+
+        Redirect the client to the leader, or refuse the request if this node is the leader.
+        """
+        if self._proposer.leading:
+            self._refuse(client, number, b"this node runs no state machine", out)
+        else:
+            self._redirect([client], now, out)
+
+    def _refuse(self, client: ClientId, number: int, reason: bytes, out: list[Effect]) -> None:
+        slot = self._executor.applied_through
+        out.append(Reply(client, ReadAnswer(number, Status.REFUSED, slot, reason)))

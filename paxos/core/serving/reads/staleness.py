@@ -1,0 +1,167 @@
+"""Bounded-staleness reads and linearizable follower reads.
+
+The replica reads its clock and then sends the leader a numbered barrier request. That clock reading
+is called a *note*. The response *to that number* names a slot. Once the replica has applied that
+slot, its state reflects every write acknowledged before the note. The *age* (staleness) of the
+state is thus at most the time since the latest such note (invariant 18).
+
+A read that needs a fresher state waits for the next request to be sent. It cannot use a request in
+flight, because the leader may have responded to that one before the read arrived. No requests are
+sent while there are no such reads. Ages are measured with a clock that includes suspended time.
+Linearizable reads (``max_age`` 0) do not depend on a clock.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from dataclasses import dataclass
+
+from paxos.core.consensus.ballot import Ballot
+from paxos.core.effects import Send
+from paxos.core.ids import ClientId, Instant, NodeId, Slot
+from paxos.core.limits import DEFAULT_TIMING, Timing
+from paxos.core.messages import BarrierRequest, FreshRead
+
+BARRIER_REQUESTS_MAX = 16
+"""The maximum number of unanswered barrier requests to track.
+
+A request is retried with a new number after ``Timing.resend_interval_s``. If a round trip takes
+longer than that, the response to an earlier request is still used.
+"""
+
+BARRIER_RESPONSES_MAX = 16
+"""The maximum number of barrier responses kept while a lagging replica applies their slots."""
+
+NEVER = -(2**62)
+"""The note before any barrier response has arrived. It is earlier than any clock reading."""
+
+
+@dataclass(slots=True)
+class TimedRead(FreshRead):
+    """A read with its arrival time, ``arrived_at``, in microseconds on this node's clock."""
+
+    arrived_at: int
+
+
+def with_arrival_time(read: FreshRead, now: Instant) -> TimedRead:
+    """Return the read with ``now`` as its arrival time."""
+    fields = (read.number, read.level, read.machine, read.query, read.at_least, read.max_age)
+    return TimedRead(*fields, now.elapsed)
+
+
+class Staleness:
+    """The known age of one replica's state, and the reads that wait for a fresher state.
+
+    Args:
+        number: Request numbers start after this one. They must not collide with numbers used before
+            a restart.
+        timing: The retry interval for barrier requests, and the timeout for waiting reads.
+    """
+
+    def __init__(self, number: int, timing: Timing = DEFAULT_TIMING) -> None:
+        self._number = number  # of the last request sent
+        self._resend_s = timing.resend_interval_s
+        self._timeout_us = int(timing.election_timeout_s * 1e6)
+        self._leader: NodeId = 0  # its recipient
+        self._requested_at = -math.inf  # its send time, in monotonic seconds
+        self._request_times: dict[int, int] = {}  # the note of each unanswered request, by number
+        # (slot, note) pairs in ascending order. A note takes effect once its slot is applied.
+        self._responses: deque[tuple[Slot, int]] = deque()
+        self._fresh_as_of = NEVER  # the latest note that the state reflects
+        # Each waiting read, with the number of the first request sent after it arrived.
+        self._waiting: list[tuple[int, ClientId, TimedRead]] = []
+        self._refreshing = False  # the state will soon be too stale for reads like the last one
+
+    @property
+    def wants_barrier(self) -> bool:
+        """Whether a barrier is needed. A request for it may already be in flight."""
+        return self._refreshing or bool(self._waiting)
+
+    def is_overdue(self, now: Instant) -> bool:
+        """Whether a read has waited for a barrier for more than an election timeout."""
+        return (
+            bool(self._waiting) and now.elapsed - self._waiting[0][2].arrived_at > self._timeout_us
+        )
+
+    def age(self, at: int, applied_through: Slot) -> int:
+        """Return an upper bound on the state's staleness at time ``at``, in microseconds.
+
+        ``at`` is in microseconds on this node's clock.
+        """
+        while self._responses and self._responses[0][0] <= applied_through:
+            self._fresh_as_of = max(self._fresh_as_of, self._responses.popleft()[1])
+        return max(0, at - self._fresh_as_of)
+
+    def describe_failure(self, leader: NodeId, now: Instant, applied_through: Slot) -> str:
+        """Describe why the state cannot be refreshed. ``leader`` is 0 if none is known."""
+        age = self.age(now.elapsed, applied_through)
+        age_text = "of unknown age" if age >= -NEVER else f"up to {age / 1e6:.1f} s old"
+        leader_text = f"has no answer from leader n{leader}" if leader else "hears no leader"
+        return f"{leader_text}, and its state is {age_text}"
+
+    def is_fresh_enough(self, read: TimedRead, applied_through: Slot) -> bool:
+        """Whether the state is known to be fresh enough for a read."""
+        if not read.max_age:
+            return False
+        age = self.age(read.arrived_at, applied_through)
+        if age > read.max_age:
+            return False
+        if 2 * age > read.max_age:
+            self._refreshing = True  # refresh early, so that a steady stream of reads never waits
+        return True
+
+    def wait(self, client: ClientId, read: TimedRead) -> None:
+        """Queue a read for the response to the next barrier request."""
+        self._waiting.append((self._number + 1, client, read))
+
+    def enqueue(self, leader: NodeId, promised: Ballot, now: Instant) -> list[Send]:
+        """Request a barrier, unless a recent request to the same leader is still in flight.
+
+        Args:
+            leader: The node to send the request to.
+            promised: This node's promised ballot as of ``now``.
+            now: This node's clocks.
+        """
+        is_recent = now.monotonic - self._requested_at < self._resend_s
+        if self._request_times and is_recent and leader == self._leader:
+            return []
+        if len(self._request_times) == BARRIER_REQUESTS_MAX:
+            del self._request_times[next(iter(self._request_times))]
+        self._number += 1
+        self._request_times[self._number] = now.elapsed
+        self._leader, self._requested_at = leader, now.monotonic
+        self._refreshing = False
+        return [Send(leader, BarrierRequest(self._number, promised))]
+
+    def on_response(self, number: int, through: Slot) -> list[tuple[ClientId, TimedRead]]:
+        """Handle a barrier response. ``through`` covers all writes acknowledged before the request.
+
+        Returns:
+            The reads that may be served once that slot is applied.
+        """
+        requested_at = self._request_times.get(number)
+        if requested_at is None:
+            return []
+        self._request_times = {
+            pending: at for pending, at in self._request_times.items() if pending > number
+        }
+        self._refreshing = False
+        while self._responses and self._responses[-1][0] >= through:
+            self._responses.pop()  # superseded by this response
+        if len(self._responses) == BARRIER_RESPONSES_MAX:
+            self._responses.pop()
+        self._responses.append((through, requested_at))
+        served = [(client, read) for first, client, read in self._waiting if first <= number]
+        self._waiting = [each for each in self._waiting if each[0] > number]
+        return served
+
+    def forget(self, client: ClientId) -> None:
+        """Drop the reads of a disconnected client."""
+        self._waiting = [each for each in self._waiting if each[1] != client]
+
+    def abandon(self) -> list[tuple[ClientId, TimedRead]]:
+        """Remove and return all waiting reads, when no leader responds."""
+        waiting, self._waiting = self._waiting, []
+        self._refreshing = False
+        return [(client, read) for _, client, read in waiting]

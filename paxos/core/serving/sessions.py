@@ -1,0 +1,282 @@
+"""The replicated session table, which deduplicates retried commands.
+
+A (session, request number) pair is an idempotency key: it is applied at most once (invariant 9).
+Session IDs come from a replicated counter, so an ID that is not in the table was evicted or never
+existed, and its requests are never applied. Eviction uses log order, not a clock.
+
+Based on Ongaro, "Consensus: Bridging Theory and Practice", section 6.3, but with a window of
+results per session instead of only the last one.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections import Counter, deque
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from itertools import repeat
+from operator import attrgetter
+
+from paxos.core.errors import ensure
+from paxos.core.ids import RequestNumber, SessionId
+from paxos.core.messages import Result
+from paxos.core.serving.results import comparable_result
+
+_TABLE = struct.Struct(">QQ")  # last ID, session count
+_SESSION = struct.Struct(">QQQ")  # ID, acked_through, result count
+_RESULT = struct.Struct(">QBQQ")  # request, status, slot, length of the data that follows
+_owner_of = attrgetter("owner")
+
+Hash = Callable[[bytes], object]
+"""Receives a table's contents without error texts, while the table is encoded."""
+
+CHUNK_BYTES = 64 * 1024
+"""A chunk is emitted when it reaches this size. The value is part of the snapshot format."""
+
+
+class Session:
+    """The cached results of one client's unacknowledged requests.
+
+    In a cluster with ACLs, ``owner`` is the name that opened the session. It is encoded with the
+    ACL, not with the session table.
+    """
+
+    __slots__ = ("acked_through", "owner", "results")
+
+    def __init__(self, acked_through: RequestNumber = 0, owner: str = "") -> None:
+        self.acked_through = acked_through
+        self.owner = owner
+        self.results: dict[RequestNumber, Result] = {}
+
+    def acknowledge(self, through: RequestNumber) -> None:
+        """Discard the results up to ``through``, which the client will not request again."""
+        before = self.acked_through
+        if through <= before:
+            return
+        self.acked_through = through
+        if through - before <= len(self.results):
+            deque(map(self.results.pop, range(before + 1, through + 1), repeat(None)), maxlen=0)
+        else:
+            self.results = {r: v for r, v in self.results.items() if r > through}
+
+    def copy(self) -> Session:
+        """Return an independent copy, without the owner."""
+        duplicate = Session(self.acked_through)
+        duplicate.results = dict(self.results)
+        return duplicate
+
+
+class SessionTable:
+    """All sessions, ordered from least to most recently used.
+
+    Args:
+        sessions_max: The capacity. It must be the same on every node.
+    """
+
+    def __init__(self, sessions_max: int) -> None:
+        self._sessions_max = sessions_max
+        self._sessions: dict[SessionId, Session] = {}
+        self._last_id: SessionId = 0
+        self._capture: Capture | None = None  # the capture that is still being read
+
+    def __len__(self) -> int:
+        return len(self._sessions)
+
+    def __contains__(self, session_id: SessionId) -> bool:
+        return session_id in self._sessions
+
+    def open(self, owner: str = "", *, lru_tiebreak: bool = False) -> SessionId:
+        """Create a session, and evict the least recently used one if the table is full.
+
+        With ACLs, ownerless sessions are evicted first, because they are unusable. After that, the
+        owner with the most sessions loses one, so that one client cannot displace the others.
+
+        Args:
+            owner: The client's name, or empty without ACLs.
+            lru_tiebreak: Among owners with equally many sessions, pick the one with the least
+                recently used session. Earlier feature levels pick the greatest name, with which
+                active clients can evict each other forever while idle sessions stay.
+        """
+        if len(self._sessions) >= self._sessions_max:
+            victim = self._owner_to_evict(lru_tiebreak) if owner else None
+            sessions = self._sessions.items()
+            del self._sessions[next(i for i, s in sessions if victim is None or s.owner == victim)]
+        self._last_id += 1
+        self._sessions[self._last_id] = Session(0, owner)
+        return self._last_id
+
+    def _owner_to_evict(self, lru_tiebreak: bool) -> str:
+        counts: Counter[str] = Counter(map(_owner_of, self._sessions.values()))
+        if "" in counts:
+            return ""
+        if lru_tiebreak:  # owners are in the order of use, and ``max`` returns the first of equals
+            return max(counts, key=counts.__getitem__)
+        return max(counts, key=lambda owner: (counts[owner], owner))
+
+    def skip_id(self) -> SessionId:
+        """Consume and return an ID without creating a session."""
+        self._last_id += 1
+        return self._last_id
+
+    def owner(self, session_id: SessionId) -> str:
+        """Return a session's owner, or an empty string if it has none or does not exist."""
+        session = self._sessions.get(session_id)
+        return "" if session is None else session.owner
+
+    def owners(self) -> list[tuple[SessionId, str]]:
+        """Return the ID and owner of every session that has an owner."""
+        return [(i, session.owner) for i, session in self._sessions.items() if session.owner]
+
+    def set_owners(self, owners: Mapping[SessionId, str]) -> None:
+        """Reassign the session owners after ``restore``."""
+        for session_id, owner in owners.items():
+            self._sessions[session_id].owner = owner
+
+    def peek(self, session_id: SessionId) -> tuple[Session | None, bool]:
+        """Return a session without marking it as used, and whether its ID was ever assigned."""
+        return self._sessions.get(session_id), 0 < session_id <= self._last_id
+
+    def use(self, session_id: SessionId) -> Session | None:
+        """Return the session and mark it as most recently used, or return None if it is missing."""
+        session = self._sessions.pop(session_id, None)
+        if session is not None:
+            self._sessions[session_id] = session
+            if self._capture is not None:
+                self._capture.copy_on_write(session_id, session)
+        return session
+
+    def chunks(self, hash_: Hash | None = None) -> Iterator[bytes]:
+        """Yield the encoded table. Equal tables yield equal bytes.
+
+        The table must not change during the iteration. Use ``capture`` if it might.
+        """
+        return encode_table(self._last_id, self._sessions, {}, hash_)
+
+    def capture(self, hash_: Hash | None = None) -> Iterable[bytes]:
+        """Return a copy-on-write snapshot of the table, as chunks that can be read once.
+
+        It costs one reference per session, plus a copy of each session that is used before the
+        capture has been read. Only the latest capture may be read.
+        """
+        if self._capture is not None:
+            self._capture.is_latest = False
+        self._capture = Capture(self, self._last_id, dict(self._sessions), hash_)
+        return self._capture
+
+    def release(self, capture: Capture | None = None) -> None:
+        """Stop copying sessions for ``capture``, or for any capture if it is None."""
+        if capture is None or self._capture is capture:
+            self._capture = None
+
+    def restore(self, chunks: Iterable[bytes]) -> None:
+        """Replace the whole table with the output of ``chunks`` or ``capture``.
+
+        Raises:
+            InvariantBroken: The chunks are not a valid session table.
+        """
+        reader = _Reader(chunks)
+        self._last_id, count = _TABLE.unpack(reader.take(_TABLE.size))
+        self._sessions = {}
+        self._capture = None
+        for _ in range(count):
+            session_id, acked_through, results = _SESSION.unpack(reader.take(_SESSION.size))
+            session = self._sessions[session_id] = Session(acked_through)
+            for _ in range(results):
+                request, status, slot, length = _RESULT.unpack(reader.take(_RESULT.size))
+                session.results[request] = Result(request, status, slot, reader.take(length))
+        ensure(reader.at_end(), "the session table in the snapshot has trailing bytes")
+        ensure(len(self._sessions) == count, "the session table in the snapshot repeats a session")
+
+    def clear(self, skip: int) -> None:
+        """Drop every session, and skip the next ``skip`` IDs.
+
+        Used when a new cluster is bootstrapped from a snapshot. A client of the old cluster must
+        find its session expired, and must never reach another client's session under the same ID.
+        """
+        self._sessions = {}
+        self._last_id += skip
+
+
+class Capture:
+    """A copy-on-write snapshot of a session table. Iterate over it only once."""
+
+    def __init__(
+        self,
+        table: SessionTable,
+        last_id: SessionId,
+        sessions: dict[SessionId, Session],
+        hash_: Hash | None,
+    ) -> None:
+        self._table = table
+        self._hash = hash_
+        self._last_id = last_id
+        self._sessions = sessions
+        self._copies: dict[SessionId, Session] = {}
+        self.is_latest = True
+
+    def copy_on_write(self, session_id: SessionId, session: Session) -> None:
+        """Copy a session before it changes, unless it is already copied or not in the capture."""
+        if self._sessions.get(session_id) is session and session_id not in self._copies:
+            self._copies[session_id] = session.copy()
+
+    def __iter__(self) -> Iterator[bytes]:
+        for chunk in encode_table(self._last_id, self._sessions, self._copies, self._hash):
+            ensure(self.is_latest, "an earlier capture of the session table is still being read")
+            yield chunk
+        self._table.release(self)
+
+
+def encode_table(
+    last_id: SessionId,
+    sessions: Mapping[SessionId, Session],
+    copies: Mapping[SessionId, Session],
+    hash_: Hash | None = None,
+) -> Iterator[bytes]:
+    """Yield a table's chunks. A session in ``copies`` overrides the one in ``sessions``."""
+    chunk = bytearray(_TABLE.pack(last_id, len(sessions)))
+    if hash_ is not None:
+        hash_(bytes(chunk))
+    for session_id, current in sessions.items():
+        session = copies.get(session_id, current)
+        # Sort by request number, so that a restored session encodes to the same bytes.
+        results = sorted(session.results.values())
+        chunk += _SESSION.pack(session_id, session.acked_through, len(results))
+        if hash_ is not None:
+            hash_(_SESSION.pack(session_id, session.acked_through, len(results)))
+        for request, status, slot, data in results:
+            if hash_ is not None:
+                compared = comparable_result(status, data)
+                hash_(_RESULT.pack(request, status, slot, len(compared)) + compared)
+            chunk += _RESULT.pack(request, status, slot, len(data))
+            chunk += data
+            if len(chunk) >= CHUNK_BYTES:
+                yield bytes(chunk)
+                chunk.clear()
+    if chunk:
+        yield bytes(chunk)
+
+
+class _Reader:
+    """Reads bytes from a sequence of chunks, across chunk boundaries."""
+
+    def __init__(self, chunks: Iterable[bytes]) -> None:
+        self._chunks = iter(chunks)
+        self._buffer = b""
+        self._position = 0
+
+    def take(self, length: int) -> bytes:
+        end = self._position + length
+        if end > len(self._buffer):
+            pieces, missing = [self._buffer[self._position :]], end - len(self._buffer)
+            while missing > 0:
+                piece = next(self._chunks, None)
+                ensure(piece is not None, "the session table in the snapshot is truncated")
+                assert piece is not None
+                pieces.append(piece)
+                missing -= len(piece)
+            self._buffer, self._position, end = b"".join(pieces), 0, length
+        data = self._buffer[self._position : end]
+        self._position = end
+        return data
+
+    def at_end(self) -> bool:
+        return self._position == len(self._buffer) and next(self._chunks, None) is None

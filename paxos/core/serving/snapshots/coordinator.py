@@ -1,0 +1,463 @@
+"""Coordination of saving, serving, fetching and installing snapshots.
+
+``Snapshots`` connects ``agreement`` and the executor to ``compaction``, ``fetcher`` and divergence
+detection. It compacts only slots that a durable snapshot covers, and never installs a snapshot at
+or below this node's decided prefix.
+
+A witness runs no state machine, so its snapshots consist only of a header (the *head*) with the
+configurations. Even after fetching a later snapshot, a witness compacts only slots that full voters
+have in their own snapshots. A witness never serves snapshots.
+"""
+
+from __future__ import annotations
+
+from paxos.core.config import FEATURE_MEMBERSHIP, FEATURE_RESULTS, FEATURE_VERSIONS
+from paxos.core.consensus.agreement import Agreement, Decisions
+from paxos.core.consensus.records import Recovered
+from paxos.core.effects import Effect, Reply, SaveSnapshot, Send, ServeSnapshot
+from paxos.core.errors import StatesDiffer, ensure
+from paxos.core.events import (
+    PeerWentBack,
+    SnapshotFetched,
+    SnapshotNotSaved,
+    SnapshotSaved,
+    SnapshotSpoilt,
+)
+from paxos.core.ids import ClientId, Instant, Slot, Voter
+from paxos.core.limits import Limits, Timing
+from paxos.core.messages import (
+    NO_DIGEST,
+    AdminAnswer,
+    GaveResults,
+    Heartbeat,
+    HeartbeatAnswer,
+    SnapshotChunk,
+    SnapshotName,
+    SnapshotOffer,
+    SnapshotRequest,
+    StateDigest,
+    Status,
+    TakeSnapshot,
+)
+from paxos.core.serving.divergence.detector import NOT_COMPUTED, Divergence
+from paxos.core.serving.divergence.result_diff import Difference, Differences
+from paxos.core.serving.executor import Executor, Submissions
+from paxos.core.serving.snapshots.compaction import Compaction, covered_by_voters
+from paxos.core.serving.snapshots.fetcher import CHUNK_RETRY_TIMEOUTS, Fetcher
+from paxos.core.snapshot import Snapshot, SnapshotHead
+
+REQUESTS_MAX = 64
+"""The maximum number of administrative requests that wait for a snapshot."""
+
+DIVERGENCE_ADVICE = (
+    "Keep the data directory: if other nodes were restored from older copies, only this node has"
+    " the data that they lost. Use `paxos member replace` to add a replacement node"
+)
+"""The advice for the operator in a divergence error."""
+
+
+class Snapshots:
+    """The snapshot handling of one node.
+
+    Args:
+        local_voter: This node, or None if it runs no state machines.
+        agreement: Advances to installed snapshots and compacts the log.
+        executor: Captures and restores the state.
+        limits: Size and count limits.
+        timing: Timeouts and intervals.
+        recovered: The state recovered from storage. The constructor installs its snapshot.
+
+    Attributes:
+        must_stop: Whether this node has diverged and is about to stop. It must not respond to
+            clients in the meantime.
+    """
+
+    def __init__(
+        self,
+        local_voter: Voter | None,
+        agreement: Agreement,
+        executor: Executor,
+        *,
+        limits: Limits,
+        timing: Timing,
+        recovered: Recovered,
+    ) -> None:
+        self._is_executor = local_voter is not None
+        self._agreement = agreement
+        self._configurations = agreement.configurations
+        self._acceptor = agreement.acceptor
+        self._learner = agreement.learner
+        self._executor = executor
+        self._limits = limits
+        self.must_stop = False
+        self._captured: Snapshot | None = None  # captured, but not yet passed to the runtime
+        # The requests for a snapshot, each with the slot that the snapshot must reach.
+        self._waiting: list[tuple[ClientId, TakeSnapshot, Slot]] = []
+        self._is_requested = False  # whether an unscheduled snapshot is needed
+        self._peer_snapshot_slots: dict[Voter, Slot] = {}  # the slot of each peer's latest snapshot
+        self._head_through: Slot = 0  # on a witness, the slot of the latest durable head
+        name, log_bytes = None, 0
+        if recovered.snapshot is not None:
+            stored_name, snapshot = recovered.snapshot
+            if not self._is_executor or executor.restore(snapshot):
+                agreement.install(stored_name.through, snapshot.head.governing)
+                self._head_through = stored_name.through
+                if self._is_executor:
+                    name, log_bytes = stored_name, snapshot.head.log_bytes
+        self._compaction = Compaction(limits, name, log_bytes)
+        if not self._is_executor:
+            self._compaction.mark_covered(recovered.compacted_through)
+        self._fetcher = Fetcher(CHUNK_RETRY_TIMEOUTS * timing.election_timeout_s)
+        self._divergence = Divergence(
+            local_voter, None if name is None else self._comparable_name(name)
+        )
+        self._differences = Differences(executor.recent_results_at, self._submissions_at)
+
+    # --- state ---
+
+    @property
+    def covers_compacted_slots(self) -> bool:
+        """Whether a durable snapshot with state covers every compacted slot."""
+        through, latest = self._acceptor.compacted_through, self._compaction.latest
+        return not through or (latest is not None and latest.through >= through)
+
+    @property
+    def latest(self) -> SnapshotName | None:
+        """This node's latest durable snapshot that holds state."""
+        return self._compaction.latest
+
+    @property
+    def fetcher(self) -> Fetcher:
+        """The snapshot download, for status and progress checks."""
+        return self._fetcher
+
+    @property
+    def differing(self) -> dict[Voter, Slot]:
+        """The peers whose results differ, each with the first slot known to differ."""
+        return self._divergence.differing
+
+    @property
+    def agreed_through(self) -> Slot:
+        """The last slot through which a connected peer is known to have this node's results."""
+        return self._divergence.agreed_through
+
+    @property
+    def differences(self) -> dict[Voter, Difference]:
+        """The first command with a different result, by peer."""
+        return self._differences.by_peer
+
+    @property
+    def digest(self) -> StateDigest:
+        """The digest of the latest durable snapshot, for heartbeats and their responses."""
+        latest = self._compaction.latest
+        if latest is None:
+            return NO_DIGEST
+        return StateDigest(latest.through, self._comparable_name(latest).digest)
+
+    def _comparable_name(self, name: SnapshotName) -> SnapshotName:
+        """Return a snapshot's name with the digest that replicas compare."""
+        digest = self._executor.snapshot_digests.get(name.through)
+        if digest is not None:
+            return name._replace(digest=digest)
+        if self._configurations.at(name.through + 1).feature >= FEATURE_VERSIONS:
+            return name._replace(digest=NOT_COMPUTED)
+        return name
+
+    def results(self, to: Voter | None) -> StateDigest:
+        """Return the results digest for a heartbeat, or for a response to ``to``."""
+        through = self._executor.applied_through
+        if not self._is_executor or not self._is_enabled(through):
+            return NO_DIGEST
+        return self._divergence.digest_to_send(to, through, self._executor.results_digest_at)
+
+    # --- saving ---
+
+    def on_applied(self, slot: Slot) -> None:
+        """Capture a snapshot if one is due. The state and configurations must include ``slot``."""
+        if not self._is_enabled(slot):
+            return
+        # After an activation, replicas compare their states at once, and peers can catch up without
+        # the code that came before it.
+        has_changed = self._executor.versions.changed_at == slot
+        if self._compaction.is_due(slot, self._executor.log_bytes, has_changed):
+            self._captured = self._executor.snapshot(self._configurations.recorded(slot))
+
+    def flush(self, out: list[Effect]) -> None:
+        """Emit ``SaveSnapshot`` for a captured or requested snapshot, if any."""
+        if self._is_requested and not self._compaction.saving and self._captured is None:
+            through = self._executor.applied_through
+            self._captured = self._executor.snapshot(self._configurations.recorded(through))
+        if self._captured is not None:
+            self._is_requested = False
+            self._compaction.on_save_started(self._captured.head.through)
+            out.append(SaveSnapshot(self._captured))
+            self._captured = None
+
+    def on_take_snapshot(self, client: ClientId, request: TakeSnapshot, out: list[Effect]) -> None:
+        """Handle an administrator's request for a snapshot."""
+        latest, through = self._compaction.latest, self._executor.applied_through
+        if not self._is_executor:
+            self._refuse(client, request, "this node runs no state machine: ask another", out)
+        elif not through:
+            self._refuse(client, request, "nothing has been decided yet", out)
+        elif not self._is_enabled(through):
+            text = (
+                "this cluster's feature version knows no snapshots: raise it with `paxos upgrade`"
+            )
+            self._refuse(client, request, text, out)
+        elif latest is not None and latest.through == through:
+            out.append(Reply(client, SnapshotOffer(latest, through)))
+        elif len(self._waiting) >= REQUESTS_MAX:
+            self._refuse(client, request, "too many wait for a snapshot: ask later", out)
+        else:
+            self._waiting.append((client, request, through))
+            self._is_requested = True
+
+    def on_client_closed(self, client: ClientId) -> None:
+        """Drop the snapshot requests of a disconnected client."""
+        self._waiting = [each for each in self._waiting if each[0] != client]
+
+    def on_saved(self, event: SnapshotSaved, now: Instant, out: list[Effect]) -> None:
+        """Respond to waiting clients and compact the log, now that the snapshot is durable."""
+        name = event.name
+        self._compaction.on_save_ended()
+        if self._is_executor:
+            self._record_saved(name)
+            served = [each for each in self._waiting if each[2] <= name.through]
+            self._waiting = [each for each in self._waiting if each[2] > name.through]
+            offered = SnapshotOffer(name, name.through)
+            out.extend(Reply(client, offered) for client, _, _ in served)
+            has_changed = self._executor.versions.changed_at > name.through
+            self._is_requested = bool(self._waiting) or has_changed or self._compaction.is_overdue
+        else:
+            self._head_through = max(self._head_through, name.through)
+            self._compaction.mark_covered(name.through)
+            self._compact_witness(now, out)
+        self._compact(now, out)
+
+    def on_not_saved(self, event: SnapshotNotSaved, now: Instant, out: list[Effect]) -> None:
+        """Refuse the waiting requests, because the disk is full or a state machine failed."""
+        self._compaction.on_save_ended()
+        self._executor.release_snapshot()
+        self._is_requested = False
+        waiting, self._waiting = self._waiting, []
+        reason = "there is no room on its disk, or snapshot() failed; `paxos status` says which"
+        for client, request, _ in waiting:
+            self._refuse(client, request, reason, out)
+
+    # --- compaction ---
+
+    def _compact(self, now: Instant, out: list[Effect]) -> None:
+        """Compact the covered slots, except those that lagging or fetching peers need."""
+        covered = self._compaction.covered
+        entries_max, bytes_max = self._limits.kept_entries, self._limits.kept_bytes
+        through = self._acceptor.kept_from(covered, entries_max, bytes_max)
+        pinned = self._compaction.pinned(now)
+        if pinned is not None:
+            through = min(through, pinned)
+        self._agreement.compact(through, out)
+
+    def _compact_witness(self, now: Instant, out: list[Effect]) -> None:
+        """On a witness, compact the slots that full voters have in durable snapshots.
+
+        The witness first saves a head with the configurations of the following slots.
+        """
+        decided_through = self._learner.decided_through
+        live = self._configurations.live(decided_through)
+        through = min(covered_by_voters(self._peer_snapshot_slots, live), decided_through)
+        if through <= self._head_through:
+            self._compaction.mark_covered(through)
+            self._compact(now, out)
+        elif not self._compaction.saving:
+            timeline = self._configurations.recorded(through)
+            self._captured = Snapshot(SnapshotHead(through, 0, 0, b"", timeline), tuple)
+
+    # --- serving ---
+
+    def should_send_snapshot(self, after: Slot, may_lack_code: bool) -> bool:
+        """Whether a peer that needs the slots above ``after`` should get a snapshot instead.
+
+        Slots that a snapshot covers may need a version or a command that the peer's code has
+        dropped. A witness cannot tell, so it leaves such a peer to the nodes that have a snapshot.
+        """
+        if not self._is_executor:
+            return may_lack_code and any(
+                slot > after for slot in self._peer_snapshot_slots.values()
+            )
+        latest, versions = self._compaction.latest, self._executor.versions
+        if latest is None or latest.through <= after:
+            return False
+        is_new = not after and bool(versions.supported)  # it may not have reported its code yet
+        return may_lack_code or is_new or versions.changed_at > after
+
+    def offer(self, peer: Voter, after: Slot, out: list[Effect]) -> None:
+        """Offer the latest snapshot to a peer that requested compacted slots."""
+        latest = self._compaction.latest
+        if latest is not None and latest.through > after:
+            offer = SnapshotOffer(latest, self._learner.decided_through)
+            out.append(Send(peer.node, offer))
+
+    def on_request(self, peer: Voter, m: SnapshotRequest, now: Instant, out: list[Effect]) -> None:
+        """Serve a chunk, and keep the log after that snapshot for the peer."""
+        if not self._compaction.has(m.name):
+            self._compaction.unpin(peer)
+            out.append(Send(peer.node, SnapshotChunk(m.name, m.offset, b"")))
+        elif m.offset < m.name.size:
+            self._compaction.pin(peer, m.name.through, now)
+            out.append(ServeSnapshot(peer.node, m.name, m.offset))
+
+    # --- fetching ---
+
+    def on_offer(self, peer: Voter, m: SnapshotOffer, now: Instant, out: list[Effect]) -> None:
+        """Handle a peer's offer of a snapshot."""
+        through = self._learner.decided_through
+        out.extend(self._fetcher.handle_offer(peer, m.name, through, now))
+
+    def on_chunk(
+        self, peer: Voter, m: SnapshotChunk, reachable: list[Voter], now: Instant, out: list[Effect]
+    ) -> bool:
+        """Handle a chunk, and return whether it advanced the download."""
+        before = self._fetcher.progress
+        out.extend(self._fetcher.handle_chunk(peer, m, reachable, now))
+        return self._fetcher.progress > before
+
+    def on_progress(self) -> None:
+        """Cancel the download if the decided prefix has reached the snapshot's slot.
+
+        If this node lost a snapshot and has now relearned the slots that it had compacted, also
+        request a new snapshot.
+        """
+        name, through = self._fetcher.name, self._learner.decided_through
+        if name is not None and name.through <= through and not self._fetcher.is_complete:
+            self._fetcher.drop()
+        if (
+            self._is_executor
+            and self._compaction.covered < self._acceptor.compacted_through <= through
+        ):
+            self._is_requested = True
+
+    def on_corrupt(self, event: SnapshotSpoilt, now: Instant, out: list[Effect]) -> None:
+        """Handle a failed download, or a durable snapshot that has become unreadable."""
+        if self._compaction.discard_corrupt(event.name):
+            self._is_requested = self._is_executor
+        self._fetcher.handle_corrupt(event.name, now)
+
+    def on_fetched(
+        self, event: SnapshotFetched, now: Instant, out: list[Effect]
+    ) -> Decisions | None:
+        """Install a fetched snapshot, which is complete and durable.
+
+        Returns:
+            The resulting decisions, or None if the snapshot is not ahead of this node.
+        """
+        name, snapshot = event.name, event.snapshot
+        through = snapshot.head.through
+        if through != name.through:
+            self._fetcher.handle_corrupt(name, now)
+            return None
+        if name == self._fetcher.name:
+            self._fetcher.drop()
+        decisions = None
+        if through > self._learner.decided_through:
+            decisions = self._agreement.install(through, snapshot.head.governing)
+        if not self._is_executor:
+            self._head_through = max(self._head_through, through)
+            return decisions
+        if decisions is not None:
+            if event.restored is not None:
+                self._executor.install(event.restored)
+            else:
+                has_state = self._executor.restore(snapshot)
+                ensure(has_state, f"the snapshot at slot {through} has no state")
+            self._agreement.compact(through, out)  # no-op if the log is compacted further
+        self._record_saved(name)
+        self._compact(now, out)
+        return decisions
+
+    def _record_saved(self, name: SnapshotName) -> None:
+        executor = self._executor
+        self._compaction.on_saved(name, executor.applied_through, executor.log_bytes)
+        self._divergence.on_saved(self._comparable_name(name))
+
+    # --- heartbeats and divergence ---
+
+    def on_heartbeat(
+        self,
+        peer: Voter,
+        m: Heartbeat | HeartbeatAnswer,
+        now: Instant,
+        out: list[Effect],
+    ) -> bool:
+        """Handle the digests in a heartbeat or heartbeat response.
+
+        Returns:
+            Whether the sender's state differs from this node's.
+
+        Raises:
+            StatesDiffer: This node has diverged and must stop.
+        """
+        if self._fetcher.name is not None:
+            out.extend(self._fetcher.handle_alive(peer, now))
+        if m.snapshot.slot != self._peer_snapshot_slots.get(peer, 0):
+            self._peer_snapshot_slots[peer] = m.snapshot.slot
+            if not self._is_executor:
+                self._compact_witness(now, out)
+        if not self._is_executor:
+            return False
+        if self._compaction.advance_pin(peer, m.decided_through, now):
+            self._compact(now, out)
+        digest_at = self._executor.results_digest_at
+        differs = self._divergence.on_digests(peer, m.snapshot, m.results, digest_at)
+        if differs:
+            if self._configurations.latest.feature >= FEATURE_RESULTS:
+                self._send_results(peer, out)
+            live = self._configurations.live(self._learner.decided_through)
+            reason = self._divergence.stop_reason(live)
+            self.must_stop = bool(reason)
+            if reason and not self._differences.wait():
+                raise StatesDiffer(f"{reason}. {DIVERGENCE_ADVICE}")
+        return differs
+
+    def _send_results(self, peer: Voter, out: list[Effect]) -> None:
+        """Exchange results to identify the differing command, once its slot is known."""
+        slot = self._divergence.first_differing_slot(peer)
+        message = self._differences.next_message(peer, slot) if slot else None
+        if message is not None:
+            out.append(Send(peer.node, message))
+
+    def on_results(self, peer: Voter, m: GaveResults, now: Instant, out: list[Effect]) -> None:
+        """Handle the results sent by a diverging peer."""
+        if self._is_executor:
+            self._differences.on_results(peer, m)
+
+    def _submissions_at(self, slot: Slot) -> Submissions:
+        entry = self._acceptor.held(slot)
+        return () if entry is None else self._executor.submissions_in(entry.value)
+
+    def on_rollback(self, event: PeerWentBack, now: Instant, out: list[Effect]) -> None:
+        """Record a peer's rollback, which may have allowed slots to be decided twice."""
+        self._divergence.on_rollback(event.peer)
+
+    def on_disconnected(
+        self, peer: Voter, reachable: list[Voter], now: Instant, out: list[Effect]
+    ) -> None:
+        """Forget a disconnected peer, and move any download from it to another peer."""
+        self._compaction.unpin(peer)
+        self._divergence.forget(peer)
+        self._differences.forget(peer)
+        self._peer_snapshot_slots.pop(peer, None)
+        out.extend(self._fetcher.handle_disconnected(peer, reachable, now))
+
+    def on_deadline(self, reachable: list[Voter], now: Instant, out: list[Effect]) -> None:
+        """Retry an overdue chunk and expire pins. Called at least once per heartbeat."""
+        out.extend(self._fetcher.retry(reachable, now))
+        self._compaction.pinned(now)
+
+    def _is_enabled(self, slot: Slot) -> bool:
+        return self._configurations.at(slot).feature >= FEATURE_MEMBERSHIP
+
+    def _refuse(
+        self, client: ClientId, request: TakeSnapshot, text: str, out: list[Effect]
+    ) -> None:
+        slot = self._executor.applied_through
+        out.append(Reply(client, AdminAnswer(request.number, Status.REFUSED, slot, text)))

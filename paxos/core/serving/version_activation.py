@@ -1,0 +1,419 @@
+"""The leader's choice of state machine versions and schemas, from what the members support.
+
+Each node reports what its code supports when it connects, and when the leader asks. A report is
+forgotten when the connection closes, because the node may return with other code. Witnesses run no
+state machines and are not asked.
+
+- The version rises to the highest that every member has reported and has rehearsed, so one member
+  that is down delays it; see ``paxos.core.serving.rehearsal``. A new cluster has no data to lose, and uses
+  the reports that it has at its first batch.
+- The schema is what the members have in common. It widens only when every member has reported. It
+  narrows when a member returns with code that lacks a command, which makes a rollback possible.
+- A state machine is added when every member has reported it; see ``paxos.core.serving.roster``.
+
+In a running cluster, the leader pauses new commands while an entry is due, and writes the entry
+once it has applied all earlier slots. No command can then overtake the entry that would reject it.
+
+Safety does not depend on this module. A node that cannot run an activation stops; see
+``paxos.core.serving.versions``.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from paxos.core.config import FEATURE_REHEARSALS, FEATURE_ROSTER, FEATURE_VERSIONS, Part
+from paxos.core.consensus.agreement import Agreement
+from paxos.core.consensus.elector import Elector
+from paxos.core.effects import Effect, Send
+from paxos.core.ids import Instant, Slot, Voter
+from paxos.core.messages import Activate, Rehearse, Support, Supports, VersionEntry
+from paxos.core.serving import roster
+from paxos.core.serving.executor import Executor
+from paxos.core.serving.rehearsal import Rehearsals
+from paxos.core.serving.roster import ROSTER
+from paxos.core.serving.versions import encode_batch_item
+
+RECHECK_S = 2.0
+"""How often the leader asks again those members whose code differs from its own."""
+
+SCHEMA_CACHE_SIZE = 16
+"""The number of schema comparisons that are cached, per state machine."""
+
+
+@dataclass(slots=True)
+class _Report:
+    machines: Mapping[str, Support]
+    names: list[str]
+    """All state machines in the peer's code. Empty if it has not listed them."""
+    slot: Slot
+    """This node's decided prefix when the report arrived."""
+    received_at: float
+    """When it arrived, in monotonic seconds."""
+    is_verified: bool = False
+    """Whether the peer has since applied that prefix.
+
+    A node whose code stops during catch-up must not disable commands for the whole cluster.
+    """
+
+
+class MachineStatus(NamedTuple):
+    """The versions of one state machine on one node.
+
+    Attributes:
+        version: The version in force, 0 if the machine is pending, or None if nothing was applied.
+        oldest: The oldest version that this node's code supports.
+        newest: The newest version that this node's code supports.
+        activated_at: The slot of the last activation, or 0 if there was none.
+        disabled: The commands and fields that this node's code knows, but some member's does not.
+        migration_error: Why the migration failed on a copy of the state, or empty.
+        rehearsed: The waiting version whose migration has succeeded on a copy here, or 0.
+    """
+
+    version: int | None
+    oldest: int
+    newest: int
+    activated_at: Slot
+    disabled: Sequence[str]
+    migration_error: str
+    rehearsed: int = 0
+
+
+class Activation:
+    """Exchanges reports with the peers, and writes activation entries while this node leads.
+
+    Args:
+        me: This node.
+        agreement: Provides the members, and proposes the entries.
+        elector: Tracks which peers are reachable.
+        executor: Holds the versions in force.
+        timeout_s: The election timeout.
+
+    Attributes:
+        is_needed: Whether this node runs a typed or versioned state machine, or would change the
+            roster. If not, it only answers the leader's requests.
+        rehearsals: The trial runs of migrations.
+    """
+
+    def __init__(
+        self,
+        me: Voter,
+        agreement: Agreement,
+        elector: Elector,
+        executor: Executor,
+        timeout_s: float,
+    ) -> None:
+        self._me = me
+        self._agreement = agreement
+        self._elector = elector
+        self._executor = executor
+        self._versions = executor.versions
+        self._local_supports = tuple(self._versions.supported.values())
+        self.is_needed = bool(self._local_supports)
+        self._names: list[str] = []  # see ``maintain_roster``
+        self._reports: dict[Voter, _Report] = {}
+        self._recheck_at = -math.inf
+        self._timeout_s = timeout_s
+        self._schema_cache: dict[object, bytes | None] = {}  # common schemas, by their inputs
+        self._propose_at = math.inf
+        self.rehearsals = Rehearsals(me, executor, timeout_s)
+
+    @property
+    def _feature(self) -> int:
+        next_slot = self._agreement.learner.decided_through + 1
+        return self._agreement.configurations.at(next_slot).feature
+
+    @property
+    def _is_enabled(self) -> bool:
+        return self._feature >= FEATURE_VERSIONS
+
+    def maintain_roster(self) -> None:
+        """Report this node's state machines, and write the roster while it leads.
+
+        A host that does not call this on every node must give all nodes the same state machines.
+        """
+        self._names = list(self._versions.machines)
+        self.refresh()
+
+    def refresh(self) -> None:
+        """Update ``is_needed``, which spares a cluster of plain state machines all other calls."""
+        has_work = self._needs_roster or self._pending() or self._agreement.proposer.is_activating
+        self.is_needed = bool(self._local_supports or has_work)
+
+    @property
+    def _needs_roster(self) -> bool:
+        return ROSTER not in self._versions.active and bool(self._roster_names())
+
+    def _roster_names(self) -> list[str]:
+        return self._names if self._feature >= FEATURE_ROSTER else []
+
+    def _pending(self) -> list[str]:
+        return [name for name in self._names if name not in self._versions.running]
+
+    def _running(self) -> list[Support]:
+        return [own for own in self._local_supports if own.machine in self._versions.running]
+
+    def _report(self, wants_answer: bool) -> Supports:
+        roster_report = (roster.report(self._names),) if self._roster_names() else ()
+        return Supports(wants_answer, self._local_supports + roster_report)
+
+    def next_deadline(self) -> float:
+        """Return when a rehearsal continues or the proposer has new work, in monotonic seconds."""
+        return min(self._propose_at, self.rehearsals.deadline)
+
+    def on_deadline(self, is_heartbeat: bool, now: Instant, out: list[Effect]) -> bool:
+        """Continue the rehearsals, and report them to the leader. Return whether to plan again."""
+        self._propose_at = math.inf
+        if not (self.rehearsals.advance(now) or is_heartbeat):
+            return False
+        leader = self._elector.leader(now).node
+        if leader not in (0, self._me.node) and self._feature >= FEATURE_REHEARSALS:
+            out.extend(Send(leader, report) for report in self.rehearsals.reports())
+        return True
+
+    def status(self) -> dict[str, MachineStatus]:
+        """Return the versions of each typed, versioned or pending state machine."""
+        statuses = {}
+        for name in self._pending():
+            _, oldest, newest, _ = self._versions.supported.get(name, _default_support(name))
+            statuses[name] = MachineStatus(0, oldest, newest, 0, (), "")
+        for name, oldest, newest, _ in self._running():
+            active, typed_machine = (
+                self._versions.active.get(name),
+                self._versions.typed_machine(name),
+            )
+            statuses[name] = MachineStatus(
+                self._versions.version_of(name) if self._executor.has_started else None,
+                oldest,
+                newest,
+                0 if active is None else active.slot,
+                () if typed_machine is None else typed_machine.disabled(),
+                self.rehearsals.error(name, self._peers()),
+                self.rehearsals.passed_version(name),
+            )
+        return statuses
+
+    # --- reports ---
+
+    def on_connected(self, peer: Voter, feature: int, out: list[Effect]) -> None:
+        """Report to a new peer, so that it knows this node's code before it can lead."""
+        self.on_disconnected(peer)
+        if self.is_needed and self._is_enabled and feature >= FEATURE_VERSIONS:
+            out.append(Send(peer.node, self._report(wants_answer=False)))
+
+    def on_disconnected(self, peer: Voter) -> None:
+        """Forget a peer's reports."""
+        self._reports.pop(peer, None)
+        self.rehearsals.forget(peer)
+
+    def may_lack_code(self, peer: Voter) -> bool:
+        """Whether a peer may lack a command or version that the schemas in force still allow.
+
+        A witness has no code to compare, so it answers whether the cluster has such a machine.
+        """
+        if not self._local_supports:
+            return any(report.machines for report in self._reports.values())
+        is_missing_locally = any(
+            self._schema_change(own, [], is_complete=False) for own in self._running()
+        )
+        return is_missing_locally or self._differs(peer)
+
+    def _differs(self, peer: Voter) -> bool:
+        report, own = self._reports.get(peer), (self._versions.supported, self._roster_names())
+        return report is not None and (report.machines, report.names) != own
+
+    def on_supports(self, peer: Voter, m: Supports, now: Instant, out: list[Effect]) -> None:
+        """Record a peer's report, and answer if it asks for this node's."""
+        machines = {support.machine: support for support in m.machines}
+        names = roster.names_in(machines.pop(ROSTER)) if ROSTER in machines else []
+        previous = self._reports.get(peer)
+        if previous is None or (previous.machines, previous.names) != (machines, names):
+            through = self._agreement.learner.decided_through
+            self._reports[peer] = _Report(machines, names, through, now.monotonic)
+        if m.wants_answer:
+            out.append(Send(peer.node, self._report(wants_answer=False)))
+
+    def on_progress(self, peer: Voter, decided_through: Slot) -> bool:
+        """Record how far a peer has applied the log. Return whether that proves its report."""
+        report = self._reports.get(peer)
+        if report is None or report.is_verified or decided_through < report.slot:
+            return False
+        report.is_verified = True
+        return True
+
+    def enqueue(self, now: Instant, out: list[Effect]) -> None:
+        """Request the missing reports of reachable members, and recheck those that differ.
+
+        A delayed report of a member's previous process would otherwise block a version forever.
+        """
+        if not self._is_enabled:
+            return
+        is_recheck_due = now.monotonic >= self._recheck_at
+        if is_recheck_due:
+            self._recheck_at = now.monotonic + RECHECK_S
+        reachable = self._elector.reachable(now)
+        for voter in self._peers():
+            is_due = voter not in self._reports or (is_recheck_due and self._differs(voter))
+            if voter in reachable and is_due:
+                out.append(Send(voter.node, self._report(wants_answer=True)))
+
+    def _peers(self) -> list[Voter]:
+        members = self._agreement.configurations.latest.members
+        return [m.voter for m in members if m.part is not Part.WITNESS and m.voter != self._me]
+
+    # --- activation entries ---
+
+    def plan(self, is_settled: bool, now: Instant) -> None:
+        """Tell the leader's proposer which entries to write, and whether commands must wait.
+
+        Args:
+            is_settled: Whether no membership change is in progress.
+            now: The node's clocks.
+        """
+        if not self._is_enabled:
+            return
+        proposer, applied = self._agreement.proposer, self._executor.applied_through
+        peers = self._peers()
+        reports = [self._reports[voter] for voter in peers if voter in self._reports]
+        first: list[Activate] = []
+        entries = None
+        if applied < proposer.highest_reported:
+            entries = b""  # the slots of an earlier leader may change what is in force
+        elif self._executor.has_started:
+            entries = self._entries(peers, reports, is_settled, now)
+        else:
+            first = self._first_entries(reports)
+        # A new cluster waits for its first request, because more members may report until then.
+        is_urgent = len(reports) == len(peers) and any(each.machine != ROSTER for each in first)
+        proposer.set_preamble(b"".join(map(encode_batch_item, first)), is_urgent)
+        if proposer.set_pause(None if entries is None else (applied + 1, entries)):
+            self._propose_at = now.monotonic
+
+    def _first_entries(self, reports: list[_Report]) -> list[Activate]:
+        """Return the entries of a new cluster's first batch."""
+        names, entries = list(self._versions.running), []
+        if self._needs_roster:
+            names = [name for name in names if all(name in r.names for r in reports if r.names)]
+            entries.append(roster.entry(0, names))
+        initial = (self._initial_entry(name, reports) for name in names)
+        return entries + [each for each in initial if each and (each.version > 1 or each.schema)]
+
+    def _initial_entry(self, name: str, reports: list[_Report]) -> Activate | None:
+        """Return the entry that starts a state machine, or None if a member could not run it."""
+        supports = _supports(self._versions.supported.get(name, _default_support(name)), reports)
+        oldest, version = max(s.oldest for s in supports), min(s.newest for s in supports)
+        if version < oldest:
+            return None
+        if self._executor.has_started and not supports[0].schema:
+            # A hand-written machine reaches later versions by migrations, which must be rehearsed.
+            if any(each.schema or each.oldest != oldest for each in supports):
+                return None
+            version = oldest
+        schema = self._common_schema(version, supports, b"", may_widen=True)
+        return None if schema is None else Activate(name, 0, version, schema)
+
+    def _roster_change(self, reports: list[_Report], is_complete: bool) -> list[Activate]:
+        """Return the entries that record the roster of an upgraded cluster, or add to it."""
+        added = []
+        if is_complete and not self._agreement.configurations.latest.holds_versions:
+            common = (n for n in self._pending() if all(n in report.names for report in reports))
+            added = [entry for name in common if (entry := self._initial_entry(name, reports))]
+        if not added and not self._needs_roster:
+            return []
+        names = [*self._versions.running, *(entry.machine for entry in added)]
+        return [roster.entry(self._versions.next_epoch(ROSTER), names), *added]
+
+    def _entries(
+        self, peers: list[Voter], reports: list[_Report], is_settled: bool, now: Instant
+    ) -> bytes | None:
+        """Return the entries for the next slot. Empty pauses the commands, and None does not."""
+        verified = [report for report in reports if report.is_verified]
+        is_complete = is_settled and len(verified) == len(peers)
+        running = self._running()
+        changes = [self._schema_change(own, verified, is_complete) for own in running]
+        changes += self._roster_change(verified, is_complete)
+        if any(changes):
+            return b"".join(encode_batch_item(entry) for entry in changes if entry)
+        pausing = [own for own in running if self.rehearsals.is_pausing(own.machine, peers, now)]
+        for own in (pausing or running) if is_complete else ():
+            if entry := self._version_step(_supports(own, verified), peers):
+                return encode_batch_item(entry)
+        # A member that has just returned without a command would stop at its next use, so it gets
+        # a moment to prove that it can run the log so far.
+        recent = [
+            r for r in reports if r.is_verified or now.monotonic < r.received_at + self._timeout_s
+        ]
+        may_narrow = len(recent) > len(verified) and any(
+            self._schema_change(own, recent, is_complete=False) for own in running
+        )
+        return b"" if pausing or may_narrow else None
+
+    def _schema_change(
+        self, own: Support, reports: list[_Report], is_complete: bool
+    ) -> Activate | None:
+        """Return the entry that adapts the schema of the version in force, if one is needed."""
+        name, version = own.machine, self._versions.version_of(own.machine)
+        active = self._versions.active.get(name)
+        if active is None and not is_complete:
+            return None  # the missing members may know fewer commands
+        before = b"" if active is None else active.entry.schema
+        schema = self._common_schema(
+            version, _supports(own, reports), before, may_widen=is_complete
+        )
+        if schema is None and before:  # a member is about to stop, but this node must not
+            schema = self._common_schema(version, (own,), before, may_widen=False)
+        if schema is None or schema == before:
+            return None
+        return Activate(name, self._versions.next_epoch(name), version, schema)
+
+    def _version_step(
+        self, supports: tuple[Support, ...], peers: list[Voter]
+    ) -> VersionEntry | None:
+        """Return the next entry on the way to a version that every member supports, if any."""
+        name, version = supports[0].machine, min(each.newest for each in supports)
+        if version <= self._versions.version_of(name):
+            return None
+        schema = self._common_schema(version, supports, b"", may_widen=True)
+        if schema is None:
+            return None
+        entry = Activate(name, self._versions.next_epoch(name), version, schema)
+        configurations = self._agreement.configurations
+        is_held = configurations.latest.holds_versions
+        # A release repeats the rehearsal, because the data may have been corrected, or be days old.
+        since = 0 if is_held else configurations.latest_first - configurations.alpha
+        if self._feature < FEATURE_REHEARSALS:
+            return entry if self.rehearsals.passes_locally(name, version, since) else None
+        step = self.rehearsals.next_step(name, version, peers, since, is_held)
+        return step if step is None or isinstance(step, Rehearse) else entry._replace(digest=step)
+
+    def _common_schema(
+        self, version: int, supports: tuple[Support, ...], active: bytes, may_widen: bool
+    ) -> bytes | None:
+        """Return the common schema. It is cached, because this runs with every heartbeat."""
+        typed_machine = self._versions.typed_machine(supports[0].machine)
+        if typed_machine is None:
+            return b""
+        inputs = (version, supports, active, may_widen)
+        if inputs not in self._schema_cache:
+            if len(self._schema_cache) >= SCHEMA_CACHE_SIZE * len(self._local_supports):
+                self._schema_cache.clear()
+            schemas = [each.schema for each in supports]
+            self._schema_cache[inputs] = typed_machine.common_schema(
+                version, schemas, active, may_widen
+            )
+        return self._schema_cache[inputs]
+
+
+def _supports(own: Support, reports: list[_Report]) -> tuple[Support, ...]:
+    """Return what this node and the reporting members support of one state machine."""
+    return (
+        own,
+        *(report.machines.get(own.machine, _default_support(own.machine)) for report in reports),
+    )
+
+
+def _default_support(name: str) -> Support:
+    return Support(name, 1, 1, b"")
