@@ -27,11 +27,11 @@ SECONDS ?= 60
 # A second environment, with the oldest releases that pyproject.toml allows, and the smallest set
 # of tests that exercises each dependency.
 OLDEST := $(VENV)/oldest
-OLDEST_TESTS := tests/cli/test_cli_help.py tests/cli/test_cli_import_formats.py \
-	$(wildcard tests/codec/test_codec_golden*.py) tests/codec/test_codec_nonsense.py \
-	tests/codec/test_codec_round_trip.py tests/transports/test_conformance.py \
-	tests/report/test_report_command.py tests/report/test_report_page.py \
-	tests/harness/test_harness_plugin.py tests/gateway/wire
+OLDEST_TESTS := tests/cli/test_help.py tests/cli/config/test_import_formats.py \
+	$(wildcard tests/codec/test_golden*.py) tests/codec/test_malformed_input.py \
+	tests/codec/test_round_trip.py tests/transports/test_conformance.py \
+	tests/jepsen_like/cli/test_report.py tests/jepsen_like/report/test_page.py \
+	tests/jepsen_like/harness/test_plugin.py tests/gateway/wire
 # A third one for `make bench`, with the distribution's interpreter if it is new enough. Most users
 # have that one, and an interpreter built without optimization is slower.
 BENCHED := $(VENV)/bench

@@ -10,7 +10,7 @@ from typing import Any
 
 import paxos
 import paxos.blocking
-from tests.client.ways import MACHINES
+from tests.client.flavors import MACHINES
 
 
 def in_child(act: Callable[[], object], *, in_loop: bool = False) -> None:

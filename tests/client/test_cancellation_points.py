@@ -14,7 +14,7 @@ import trio
 
 import paxos
 from statemachines.edge_config.machine import EdgeConfig
-from tests.client.ways import Counter
+from tests.client.flavors import Counter
 
 
 class CancelAtStep(trio.abc.Instrument):

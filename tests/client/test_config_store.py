@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from statemachines.edge_config.client import EdgeConfigClient, RequestInvalid
-from tests.client.ways import FLAVORS
+from tests.client.flavors import FLAVORS
 
 pytestmark = pytest.mark.parametrize("run", FLAVORS.values(), ids=FLAVORS)
 

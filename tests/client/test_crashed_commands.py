@@ -12,7 +12,7 @@ import pytest
 import paxos
 from paxos.cli.connect import exit_statuses
 from paxos.cli.exits import CommandError, Exit
-from tests.client.ways import FLAVORS, Counter
+from tests.client.flavors import FLAVORS, Counter
 
 
 class Buggy(Counter):

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 import paxos
-from tests.client.ways import FLAVORS
+from tests.client.flavors import FLAVORS
 
 PATCHERS = {
     "gevent": ("gevent.monkey", "is_module_patched"),

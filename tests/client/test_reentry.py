@@ -14,7 +14,7 @@ import paxos
 from paxos import cluster
 from paxos.client import leases
 from paxos.testing.processes import free_base_port
-from tests.client.ways import MACHINES, Counter
+from tests.client.flavors import MACHINES, Counter
 
 
 @contextmanager
@@ -57,7 +57,7 @@ def test_close_in_a_callback_closes_the_client() -> None:
 
 @pytest.fixture
 def file(tmp_path: Path) -> cluster.ClusterFile:
-    machines = {"counter": "tests.client.ways:Counter"}
+    machines = {"counter": "tests.client.flavors:Counter"}
     return cluster.bootstrap_cluster(
         tmp_path / "c", replicas=1, machines=machines, base_port=free_base_port(1)
     )

@@ -11,7 +11,7 @@ import trio
 
 import paxos
 from paxos.client.event_loops import in_trio
-from tests.client.ways import FLAVORS, Counter
+from tests.client.flavors import FLAVORS, Counter
 
 
 class Echo(Counter):

@@ -12,7 +12,7 @@ import paxos
 from statemachines.task_log import TaskLog
 from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.requests import task_spec
-from tests.client.ways import FLAVORS, MACHINES
+from tests.client.flavors import FLAVORS, MACHINES
 
 
 @pytest.mark.parametrize("run", FLAVORS.values(), ids=FLAVORS)

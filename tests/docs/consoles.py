@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import IO
 
 from paxos.testing.processes import free_base_port
-from tests.docs import newcomers
+from tests.docs import clean_install
 from tests.docs.pages import ROOT, Command, output_matches
 
 COMMAND_TIMEOUT_S = 300.0
@@ -225,8 +225,8 @@ def console(directory: Path, *, from_nothing: bool = False) -> Iterator[Console]
     if from_nothing:
         programs = directory / "programs"
         programs.mkdir()
-        variables = newcomers.environment(programs)
-        session = Console(home, state, newcomers.clone_into(home), variables)
+        variables = clean_install.environment(programs)
+        session = Console(home, state, clean_install.clone_into(home), variables)
     else:
         (home / "examples").symlink_to(ROOT / "examples")
         session = Console(home, state, home, {})

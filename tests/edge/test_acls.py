@@ -15,8 +15,8 @@ from statemachines.config_copy.requests import digest_query, names_query, since_
 from statemachines.edge_config import permissions
 from statemachines.edge_config.client import put_command, range_query
 from statemachines.edge_config.machine import EdgeConfig
-from tests.edge.sites import ANY_PORT, until, wait_for_value
-from tests.runtime.test_secure_programs import Access, Grant, found, node_of
+from tests.edge.loopback import ANY_PORT, until, wait_for_value
+from tests.security.test_secure_clusters import Access, Grant, found, node_of
 
 
 def grants(*paths):

@@ -32,7 +32,7 @@ from statemachines.edge_config.kv.types import (
     Txn,
 )
 from statemachines.edge_config.machine import EdgeConfig
-from tests.edge import world
+from tests.edge import virtual_network
 
 ALL = Range(b"a/", b"a0")
 ODD_KEYS = (b"a/", b"a//b", b"a/\xff\xfe", b"a/\0", b"a/" + b"k" * 60_000)
@@ -77,7 +77,7 @@ class RelayedCopy(Downgradable, Proxy):
     pass
 
 
-class Cluster(world.Cluster):
+class Cluster(virtual_network.Cluster):
     def __init__(self):
         super().__init__(keep=1)
         self.machine = Store()
@@ -94,7 +94,7 @@ class Cluster(world.Cluster):
 
 
 def client_of(place):
-    return world.FakeClient(place, None, random.Random(0))
+    return virtual_network.FakeClient(place, None, random.Random(0))
 
 
 def kv_of(place):
@@ -140,8 +140,8 @@ async def same_keys(edge, cluster):
 @with_virtual_time
 async def test_keys_leases_and_large_values_arrive_by_download_and_by_update(is_relayed):
     cluster, rng = Cluster(), random.Random(1)
-    relay = world.Edge(cluster, rng)
-    edge = world.Edge(cluster, rng, relay) if is_relayed else relay
+    relay = virtual_network.Edge(cluster, rng)
+    edge = virtual_network.Edge(cluster, rng, relay) if is_relayed else relay
     kv = kv_of(cluster)
     _, lease, _ = await kv.grant(600, -7)
 
@@ -167,15 +167,15 @@ async def test_keys_leases_and_large_values_arrive_by_download_and_by_update(is_
 @with_virtual_time
 async def test_large_revision_is_applied_atomically_and_keeps_its_events():
     cluster, rng = Cluster(), random.Random(2)
-    relay = world.Edge(cluster, rng)
-    edge = world.Edge(cluster, rng, relay)
+    relay = virtual_network.Edge(cluster, rng)
+    edge = virtual_network.Edge(cluster, rng, relay)
     kv = kv_of(cluster)
     async with following(relay, edge):
         for first in range(0, 1200, 100):
             await kv.txn(Txn(success=[Put(b"a/k/%d" % n) for n in range(first, first + 100)]))
         await settle()
         start, counts = (await kv_of(edge).status()).revision, set()
-        edge.look = lambda edge: counts.add(sum("/k/" in k for k in world.state_of(edge.machine)))
+        edge.look = lambda edge: counts.add(sum("/k/" in k for k in virtual_network.state_of(edge.machine)))
         await kv.delete(DeleteRange(b"a/k/", b"a/k0"))
         await settle()
         assert counts == {1200, 0}
@@ -193,17 +193,17 @@ def test_commands_for_long_keys_fit_the_command_limit():
 @with_virtual_time
 async def test_edge_behind_old_relay_gets_non_path_keys_only_after_relay_upgrade():
     cluster, rng = Cluster(), random.Random(3)
-    relay = world.Edge(cluster, rng)
+    relay = virtual_network.Edge(cluster, rng)
     seen = Proxy(relay)
     seen.machine = RelayedCopy(relay.machine)
     seen.machine.is_old = True
-    edge = world.Edge(cluster, rng, seen)
+    edge = virtual_network.Edge(cluster, rng, seen)
     kv = kv_of(cluster)
     _, lease, _ = await kv.grant(600)
     await kv.put(Put(b"a/path", b"1", lease))
     await kv.put(Put(b"a//hidden"))
     async with following(relay, edge):
-        assert set(world.state_of(edge.machine)) >= {"a/path"}
+        assert set(virtual_network.state_of(edge.machine)) >= {"a/path"}
         listing = client.range_query("a/p", any_key=True)
         assert client.decode_page(edge.machine.query(listing)).items
         with pytest.raises(CommandFailed, match=PATHS_ONLY):
@@ -220,7 +220,7 @@ async def test_edge_behind_old_relay_gets_non_path_keys_only_after_relay_upgrade
 async def test_cluster_upgrade_keeps_the_history_of_a_complete_copy():
     cluster = Cluster()
     cluster.machine.is_old = True
-    edge = world.Edge(cluster, random.Random(4))
+    edge = virtual_network.Edge(cluster, random.Random(4))
     async with following(edge):
         cluster.apply(client.put_command("a/1", b"1"))
         await settle()
@@ -233,11 +233,11 @@ async def test_cluster_upgrade_keeps_the_history_of_a_complete_copy():
             await events_after(edge, 0)
         cluster.machine.is_old = True
         await settle()
-        assert await format_of(client_of(edge), "config", world.SCOPE) == form.FORMAT
+        assert await format_of(client_of(edge), "config", virtual_network.SCOPE) == form.FORMAT
 
 
 def copy_of(scope, number=form.FORMAT_WITH_LEASES):
-    place = world.MachineHost(ConfigCopy())
+    place = virtual_network.MachineHost(ConfigCopy())
     for command in switch_commands(CopyPosition("id", scope, 5), [], REPLACE, number):
         place.apply(command)
     return place

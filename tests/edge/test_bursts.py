@@ -7,7 +7,7 @@ import trio
 from trio.testing import trio_test
 
 from statemachines.edge_config.client import EdgeConfigClient, RevisionCompacted
-from tests.edge.sites import Cluster, edge_client, wait_for_value
+from tests.edge.loopback import Cluster, edge_client, wait_for_value
 
 
 @trio_test

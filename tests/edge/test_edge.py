@@ -20,7 +20,7 @@ from paxos.edge.conflicts import UploadResult
 from paxos.edge.site import open_edge
 from paxos.testing.processes import free_base_port
 from statemachines.edge_config.client import EdgeConfigClient, put_command
-from tests.edge.sites import ANY_PORT, SCOPE, Cluster, edge_client, has_value, wait_for_value
+from tests.edge.loopback import ANY_PORT, SCOPE, Cluster, edge_client, has_value, wait_for_value
 from transports.tcp import TcpTransport
 
 RELAY = f"tcp://127.0.0.1:{free_base_port(1)}"

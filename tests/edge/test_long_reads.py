@@ -18,8 +18,9 @@ from statemachines.edge_config.format import EdgeConfigLimits
 from statemachines.edge_config.json_client import ConfigStore
 from statemachines.edge_config.listing import read_listing
 from statemachines.edge_config.machine import EdgeConfig
-from tests.edge import test_sender, world
-from tests.statemachines.test_config_copy import follow
+from tests.edge import test_uploader
+from tests.edge import virtual_network
+from tests.statemachines.config_copy.test_machine import follow
 
 
 class InterleavingClient:
@@ -58,8 +59,8 @@ async def by_pages(edge):
 
 
 def paged_edge(rng, keep=10_000):
-    cluster = test_sender.Cluster(rng)
-    edge = test_sender.Edge(cluster)
+    cluster = test_uploader.Cluster(rng)
+    edge = test_uploader.Edge(cluster)
     edge.machine = ConfigCopy(EdgeConfigLimits(answer_items_max=3, keep_revisions=keep))
     edge.follow()
     edge.machine._scope += ("defaults/",)
@@ -124,7 +125,7 @@ def test_listing_at_a_past_revision_of_an_edge_shows_only_what_the_cluster_had()
 def test_listing_that_outlasts_the_history_is_the_state_at_its_revision(asked, keys_only):
     for seed in range(10):
         rng = random.Random(seed)
-        cluster, whole = test_sender.Cluster(rng), test_sender.Cluster(rng)
+        cluster, whole = test_uploader.Cluster(rng), test_uploader.Cluster(rng)
         cluster.machine = EdgeConfig(EdgeConfigLimits(keep_revisions=8, answer_items_max=3))
 
         def write(times=3, rng=rng, places=(cluster, whole)):
@@ -149,7 +150,7 @@ def test_listing_that_outlasts_the_history_is_the_state_at_its_revision(asked, k
 
 
 def test_listing_at_a_given_revision_fails_once_that_revision_is_compacted():
-    cluster = test_sender.Cluster(random.Random(0))
+    cluster = test_uploader.Cluster(random.Random(0))
     cluster.machine = EdgeConfig(EdgeConfigLimits(keep_revisions=1))
     for _ in range(3):
         cluster.apply(client.put_command("a/1", b""))
@@ -166,16 +167,16 @@ def test_new_edge_gets_its_copy_although_the_download_outlasts_the_history(
 
     async def main():
         rng = random.Random(1)
-        cluster = world.Cluster(keep=40)
+        cluster = virtual_network.Cluster(keep=40)
         for number in range(20):
             cluster.apply(client.put_command(f"a/{number}", b"x" * 50_000))
-        edges = [world.Edge(cluster, rng)]
+        edges = [virtual_network.Edge(cluster, rng)]
         if is_relayed:
-            edges.append(world.Edge(cluster, rng, relay=edges[0]))
+            edges.append(virtual_network.Edge(cluster, rng, relay=edges[0]))
 
         def check(edge):
             revision = edge.machine._store.revision
-            assert world.state_of(edge.machine) == cluster.states[revision]
+            assert virtual_network.state_of(edge.machine) == cluster.states[revision]
 
         async with trio.open_nursery() as nursery:
             for edge in edges:

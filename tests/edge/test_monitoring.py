@@ -17,7 +17,7 @@ from paxos.cli.member.listing import list_
 from paxos.edge import follower, reporting
 from paxos.edge.site import open_edge
 from paxos.testing.processes import free_base_port
-from tests.edge.sites import ANY_PORT, SCOPE, Cluster, until, wait_for_value
+from tests.edge.loopback import ANY_PORT, SCOPE, Cluster, until, wait_for_value
 
 
 @pytest.fixture(autouse=True)

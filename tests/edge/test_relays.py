@@ -15,7 +15,7 @@ from paxos.core.errors import ConfigurationInvalid
 from paxos.edge import data_directory, digest_check, follower
 from paxos.edge.site import open_edge
 from paxos.testing.processes import free_base_port
-from tests.edge.sites import ANY_PORT, SCOPE, Cluster, edge_client, has_value, wait_for_value
+from tests.edge.loopback import ANY_PORT, SCOPE, Cluster, edge_client, has_value, wait_for_value
 
 
 @pytest.fixture
@@ -40,7 +40,7 @@ async def test_faulty_relay_is_detected_and_bypassed(
     main = Cluster(tmp_path / "cluster")
     async with main.up() as client:
         await client.config.put("site-7/fps", 25)
-        monkeypatch.setattr(data_directory, "COPY_MACHINE", f"tests.edge.liars:{liar}")
+        monkeypatch.setattr(data_directory, "COPY_MACHINE", f"tests.edge.faulty_relays:{liar}")
         opening = open_edge(
             [main.url], tmp_path / "relay", scope=SCOPE, listen=ANY_PORT, pass_on=passage
         )
@@ -67,7 +67,7 @@ async def test_restarted_edge_with_a_fabricated_revision_resynchronizes_once(
     main = Cluster(tmp_path / "cluster")
     async with main.up() as client:
         await client.config.put("site-7/fps", 25)
-        monkeypatch.setattr(data_directory, "COPY_MACHINE", "tests.edge.liars:InventsWithNews")
+        monkeypatch.setattr(data_directory, "COPY_MACHINE", "tests.edge.faulty_relays:InventsWithNews")
         opening = open_edge(
             [main.url], tmp_path / "relay", scope=SCOPE, listen=ANY_PORT, pass_on=passage
         )

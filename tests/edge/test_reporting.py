@@ -17,7 +17,7 @@ from paxos.fleet.reports import EdgeReport
 from paxos.fleet.sync_status import SyncStatus, sync_status_of
 from statemachines.edge_config import client
 from statemachines.edge_config.mvcc import VALUE
-from tests.edge.world import SCOPE, Cluster, Edge, FakeClient, Route, state_of
+from tests.edge.virtual_network import SCOPE, Cluster, Edge, FakeClient, Route, state_of
 
 KEY = "a/.edge/reports/edges/x"
 

@@ -11,7 +11,7 @@ from trio.testing import trio_test
 from paxos.core.errors import ConfigurationInvalid
 from paxos.edge.scope import choose_site
 from paxos.edge.site import open_edge
-from tests.edge.sites import ANY_PORT, Cluster, edge_client, wait_for_value
+from tests.edge.loopback import ANY_PORT, Cluster, edge_client, wait_for_value
 
 SHARED = ("defaults/", "eu/defaults/", ".schemas")
 

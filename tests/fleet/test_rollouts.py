@@ -31,8 +31,8 @@ from statemachines.edge_config.client import (
     put_command,
 )
 from statemachines.edge_config.format import JSON, TEXT
-from tests.client.ways import FLAVORS
-from tests.fleet.one_store import FakeConnection, FakeStore, lose_connection
+from tests.client.flavors import FLAVORS
+from tests.fleet.fake_store import FakeConnection, FakeStore, lose_connection
 
 SITES = [f"site-{number:03}" for number in range(100)]
 CANARY = ["site-042", "site-007"]

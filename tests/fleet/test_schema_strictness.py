@@ -11,7 +11,7 @@ from trio.testing import trio_test
 from paxos.fleet.json_schema import SchemaInvalid, Validator
 from paxos.fleet.schemas import Schemas
 from statemachines.edge_config.format import JSON, TEXT
-from tests.fleet.one_store import FakeConnection, FakeStore
+from tests.fleet.fake_store import FakeConnection, FakeStore
 
 DRAFT_4, DRAFT_7 = (f"http://json-schema.org/draft-0{n}/schema#" for n in (4, 7))
 SLOW, TYPO = "^(a|aa|a)+$", "a" * 60 + "_"

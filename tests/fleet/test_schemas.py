@@ -26,8 +26,8 @@ from statemachines.edge_config.client import (
     RequestInvalid,
 )
 from statemachines.edge_config.format import BYTES, JSON, TEXT
-from tests.client.ways import FLAVORS
-from tests.fleet.one_store import FakeConnection, FakeStore
+from tests.client.flavors import FLAVORS
+from tests.fleet.fake_store import FakeConnection, FakeStore
 
 FPS = {"type": "integer", "minimum": 1, "maximum": 60}
 

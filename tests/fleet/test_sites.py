@@ -20,8 +20,8 @@ from paxos.fleet.reports import EdgeReport, ProgramReport, values_match
 from paxos.fleet.sync_status import SyncStatus, SyncStatuses, sync_status_of
 from statemachines.edge_config.client import EdgeConfigClient, Put, RequestInvalid
 from statemachines.edge_config.format import JSON, TEXT
-from tests.client.ways import FLAVORS
-from tests.fleet.one_store import EPOCH, FakeConnection, FakeStore
+from tests.client.flavors import FLAVORS
+from tests.fleet.fake_store import EPOCH, FakeConnection, FakeStore
 
 
 @pytest.fixture(autouse=True)

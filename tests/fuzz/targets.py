@@ -64,7 +64,7 @@ from tests.codec.examples import (
     RECORDS_2,
 )
 from tests.fuzz import gateway
-from tests.statemachines import typed_stock
+from tests.statemachines.typed import typed_stock
 from transports.forwarded_for import Forwarders
 from transports.framing import FrameDecoder, encode_frames
 from transports.http_proxy import parse_proxy

@@ -10,7 +10,7 @@ from typing import Any
 
 import click
 
-from tests.mutation.hunt import Result, SearchOptions, control, run_mutants
+from tests.mutation.runner import Result, SearchOptions, control, run_mutants
 from tests.mutation.patches import ROOT, read_patches
 
 NOT_RUN = ("waits", "equivalent", "held")

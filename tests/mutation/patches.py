@@ -47,15 +47,15 @@ COPIED = (*PRODUCT, "jepsen_like", "tests", "pyproject.toml")
 SEEDS = 100
 
 AREAS = {
-    "arithmetic": ("tests/core/test_quorum.py",),
+    "arithmetic": ("tests/core/consensus/test_quorum.py",),
     "wire": (
         "tests/codec",
         "tests/transports/test_framing.py",
-        "tests/transports/test_handshake.py",
+        "tests/net/test_handshake.py",
     ),
-    "tasks": ("tests/statemachines/test_task_log.py", "tests/statemachines/test_task_log_model.py"),
+    "tasks": ("tests/statemachines/task_log/test_machine.py", "tests/statemachines/task_log/test_model.py"),
     "storage": ("tests/storage",),
-    "processes": ("tests/simulator/test_simulation.py",),
+    "processes": ("tests/jepsen_like/sim/test_simulation.py",),
 }
 """Tests by area, for a patch that names no tests of its own."""
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from jepsen_like.sim.invariants import NAMES
-from tests.mutation.hunt import SearchOptions, control, run_mutant
+from tests.mutation.runner import SearchOptions, control, run_mutant
 from tests.mutation.patches import ROOT, Patch, PatchInvalid, apply, read_patches
 
 MUTANTS = read_patches(ROOT / "tests" / "mutants")

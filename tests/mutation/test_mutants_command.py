@@ -13,7 +13,7 @@ from jepsen_like.cli import mutants
 COMMENT = """\
 id = "X1"
 title = "a comment"
-tests = ["tests/core/test_quorum.py"]
+tests = ["tests/core/consensus/test_quorum.py"]
 [[edit]]
 file = "paxos/core/consensus/quorum.py"
 old = "class Quorums:"

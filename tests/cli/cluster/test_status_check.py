@@ -1,0 +1,64 @@
+"""The conditions under which ``paxos status --check`` fails."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from paxos.cli.cluster import status
+from paxos.operations.diagnostics import diagnose
+from paxos.operations.status import NodeResponse, cluster_document
+from tests.cli.replicas import paxos
+from tests.cli.cluster.test_status_document import answer, silent
+
+MEMBERS = [
+    {"node": 1, "part": "voter"},
+    {"node": 2, "part": "witness"},
+    {"node": 3, "part": "learner"},
+]
+
+
+def check(monkeypatch: pytest.MonkeyPatch, answers: list[NodeResponse], *options: str) -> Any:
+    for each in answers:
+        if each.document is not None:
+            each.document["configuration"] = {"version": 1, "members": MEMBERS}
+            each.document.setdefault("peers", [])
+
+    monkeypatch.setattr(status, "run", lambda *_: answers)
+    return paxos("status", "--endpoints", "tcp://127.0.0.1:7001", *options)
+
+
+def test_check_of_a_healthy_cluster_exits_0(monkeypatch: pytest.MonkeyPatch) -> None:
+    answers = [answer(1, 7, 7, "leader"), answer(2, 7, 7), silent(3)]  # 3 has no vote
+    assert check(monkeypatch, answers, "--check").exit_code == 0
+
+
+def test_check_lists_every_problem_and_exits_1(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    answers = [answer(1, 7, 7), silent(2), silent(3)]
+    answers[0].document["disk_full"] = True
+    checked = check(monkeypatch, answers, "--check")
+    assert checked.exit_code == 1
+    last = checked.stderr.splitlines()[-1]
+    for wrong in ("there is no leader", "witness 2 is unreachable", "node 1: its disk is full"):
+        assert wrong in last
+    assert "3" not in last.partition("attention")[2].replace("127.0.0.1:7003", "")
+    assert check(monkeypatch, answers).exit_code == 0
+
+
+def test_check_tolerates_status_from_an_older_release() -> None:
+    old = answer(1, 7, 7, "leader")
+    assert diagnose(cluster_document(None, [old]), [old]) == []
+
+
+def test_check_reports_a_failing_timer_once_and_exits_1(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    answers = [answer(1, 7, 7, "leader"), answer(2, 7, 7), answer(3, 7, 7)]
+    for each in answers:
+        each.document["timer_errors"] = {"bank": "pass_time() raised KeyError"}
+    checked = check(monkeypatch, answers, "--check")
+    assert checked.exit_code == 1
+    assert checked.stderr.splitlines()[-1].count("bank fails: pass_time() raised KeyError") == 1

@@ -1,0 +1,228 @@
+"""ACL enforcement in a cluster: identities in the log, reads, watches and admin requests."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from paxos import codec
+from paxos.core.acl import ACCESS, ADMINISTER, Grant, change
+from paxos.core.config import Configuration
+from paxos.core.consensus.quorum import Quorums
+from paxos.core.consensus.value import Value
+from paxos.core.events import ReadsRequested, WatchRequested
+from paxos.core.ids import NodeId, Voter
+from paxos.core.messages import (
+    Accept,
+    AdminAnswer,
+    Level,
+    Overloaded,
+    Proved,
+    Read,
+    ReadAnswer,
+    Reconfigure,
+    Redirect,
+    Result,
+    Results,
+    Status,
+    Submit,
+    TakeSnapshot,
+    TransferLeader,
+    Watch,
+)
+from paxos.testing.stepped import SteppedCluster
+from tests.core.consensus.membership_helpers import member_roles, next_configuration, request_change, started
+from tests.core.test_replica import put
+
+ANNA, BOB, EVE, ANONYMOUS = 11, 12, 13, 14
+NAMES = {ANNA: "anna", BOB: "bob", EVE: "eve"}
+
+
+def submissions(value: Value | None) -> list[object]:
+    assert value is not None
+    return list(codec.unpack_batch(value.commands))
+
+
+class AclCluster:
+    """A cluster with a leader, and clients that are authenticated to all nodes."""
+
+    def __init__(self, **options: Any) -> None:
+        self.cluster, self.leader = started(**options)
+        for node in self.cluster.replicas:
+            for client, name in NAMES.items():
+                self.cluster.authenticate(node, client, name)
+        self.annas = self.cluster.open_session(self.leader, ANNA)
+        self._requests = 0
+
+    def grant(self, *grants: Grant, verb: str = "grant") -> None:
+        """Change the ACL as anna."""
+        self._requests += 1
+        command = change(verb, grants)
+        submit = Submit(self.annas, self._requests, 0, ACCESS, (command,))
+        assert self.submit(ANNA, submit)[0].status == Status.DONE
+
+    def begin(self, *grants: Grant) -> None:
+        """Enable the ACL, with anna as the administrator."""
+        self.grant(Grant("anna", ADMINISTER), *grants)
+
+    def submit(self, client: int, message: Submit) -> list[Result]:
+        """Submit a message and return the client's results."""
+        before = len(self.cluster.replies)
+        self.cluster.submit(self.leader, client, message)
+        self.cluster.run(0.05)
+        return [
+            result
+            for _, to, answer in self.cluster.replies[before:]
+            if to == client and isinstance(answer, Results)
+            for result in answer.results
+        ]
+
+    def answers(self, client: int, node: NodeId | None = None) -> list[Any]:
+        """Return all responses to a client, optionally from one node only."""
+        return [m for n, to, m in self.cluster.replies if to == client and node in (None, n)]
+
+    def value(self, slot: int) -> Value | None:
+        held = self.cluster.replicas[self.leader].acceptor.held(slot)
+        return None if held is None else held.value
+
+    @property
+    def last(self) -> Value | None:
+        """What the last decided slot holds."""
+        return self.value(self.cluster.replicas[self.leader].learner.decided_through)
+
+
+def test_log_records_identities_only_once_the_acl_is_enabled() -> None:
+    world = AclCluster()
+    asked = put(world.annas, 8, b"x")
+    world.submit(ANNA, asked)
+    assert submissions(world.last) == [asked]
+    world.begin()
+    assert submissions(world.last)[0] == Proved("anna")
+    asked = put(world.annas, 9, b"y")
+    world.submit(ANNA, asked)
+    assert submissions(world.last) == [Proved("anna"), asked]
+    world.submit(ANONYMOUS, asked)
+    assert submissions(world.last) == [asked]
+
+
+def test_results_go_only_to_the_session_owner() -> None:
+    world = AclCluster()
+    world.begin(Grant("bob", "write", "r"), Grant("eve", "write", "r"))
+    bobs = world.cluster.open_session(world.leader, BOB)
+    world.cluster.submit(world.leader, BOB, put(bobs, 1, b"x"))
+    world.cluster.submit(world.leader, EVE, put(bobs, 1, b"y"))
+    world.cluster.settle()
+    (to_bob,), (to_eve,) = ([a for a in world.answers(c) if type(a) is Results] for c in (BOB, EVE))
+    assert (to_bob.session, to_bob.results[0].status) == (bobs, Status.DONE)
+    assert (to_eve.session, to_eve.results[0].status) == (bobs, Status.EXPIRED)
+
+
+def test_acl_changes_are_rejected_below_feature_level_3() -> None:
+    voters = Quorums.majority([Voter(node, 100 + node) for node in (1, 2, 3)])
+    world = AclCluster(founding=Configuration(1, voters, feature=2))
+    grants = change("grant", [Grant("anna", ADMINISTER)])
+    assert world.submit(ANNA, Submit(world.annas, 1, 0, ACCESS, (grants,))) == []
+    refused = world.answers(ANNA)[-1]
+    assert isinstance(refused, Overloaded)
+    assert "paxos upgrade" in refused.reason
+
+
+def read(cluster: SteppedCluster, node: NodeId, client: int, machine: str = "r") -> ReadAnswer:
+    cluster.handle(node, ReadsRequested([(client, Read(1, Level.LOCAL, machine, b"", 0))]))
+    answer = cluster.replies[-1][2]
+    assert isinstance(answer, ReadAnswer)
+    return answer
+
+
+def test_every_replica_authorizes_reads_locally() -> None:
+    world = AclCluster()
+    other = next(node for node in (1, 2, 3) if node != world.leader)
+    world.begin(Grant("bob", "read", "r"))
+    for node in (world.leader, other):
+        assert read(world.cluster, node, BOB).status == Status.DONE
+        assert read(world.cluster, node, EVE).status == Status.FAILED
+        assert read(world.cluster, node, ANONYMOUS).status == Status.FAILED
+        assert read(world.cluster, node, ANNA, ACCESS).data.startswith(b"\tanna\ngrant\tanna")
+        assert read(world.cluster, node, BOB, ACCESS).status == Status.FAILED
+
+
+def test_pending_watch_fails_when_its_permission_is_revoked() -> None:
+    world = AclCluster()
+    right = Grant("bob", "read", "r")
+    world.begin(right)
+    cluster, leader = world.cluster, world.leader
+    for client in (BOB, EVE):
+        cluster.handle(leader, WatchRequested(client, Watch(5, "r", b"9", 0)))
+    assert world.answers(BOB) == []
+    assert world.answers(EVE)[-1].status == Status.FAILED
+    ahead = cluster.replicas[leader].executor.applied_through + 1
+    cluster.handle(leader, WatchRequested(EVE, Watch(6, "r", b"9", ahead)))
+    assert len(world.answers(EVE)) == 1
+    world.submit(ANNA, put(world.annas, 50, b"x"))
+    assert len(world.answers(EVE)) == 2, "judged as soon as the state is there"
+    assert world.answers(BOB) == []
+    world.grant(right, verb="revoke")
+    (refused,) = world.answers(BOB)
+    assert b"bob may not read in r" in refused.data
+
+
+def test_only_administrators_can_reconfigure_transfer_leadership_or_snapshot() -> None:
+    world = AclCluster()
+    world.begin(Grant("bob", "write", "r"))
+    cluster, leader = world.cluster, world.leader
+    other = next(node for node in (1, 2, 3) if node != leader)
+    wanted = next_configuration(cluster.configuration(leader), member_roles((1, 2, 3)))
+    for request in (Reconfigure(1, wanted), TransferLeader(1, 0), TakeSnapshot(1)):
+        cluster.enqueue(leader, request, client=BOB)
+        refused = world.answers(BOB)[-1]
+        assert isinstance(refused, AdminAnswer)
+        assert refused.status == Status.REFUSED
+        assert "paxos access grant bob administer" in refused.text
+    cluster.enqueue(other, Reconfigure(1, wanted), client=BOB)
+    assert world.answers(BOB)[-1] == Redirect(leader)
+    cluster.enqueue(leader, Reconfigure(2, wanted), client=ANNA)
+    cluster.run(0.5)
+    assert world.answers(ANNA)[-1].status == Status.DONE
+    assert cluster.configuration(other).version == 2
+    assert cluster.replicas[other].executor.acl.did[-1][2:] == (
+        "anna",
+        "change members to configuration 2",
+    )
+
+
+def test_membership_change_is_authorized_after_earlier_slots_are_applied() -> None:
+    """The change is requested while the permission's revocation is still undecided."""
+    world = AclCluster()
+    world.begin(Grant("bob", ADMINISTER))
+    cluster, leader = world.cluster, world.leader
+    through = cluster.replicas[leader].learner.decided_through
+    revoke = change("revoke", [Grant("bob", ADMINISTER)])
+    cluster.submit(leader, ANNA, Submit(world.annas, 2, 0, ACCESS, (revoke,)))
+    wanted = next_configuration(cluster.configuration(leader), member_roles((1, 2, 3)))
+    cluster.enqueue(leader, Reconfigure(1, wanted), client=BOB)
+    proposed = {t.message.slot for t in cluster.messages if isinstance(t.message, Accept)}
+    assert proposed == {through + 1}, "nothing new is proposed above it"
+    cluster.run(0.5)
+    (refused,) = world.answers(BOB)
+    assert refused.status == Status.REFUSED
+    assert cluster.configuration(leader).version == 1
+    assert world.submit(ANNA, put(world.annas, 3, b"x"))[0].status == Status.DONE
+
+
+def test_change_waiting_for_new_voters_does_not_block_writes() -> None:
+    world = AclCluster()
+    world.begin()
+    cluster, leader = world.cluster, world.leader
+    wanted = next_configuration(cluster.configuration(leader), member_roles((1, 2, 3, 4)))
+    cluster.enqueue(leader, Reconfigure(1, wanted), client=ANNA)  # node 4 is not there
+    for number in (2, 3):
+        cluster.submit(leader, ANNA, put(world.annas, number, b"x"))
+    assert len(cluster.replicas[leader].proposer.in_flight) == 2
+
+
+def test_pending_anonymous_change_is_rejected_once_the_acl_is_enabled() -> None:
+    world = AclCluster()
+    request_change(world.cluster, member_roles((1, 2, 3, 4)))
+    world.begin()
+    (refused,) = world.cluster.admin_responses()
+    assert refused.status == Status.REFUSED
+    assert "proved no name" in refused.text

@@ -1,0 +1,63 @@
+"""A command gets the same stack frames under any recursion limit, and the host's limit stays."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from paxos.core.errors import ConfigurationInvalid
+from paxos.core.serving import recursion
+from tests.core.serving.test_hooks import Replica
+
+
+def frames_left() -> int:
+    try:
+        return frames_left() + 1
+    except RecursionError:
+        return 0
+
+
+@pytest.fixture
+def _restored_limit() -> Iterator[None]:
+    before = sys.getrecursionlimit()
+    yield
+    sys.setrecursionlimit(before)
+
+
+@pytest.mark.uncounted  # overflowing the stack disables the tracer
+@pytest.mark.usefixtures("_restored_limit")
+@pytest.mark.parametrize("limit", [300, 1000, 10_000])
+def test_command_stack_budget_is_independent_of_the_host_recursion_limit(limit: int) -> None:
+    def apply(*_: object) -> bytes:
+        assert sys.getrecursionlimit() == limit
+        assert host.submit(frames_left).result() > limit - 20
+        return b"%d" % frames_left()
+
+    def node() -> None:
+        before = frames_left()
+        ((_, frames),) = Replica(apply=apply).submit(b"")
+        assert int(frames) == (897 if sys.version_info < (3, 12) else 896)  # as in every release
+        assert frames_left() == before
+
+    with ThreadPoolExecutor(2) as host:
+        host.submit(int).result()  # this thread is older than the limit
+        sys.setrecursionlimit(limit)
+        host.submit(node).result()
+
+
+def test_recursion_counter_is_located_at_any_stack_depth() -> None:
+    def offset(depth: int) -> int:
+        return offset(depth - 1) if depth else recursion.locate_counter.__wrapped__()[1]
+
+    assert offset(0) == offset(50) == recursion.locate_counter()[1]
+
+
+def test_interpreter_without_a_recursion_counter_is_rejected(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(recursion, "_FIELDS_SEARCHED", 2)
+    with pytest.raises(ConfigurationInvalid, match="recursion counter"):
+        recursion.locate_counter.__wrapped__()

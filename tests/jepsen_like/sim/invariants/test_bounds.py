@@ -1,0 +1,240 @@
+"""The checkers of resource limits, restarts, quorums, leader stability and livelock."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable
+
+import pytest
+
+from jepsen_like.sim.invariants.leadership import HEALED_LEADERS_MAX
+from jepsen_like.sim.invariants.quorums import require_intersection
+from jepsen_like.sim.plan import generate_plan
+from jepsen_like.sim.world import STEPS_AT_ONE_INSTANT_MAX, World
+from paxos.codec import wrap_submission
+from paxos.core.config import Configuration, Configurations
+from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot
+from paxos.core.consensus.proposer import InFlight
+from paxos.core.consensus.quorum import Quorums
+from paxos.core.consensus.records import (
+    AcceptedRecord,
+    Held,
+    IssuedRecord,
+    PromisedRecord,
+    Recovered,
+)
+from paxos.core.events import (
+    ClientGone,
+    DeadlinePassed,
+    ReadsRequested,
+    Submission,
+    Submitted,
+    WatchCancelled,
+    WatchRequested,
+)
+from paxos.core.ids import Instant
+from paxos.core.limits import Limits
+from paxos.core.messages import Accepted, Level, Promise, Read, Watch
+from paxos.core.replica import Replica
+from tests.jepsen_like.sim.scripted_cluster import HIGH, LOW, ONE, TWO, VOTERS, ScriptedCluster, violates
+
+LIMITS = Limits(pending_bytes_max=10, sessions_max=1, reads_max=1, watches_max=1)
+
+
+@pytest.fixture
+def stage() -> ScriptedCluster:
+    """Return three nodes with tight bounds."""
+    return ScriptedCluster(LIMITS)
+
+
+def recovered(stage: ScriptedCluster, state: Recovered) -> Replica:
+    """Return a replica for node 1 with the given recovered state."""
+    configurations = Configurations(Configuration(1, Quorums.majority(VOTERS)), alpha=4)
+    now = Instant(0.0, 0)
+    return Replica(VOTERS[0], configurations, state, {}, random.Random(1), lambda _: (), now)
+
+
+# --- restarts and disks ---
+
+
+def test_restart_that_loses_an_issued_ballot_violates_i2(stage: ScriptedCluster) -> None:
+    stage.writes(1, IssuedRecord(LOW))
+    with violates(2):
+        stage.checks.on_start(stage.facts[1], recovered(stage, Recovered()))
+
+
+@pytest.mark.parametrize(
+    "held", [{}, {1: Held(LOW, TWO, False)}, {1: Held(BALLOT_ZERO, ONE, False)}]
+)
+def test_restart_that_loses_an_accepted_value_violates_i10(
+    stage: ScriptedCluster, held: dict[int, Held]
+) -> None:
+    stage.wins(LOW)
+    stage.proposes(LOW, 1, ONE)
+    stage.writes(1, AcceptedRecord(LOW, 1, ONE))
+    with violates(10):
+        stage.checks.on_start(stage.facts[1], recovered(stage, Recovered(LOW, LOW, held)))
+
+
+def test_restart_that_loses_nothing_passes(stage: ScriptedCluster) -> None:
+    stage.wins(LOW)
+    stage.proposes(LOW, 1, ONE)
+    stage.writes(1, AcceptedRecord(LOW, 1, ONE))
+    held = {1: Held(LOW, ONE, False)}
+    stage.checks.on_start(stage.facts[1], recovered(stage, Recovered(LOW, LOW, held)))
+
+
+def test_record_persisted_out_of_order_violates_i7(stage: ScriptedCluster) -> None:
+    first, second = PromisedRecord(LOW), PromisedRecord(HIGH)
+    stage.checks.on_staged(stage.facts[1], (first, second), stage.replica)
+    with violates(7):
+        stage.checks.on_durable(stage.facts[1], (second,))
+
+
+def test_persisting_a_record_that_was_never_staged_violates_i7(stage: ScriptedCluster) -> None:
+    with violates(7):
+        stage.checks.on_durable(stage.facts[1], (PromisedRecord(LOW),))
+
+
+def test_vote_of_a_node_barred_from_voting_violates_i14(stage: ScriptedCluster) -> None:
+    stage.wins(LOW)
+    stage.proposes(LOW, 1, ONE)
+    stage.writes(2, PromisedRecord(LOW), AcceptedRecord(LOW, 1, ONE))
+    stage.leaves(2, Accepted(LOW, 1, 0))
+    stage.facts[2].must_not_vote = True
+    with violates(14):
+        stage.leaves(2, Accepted(LOW, 1, 0))
+    with violates(14):
+        stage.leaves(2, Promise(LOW, 0, None, 0, 0, 0, ()))
+
+
+# --- quorums ---
+
+
+class Disjoint(Quorums):
+    """Quorums with unvalidated sizes."""
+
+    def __post_init__(self) -> None:
+        """Skip the validation."""
+
+
+@pytest.mark.parametrize(("phase1", "phase2"), [(1, 2), (2, 1), (1, 1)])
+def test_nonintersecting_quorums_violate_i8(phase1: int, phase2: int) -> None:
+    with violates(8):
+        require_intersection(Configuration(1, Disjoint(frozenset(VOTERS), phase1, phase2)))
+
+
+@pytest.mark.parametrize(("phase1", "phase2"), [(1, 3), (3, 1), (2, 2), (3, 3)])
+def test_intersecting_quorums_pass(phase1: int, phase2: int) -> None:
+    require_intersection(Configuration(1, Quorums(frozenset(VOTERS), phase1, phase2)))
+
+
+# --- bounds ---
+
+
+def hold_submissions(stage: ScriptedCluster) -> None:
+    submitted = Submitted([Submission(1, 1, 1, wrap_submission(b"1234"))])
+    stage.checks.before_event(stage.facts[1], submitted, stage.replica)
+    stage.replica.proposer._attempt.pending.waiting_bytes = 11
+    stage.checks.after_event(stage.facts[1], submitted, stage.replica)
+
+
+def hold_sessions(stage: ScriptedCluster) -> None:
+    for _ in range(2):
+        stage.replica.executor._sessions._sessions_max += 1
+        stage.replica.executor._sessions.open()
+    stage.checks.after_event(stage.facts[1], DeadlinePassed(), stage.replica)
+
+
+def hold_slots(stage: ScriptedCluster) -> None:
+    stage.replica.proposer._attempt.in_flight.update(
+        {slot: InFlight(ONE, 0.0) for slot in range(1, 6)}
+    )
+    stage.wins(LOW)
+    stage.proposes(LOW, 1, ONE)
+
+
+def hold_votes(stage: ScriptedCluster) -> None:
+    for slot in range(1, 6):
+        stage.replica.learner.open(slot, ONE)
+    stage.checks.after_event(stage.facts[1], DeadlinePassed(), stage.replica)
+
+
+def hold_reads(stage: ScriptedCluster) -> None:
+    reads = ReadsRequested([(1, Read(n, Level.LINEARIZABLE, "m", b"", 0)) for n in (1, 2)])
+    stage.checks.before_event(stage.facts[1], reads, stage.replica)
+    stage.checks.after_event(stage.facts[1], reads, stage.replica)
+
+
+def hold_watches(stage: ScriptedCluster) -> None:
+    for number in (1, 2):
+        watch = WatchRequested(1, Watch(number, "m", b"", 0))
+        stage.checks.before_event(stage.facts[1], watch, stage.replica)
+        stage.checks.after_event(stage.facts[1], watch, stage.replica)
+
+
+@pytest.mark.parametrize(
+    "hold", [hold_submissions, hold_sessions, hold_slots, hold_votes, hold_reads, hold_watches]
+)
+def test_exceeding_a_resource_limit_violates_i16(
+    stage: ScriptedCluster, hold: Callable[[ScriptedCluster], None]
+) -> None:
+    with violates(16):
+        hold(stage)
+
+
+def test_canceled_watches_do_not_count_toward_the_limit(stage: ScriptedCluster) -> None:
+    for number in (1, 2, 3):
+        watch = WatchRequested(1, Watch(number, "m", b"", 0))
+        gone = WatchCancelled(1, number) if number < 3 else ClientGone(1)
+        for event in (watch, gone):
+            stage.checks.before_event(stage.facts[1], event, stage.replica)
+            stage.checks.after_event(stage.facts[1], event, stage.replica)
+
+
+# --- leaders, clients, time ---
+
+
+def test_repeated_leader_changes_without_faults_violate_i13(stage: ScriptedCluster) -> None:
+    for round_ in range(1, HEALED_LEADERS_MAX + 1):
+        stage.checks.leadership.on_new_leader(Ballot(round_, 1))
+    stage.checks.leadership.on_heal()
+    for round_ in range(1, HEALED_LEADERS_MAX + 1):
+        stage.checks.leadership.on_new_leader(Ballot(100 + round_, 1))
+    with violates(13):
+        stage.checks.leadership.on_new_leader(Ballot(200, 1))
+
+
+def test_nonmonotonic_session_read_violates_i11(
+    stage: ScriptedCluster,
+) -> None:
+    histories = stage.checks.histories
+    assert histories.session_slot(4) == 0
+    histories.check_read(b"p\0k", 0, 3, b"", False, 4)
+    assert (histories.session_slot(4), histories.session_slot(5)) == (3, 0)
+    with violates(11):
+        histories.check_read(b"p\0k", histories.session_slot(4), 2, b"", False, 4)
+
+
+def test_livelock_at_one_simulated_instant_violates_i13() -> None:
+    world = World(1, generate_plan(1), None)
+
+    def spin() -> None:
+        world.after(0.0, spin)
+
+    spin()
+    with violates(13):
+        world.advance(1.0)
+    assert world.now == 0.0
+    assert STEPS_AT_ONE_INSTANT_MAX < 10**6
+
+
+def test_advance_stops_after_the_first_event_at_or_past_the_target_time() -> None:
+    world = World(1, generate_plan(1), None)
+    seen: list[float] = []
+    for when in (0.3, 0.1, 0.2, 0.4):
+        world.at(when, lambda: seen.append(world.now))
+    world.step()
+    assert seen == [0.1]
+    world.advance(0.25)
+    assert seen == [0.1, 0.2, 0.3]

@@ -1,0 +1,79 @@
+"""Checks that a linearizable read waits for a leadership confirmation after its arrival."""
+
+from __future__ import annotations
+
+from jepsen_like.workload.registers import REGISTERS
+from paxos.core.consensus.ballot import BALLOT_ZERO
+from paxos.core.effects import Reply
+from paxos.core.events import ReadsRequested
+from paxos.core.messages import HeartbeatAnswer, Level, Read, ReadAnswer, Status
+from tests.jepsen_like.sim.scripted_cluster import HIGH, VOTERS, ScriptedCluster, violates
+
+CLIENT = 1
+EVENT = ReadsRequested([(CLIENT, Read(1, Level.LINEARIZABLE, REGISTERS, b"", 0))])
+ANSWER = HeartbeatAnswer(7, BALLOT_ZERO, BALLOT_ZERO, True, 0, 0)
+
+
+def read_comes(stage: ScriptedCluster) -> None:
+    stage.checks.before_event(stage.facts[1], EVENT, stage.replica)
+
+
+def read_is_answered(stage: ScriptedCluster, status: Status = Status.DONE) -> None:
+    reply = Reply(CLIENT, ReadAnswer(1, status.value, 0, b""))
+    stage.checks.on_reply(stage.facts[1], EVENT, reply)
+
+
+def test_read_confirmed_after_its_arrival_passes(stage: ScriptedCluster) -> None:
+    read_comes(stage)
+    stage.confirms(ANSWER)
+    read_is_answered(stage)
+
+
+def test_read_confirmed_by_an_earlier_response_violates_i11(stage: ScriptedCluster) -> None:
+    stage.leaves(2, ANSWER)
+    read_comes(stage)
+    stage.arrives(1, VOTERS[1], ANSWER)
+    with violates(11):
+        read_is_answered(stage)
+
+
+def test_read_confirmed_by_a_duplicate_of_an_earlier_response_violates_i11(
+    stage: ScriptedCluster,
+) -> None:
+    stage.leaves(2, ANSWER)
+    read_comes(stage)
+    stage.confirms(ANSWER)
+    with violates(11):
+        read_is_answered(stage)
+
+
+def test_read_confirmed_by_a_voter_with_a_higher_promise_violates_i11(
+    stage: ScriptedCluster,
+) -> None:
+    read_comes(stage)
+    stage.confirms(HeartbeatAnswer(7, HIGH, BALLOT_ZERO, True, 0, 0))
+    with violates(11):
+        read_is_answered(stage)
+
+
+def test_read_that_counts_the_vote_of_a_preempted_leader_violates_i11(
+    stage: ScriptedCluster,
+) -> None:
+    stage.facts[1].promised = HIGH
+    read_comes(stage)
+    stage.confirms(ANSWER)
+    with violates(11):
+        read_is_answered(stage)
+
+
+def test_read_that_misses_an_applied_slot_violates_i11(stage: ScriptedCluster) -> None:
+    stage.facts[3].applied_through = 5
+    read_comes(stage)
+    stage.confirms(ANSWER)
+    with violates(11):
+        read_is_answered(stage)
+
+
+def test_refused_read_needs_no_confirmation(stage: ScriptedCluster) -> None:
+    read_comes(stage)
+    read_is_answered(stage, Status.REFUSED)

@@ -1,0 +1,365 @@
+"""Recipes under contention: mutual exclusion, fairness and cost."""
+
+from __future__ import annotations
+
+from collections import Counter
+from functools import partial
+from typing import Any
+
+import pytest
+import trio
+
+import paxos
+from statemachines.edge_config import format as form
+from statemachines.recipes.barrier import Barrier, _wait_for_release, wait_at_barrier
+from statemachines.recipes.lock import Lock
+from statemachines.recipes.semaphore import Semaphore
+from statemachines.recipes.wait_queue import list_keys
+from tests.client.flavors import MACHINES
+
+
+class CountingClient:
+    """A client that counts watches and bytes read, and can lose one response."""
+
+    def __init__(self, client: Any) -> None:
+        self._client = client
+        self.watches = 0
+        self.bytes_read = 0
+        self.unheard = 0
+        """The number of commands until a response is lost, or 0 for never."""
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._client, name)
+
+    async def watch_once(self, *arguments: Any, **named: Any) -> Any:
+        self.watches += 1
+        return await self._client.watch_once(*arguments, **named)
+
+    async def query(self, *arguments: Any) -> Any:
+        answer = await self._client.query(*arguments)
+        self.bytes_read += len(answer[1])
+        return answer
+
+    async def execute(self, machine: str, command: bytes) -> Any:
+        answer = await self._client.execute(machine, command)
+        self.unheard -= 1
+        if self.unheard == 0:
+            raise paxos.OutcomeUnknown("no answer in time")
+        return answer
+
+
+class ListingClient(CountingClient):
+    """A client of a node without the position query. It lists all waiters, as release 0.4.0 did."""
+
+    async def query(self, machine: str, query: bytes, level: str) -> Any:
+        if query[2] == form.POSITION:
+            query = query[:2] + b"\x7f" + query[3:]  # unknown to this node too
+        return await super().query(machine, query, level)
+
+
+def run(scenario: Any) -> None:
+    async def main() -> None:
+        with trio.fail_after(60):
+            async with paxos.open_local(MACHINES, replicas=1) as client:
+                await scenario(client)
+
+    trio.run(main)
+
+
+async def keys(client: Any, prefix: str) -> list[str]:
+    return [entry.key for entry in await client.config.list(prefix)]
+
+
+async def until_waiting(client: Any, prefix: str, count: int) -> None:
+    """Wait until a prefix has at least ``count`` keys."""
+    while len(await keys(client, prefix)) < count:
+        await trio.lowlevel.checkpoint()
+
+
+def test_lock_serves_in_order_and_wakes_only_the_next() -> None:
+    async def scenario(client: Any) -> None:
+        watched = CountingClient(client)
+        served: list[tuple[int, int]] = []
+        inside = 0
+
+        async def contend(number: int) -> None:
+            nonlocal inside
+            async with Lock(watched, "it") as lock:
+                inside += 1
+                assert inside == 1
+                served.append((number, lock.token))
+                await trio.lowlevel.checkpoint()
+                inside -= 1
+
+        async with trio.open_nursery() as nursery, client.lock("it"):
+            for number in range(20):
+                nursery.start_soon(contend, number)
+                await until_waiting(client, "lock/it/", number + 2)
+        assert [number for number, _ in served] == list(range(20))
+        assert served == sorted(served, key=lambda each: each[1])
+        assert watched.watches == 20  # each watches only its predecessor
+
+    run(scenario)
+
+
+RECIPES = {
+    "lock": lambda client, _number: Lock(client, "it"),
+    "shared lock": lambda client, number: Lock(client, "it", shared=number % 4 > 0),
+    "semaphore": lambda client, _number: Semaphore(client, "it", 1),
+}
+
+
+@pytest.mark.parametrize("recipe", RECIPES)
+def test_ten_times_the_waiters_read_at_most_fifteen_times_the_bytes(recipe: str) -> None:
+    read = []
+
+    async def scenario(client: Any) -> None:
+        watched = CountingClient(client)
+
+        async def contend(number: int) -> None:
+            async with RECIPES[recipe](watched, number):
+                pass
+
+        for waiters in (8, 80):
+            watched.bytes_read = 0
+            async with trio.open_nursery() as nursery, RECIPES[recipe](client, 0):
+                for number in range(waiters):
+                    nursery.start_soon(contend, number)
+                await until_waiting(client, "", waiters + 1)
+            read.append(watched.bytes_read)
+
+    run(scenario)
+    assert 0 < read[1] <= 15 * read[0]
+
+
+@pytest.mark.parametrize("recipe", RECIPES)
+def test_waiters_with_and_without_the_position_query_share_one_queue(recipe: str) -> None:
+    async def scenario(client: Any) -> None:
+        served: list[int] = []
+        inside: set[int] = set()
+
+        def is_shared(number: int) -> bool:
+            return recipe == "shared lock" and number % 4 > 0
+
+        async def contend(number: int) -> None:
+            async with RECIPES[recipe](ListingClient(client) if number % 3 else client, number):
+                inside.add(number)
+                served.append(number)
+                await client.read_barrier()
+                assert inside == {number} or all(map(is_shared, inside))
+                inside.remove(number)
+
+        async with trio.open_nursery() as nursery, RECIPES[recipe](client, 0):
+            for number in range(16):
+                nursery.start_soon(contend, number)
+                await until_waiting(client, "", number + 2)
+        turns = [(n // 4, 1) if is_shared(n) else (n // 4, n % 4) for n in served]
+        assert (len(turns), turns) == (16, sorted(turns))
+
+    run(scenario)
+
+
+def test_canceled_waiter_leaves_no_key_and_does_not_block_the_next() -> None:
+    async def scenario(client: Any) -> None:
+        got = trio.Event()
+
+        async def want(scope: trio.CancelScope) -> None:
+            with scope:
+                async with client.lock("it"):
+                    got.set()
+
+        async with trio.open_nursery() as nursery:
+            async with client.lock("it"):
+                impatient = trio.CancelScope()
+                nursery.start_soon(want, impatient)
+                await until_waiting(client, "lock/it/", 2)
+                nursery.start_soon(want, trio.CancelScope())
+                await until_waiting(client, "lock/it/", 3)
+                impatient.cancel()
+                while len(await keys(client, "lock/it/")) > 2:
+                    await trio.lowlevel.checkpoint()
+                assert not got.is_set()
+            await got.wait()
+        assert await keys(client, "") == []
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("unheard", [1, 2, 3])
+def test_lock_is_free_after_a_request_with_unknown_outcome(unheard: int) -> None:
+    async def scenario(client: Any) -> None:
+        watched = CountingClient(client)
+        watched.unheard = unheard  # the lease, the key, or the end of the lease
+        if unheard < 3:
+            with pytest.raises(paxos.OutcomeUnknown):
+                await Lock(watched, "it").acquire()
+        else:
+            async with Lock(watched, "it"):
+                pass
+        async with client.lock("it", wait=5):
+            pass
+
+    run(scenario)
+
+
+def test_writers_and_readers_take_turns_in_order() -> None:
+    async def scenario(client: Any) -> None:
+        order: list[str] = []
+        readers = 0
+        both = trio.Event()
+
+        async def contend(name: str) -> None:
+            nonlocal readers
+            async with client.lock("map", shared=name.startswith("read")):
+                order.append(name)
+                if name in {"read 1", "read 2"}:
+                    readers += 1
+                    if readers == 2:
+                        both.set()
+                    await both.wait()  # at the same time
+
+        async with trio.open_nursery() as nursery, client.lock("map"):
+            for number, name in enumerate(["read 1", "read 2", "write 3", "read 4"], 2):
+                nursery.start_soon(contend, name)
+                await until_waiting(client, "lock/map/", number)
+        assert sorted(order[:2]) == ["read 1", "read 2"]
+        assert order[2:] == ["write 3", "read 4"]
+
+    run(scenario)
+
+
+def test_semaphore_admits_no_more_holders_than_its_permits() -> None:
+    async def scenario(client: Any) -> None:
+        inside = most = done = 0
+        full = trio.Event()
+
+        async def contend() -> None:
+            nonlocal inside, most, done
+            async with client.semaphore("gpu", 3):
+                inside += 1
+                most = max(most, inside)
+                if inside == 3:
+                    full.set()
+                await full.wait()
+                await client.barrier()
+                inside -= 1
+                done += 1
+
+        async with trio.open_nursery() as nursery:
+            for _ in range(20):
+                nursery.start_soon(contend)
+        assert (most, done) == (3, 20)
+        assert await keys(client, "") == []
+
+    run(scenario)
+
+
+def test_barrier_of_four_blocks_three_callers_and_releases_sixteen() -> None:
+    async def scenario(client: Any) -> None:
+        gone = 0
+
+        async def come() -> None:
+            nonlocal gone
+            await client.meet("start", 4)
+            gone += 1
+
+        async with trio.open_nursery() as nursery:
+            for _ in range(3):
+                nursery.start_soon(come)
+            await until_waiting(client, "meeting/", 3)
+            with trio.move_on_after(0.1):
+                await trio.sleep_forever()
+            assert gone == 0
+            for _ in range(13):
+                nursery.start_soon(come)
+        assert gone == 16
+        assert await keys(client, "") == []
+
+    run(scenario)
+
+
+def barrier_bytes_read(callers: int, size: int) -> int:
+    read = []
+
+    async def scenario(client: Any) -> None:
+        watched = CountingClient(client)
+        async with trio.open_nursery() as nursery:
+            for _ in range(callers):
+                nursery.start_soon(
+                    partial(wait_at_barrier, watched, "it", size, seconds=60, wait=None)
+                )
+        read.append(watched.bytes_read)
+
+    run(scenario)
+    return read[0]
+
+
+def test_barrier_for_ten_times_the_callers_reads_at_most_fifteen_times_the_bytes() -> None:
+    assert barrier_bytes_read(120, 120) <= 15 * barrier_bytes_read(12, 12)
+
+
+def test_barrier_with_a_burst_of_many_groups_reads_a_bounded_amount_per_caller() -> None:
+    # The number of lost races depends on trio's random scheduling: a caller reads 3 to 6 kB on
+    # average. If all callers compete for the first group, each reads about 350 kB.
+    assert barrier_bytes_read(300, 3) <= 300 * 15_000
+
+
+class ListingBarrier(Barrier):
+    """The barrier up to release 0.5.0, in which every caller lists all waiters."""
+
+    async def _form_groups(self, store: Any, ticket: Any) -> None:
+        while True:
+            present, _ = await list_keys(store, self._prefix)
+            waiting = [item for item in present if item.version == 1]
+            if len(waiting) < self._size or all(item.key != ticket.key for item in waiting):
+                break
+            await self._release_group(store, waiting[: self._size])
+        await _wait_for_release(store, ticket.key)
+
+
+def test_barrier_shared_with_older_clients_and_nodes_releases_only_whole_groups() -> None:
+    async def scenario(client: Any) -> None:
+        kinds = [(Barrier, client), (ListingBarrier, client), (Barrier, ListingClient(client))]
+        async with trio.open_nursery() as nursery:
+            for number in range(40):
+                kind, connection = kinds[number % 3]
+                nursery.start_soon(kind(connection, "it", 4, seconds=60)._arrive_and_wait)
+        released: Counter[int] = Counter()
+        async for change in client.config.watch("meeting/", after=0):
+            if change.value == b"met":
+                released[change.revision] += 1
+            if released.total() == 40:
+                break
+        assert list(released.values()) == [4] * 10
+
+    run(scenario)
+
+
+def test_barrier_does_not_count_a_caller_that_timed_out() -> None:
+    async def scenario(client: Any) -> None:
+        with pytest.raises(TimeoutError):
+            await client.meet("start", 2, wait=0.05)
+        with pytest.raises(TimeoutError):
+            await client.meet("start", 2, wait=0.05)
+
+    run(scenario)
+
+
+def test_many_consumers_get_each_item_once() -> None:
+    async def scenario(client: Any) -> None:
+        queue = client.queue("uploads")
+        got: Counter[int] = Counter()
+
+        async def consume() -> None:
+            for _ in range(5):
+                got[await queue.get()] += 1
+
+        async with trio.open_nursery() as nursery:
+            for _ in range(8):
+                nursery.start_soon(consume)
+            for number in range(40):
+                nursery.start_soon(queue.put, number)
+        assert got == Counter(range(40))
+        assert await keys(client, "") == ["queue/uploads/@/tail"]
+
+    run(scenario)

@@ -1,0 +1,131 @@
+"""Recurring tasks: cron and daylight saving time, outages, overlaps and clock corrections."""
+
+from __future__ import annotations
+
+from datetime import datetime
+from itertools import islice
+from typing import Any
+from zoneinfo import ZoneInfo
+
+import pytest
+from cronsim import CronSim
+from msgpack import packb
+
+from paxos.core.state_machine import FROM_FEATURE_EXACT, CommandFailed, RequiredPermission
+from paxos.tasks.schedule import Schedule, recurrence_of
+from statemachines.task_log import requests
+from statemachines.task_log.format import MICRO, SCHEDULE, ScheduleSpec, TaskLogLimits
+from statemachines.task_log.recurrence import latest_occurrence, next_occurrence
+from tests.statemachines.task_log.driver import Driver
+
+MINUTE = 60 * MICRO
+
+
+def command(kind: str = "work", **fields: Any) -> bytes:
+    when, task = Schedule("s", **fields), requests.task_spec("s", kind)
+    return requests.schedule_command(
+        ScheduleSpec(task, recurrence_of(when), when.missed, when.overlap)
+    )
+
+
+def scheduled(start: str = "2027-01-01", tasks_max: int = 1000, **fields: Any) -> Driver:
+    log = Driver(TaskLogLimits(tasks_max=tasks_max), lead=0, feature=8)
+    log.time = int(datetime.fromisoformat(f"{start}T00:00Z").timestamp()) * MICRO
+    log.apply(command(**fields))
+    return log
+
+
+def times(log: Driver) -> list[str]:
+    return [each.split("T")[1][:5] for each in log.ids()]
+
+
+@pytest.mark.parametrize(
+    ("start", "utc"),
+    [("2027-03-27", ["01:30", "01:00", "00:30"]), ("2027-10-30", ["00:30", "00:30", "01:30"])],
+)
+def test_daily_schedule_runs_once_a_day_across_daylight_saving_changes(
+    start: str, utc: list[str]
+) -> None:
+    log = scheduled(start, cron="30 2 * * *", zone="Europe/Berlin")
+    for _ in range(3 * 48):
+        log.idle(30 * MINUTE)
+        log = log.restored()
+    assert times(log) == utc
+
+
+@pytest.mark.costly
+@pytest.mark.parametrize("zone", ["America/New_York", "America/Santiago", "Asia/Kathmandu"])
+@pytest.mark.parametrize(
+    "cron", ["30 0,1,2,23 * * 6,0", "*/30 0-3,23 * * 0", "0 9 L * *", "5 4 13 * fri", "0 0 * * 1#2"]
+)
+def test_timetable_has_the_occurrences_of_cronsim(cron: str, zone: str) -> None:
+    table = recurrence_of(Schedule("s", cron=cron, zone=zone))
+    start = datetime(2027, 1, 1, tzinfo=ZoneInfo(zone))
+    dates = [int(each.timestamp()) * MICRO for each in islice(CronSim(cron, start), 550)]
+    assert [next_occurrence(table, each) for each in dates[:-1]] == dates[1:]
+    assert latest_occurrence(table, dates[0], dates[-1] - 1) == dates[-2]
+
+
+@pytest.mark.parametrize(
+    ("missed", "expected"),
+    [("all", ["00:01", "00:02", "00:03"]), ("latest", ["00:03"]), ("skip", [])],
+)
+def test_occurrences_in_an_outage_follow_the_missed_rule(missed: str, expected: list[str]) -> None:
+    log = scheduled(every=60, missed=missed)
+    log.time += 210 * MICRO
+    log.apply(command(every=60, missed=missed))  # a restarted service defines it again
+    log.idle(31 * MICRO)
+    assert times(log) == [*expected, "00:04"]
+
+
+@pytest.mark.parametrize(
+    ("overlap", "during", "after"), [("allow", 2, 2), ("skip", 1, 1), ("wait", 1, 2)]
+)
+def test_occurrence_during_an_unfinished_task_follows_the_overlap_rule(
+    overlap: str, during: int, after: int
+) -> None:
+    log = scheduled(every=60, overlap=overlap)
+    log.idle(MINUTE)
+    log.idle(MINUTE)
+    assert len(log.ids()) == during
+    log.cancel(log.ids()[0])
+    log.idle(MICRO)
+    assert len(log.ids()) == after
+
+
+def test_wall_clock_jumping_back_repeats_no_occurrence() -> None:
+    log = scheduled(every=60)
+    log.idle(MINUTE)
+    log.retain(0)
+    log.cancel(*log.ids())
+    log.lead = -MINUTE
+    log.apply(command(every=30))
+    log.idle(MINUTE)
+    assert log.ids() == []
+
+
+def test_full_log_postpones_an_occurrence() -> None:
+    log = scheduled(every=60, missed="all", tasks_max=1)
+    log.idle(2 * MINUTE)
+    log.retain(0)
+    log.cancel(*log.ids())
+    log.idle(MICRO)
+    assert times(log) == ["00:02"]
+
+
+def test_replacing_a_schedule_needs_permission_for_both_kinds() -> None:
+    needs = scheduled(every=60).log.command_needs(command("other", every=1))
+    assert list(needs) == [
+        FROM_FEATURE_EXACT,
+        RequiredPermission("submit", "other"),
+        RequiredPermission("submit", "work"),
+    ]
+
+
+@pytest.mark.parametrize("field", ["minutes", "days", "offsets"])
+@pytest.mark.parametrize("value", [None, b"", bytes(180), b"\xff" * 1279, b"\xff" * 6])
+def test_malformed_timetable_is_rejected(field: str, value: object) -> None:
+    table = recurrence_of(Schedule("s", cron="0 0 1 1 *"))._replace(**{field: value})
+    spec = requests.task_spec("s", "work"), table, "all", "allow"
+    with pytest.raises(CommandFailed, match="malformed: the timetable"):
+        Driver(lead=0, feature=8).apply(packb((1, SCHEDULE, spec)))
