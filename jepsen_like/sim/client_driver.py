@@ -1,7 +1,7 @@
 """A driver that runs the production sans-I/O client on the simulated network.
 
-``ClientDriver`` passes requests to ``paxos.core.client.protocol.Client``, performs its effects and invokes a
-callback when each operation ends. Workloads and checkers are separate.
+``ClientDriver`` passes requests to ``paxos.core.client.protocol.Client``, performs its effects and
+invokes a callback when each operation ends. Workloads and checkers are separate.
 """
 
 from __future__ import annotations

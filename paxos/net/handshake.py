@@ -180,8 +180,8 @@ Handshake = Hello | Welcome | Rejected
 def machines_text(names: Iterable[str]) -> str:
     """Return the names of state machines for a handshake: sorted, and truncated if too long.
 
-    The field is empty on nodes that run none or whose log has a roster (see ``paxos.core.serving.roster``),
-    and absent in releases that predate it.
+    The field is empty on nodes that run none or whose log has a roster (see
+    ``paxos.core.serving.roster``), and absent in releases that predate it.
     """
     return ", ".join(sorted(names))[:MACHINES_CHARS_MAX]
 

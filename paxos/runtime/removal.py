@@ -5,8 +5,8 @@ because the members neither dial nor accept it. So after a long time without a l
 requests the status of every member that it knows, as a client would.
 
 Invariant: a node is ``released`` only after a leader has reported that a configuration without that
-node is settled (see ``paxos.core.consensus.membership``). Until then, a quorum may still need the data on the
-node's disk.
+node is settled (see ``paxos.core.consensus.membership``). Until then, a quorum may still need the
+data on the node's disk.
 """
 
 from __future__ import annotations

@@ -10,8 +10,8 @@ from collections.abc import Iterable
 
 import pytest
 
+from tests.architecture.import_scanner import imports
 from tests.architecture.sources import Source, load_below, snippet
-from tests.architecture.test_imports import imports
 
 AGREEMENT = "paxos.core.consensus.agreement"
 FORBIDDEN_MODULES = frozenset(

@@ -4,27 +4,15 @@ from __future__ import annotations
 
 import os
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
 from paxos.testing.processes import free_base_port
+from tests.cli.launcher import EXAMPLE, directory_with_paxos
 from tests.cli.replicas import find_processes
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow]
-
-EXAMPLE = Path(__file__).parents[2] / "examples" / "service.sh"
-
-
-def directory_with_paxos(directory: Path) -> Path:
-    """Return a directory with a ``paxos`` that runs this tree, whether it is installed or not."""
-    script = directory / "paxos"
-    script.write_text(
-        f'#!/bin/sh\nPYTHONPATH="{EXAMPLE.parents[1]}" exec "{sys.executable}" -m paxos.cli "$@"\n'
-    )
-    script.chmod(0o755)
-    return directory
 
 
 @pytest.mark.parametrize("transport", ["tcp", "ws"])

@@ -11,7 +11,7 @@ from paxos.core.acl import ACCESS
 from paxos.core.events import Submission
 from paxos.core.messages import Malformed, OpenSession, Proved, Redirect, Submit
 from tests.codec.examples import blobs, numbers, rows, start_numbers, texts
-from tests.codec.test_malformed_input import HEADER, MALFORMED_SUBMISSIONS
+from tests.codec.malformed_submissions import HEADER, MALFORMED_SUBMISSIONS
 
 GOOD = Submit(5, 9, 8, "config", (b"put", b""))
 OPENING = OpenSession(77)

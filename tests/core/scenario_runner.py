@@ -51,7 +51,7 @@ from paxos.core.messages import (
 from paxos.core.replica import Replica
 from paxos.testing.stepped import InFlightMessage, MessageFilter, SteppedCluster
 from tests.core.consensus.membership_helpers import member_roles, next_configuration
-from tests.core.test_replica import machines
+from tests.core.replica_helpers import machines
 
 SCENARIOS = Path(__file__).parent / "scenarios"
 SEPARATOR = "----"

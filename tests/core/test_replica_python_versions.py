@@ -8,7 +8,7 @@ from paxos.core.config import FEATURE
 from paxos.core.events import PeerConnected
 from paxos.core.ids import NodeId
 from paxos.testing.stepped import SteppedCluster
-from tests.core.consensus.test_membership import started
+from tests.core.consensus.membership_helpers import started
 
 MAJORITY = "3.13"
 

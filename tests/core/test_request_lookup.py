@@ -11,7 +11,7 @@ from paxos.core.limits import Limits
 from paxos.core.messages import Submit, TakeSnapshot
 from paxos.runtime.request_lookup import find_request
 from paxos.testing.stepped import SteppedCluster
-from tests.core.test_replica import machines
+from tests.core.replica_helpers import machines
 
 
 def started(limits: Limits | None = None) -> tuple[SteppedCluster, NodeId, int]:

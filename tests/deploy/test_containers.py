@@ -13,8 +13,8 @@ import yaml
 
 from jepsen_like.live import namespaces
 from paxos.cli.exits import Exit
+from tests.cli.launcher import directory_with_paxos
 from tests.cli.replicas import END_TIMEOUT_S, paxos, wait_until
-from tests.cli.test_service_example import directory_with_paxos
 from tests.docs.pages import ROOT
 from tests.security.external_ca import issue
 

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.docs.consoles import Console, OutputMismatch, console
 from tests.docs.clean_install import CLEAN_INSTALL_PAGES, is_index_reachable, with_forced_reinstalls
+from tests.docs.consoles import Console, OutputMismatch, console
 from tests.docs.pages import ROOT, Block, PageInvalid, blocks_of, commands_of, output_matches, pages
 
 SHOWN_ONLY = frozenset({"text", "mermaid", "diff"})

@@ -16,7 +16,7 @@ from statemachines.edge_config import permissions
 from statemachines.edge_config.client import put_command, range_query
 from statemachines.edge_config.machine import EdgeConfig
 from tests.edge.loopback import ANY_PORT, until, wait_for_value
-from tests.security.test_secure_clusters import Access, Grant, found, node_of
+from tests.security.clusters import Access, Grant, found, node_of
 
 
 def grants(*paths):

@@ -175,7 +175,9 @@ async def test_large_revision_is_applied_atomically_and_keeps_its_events():
             await kv.txn(Txn(success=[Put(b"a/k/%d" % n) for n in range(first, first + 100)]))
         await settle()
         start, counts = (await kv_of(edge).status()).revision, set()
-        edge.look = lambda edge: counts.add(sum("/k/" in k for k in virtual_network.state_of(edge.machine)))
+        edge.look = lambda edge: counts.add(
+            sum("/k/" in k for k in virtual_network.state_of(edge.machine))
+        )
         await kv.delete(DeleteRange(b"a/k/", b"a/k0"))
         await settle()
         assert counts == {1200, 0}

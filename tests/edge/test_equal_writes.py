@@ -15,7 +15,7 @@ from paxos.errors import OutcomeUnknown
 from paxos.logging.setup import logger
 from statemachines.edge_config import client
 from statemachines.edge_config.mvcc import VALUE
-from tests.edge.test_uploader import INTERNAL_PREFIX, Cluster, Edge
+from tests.edge.upload_fakes import INTERNAL_PREFIX, Cluster, Edge
 
 DOOR = "a/1"
 PATTERNS = {

@@ -18,9 +18,8 @@ from statemachines.edge_config.format import EdgeConfigLimits
 from statemachines.edge_config.json_client import ConfigStore
 from statemachines.edge_config.listing import read_listing
 from statemachines.edge_config.machine import EdgeConfig
-from tests.edge import test_uploader
-from tests.edge import virtual_network
-from tests.statemachines.config_copy.test_machine import follow
+from tests.edge import upload_fakes, virtual_network
+from tests.statemachines.config_copy.replication import follow
 
 
 class InterleavingClient:
@@ -59,8 +58,8 @@ async def by_pages(edge):
 
 
 def paged_edge(rng, keep=10_000):
-    cluster = test_uploader.Cluster(rng)
-    edge = test_uploader.Edge(cluster)
+    cluster = upload_fakes.Cluster(rng)
+    edge = upload_fakes.Edge(cluster)
     edge.machine = ConfigCopy(EdgeConfigLimits(answer_items_max=3, keep_revisions=keep))
     edge.follow()
     edge.machine._scope += ("defaults/",)
@@ -125,7 +124,7 @@ def test_listing_at_a_past_revision_of_an_edge_shows_only_what_the_cluster_had()
 def test_listing_that_outlasts_the_history_is_the_state_at_its_revision(asked, keys_only):
     for seed in range(10):
         rng = random.Random(seed)
-        cluster, whole = test_uploader.Cluster(rng), test_uploader.Cluster(rng)
+        cluster, whole = upload_fakes.Cluster(rng), upload_fakes.Cluster(rng)
         cluster.machine = EdgeConfig(EdgeConfigLimits(keep_revisions=8, answer_items_max=3))
 
         def write(times=3, rng=rng, places=(cluster, whole)):
@@ -150,7 +149,7 @@ def test_listing_that_outlasts_the_history_is_the_state_at_its_revision(asked, k
 
 
 def test_listing_at_a_given_revision_fails_once_that_revision_is_compacted():
-    cluster = test_uploader.Cluster(random.Random(0))
+    cluster = upload_fakes.Cluster(random.Random(0))
     cluster.machine = EdgeConfig(EdgeConfigLimits(keep_revisions=1))
     for _ in range(3):
         cluster.apply(client.put_command("a/1", b""))

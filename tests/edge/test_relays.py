@@ -67,7 +67,9 @@ async def test_restarted_edge_with_a_fabricated_revision_resynchronizes_once(
     main = Cluster(tmp_path / "cluster")
     async with main.up() as client:
         await client.config.put("site-7/fps", 25)
-        monkeypatch.setattr(data_directory, "COPY_MACHINE", "tests.edge.faulty_relays:InventsWithNews")
+        monkeypatch.setattr(
+            data_directory, "COPY_MACHINE", "tests.edge.faulty_relays:InventsWithNews"
+        )
         opening = open_edge(
             [main.url], tmp_path / "relay", scope=SCOPE, listen=ANY_PORT, pass_on=passage
         )

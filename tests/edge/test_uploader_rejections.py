@@ -22,7 +22,7 @@ from statemachines.edge_config import client
 from statemachines.edge_config import format as form
 from statemachines.edge_config.machine import EdgeConfig
 from tests.edge import loopback
-from tests.edge.test_uploader import Cluster, Edge
+from tests.edge.upload_fakes import Cluster, Edge
 
 MIB = 1024 * 1024
 

@@ -25,8 +25,8 @@ from paxos.security import credentials
 from paxos.security.authority import Authority
 from paxos.storage.base import StorageFailed
 from paxos.storage.memory import MemoryStorage
+from tests.embedding.flavors import FLAVORS, each_flavor
 from tests.runtime.conftest import NAME, Ledger, _local_cluster
-from tests.embedding.test_open_node import FLAVORS, each_flavor
 from transports.memory import WINDOW_BYTES
 
 

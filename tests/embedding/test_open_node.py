@@ -11,7 +11,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterable
-from contextlib import AsyncExitStack, asynccontextmanager, nullcontext
+from contextlib import AsyncExitStack, nullcontext
 from pathlib import Path
 from typing import Any
 
@@ -26,7 +26,7 @@ from paxos.core.config import Part
 from paxos.embedding import interface, node_thread
 from paxos.embedding.node_thread import AsyncioNode, BlockingNode
 from paxos.storage.base import DirectoryInUse
-from tests.client.flavors import iterated
+from tests.embedding.flavors import FLAVORS, each_flavor
 
 
 class Fragile:
@@ -65,47 +65,6 @@ def file(short_lived_path: Path, free_ports: list[int]) -> ClusterFile:
     return cluster_file.bootstrap_cluster(
         short_lived_path / "c", replicas=1, machines=machines, base_port=free_ports[0]
     )
-
-
-class Awaited:
-    """Wraps a blocking node or client in awaitable methods, so that one test fits every flavor."""
-
-    def __init__(self, blocking: Any) -> None:
-        self._blocking = blocking
-
-    def __getattr__(self, name: str) -> Any:
-        found = getattr(self._blocking, name)
-        if name == "client":
-            return Awaited(found)
-        if not callable(found) or name in ("status", "submit_nowait"):
-            return found
-        if name == "leadership":
-            return lambda: iterated(found())
-
-        async def call(*arguments: Any, **named: Any) -> Any:
-            return found(*arguments, **named)
-
-        return call
-
-
-@asynccontextmanager
-async def open_blocking(*arguments: Any, **named: Any) -> Any:
-    with embedding.open_blocking(*arguments, **named) as node:
-        yield Awaited(node)
-
-
-def run_in_thread(main: Callable[[Any], Any]) -> None:
-    coroutine = main(open_blocking)
-    with pytest.raises(StopIteration):
-        coroutine.send(None)  # nothing in it waits for an event loop
-
-
-FLAVORS: dict[str, Callable[[Callable[[Any], Any]], None]] = {
-    "trio": lambda main: trio.run(main, paxos.open_node),
-    "asyncio": lambda main: asyncio.run(main(paxos.open_node)),
-    "blocking": run_in_thread,
-}
-each_flavor = pytest.mark.parametrize("run", FLAVORS.values(), ids=FLAVORS)
 
 
 @pytest.mark.parametrize("other", [paxos.Node, AsyncioNode, BlockingNode])

@@ -16,6 +16,7 @@ from paxos import typed
 from paxos.testing.replay import ReplayDiffers, check_replay
 from tests.docs.pages import ROOT
 from tests.evolution import shop
+from tests.evolution.deployments import MACHINE, STATE, VERSION_2, deploy
 from tests.evolution.rollout import NODES, ORIGINAL, Rollout, edited, module_of, under_load
 
 
@@ -30,11 +31,6 @@ class Edit(NamedTuple):
     @property
     def source(self) -> str:
         return edited(self.replacements)
-
-
-async def deploy(rollout: Rollout, source: str, nodes=NODES) -> None:
-    for node in nodes:
-        assert await rollout.deploy(node, source) == ""
 
 
 async def refuse(rollout: Rollout, source: str, message: str, previous: str = ORIGINAL) -> None:
@@ -137,9 +133,7 @@ async def cannot_roll_back_after_the_switch(rollout: Rollout, edit: Edit) -> Non
     await refuse(rollout, ORIGINAL, edit.message, previous=edit.source)
 
 
-STATE = "    stock: dict[str, int] = field(default_factory=dict)\n"
 COUNT = "    count: int = 1\n"
-MACHINE = "def machine():"
 NO_DISCARD = {"Restock, Discard, Stock": "Restock, Stock"}
 FILL = """@dataclass(frozen=True)
 class Fill(typed.Command[Shop, int]):
@@ -151,22 +145,6 @@ class Fill(typed.Command[Shop, int]):
 
 
 """
-MIGRATION = """@dataclass(frozen=True)
-class Migrations(typed.Query[Shop, int]):
-    def answer(self, shop: Shop) -> int:
-        return shop.migrations
-
-
-def migrate(shop: Shop, at: Stamp) -> None:
-    shop.migrations += 1
-
-
-"""
-VERSION_2 = {
-    STATE: STATE + "    migrations: int = 0\n",
-    MACHINE: MIGRATION + MACHINE,
-    "Discard, Stock)": "Discard, Stock, Migrations, version=2, migrate=migrate)",
-}
 
 EDITS = [
     Edit(

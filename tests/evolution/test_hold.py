@@ -7,8 +7,8 @@ import sys
 import pytest
 import trio
 
+from tests.evolution.deployments import VERSION_2, deploy
 from tests.evolution.rollout import NODES, ORIGINAL, Rollout, edited, under_load
-from tests.evolution.test_careless_edits import VERSION_2, deploy
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
 

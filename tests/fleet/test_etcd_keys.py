@@ -15,7 +15,7 @@ from paxos.fleet.sync_status import SyncStatus
 from paxos.fleet.validating_store import ValueRefused
 from statemachines.edge_config.kv.client import KvClient
 from statemachines.edge_config.kv.types import Put, Range
-from tests.client.test_config_etcd_keys import KEYS, LARGE, run
+from tests.client.etcd_keys import KEYS, LARGE, run
 
 
 def test_schema_validates_etcd_values_and_escapes_binary_keys() -> None:

@@ -13,7 +13,7 @@ from statemachines.edge_config.kv.client import KvClient
 from statemachines.edge_config.kv.types import Put, Range
 from tests.edge.loopback import ANY_PORT, Cluster, wait_for_value
 from tests.gateway.gateways import gateway_of
-from tests.security.test_secure_clusters import Access, Grant, found, node_of
+from tests.security.clusters import Access, Grant, found, node_of
 
 PREFIX = {"key": b"/service/db/", "range_end": b"/service/db0"}
 

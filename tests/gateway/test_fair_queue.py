@@ -12,7 +12,7 @@ from paxos.core.client.protocol import WINDOW_BYTES
 from paxos.gateway.fair_queue import FairQueue
 from paxos.gateway.wire import messages
 from paxos.gateway.wire.rpc import Call, Connection, RpcError
-from tests.gateway.test_watch import with_virtual_time
+from tests.gateway.virtual_time import with_virtual_time
 
 LARGE, SMALL = messages.PutRequest(value=bytes(WINDOW_BYTES)), messages.PutRequest()
 

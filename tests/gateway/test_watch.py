@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import random
 from contextlib import asynccontextmanager
-from functools import partial, wraps
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
 import trio
 from hypothesis import given
 from hypothesis import strategies as st
-from trio.testing import MockClock, trio_test, wait_all_tasks_blocked
+from trio.testing import trio_test, wait_all_tasks_blocked
 
 from paxos.core.config import FEATURE_KV
 from paxos.core.state_machine import Stamp
@@ -25,6 +25,7 @@ from statemachines.edge_config.format import EdgeConfigLimits
 from statemachines.edge_config.kv.client import KvClient
 from statemachines.edge_config.kv.types import DeleteRange, Put, Txn
 from tests.gateway.gateways import running
+from tests.gateway.virtual_time import with_virtual_time
 
 DENIED = "etcdserver: permission denied"
 
@@ -134,14 +135,6 @@ async def service_of(store):
             ).values()
             yield partial(Stream, handler, nursery)
             nursery.cancel_scope.cancel()
-
-
-def with_virtual_time(test):
-    @wraps(test)
-    def run(**arguments):
-        trio.run(partial(test, **arguments), clock=MockClock(autojump_threshold=0))
-
-    return run
 
 
 def events_of(responses, watch_id=0):

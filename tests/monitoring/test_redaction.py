@@ -30,7 +30,7 @@ from statemachines.edge_config.kv.types import Put
 from statemachines.edge_config.machine import EdgeConfig
 from statemachines.task_log.machine import TaskLog
 from tests.browser import Browser, needs_browser
-from tests.monitoring.test_dashboard import DivergentLedger, document
+from tests.monitoring.clusters import DivergentLedger, document
 
 pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
 

@@ -15,7 +15,7 @@ from paxos.core.messages import OpenSession, Overloaded, Redirect, Result, Resul
 from paxos.monitoring.dashboard import _writes
 from paxos.operations.status import NodeResponse
 from paxos.runtime.request_stats import INTERVAL_S, INTERVALS_KEPT, RequestStats
-from tests.monitoring.test_dashboard import cluster
+from tests.monitoring.clusters import cluster
 
 
 def submit(stats, request, now, client=7):

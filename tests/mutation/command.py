@@ -10,8 +10,8 @@ from typing import Any
 
 import click
 
-from tests.mutation.runner import Result, SearchOptions, control, run_mutants
 from tests.mutation.patches import ROOT, read_patches
+from tests.mutation.runner import Result, SearchOptions, control, run_mutants
 
 NOT_RUN = ("waits", "equivalent", "held")
 

@@ -53,7 +53,10 @@ AREAS = {
         "tests/transports/test_framing.py",
         "tests/net/test_handshake.py",
     ),
-    "tasks": ("tests/statemachines/task_log/test_machine.py", "tests/statemachines/task_log/test_model.py"),
+    "tasks": (
+        "tests/statemachines/task_log/test_machine.py",
+        "tests/statemachines/task_log/test_model.py",
+    ),
     "storage": ("tests/storage",),
     "processes": ("tests/jepsen_like/sim/test_simulation.py",),
 }

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from jepsen_like.sim.invariants import NAMES
-from tests.mutation.runner import SearchOptions, control, run_mutant
 from tests.mutation.patches import ROOT, Patch, PatchInvalid, apply, read_patches
+from tests.mutation.runner import SearchOptions, control, run_mutant
 
 MUTANTS = read_patches(ROOT / "tests" / "mutants")
 EACH_MUTANT = pytest.mark.parametrize("bug", MUTANTS, ids=lambda bug: bug.id)

@@ -11,7 +11,7 @@ from paxos.core.messages import LogEnd
 from paxos.net.handshake import ROLLBACK_PREFIX
 from paxos.runtime.admission import LocalRollback, PeerRollback
 from paxos.runtime.connections import PeerUp
-from tests.runtime.test_connections import HELLO, V1, V2, V3, Network, Node, run_on_network
+from tests.runtime.connection_harness import HELLO, V1, V2, V3, Network, Node, run_on_network
 
 END = LogEnd(7, b"place")
 

@@ -14,7 +14,14 @@ from paxos.logging import rate_limit
 from paxos.runtime import admission, connections
 from paxos.runtime.connections import ClientDown
 from paxos.runtime.options import NodeOptions
-from tests.runtime.test_connections import CLIENT, Network, Node, RawConnection, elapse, run_on_network
+from tests.runtime.connection_harness import (
+    CLIENT,
+    Network,
+    Node,
+    RawConnection,
+    elapse,
+    run_on_network,
+)
 
 OPERATOR = replace(CLIENT, feature=FEATURE_MEMBERSHIP)
 CLIENTS_MAX = 3

@@ -9,7 +9,7 @@ from paxos.core.ids import Voter
 from paxos.net.handshake import Hello, Kind
 from paxos.runtime import admission, connections
 from paxos.runtime.connections import Member, PeerDown, PeerUp
-from tests.runtime.test_connections import (
+from tests.runtime.connection_harness import (
     CLUSTER,
     ELECTION_TIMEOUT_S,
     HELLO,

@@ -21,7 +21,7 @@ from paxos.runtime.removal import (
     RemovalWatcher,
     removal_from_status,
 )
-from tests.runtime.test_membership import ClusterContext
+from tests.runtime.reconfiguration import ClusterContext
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 

@@ -15,7 +15,7 @@ from paxos.security.token_credentials import TokenCredentials
 from paxos.security.tokens import hash_of
 from paxos.transport import TransportError
 from tests.security.certificates import CLUSTER, Certificates
-from tests.transports.test_tls import RecordedRejections, endpoint_pair, in_trio
+from tests.transports.tls_harness import RecordedRejections, endpoint_pair, in_trio
 from transports import rejection_log
 
 HELLO = encode(Hello(CLUSTER, Kind.CLIENT))

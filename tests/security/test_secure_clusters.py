@@ -14,30 +14,16 @@ from structlog.testing import capture_logs
 
 import paxos
 import transports
-from paxos import cluster as cluster_file
 from paxos.client.access import Access
 from paxos.cluster import ClusterFile
 from paxos.cluster.credentials import credentials_of
 from paxos.core.acl import Grant
 from paxos.core.errors import ConfigurationInvalid
 from paxos.edge.site import open_edge
-from paxos.testing.processes import free_base_port
 from statemachines.edge_config.client import get_query
+from tests.security.clusters import found, node_of
 
 pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
-
-MACHINES = {"config": "statemachines.edge_config:EdgeConfig"}
-
-
-def found(directory: Path) -> ClusterFile:
-    port = free_base_port(1)
-    return cluster_file.bootstrap_cluster(
-        directory, replicas=1, machines=MACHINES, base_port=port, secure=True
-    )
-
-
-def node_of(file: ClusterFile) -> Any:
-    return paxos.open_node(file, 1)
 
 
 def client_of(file: ClusterFile, **options: Any) -> Any:

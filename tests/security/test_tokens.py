@@ -14,7 +14,7 @@ from paxos.security.token_credentials import TokenCredentials
 from paxos.security.tokens import hash_of, new_token, parse_token_hash, token_frame
 from paxos.transport import Authenticated, TransportError
 from tests.security.certificates import CLUSTER, Certificates
-from tests.transports.test_tls import (
+from tests.transports.tls_harness import (
     NoCertificate,
     RecordedRejections,
     endpoint_pair,

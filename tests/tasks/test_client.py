@@ -8,7 +8,7 @@ import sys
 import threading
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from datetime import datetime, timedelta
+from datetime import datetime
 from decimal import Decimal
 from typing import Any
 
@@ -18,6 +18,7 @@ import trio
 import paxos
 from paxos.blocking import Client
 from paxos.tasks import Schedule, TaskLog, TaskNotDone, TaskUnknown, current_task, task
+from tests.tasks.sample_tasks import second_try
 
 
 @dataclass(frozen=True)
@@ -28,13 +29,6 @@ class Item:
 @task
 def total(items: list[Item], factor: int = 1) -> Item:
     return Item(sum((each.price for each in items), Decimal()) * factor)
-
-
-@task(backoff=timedelta(0))
-async def second_try() -> int:
-    if current_task().attempt == 1:
-        sys.exit(3)
-    return threading.get_ident()
 
 
 @pytest.fixture

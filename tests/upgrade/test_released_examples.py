@@ -14,7 +14,7 @@ import pytest
 import paxos
 from paxos import cluster
 from paxos.testing.processes import free_base_port
-from tests.cli.test_service_example import directory_with_paxos
+from tests.cli.launcher import directory_with_paxos
 from tests.client import test_web_applications as web
 from tests.golden import release
 

@@ -26,8 +26,8 @@ class Value:
             at feature levels below ``FEATURE_CALENDAR``, where ``stamp`` is used both for durations
             and for dates.
         follows: The replicated time that the leader expected before this batch, if earlier slots
-            were still undecided; see ``paxos.core.consensus.replicated_clock``. It is None at feature levels
-            below ``FEATURE_CHAINED_TIME``.
+            were still undecided; see ``paxos.core.consensus.replicated_clock``. It is None at
+            feature levels below ``FEATURE_CHAINED_TIME``.
     """
 
     stamp: int | None

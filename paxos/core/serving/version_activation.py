@@ -5,8 +5,8 @@ forgotten when the connection closes, because the node may return with other cod
 state machines and are not asked.
 
 - The version rises to the highest that every member has reported and has rehearsed, so one member
-  that is down delays it; see ``paxos.core.serving.rehearsal``. A new cluster has no data to lose, and uses
-  the reports that it has at its first batch.
+  that is down delays it; see ``paxos.core.serving.rehearsal``. A new cluster has no data to lose,
+  and uses the reports that it has at its first batch.
 - The schema is what the members have in common. It widens only when every member has reported. It
   narrows when a member returns with code that lacks a command, which makes a rollback possible.
 - A state machine is added when every member has reported it; see ``paxos.core.serving.roster``.

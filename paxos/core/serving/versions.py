@@ -1,7 +1,8 @@
 """The version of each state machine that is in force, as replicated state.
 
 Only an ``Activate`` entry in the log changes it, so every replica switches at the same slot, also
-in a replay. ``paxos.core.serving.version_activation`` decides when the leader writes one. The rules:
+in a replay. ``paxos.core.serving.version_activation`` decides when the leader writes one. The
+rules:
 
 1. An entry applies only if it was derived from the entry in force. Duplicates and the entries of
    a deposed leader are ignored.

@@ -9,8 +9,8 @@ import pytest
 from paxos.cli.cluster import explain
 from paxos.client.admin.explain import Explanation
 from paxos.operations.status import NodeResponse
+from tests.cli.cluster.node_statuses import answer, silent
 from tests.cli.replicas import json_lines, paxos
-from tests.cli.cluster.test_status_document import answer, silent
 
 CONFIGURATION = {"version": 1, "members": [], "quorums": {"phase1": 2, "phase2": 2}}
 WAITING = {"slot": 812, "for_s": 4.21, "voted": [1], "silent": {"2": 4.1, "3": None}}

@@ -9,8 +9,8 @@ import pytest
 from paxos.cli.cluster import status
 from paxos.operations.diagnostics import diagnose
 from paxos.operations.status import NodeResponse, cluster_document
+from tests.cli.cluster.node_statuses import answer, silent
 from tests.cli.replicas import paxos
-from tests.cli.cluster.test_status_document import answer, silent
 
 MEMBERS = [
     {"node": 1, "part": "voter"},

@@ -12,40 +12,10 @@ from paxos.cli import main
 from paxos.cli.cluster import status
 from paxos.operations.diagnostics import check_node
 from paxos.operations.status import NodeResponse, cluster_document
-
-URL = "tcp://127.0.0.1:700{}"
+from tests.cli.cluster.node_statuses import URL, answer, silent
 
 DIFFERENCE = {"slot": 5, "request": "17.42", "command": "'draw'", "here": "'4'", "there": "'6'"}
 UNNAMED = {"request": None, "command": None}
-
-
-def answer(node: int, decided: int, applied: int, role: str = "follower") -> NodeResponse:
-    document: dict[str, Any] = {
-        "cluster_id": "c" * 32,
-        "node": node,
-        "role": role,
-        "ballot": "4.1",
-        "decided_through": decided,
-        "applied_through": applied,
-        "digest": "abcd",
-        "connections": 2,
-        "disk_bytes": 1024,
-        "disk_full": False,
-        "syncs": 40,
-        "sync_s": 0.5,
-        "cpu_s": 1.5,
-        "part": "voter",
-        "snapshot": {"through": 5, "size": 100, "digest": "abcd"},
-        "compacted_through": 4,
-        "unknown": [],
-        "damage": [],
-        "differs": {},
-    }
-    return NodeResponse(URL.format(node), node, document, "")
-
-
-def silent(node: int | None) -> NodeResponse:
-    return NodeResponse(URL.format(node or 9), node, None, "connection refused")
 
 
 def test_status_has_the_documented_fields() -> None:

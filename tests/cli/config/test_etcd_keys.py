@@ -9,7 +9,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.cli.replicas import Replicas, json_lines, replicas
-from tests.client.test_config_etcd_keys import KEYS
+from tests.client.etcd_keys import KEYS
 
 pytestmark = pytest.mark.processes
 

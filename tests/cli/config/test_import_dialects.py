@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from paxos.cli.config.import_formats import read_entries
 from paxos.input.text import InputInvalid
 from statemachines.edge_config.client import RequestInvalid
-from tests.cli.config.test_import_formats import import_error
+from tests.cli.config.import_helpers import import_error
 
 CONFIG_MAP = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: app}\n"
 

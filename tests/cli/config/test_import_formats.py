@@ -9,8 +9,7 @@ import pytest
 
 from paxos.cli.config import import_yaml
 from paxos.cli.config.import_formats import read_entries
-from paxos.input.text import InputInvalid
-from statemachines.edge_config.client import RequestInvalid
+from tests.cli.config.import_helpers import import_error
 
 
 def read(text, name="", asked=None):
@@ -20,12 +19,6 @@ def read(text, name="", asked=None):
     entries = {entry.key: (types[entry.content_type], entry.value) for entry in found.entries}
     assert len(entries) == len(found.entries)
     return found.description, entries
-
-
-def import_error(text, name="", asked=None):
-    with pytest.raises((InputInvalid, RequestInvalid)) as refused:
-        read_entries(text, name, asked)
-    return str(refused.value)
 
 
 OWN = '{"key":"a/b","value":"25","content_type":"text/plain","revision":3,"slot":9}'

@@ -18,16 +18,6 @@ from tests.cli.replicas import Replicas, flip_a_bit, json_lines, paxos, replicas
 pytestmark = pytest.mark.processes
 
 
-@pytest.fixture(scope="module")
-def backup(tcp_cluster: Replicas, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    file = tmp_path_factory.mktemp("backup") / "b.backup"
-    assert tcp_cluster("config", "put", "backup-test", "needle-in-the-backup").exit_code == 0
-    (told,) = json_lines(tcp_cluster("backup", str(file), "--json"))
-    assert told["cluster_id"] == tcp_cluster.founded["cluster_id"]
-    assert told["through"] > 0
-    return file
-
-
 @pytest.fixture
 def damaged(backup: Path, tmp_path: Path) -> Path:
     content = backup.read_bytes()

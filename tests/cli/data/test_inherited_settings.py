@@ -6,8 +6,8 @@ import pytest
 
 from paxos import cluster
 from paxos.operations.join_directory import make_directory
+from tests.cli.data.backup_fixture import backup  # noqa: F401 - a fixture
 from tests.cli.replicas import json_lines, paxos
-from tests.cli.data.test_backup_and_recovery import backup  # noqa: F401 - a fixture
 
 LOCAL = "--replicas 3 --http 127.0.0.1:9101"
 HOSTS = "--host a.invalid --host b.invalid --http 0.0.0.0:9101"

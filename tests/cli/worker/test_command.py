@@ -15,7 +15,7 @@ from paxos import blocking
 from paxos.tasks import Schedule
 from tests.cli.replicas import Replicas, find_processes, json_lines, paxos, wait_until
 from tests.cli.workers import Worker, worker
-from tests.tasks.test_client import second_try
+from tests.tasks.sample_tasks import second_try
 
 pytestmark = pytest.mark.processes
 

@@ -12,8 +12,8 @@ from paxos.core.config import FEATURE_URGENT
 from paxos.core.consensus.proposal_queue import ProposalQueue
 from paxos.core.messages import Level, Overloaded, Read, Results, Submit, UrgentSubmit, Watch
 from paxos.core.serving.backpressure import RESUMED_MAX, Backpressure
+from tests.core.client.driver import FAR_DEADLINE, A, B, client_with_session, done
 from tests.core.consensus.pipeline_model import PipelineModel
-from tests.core.client.test_protocol import FAR_DEADLINE, A, B, client_with_session, done
 
 BULK = b"b" * (WINDOW_BYTES // 2)
 

@@ -21,7 +21,7 @@ from paxos.core.limits import Limits
 from paxos.core.messages import Accept, OpenSession, Reconfigure, Status
 from paxos.core.replica import ALL_ROLES
 from paxos.testing.stepped import WITNESS_ROLES, InFlightMessage, SteppedCluster
-from tests.core.test_replica import machines
+from tests.core.replica_helpers import machines
 
 
 class ChurnCluster(SteppedCluster):

@@ -10,7 +10,7 @@ from paxos.core.consensus.quorum import Quorums
 from paxos.core.ids import NodeId
 from paxos.core.messages import AdminAnswer, Reconfigure, Status
 from paxos.testing.stepped import SteppedCluster
-from tests.core.test_replica import machines
+from tests.core.replica_helpers import machines
 
 RolesByNode = dict[NodeId, Part]
 

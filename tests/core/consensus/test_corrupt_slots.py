@@ -10,7 +10,7 @@ from paxos.core.ids import NodeId
 from paxos.core.messages import Level, Read, ReadAnswer
 from paxos.testing.stepped import SteppedCluster
 from tests.core.consensus.membership_helpers import started
-from tests.core.test_replica import put
+from tests.core.replica_helpers import put
 
 
 def cluster_with_corrupt_chosen_slot() -> tuple[SteppedCluster, NodeId, NodeId, NodeId]:

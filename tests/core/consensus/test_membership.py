@@ -35,7 +35,7 @@ from tests.core.consensus.membership_helpers import (
     request_change,
     started,
 )
-from tests.core.test_replica import put
+from tests.core.replica_helpers import put
 
 # --- supported changes ----------------------------------------------------------------------------
 

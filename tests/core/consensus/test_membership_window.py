@@ -26,6 +26,7 @@ from paxos.core.messages import (
     TakeSnapshot,
 )
 from paxos.testing.stepped import InFlightMessage
+from tests.core.consensus.churn_cluster import ChurnCluster
 from tests.core.consensus.membership_helpers import (
     complete_change,
     member_roles,
@@ -33,7 +34,6 @@ from tests.core.consensus.membership_helpers import (
     request_change,
     started,
 )
-from tests.core.consensus.churn_cluster import ChurnCluster
 
 ALPHA = 16
 OLD, NEW = (1, 2, 3), (4, 5, 6)

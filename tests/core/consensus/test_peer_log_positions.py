@@ -10,7 +10,7 @@ from paxos.core.events import DiskFull, PeerConnected, Received
 from paxos.core.ids import NodeId, Voter
 from paxos.core.messages import NO_LOG_END, Heartbeat, LogEnd, OpenSession
 from paxos.testing.stepped import SteppedCluster
-from tests.core.test_replica import others, started
+from tests.core.replica_helpers import others, started
 
 A, B, C = (Voter(node, 100 + node) for node in (1, 2, 3))
 EARLIER, LATER = LogEnd(4, b"a" * 16), LogEnd(9, b"a" * 16)

@@ -10,7 +10,7 @@ from paxos.core.limits import Limits
 from paxos.core.messages import Accept, OpenSession, SessionOpened, Status
 from paxos.testing.stepped import SteppedCluster
 from tests.core.consensus.membership_helpers import complete_change, request_change, started
-from tests.core.test_replica import machines, put
+from tests.core.replica_helpers import machines, put
 
 SIX = tuple(Voter(node, 100 + node) for node in range(1, 7))
 

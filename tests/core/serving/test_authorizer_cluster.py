@@ -30,8 +30,13 @@ from paxos.core.messages import (
     Watch,
 )
 from paxos.testing.stepped import SteppedCluster
-from tests.core.consensus.membership_helpers import member_roles, next_configuration, request_change, started
-from tests.core.test_replica import put
+from tests.core.consensus.membership_helpers import (
+    member_roles,
+    next_configuration,
+    request_change,
+    started,
+)
+from tests.core.replica_helpers import put
 
 ANNA, BOB, EVE, ANONYMOUS = 11, 12, 13, 14
 NAMES = {ANNA: "anna", BOB: "bob", EVE: "eve"}

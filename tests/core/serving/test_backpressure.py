@@ -8,7 +8,7 @@ from paxos.core.messages import FreshRead, Level, Read, ReadAnswer, Watch
 from paxos.core.serving.backpressure import RESUMED_MAX, Backpressure
 from paxos.core.serving.reads.staleness import TimedRead
 from paxos.testing.stepped import SteppedCluster
-from tests.core.test_replica import put, started
+from tests.core.replica_helpers import put, started
 
 CLIENT, OTHER = 11, 12
 SIZE = 2000

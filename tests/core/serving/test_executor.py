@@ -8,41 +8,16 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from paxos.core.config import Configuration, Governing
-from paxos.core.consensus.quorum import Quorums
 from paxos.core.consensus.value import NOOP, Value
 from paxos.core.errors import ConfigurationInvalid, InvariantBroken
-from paxos.core.ids import Voter
 from paxos.core.messages import Malformed, OpenSession, Result, Status, Submit
 from paxos.core.serving.executor import RESULTS_WINDOW_SLOTS, SLOT_OVERHEAD_BYTES, Executor
 from paxos.core.serving.sessions import CHUNK_BYTES, SessionTable
 from paxos.core.snapshot import SESSIONS, Snapshot, SnapshotHead, SnapshotPart
 from paxos.core.state_machine import Stamp
-
-ACTIVE_CONFIGURATIONS = (Governing(1, Configuration(1, Quorums.majority([Voter(1, 1)]))),)
+from tests.core.serving.executor_helpers import ACTIVE_CONFIGURATIONS, Tally
 
 Batch = list[Submit | OpenSession | Malformed]
-
-
-class Tally:
-    """A counter whose snapshot is unaffected by later commands."""
-
-    def __init__(self) -> None:
-        self.total = 0
-
-    def apply(self, command: bytes, at: Stamp) -> bytes:
-        self.total += int(command)
-        return b"%d" % self.total
-
-    def query(self, query: bytes) -> bytes:
-        return b"%d" % self.total
-
-    def snapshot(self) -> Iterable[bytes]:
-        total = self.total
-        return (b"%d" % digit for digit in [total] if total)
-
-    def restore(self, chunks: Iterable[bytes]) -> None:
-        self.total = int(b"".join(chunks) or b"0")
 
 
 class BatchTally(Tally):

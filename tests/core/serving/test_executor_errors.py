@@ -12,7 +12,7 @@ from paxos.core.consensus.value import Value
 from paxos.core.ids import Voter
 from paxos.core.serving.executor import Executor
 from paxos.core.state_machine import Stamp, pass_time
-from tests.core.serving.test_executor import Tally
+from tests.core.serving.executor_helpers import Tally
 
 ACTIVE_CONFIGURATIONS = (Governing(1, Configuration(1, Quorums.majority([Voter(1, 1)]))),)
 

@@ -10,7 +10,7 @@ import pytest
 
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.serving import recursion
-from tests.core.serving.test_hooks import Replica
+from tests.core.serving.hook_helpers import Replica
 
 
 def frames_left() -> int:

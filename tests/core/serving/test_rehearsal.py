@@ -27,7 +27,7 @@ from paxos.core.serving.hooks import rehearse
 from paxos.core.serving.rehearsal import STEP_BYTES, Rehearsals
 from paxos.core.serving.versions import CHECKED_BYTES
 from paxos.core.state_machine import Stamp
-from tests.core.serving.test_versions import (
+from tests.core.serving.versioned_machines import (
     Broken,
     Letters,
     Notes,

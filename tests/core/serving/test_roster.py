@@ -19,7 +19,7 @@ from paxos.core.serving.versions import encode_batch_item
 from paxos.core.state_machine import UNKNOWN_MACHINE
 from paxos.testing.stepped import SteppedCluster
 from tests.core.serving import deployments
-from tests.core.serving.test_versions import Broken, Notes, Notes2, Notes3, Only3, letters
+from tests.core.serving.versioned_machines import Broken, Notes, Notes2, Notes3, Only3, letters
 
 OLD = {"m": Notes}
 NEW = {"m": Notes, "audit": Notes}

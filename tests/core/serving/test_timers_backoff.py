@@ -14,8 +14,8 @@ from paxos.core.ids import Voter
 from paxos.core.serving.timers import BACKOFF_MAX_US, Timers
 from paxos.core.state_machine import Stamp
 from paxos.testing.stepped import SteppedCluster
-from tests.core.serving.test_hooks import each_error, machine_with, raising, returning
-from tests.core.serving.test_timers import SECOND, Alarm, set_alarm
+from tests.core.serving.alarm import SECOND, Alarm, set_alarm
+from tests.core.serving.hook_helpers import each_error, machine_with, raising, returning
 
 
 def timers_of(machine: object) -> tuple[Timers, list[BaseException]]:

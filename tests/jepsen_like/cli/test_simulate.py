@@ -148,7 +148,9 @@ def test_invalid_arguments_exit_3_with_the_reason(arguments: list[str], complain
 
 @pytest.mark.parametrize("last", [5, 40])  # in this process, and in several
 def test_simulate_broken_harness_exits_three_and_names_the_seed(last: int) -> None:
-    done = run_simulate("--seeds", f"4:{last}", "--replica", "tests.jepsen_like.sim.variants:no_replica")
+    done = run_simulate(
+        "--seeds", f"4:{last}", "--replica", "tests.jepsen_like.sim.variants:no_replica"
+    )
     assert done.returncode == 3
     assert "TypeError" in done.stderr
     assert "seed 4 of profile 'swarm'" in done.stderr

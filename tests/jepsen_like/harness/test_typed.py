@@ -31,8 +31,7 @@ from paxos.testing.state_machine_suite import (
     state_of,
 )
 from paxos.testing.typed_requests import decode_request, encode_request
-from tests.jepsen_like.harness import planted
-from tests.jepsen_like.harness import typed_shop
+from tests.jepsen_like.harness import planted, typed_shop
 from tests.jepsen_like.harness.typed_shop import Add, Drop, Find, Hold, Item, Shop, Take
 
 

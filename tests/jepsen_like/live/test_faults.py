@@ -15,7 +15,13 @@ from jepsen_like.live.injected_faults import ClockJump, ClockRate, DiskFull, Fai
 from jepsen_like.live.link_faults import ClientCut, DegradeLinks, Partition
 from jepsen_like.live.network import LinkConditions
 from jepsen_like.live.process_faults import Kill, KillAll, Pause, RestartStorm
-from tests.jepsen_like.live.clusters import LEADER_TIMEOUT_S, Load, run, under_load, wait_fully_connected
+from tests.jepsen_like.live.clusters import (
+    LEADER_TIMEOUT_S,
+    Load,
+    run,
+    under_load,
+    wait_fully_connected,
+)
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow]
 

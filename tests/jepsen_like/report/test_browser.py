@@ -18,7 +18,7 @@ import pytest
 from jepsen_like import report
 from tests.browser import Browser, needs_browser
 from tests.jepsen_like.report.example_runs import failing_run, long_run
-from tests.jepsen_like.report.test_page import evil_facts
+from tests.jepsen_like.report.hostile_data import evil_facts
 
 pytestmark = needs_browser
 

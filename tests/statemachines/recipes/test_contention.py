@@ -16,6 +16,7 @@ from statemachines.recipes.lock import Lock
 from statemachines.recipes.semaphore import Semaphore
 from statemachines.recipes.wait_queue import list_keys
 from tests.client.flavors import MACHINES
+from tests.statemachines.recipes.waiters import keys, until_waiting
 
 
 class CountingClient:
@@ -64,16 +65,6 @@ def run(scenario: Any) -> None:
                 await scenario(client)
 
     trio.run(main)
-
-
-async def keys(client: Any, prefix: str) -> list[str]:
-    return [entry.key for entry in await client.config.list(prefix)]
-
-
-async def until_waiting(client: Any, prefix: str, count: int) -> None:
-    """Wait until a prefix has at least ``count`` keys."""
-    while len(await keys(client, prefix)) < count:
-        await trio.lowlevel.checkpoint()
 
 
 def test_lock_serves_in_order_and_wakes_only_the_next() -> None:

@@ -14,7 +14,7 @@ from paxos.client import leases
 from statemachines.edge_config.client import EdgeConfigClient
 from statemachines.recipes.barrier import wait_at_barrier
 from tests.client.flavors import FLAVORS, MACHINES
-from tests.statemachines.recipes.test_contention import keys, until_waiting
+from tests.statemachines.recipes.waiters import keys, until_waiting
 from tests.statemachines.task_log.fake_replica import pass_time
 
 CALLS = {

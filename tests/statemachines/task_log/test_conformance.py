@@ -10,8 +10,8 @@ from paxos.core.state_machine import CommandFailed
 from paxos.testing.state_machine_suite import Exercise, check_state_machine
 from statemachines.task_log import requests
 from statemachines.task_log.format import MICRO
-from tests.statemachines.task_log.random_commands import RandomCommands
 from tests.statemachines.task_log.driver import Driver, node_spec
+from tests.statemachines.task_log.random_commands import RandomCommands
 
 pytestmark = pytest.mark.costly
 

@@ -15,8 +15,8 @@ from jepsen_like.workload.registers import SCHEDULER_LIMITS, numbered
 from paxos.core.state_machine import CommandFailed, pass_time
 from statemachines.task_log import requests, responses
 from statemachines.task_log.format import MICRO, UNKNOWN_COMMAND, TaskLogLimits, no_handler_reason
-from tests.statemachines.task_log.random_commands import RandomCommands
 from tests.statemachines.task_log.driver import START, Driver, indexes, node_spec
+from tests.statemachines.task_log.random_commands import RandomCommands
 
 
 @pytest.fixture

@@ -26,8 +26,8 @@ from statemachines.task_log.format import (
     TaskLogLimits,
 )
 from statemachines.task_log.machine import TaskLog
-from tests.statemachines.task_log.random_commands import IDS, RandomCommands
 from tests.statemachines.task_log.driver import Driver, indexes
+from tests.statemachines.task_log.random_commands import IDS, RandomCommands
 
 pytestmark = pytest.mark.costly
 

@@ -19,7 +19,7 @@ from paxos.core.messages import (
     SessionOpened,
 )
 from paxos.testing.stepped import InFlightMessage, SteppedCluster
-from tests.core.test_replica import answers, machines, others, put, read, started
+from tests.core.replica_helpers import answers, machines, others, put, read, started
 
 
 def answered_reads(cluster: SteppedCluster, node: NodeId, message: Read) -> list[int]:

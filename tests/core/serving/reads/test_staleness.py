@@ -31,7 +31,7 @@ from paxos.core.serving.reads.staleness import (
     TimedRead,
 )
 from paxos.testing.stepped import InFlightMessage, SteppedCluster
-from tests.core.test_replica import answers, machines, others, put
+from tests.core.replica_helpers import answers, machines, others, put
 
 B = Ballot(3, 1)
 

@@ -36,7 +36,15 @@ from paxos.core.ids import Instant
 from paxos.core.limits import Limits
 from paxos.core.messages import Accepted, Level, Promise, Read, Watch
 from paxos.core.replica import Replica
-from tests.jepsen_like.sim.scripted_cluster import HIGH, LOW, ONE, TWO, VOTERS, ScriptedCluster, violates
+from tests.jepsen_like.sim.scripted_cluster import (
+    HIGH,
+    LOW,
+    ONE,
+    TWO,
+    VOTERS,
+    ScriptedCluster,
+    violates,
+)
 
 LIMITS = Limits(pending_bytes_max=10, sessions_max=1, reads_max=1, watches_max=1)
 

@@ -15,7 +15,15 @@ from paxos.core.consensus.records import (
 )
 from paxos.core.consensus.value import Value
 from paxos.core.messages import Accepted, Prepare, Promise, Report
-from tests.jepsen_like.sim.scripted_cluster import HIGH, LOW, ONE, TWO, VOTERS, ScriptedCluster, violates
+from tests.jepsen_like.sim.scripted_cluster import (
+    HIGH,
+    LOW,
+    ONE,
+    TWO,
+    VOTERS,
+    ScriptedCluster,
+    violates,
+)
 
 
 def test_two_values_chosen_for_one_slot_violates_i1(stage: ScriptedCluster) -> None:

@@ -25,7 +25,15 @@ from paxos.core.messages import (
     Status,
 )
 from paxos.core.snapshot import Snapshot, SnapshotHead
-from tests.jepsen_like.sim.scripted_cluster import HIGH, LOW, ONE, TWO, VOTERS, ScriptedCluster, violates
+from tests.jepsen_like.sim.scripted_cluster import (
+    HIGH,
+    LOW,
+    ONE,
+    TWO,
+    VOTERS,
+    ScriptedCluster,
+    violates,
+)
 
 NEW = Voter(4, 44)
 INITIAL_CONFIGURATION = Configuration(1, Quorums.majority(VOTERS))
