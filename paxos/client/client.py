@@ -1,4 +1,4 @@
-"""The trio client, which drives the sans-I/O client in ``paxos.core.client.protocol`` from one task.
+"""The trio client, which drives the sans-I/O client in ``paxos.core.client`` from one task.
 
 This module manages the connection, the handshake and the table of pending requests. The core client
 handles sessions, retries and failover to another replica.

@@ -8,6 +8,12 @@ from pathlib import Path
 import pytest
 
 from tests.cli.replicas import Replicas
+from tests.runtime.conftest import (  # noqa: F401 - pytest finds them by name
+    autojump_clock,
+    ledger_name,
+    memory_cluster,
+    pytest_pyfunc_call,
+)
 
 
 @pytest.fixture(scope="module")

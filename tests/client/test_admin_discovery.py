@@ -13,6 +13,8 @@ from paxos.core.config import Configuration, Governing
 from paxos.errors import NoReplicaReachable
 from tests.operations.clusters import THREE, configuration, member
 
+pytestmark = pytest.mark.usefixtures("autojump_clock")
+
 FOUR = configuration(member(1), member(2), member(3), member(4), version=2)
 
 

@@ -7,6 +7,8 @@ import pytest
 from structlog.testing import capture_logs
 from trio.testing import trio_test
 
+from paxos.client.access import Access
+from paxos.core.acl import Grant
 from paxos.core.state_machine import RequiredPermission, Stamp
 from paxos.edge import follower
 from paxos.edge.site import open_edge
@@ -16,7 +18,7 @@ from statemachines.edge_config import permissions
 from statemachines.edge_config.client import put_command, range_query
 from statemachines.edge_config.machine import EdgeConfig
 from tests.edge.loopback import ANY_PORT, until, wait_for_value
-from tests.security.clusters import Access, Grant, found, node_of
+from tests.security.clusters import found, node_of
 
 
 def grants(*paths):

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from paxos.client.access import Access
+from paxos.core.acl import Grant
 from paxos.edge import reporting
 from paxos.edge.site import open_edge
 from paxos.fleet.reports import EdgeReport
@@ -13,7 +15,7 @@ from statemachines.edge_config.kv.client import KvClient
 from statemachines.edge_config.kv.types import Put, Range
 from tests.edge.loopback import ANY_PORT, Cluster, wait_for_value
 from tests.gateway.gateways import gateway_of
-from tests.security.clusters import Access, Grant, found, node_of
+from tests.security.clusters import found, node_of
 
 PREFIX = {"key": b"/service/db/", "range_end": b"/service/db0"}
 

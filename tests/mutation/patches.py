@@ -57,7 +57,7 @@ AREAS = {
         "tests/statemachines/task_log/test_machine.py",
         "tests/statemachines/task_log/test_model.py",
     ),
-    "storage": ("tests/storage",),
+    "storage": ("tests/storage", "tests/testing/test_disk.py"),
     "processes": ("tests/jepsen_like/sim/test_simulation.py",),
 }
 """Tests by area, for a patch that names no tests of its own."""

@@ -77,7 +77,10 @@ def test_control_run_without_mutants_has_no_failures() -> None:
 
 # --- invalid mutants -----------------------------------------------------------------------------
 
-EDIT = '[[edit]]\nfile = "paxos/core/consensus/quorum.py"\nold = "class Quorums"\nnew = "class Quora"\n'
+EDIT = (
+    '[[edit]]\nfile = "paxos/core/consensus/quorum.py"\n'
+    'old = "class Quorums"\nnew = "class Quora"\n'
+)
 NAMED = 'id = "X1"\ntitle = "t"\n'
 
 

@@ -6,7 +6,6 @@ import pytest
 
 from paxos import cluster
 from paxos.operations.join_directory import make_directory
-from tests.cli.data.backup_fixture import backup  # noqa: F401 - a fixture
 from tests.cli.replicas import json_lines, paxos
 
 LOCAL = "--replicas 3 --http 127.0.0.1:9101"
@@ -19,7 +18,7 @@ def init(tmp_path, options):
 
 
 @pytest.fixture
-def restore(backup, tmp_path):  # noqa: F811
+def restore(backup, tmp_path):
     def run(old, options):
         like = ["--like", str(init(tmp_path, old).path)]
         done = paxos(

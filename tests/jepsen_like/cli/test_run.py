@@ -239,7 +239,8 @@ def test_run_under_corruption_reports_injections_and_repairs(tmp_path: Path) -> 
 @pytest.mark.processes
 def test_run_of_a_counter_that_loses_updates_reports_a_violation(tmp_path: Path) -> None:
     out = tmp_path / "out"
-    ended = run("--workload", "counter", "--machine", "tests.jepsen_like.live.broken_machines:ForgetfulCounter",
+    ended = run("--workload", "counter",
+                "--machine", "tests.jepsen_like.live.broken_machines:ForgetfulCounter",
                 "--nemesis", "none", "--time", "4", "--keys", "2", "--out", out)  # fmt: skip
     assert ended.returncode == 1, ended.stdout + ended.stderr
     assert ended.stdout.startswith("no: history.jsonl: ")

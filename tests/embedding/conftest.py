@@ -1,0 +1,9 @@
+"""Run async tests under trio, with the fixtures of the runtime tests."""
+
+from tests.runtime.conftest import (  # noqa: F401 - pytest finds them by name
+    acknowledged,
+    autojump_clock,
+    free_ports,
+    pytest_pyfunc_call,
+    short_lived_path,
+)

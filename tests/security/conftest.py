@@ -1,0 +1,5 @@
+"""Run async tests under trio, with the fixtures of the runtime tests."""
+
+from tests.runtime.conftest import (  # noqa: F401 - pytest finds them by name
+    pytest_pyfunc_call,
+)
