@@ -25,19 +25,6 @@ LEADER_STYLE: Final = "bold green"
 _INDENT = " " * len("paxos:")
 
 
-class StyledCell(str):
-    """A table cell that is highlighted on a terminal, and is a plain string otherwise."""
-
-    __slots__ = ("style",)
-    style: str
-
-    def __new__(cls, text: str, style: str) -> StyledCell:
-        """Return the text with a rich style attached."""
-        cell = super().__new__(cls, text)
-        cell.style = style
-        return cell
-
-
 def print_line(text: str = "", *, err: bool = False, style: str = "") -> None:
     """Print and flush one line, which may contain user-supplied text.
 

@@ -14,7 +14,7 @@ from rich.console import Group, RenderableType
 from rich.table import Table
 from rich.text import Text
 
-from paxos.cli.output import StyledCell
+from paxos.cli.styled_cell import StyledCell
 from paxos.logging.escape import escape
 
 _GAP: Final = 2

@@ -1,8 +1,8 @@
 """The identity file (format 1) and exclusive ownership of a node's data directory.
 
 A node's promises are valid only together with the directory that stores them. The identity file
-lets a node detect a lost or mixed-up directory instead of silently using it. This module is
-independent of the log's back end.
+lets a node detect a lost or mixed-up directory instead of silently using it. Both back ends of
+the log use this module.
 """
 
 from __future__ import annotations
@@ -18,6 +18,10 @@ IDENTITY_NAME = "identity"
 IDENTITY_FORMAT = 1
 TEMPORARY_SUFFIX = ".tmp"
 """Suffix of unfinished files. They hold no durable data and are deleted at startup."""
+
+DATABASE_NAME = "log.sqlite3"
+LOG_NAME = DATABASE_NAME + "-wal"
+"""SQLite's write-ahead log, which holds the transactions that are not yet checkpointed."""
 
 _IDENTITY = re.compile(
     rb"paxos identity format 1\ncluster ([0-9a-f]+)\nnode (\d{1,19})\nincarnation (\d{1,19})\n"

@@ -18,17 +18,13 @@ from paxos.codec.snapshot import read_stream
 from paxos.core.messages import SnapshotName
 from paxos.core.snapshot import Snapshot
 from paxos.storage.base import SLOT_UNBOUNDED, Damage, Identity, Loaded, StorageError
-from paxos.storage.directory import read_identity
+from paxos.storage.directory import DATABASE_NAME, LOG_NAME, read_identity
 from paxos.storage.disk import ReadableDisk, RealDisk
 from paxos.storage.recovery import LogScan, SegmentScan, scan_log
 from paxos.storage.segment_file import find_segments
 from paxos.storage.segment_format import owner_digest
 from paxos.storage.snapshot_choice import choose_snapshot, load_result
 from paxos.storage.snapshots import find_snapshots, read_pieces, snapshot_name
-
-DATABASE_NAME = "log.sqlite3"
-LOG_NAME = DATABASE_NAME + "-wal"
-"""SQLite's write-ahead log, which holds the transactions that are not yet checkpointed."""
 
 ATTEMPTS_MAX = 8
 """Maximum number of read attempts when a running node deletes a file during the read."""

@@ -49,13 +49,14 @@ from paxos.storage.base import (
 )
 from paxos.storage.batch_body import HighWaterMarks, frame_record, read_records
 from paxos.storage.directory import (
+    DATABASE_NAME,
+    LOG_NAME,
     TEMPORARY_SUFFIX,
     create_directory,
     lock_directory,
     write_identity,
 )
 from paxos.storage.disk import Disk, Lock, RealDisk
-from paxos.storage.read_only import DATABASE_NAME, LOG_NAME
 from paxos.storage.segment_format import owner_digest
 from paxos.storage.snapshot_choice import choose_snapshot, load_result
 from paxos.storage.snapshots import SnapshotFiles, SnapshotFilesMixin

@@ -18,7 +18,7 @@ from paxos.core.consensus.value import Value
 from paxos.core.ids import Voter
 from paxos.core.messages import LogEnd
 from paxos.storage.base import DataDamaged, Identity, StorageFailed, StorageFull
-from paxos.storage.read_only import DATABASE_NAME, LOG_NAME
+from paxos.storage.directory import DATABASE_NAME, LOG_NAME
 from paxos.storage.scrub import scrub
 from paxos.storage.sqlite import SqliteStorage, create, open_sqlite
 from paxos.testing.snapshot_checks import save

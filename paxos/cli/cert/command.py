@@ -20,7 +20,8 @@ import click
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples, GroupWithExamples
 from paxos.cli.options import CONFIG_ENV_VAR, config_option, json_option, read_cluster
-from paxos.cli.output import ERROR_STYLE, StyledCell, print_json, print_line, print_table, warn
+from paxos.cli.output import ERROR_STYLE, print_json, print_line, print_table, warn
+from paxos.cli.styled_cell import StyledCell
 from paxos.cluster import FILE_NAME, ClusterFile, dump, with_tls, write_durably
 from paxos.core.errors import ConfigurationInvalid
 from paxos.input.text import read_text

@@ -17,7 +17,8 @@ from paxos.cli.connect import fetch_statuses, run, status_client
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target, client_options
-from paxos.cli.output import ERROR_STYLE, StyledCell, print_json, print_table, warn
+from paxos.cli.output import ERROR_STYLE, print_json, print_table, warn
+from paxos.cli.styled_cell import StyledCell
 from paxos.client.admin.discovery import latest_configuration
 from paxos.cluster import ClusterFile
 from paxos.cluster.credentials import credentials_of

@@ -24,13 +24,13 @@ from paxos.cli.options import Target, client_options
 from paxos.cli.output import (
     ERROR_STYLE,
     LEADER_STYLE,
-    StyledCell,
     bytes_text,
     print_json,
     print_line,
     print_table,
     warn,
 )
+from paxos.cli.styled_cell import StyledCell
 from paxos.input.quantities import duration_text
 from paxos.net.handshake import WAITING
 from paxos.net.urls import format_url_errors

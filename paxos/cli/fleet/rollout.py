@@ -18,7 +18,8 @@ from paxos.cli.connect import open_client, run
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples, GroupWithExamples
 from paxos.cli.options import Seconds, Target
-from paxos.cli.output import ERROR_STYLE, StyledCell, print_json, print_line, print_table, warn
+from paxos.cli.output import ERROR_STYLE, print_json, print_line, print_table, warn
+from paxos.cli.styled_cell import StyledCell
 from paxos.fleet.rollout_health import Health
 from paxos.fleet.rollout_plan import Phase
 from paxos.fleet.rollouts import Kept, Rollout, Rollouts

@@ -21,8 +21,9 @@ from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.live_table import live_table
 from paxos.cli.options import Target
-from paxos.cli.output import ERROR_STYLE, StyledCell, print_json, print_line, print_table
+from paxos.cli.output import ERROR_STYLE, print_json, print_line, print_table
 from paxos.cli.standard_streams import stdout_ok
+from paxos.cli.styled_cell import StyledCell
 from paxos.cli.task.options import live_options
 from paxos.fleet.fleet import Fleet
 from paxos.fleet.sites import STATES, Site, site_fields

@@ -10,15 +10,8 @@ import click
 from paxos.cli.admin_common import operate
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target, client_options
-from paxos.cli.output import (
-    ERROR_STYLE,
-    LEADER_STYLE,
-    StyledCell,
-    print_json,
-    print_line,
-    print_table,
-    warn,
-)
+from paxos.cli.output import ERROR_STYLE, LEADER_STYLE, print_json, print_line, print_table, warn
+from paxos.cli.styled_cell import StyledCell
 from paxos.client.admin.discovery import DiscoveryResult
 from paxos.codec.configuration_json import configuration_fields
 from paxos.core.config import Member

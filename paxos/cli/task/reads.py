@@ -16,7 +16,6 @@ from paxos.cli.live_table import live_table
 from paxos.cli.options import Target
 from paxos.cli.output import (
     ERROR_STYLE,
-    StyledCell,
     print_json,
     print_line,
     print_table,
@@ -24,6 +23,7 @@ from paxos.cli.output import (
     value_text,
 )
 from paxos.cli.standard_streams import stdout_ok
+from paxos.cli.styled_cell import StyledCell
 from paxos.cli.task.common import open_log, wait_changed
 from paxos.cli.task.fields import (
     TASK_COLUMNS,
