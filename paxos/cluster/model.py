@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields
 from pathlib import Path
 from typing import Literal
 
@@ -47,80 +47,37 @@ StorageKind = Literal["segments", "sqlite"]
 
 PartName = Literal["voter", "witness", "learner"]
 
+_TABLES = {"limits": fields(Limits), "timing": fields(Timing), "serving": fields(NodeOptions)}
+
+SETTINGS = {each.name: each for table in _TABLES.values() for each in table}
+"""The declaration of each optional key; see ``paxos.core.settings``."""
 
 KEYS: Mapping[str, Mapping[str, str]] = {
     "": {
-        "cluster": ("cluster ID, 32 random hex digits; keeps different clusters apart"),
-        "alpha": ("maximum slots in flight, default 64; must match on all nodes, never edit"),
-        "feature": ("feature level at bootstrap, default 1; never edit"),
-        "storage": ('storage back end: "segments" (default) or "sqlite"'),
+        "cluster": "cluster ID, 32 random hex digits; keeps different clusters apart",
+        "alpha": "maximum slots in flight, default 64; must match on all nodes, never edit",
+        "feature": "feature level at bootstrap, default 1; never edit",
+        "storage": 'storage back end: "segments" (default) or "sqlite"',
     },
     "nodes": {
-        "id": ("node ID: 1, 2, 3, ... without gaps; never reused for another node"),
-        "url": ("address for peers and clients: tcp://host:port, or tls://, ws://, wss://"),
-        "data": ("data directory, relative to this file"),
-        "incarnation": ("random ID of the data directory; a recreated directory does not match"),
-        "part": ('role at bootstrap: "voter" (default), "witness" (votes, no state) or "learner"'),
-        "http": ("host:port of this node's monitoring endpoints; default: serving.http"),
+        "id": "node ID: 1, 2, 3, ... without gaps; never reused for another node",
+        "url": "address for peers and clients: tcp://host:port, or tls://, ws://, wss://",
+        "data": "data directory, relative to this file",
+        "incarnation": "random ID of the data directory; a recreated directory does not match",
+        "part": 'role at bootstrap: "voter" (default), "witness" (votes, no state) or "learner"',
+        "http": "host:port of this node's monitoring endpoints; default: serving.http",
     },
     "joined": {
-        "id": ("node ID, above those in [[nodes]]; assigned by 'paxos member add'"),
-        "url": ("address on which the node listens"),
-        "data": ("data directory, relative to this file"),
-        "incarnation": ("random ID of the data directory"),
-        "part": ('role to join as: "voter" (default; starts as a learner) or "witness"'),
-        "http": ("host:port of this node's monitoring endpoints; default: serving.http"),
+        "id": "node ID, above those in [[nodes]]; assigned by 'paxos member add'",
+        "url": "address on which the node listens",
+        "data": "data directory, relative to this file",
+        "incarnation": "random ID of the data directory",
+        "part": 'role to join as: "voter" (default; starts as a learner) or "witness"',
+        "http": "host:port of this node's monitoring endpoints; default: serving.http",
     },
-    "limits": {
-        "command_bytes_max": ("maximum size of a command, default 2 MiB; larger ones are rejected"),
-        "submission_bytes_max": ("maximum size of a client's frame of commands, default 4 MiB"),
-        "batch_bytes_max": ("maximum batch size per slot, default 1 MiB; limits write size"),
-        "pending_bytes_max": ("leader's queue limit before it reports overload, default 64 MiB"),
-        "promise_bytes_max": ("maximum values per election or catch-up frame, default 1 MiB"),
-        "sessions_max": ("session limit (LRU), default 10,000; must match on all nodes"),
-        "session_requests_max": ("open requests limit, default 10,000; must match on all nodes"),
-        "reads_max": ("maximum pending reads per client connection, default 10,000"),
-        "watches_max": ("maximum pending watches per client connection, default 20,000"),
-        "routes_max": ("maximum sessions awaiting results per client connection, default 8"),
-        "snapshot_log_bytes": (
-            "log size between snapshots, default 8 MiB; keep equal on all nodes"
-        ),
-        "snapshot_entries": ("slots between snapshots, default 100,000; keep equal on all nodes"),
-        "kept_entries": ("slots retained below a snapshot for lagging nodes, default 10,000"),
-        "kept_bytes": ("like kept_entries, in bytes, default 8 MiB; the lower limit applies"),
-        "snapshot_chunk_bytes": ("chunk size for snapshot transfers, default 1 MiB"),
-    },
-    "timing": {
-        "heartbeat_interval_s": ("seconds, default 0.1; several must fit in an election timeout"),
-        "election_timeout_s": ("seconds, default 0.5; well above the slowest fsync and round trip"),
-        "resend_interval_s": ("seconds before an unacknowledged message is resent, default 0.2"),
-        "notice_interval_s": ("seconds before an idle leader announces a decision, default 0.02"),
-    },
-    "serving": {
-        "sync": ('"inline" (default) or "thread"; a thread keeps a node responsive on a slow disk'),
-        "clients_max": ("maximum client connections, default 1,000"),
-        "client_unsent_bytes_max": ("send buffer, default 16 MiB; slower clients are disconnected"),
-        "peer_unsent_bytes_max": (
-            "send buffer per peer, default 32 MiB; further frames are dropped"
-        ),
-        "disk_retry_s": ("seconds between retries while the disk is full, default 1"),
-        "snapshot_slice_s": ("seconds per time slice when taking a snapshot, default 0.002"),
-        "snapshot_pause_s": ("seconds between slices, for clients and peers, default 0.004"),
-        "snapshot_bytes_per_s": (
-            "total rate limit for serving snapshots, default 512 MiB per second"
-        ),
-        "snapshot_unsent_bytes_max": ("unsent snapshot data per peer, default 512 KiB"),
-        "unfinished_bytes_max": ("total buffer for clients' partial frames, default 128 MiB"),
-        "frame_timeout_s": ("seconds allowed per client frame before disconnecting, default 30"),
-        "origins": ('browser origins allowed over ws://, like ["https://a.example"]; default none'),
-        "http": (
-            '"host:port" for /metrics, /healthz, /readyz, like "127.0.0.1:9101"; default none'
-        ),
-        "forwarded_by": ('proxies trusted to set X-Forwarded-For, like ["10.0.0.5"]; default none'),
-        "connect_proxy": ('outbound proxy, like "http://user:password@host:port"; default none'),
-        "http_values": (
-            '"show" or "hide" stored values on the dashboard; "auto" hides them with TLS'
-        ),
+    **{
+        table: {each.name: each.metadata["comment"] for each in settings}
+        for table, settings in _TABLES.items()
     },
     "machines": {},
 }
@@ -130,17 +87,7 @@ The ``machines`` table has no entries here because it accepts any key.
 """
 
 
-LATER_KEYS = frozenset(
-    {
-        "unfinished_bytes_max",
-        "frame_timeout_s",
-        "origins",
-        "http",
-        "forwarded_by",
-        "connect_proxy",
-        "http_values",
-    }
-)
+LATER_KEYS = frozenset(key for key, each in SETTINGS.items() if each.metadata["omit_default"])
 """Keys that release 0.2.0 does not support.
 
 While they have their default value they are written as comments, so that a 0.2.0 node can still
@@ -148,7 +95,7 @@ read the file.
 """
 
 
-SECRET_KEYS = frozenset({"connect_proxy"})
+SECRET_KEYS = frozenset(key for key, each in SETTINGS.items() if each.metadata["secret"])
 """Keys whose values must never appear in an error message."""
 
 

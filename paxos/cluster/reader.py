@@ -36,10 +36,11 @@ from paxos.core.config import (
 from paxos.core.config import NODES_MAX as MEMBERS_MAX
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.limits import Limits, Timing
+from paxos.core.settings import SettingKind
 from paxos.input.quantities import QuantityInvalid, parse_seconds, parse_size
 from paxos.input.text import InputInvalid, read_text
 from paxos.input.toml_document import parse_toml
-from paxos.runtime.options import HttpValues, NodeOptions, SyncMode
+from paxos.runtime.options import NodeOptions
 from paxos.security.settings import TlsSettings, read_settings
 from paxos.transport import FRAME_BYTES_MAX
 from transports.address import WEB_PORTS
@@ -95,7 +96,7 @@ def parse(text: str, path: Path) -> ClusterFile:
         limits=limits,
         timing=root.dataclass("timing", Timing),
         serving=root.dataclass("serving", NodeOptions),
-        storage=root.read("storage", partial(_one_of, StorageKind), "segments"),
+        storage=root.read("storage", partial(_one_of, get_args(StorageKind)), "segments"),
         # A hand-written file may omit the key. The cluster then starts at the first feature level.
         feature=root.read("feature", _feature, FEATURE_FIRST),
         joined=joined,
@@ -178,12 +179,11 @@ class _Table:
     def dataclass(self, key: str, kind: Callable[..., T]) -> T:
         """Build a settings dataclass from the table ``key``. Omitted keys get defaults."""
         table = self.table(key)
-        defaults = kind()
-        names = [item.name for item in fields(defaults)]  # type: ignore[arg-type]
-        table.reject_unknown_keys(names)
+        kinds = {each.name: each.metadata["kind"] for each in fields(kind)}  # type: ignore[arg-type]
+        table.reject_unknown_keys(kinds)
         settings = {
-            name: table.read(name, _validator_for(name, getattr(defaults, name)))
-            for name in names
+            name: table.read(name, _validator_for(kinds[name]))
+            for name in kinds
             if name in table.values
         }
         try:
@@ -192,17 +192,19 @@ class _Table:
             raise table.invalid(str(error)) from error
 
 
-def _validator_for(name: str, default: object) -> Callable[[Any], Any]:
-    special = {"http": check_http, "forwarded_by": _forwarders, "connect_proxy": _connect_proxy}
-    if name in special:
-        return special[name]
-    if isinstance(default, str):
-        return partial(_one_of, HttpValues if name == "http_values" else SyncMode)
-    if isinstance(default, tuple):
-        return _origins
-    if isinstance(default, float):
-        return _seconds
-    return _bytes if "bytes" in name else partial(_integer, at_least=1)
+def _validator_for(kind: SettingKind | tuple[str, ...]) -> Callable[[Any], Any]:
+    if isinstance(kind, tuple):
+        return partial(_one_of, kind)
+    validators: dict[SettingKind, Callable[[Any], Any]] = {
+        "count": partial(_integer, at_least=1),
+        "bytes": _bytes,
+        "seconds": _seconds,
+        "address": check_http,
+        "networks": _forwarders,
+        "origins": _origins,
+        "proxy": _connect_proxy,
+    }
+    return validators[kind]
 
 
 def _integer(value: object, at_least: int) -> int:
@@ -275,8 +277,7 @@ def _connect_proxy(value: object) -> str:
     return value
 
 
-def _one_of(kind: Any, value: object) -> Any:
-    choices = get_args(kind)
+def _one_of(choices: tuple[str, ...], value: object) -> Any:
     if value not in choices:
         raise ValueError(f"it must be one of: {', '.join(map(repr, choices))}")
     return value
@@ -395,7 +396,7 @@ def _node(root: _Table, kind: str, position: int, entry: object) -> NodeEntry:
         url=table.read("url", check_url),
         data=table.read("data", _text),
         incarnation=table.read("incarnation", partial(_integer, at_least=0)),
-        part=table.read("part", partial(_one_of, PartName), "voter"),
+        part=table.read("part", partial(_one_of, get_args(PartName)), "voter"),
         http=table.read("http", check_http, ""),
     )
 

@@ -7,8 +7,7 @@ from dataclasses import fields
 from pathlib import Path
 from typing import Any
 
-from paxos.cluster.model import KEYS, LATER_KEYS, ClusterFile
-from paxos.runtime.options import NodeOptions
+from paxos.cluster.model import KEYS, LATER_KEYS, SETTINGS, ClusterFile
 from paxos.security.settings import KEYS as TLS_KEYS
 from paxos.security.settings import TlsSettings, to_table
 from paxos.storage.disk import flush_and_fsync, rename_durably
@@ -69,7 +68,7 @@ def _entries(table: str, values: Mapping[str, Any], comments: bool = True) -> li
     for key, value in values.items():
         if comments:
             lines.append(f"# {KEYS[table][key]}")
-        is_commented_out = key in LATER_KEYS and value == getattr(NodeOptions(), key)
+        is_commented_out = key in LATER_KEYS and value == SETTINGS[key].default
         if comments or not is_commented_out:
             lines.append(f"{'# ' * is_commented_out}{key} = {_toml(value)}")
     return lines

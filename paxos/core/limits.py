@@ -8,6 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from paxos.core.errors import ConfigurationInvalid
+from paxos.core.settings import setting
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,21 +39,57 @@ class Limits:
         snapshot_chunk_bytes: The size of the chunks in which a snapshot is sent to a peer.
     """
 
-    command_bytes_max: int = 2 * 1024 * 1024
-    submission_bytes_max: int = 4 * 1024 * 1024
-    batch_bytes_max: int = 1024 * 1024
-    pending_bytes_max: int = 64 * 1024 * 1024
-    promise_bytes_max: int = 1024 * 1024
-    sessions_max: int = 10_000
-    session_requests_max: int = 10_000
-    reads_max: int = 10_000
-    watches_max: int = 20_000
-    routes_max: int = 8
-    snapshot_log_bytes: int = 8 * 1024 * 1024
-    snapshot_entries: int = 100_000
-    kept_entries: int = 10_000
-    kept_bytes: int = 8 * 1024 * 1024
-    snapshot_chunk_bytes: int = 1024 * 1024
+    command_bytes_max: int = setting(
+        2 * 1024 * 1024,
+        "bytes",
+        "maximum size of a command, default 2 MiB; larger ones are rejected",
+    )
+    submission_bytes_max: int = setting(
+        4 * 1024 * 1024, "bytes", "maximum size of a client's frame of commands, default 4 MiB"
+    )
+    batch_bytes_max: int = setting(
+        1024 * 1024, "bytes", "maximum batch size per slot, default 1 MiB; limits write size"
+    )
+    pending_bytes_max: int = setting(
+        64 * 1024 * 1024, "bytes", "leader's queue limit before it reports overload, default 64 MiB"
+    )
+    promise_bytes_max: int = setting(
+        1024 * 1024, "bytes", "maximum values per election or catch-up frame, default 1 MiB"
+    )
+    sessions_max: int = setting(
+        10_000, "count", "session limit (LRU), default 10,000; must match on all nodes"
+    )
+    session_requests_max: int = setting(
+        10_000, "count", "open requests limit, default 10,000; must match on all nodes"
+    )
+    reads_max: int = setting(
+        10_000, "count", "maximum pending reads per client connection, default 10,000"
+    )
+    watches_max: int = setting(
+        20_000, "count", "maximum pending watches per client connection, default 20,000"
+    )
+    routes_max: int = setting(
+        8, "count", "maximum sessions awaiting results per client connection, default 8"
+    )
+    snapshot_log_bytes: int = setting(
+        8 * 1024 * 1024,
+        "bytes",
+        "log size between snapshots, default 8 MiB; keep equal on all nodes",
+    )
+    snapshot_entries: int = setting(
+        100_000, "count", "slots between snapshots, default 100,000; keep equal on all nodes"
+    )
+    kept_entries: int = setting(
+        10_000, "count", "slots retained below a snapshot for lagging nodes, default 10,000"
+    )
+    kept_bytes: int = setting(
+        8 * 1024 * 1024,
+        "bytes",
+        "like kept_entries, in bytes, default 8 MiB; the lower limit applies",
+    )
+    snapshot_chunk_bytes: int = setting(
+        1024 * 1024, "bytes", "chunk size for snapshot transfers, default 1 MiB"
+    )
 
     def __post_init__(self) -> None:
         if min(self.snapshot_log_bytes, self.snapshot_entries, self.snapshot_chunk_bytes) < 1:
@@ -76,10 +113,18 @@ class Timing:
             Accept for a voter outside its quorum.
     """
 
-    heartbeat_interval_s: float = 0.1
-    election_timeout_s: float = 0.5
-    resend_interval_s: float = 0.2
-    notice_interval_s: float = 0.02
+    heartbeat_interval_s: float = setting(
+        0.1, "seconds", "seconds, default 0.1; several must fit in an election timeout"
+    )
+    election_timeout_s: float = setting(
+        0.5, "seconds", "seconds, default 0.5; well above the slowest fsync and round trip"
+    )
+    resend_interval_s: float = setting(
+        0.2, "seconds", "seconds before an unacknowledged message is resent, default 0.2"
+    )
+    notice_interval_s: float = setting(
+        0.02, "seconds", "seconds before an idle leader announces a decision, default 0.02"
+    )
 
     def __post_init__(self) -> None:
         durations = (

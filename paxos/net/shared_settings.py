@@ -1,7 +1,8 @@
 """The settings that must be the same on every node, and their comparison in the handshake.
 
 A difference in a ``STRICT_KEYS`` setting would make replicas diverge, so the peer is refused. Other
-differences only cause a warning.
+differences only cause a warning: with different snapshot intervals, nodes take snapshots at
+different slots and cannot compare them.
 
 The Python version is compared too, because a deeply recursive command can fail on one version and
 succeed on another. It only causes a warning, since versions are mixed during a rolling upgrade.
@@ -17,12 +18,6 @@ PYTHON = "python"
 
 STRICT_KEYS = ("alpha", "sessions_max", "session_requests_max")
 """If these differed, nodes would decide under different rules or return different results."""
-
-WARNING_KEYS = (PYTHON, "snapshot_log_bytes", "snapshot_entries")
-"""Settings that only cause a warning if they differ between nodes.
-
-With different snapshot intervals, nodes take snapshots at different slots and cannot compare them.
-"""
 
 Difference = tuple[str, str, str]
 """A setting's key, the other node's value, and this node's value."""

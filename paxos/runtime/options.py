@@ -5,8 +5,10 @@ Unlike the limits of the core, these may differ between the nodes of a cluster.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
-from typing import Literal
+from dataclasses import dataclass
+from typing import Literal, get_args
+
+from paxos.core.settings import setting
 
 SyncMode = Literal["inline", "thread"]
 """Where ``Storage.sync`` (fsync) runs: in the node's event loop, or in a dedicated thread."""
@@ -56,19 +58,77 @@ class NodeOptions:
             send buffer holds this many bytes, so that other messages are not delayed.
     """
 
-    sync: SyncMode = "inline"
-    clients_max: int = 1_000
-    client_unsent_bytes_max: int = 16 * 1024 * 1024
-    peer_unsent_bytes_max: int = 32 * 1024 * 1024
-    disk_retry_s: float = 1.0
-    snapshot_slice_s: float = 0.002
-    snapshot_pause_s: float = 0.004
-    snapshot_bytes_per_s: int = 512 * 1024 * 1024
-    snapshot_unsent_bytes_max: int = 512 * 1024
-    unfinished_bytes_max: int = 128 * 1024 * 1024
-    frame_timeout_s: float = 30.0
-    origins: tuple[str, ...] = ()
-    http: str = ""
-    forwarded_by: tuple[str, ...] = ()
-    connect_proxy: str = field(default="", repr=False)
-    http_values: HttpValues = "auto"
+    sync: SyncMode = setting(
+        "inline",
+        get_args(SyncMode),
+        '"inline" (default) or "thread"; a thread keeps a node responsive on a slow disk',
+    )
+    clients_max: int = setting(1_000, "count", "maximum client connections, default 1,000")
+    client_unsent_bytes_max: int = setting(
+        16 * 1024 * 1024, "bytes", "send buffer, default 16 MiB; slower clients are disconnected"
+    )
+    peer_unsent_bytes_max: int = setting(
+        32 * 1024 * 1024,
+        "bytes",
+        "send buffer per peer, default 32 MiB; further frames are dropped",
+    )
+    disk_retry_s: float = setting(
+        1.0, "seconds", "seconds between retries while the disk is full, default 1"
+    )
+    snapshot_slice_s: float = setting(
+        0.002, "seconds", "seconds per time slice when taking a snapshot, default 0.002"
+    )
+    snapshot_pause_s: float = setting(
+        0.004, "seconds", "seconds between slices, for clients and peers, default 0.004"
+    )
+    snapshot_bytes_per_s: int = setting(
+        512 * 1024 * 1024,
+        "bytes",
+        "total rate limit for serving snapshots, default 512 MiB per second",
+    )
+    snapshot_unsent_bytes_max: int = setting(
+        512 * 1024, "bytes", "unsent snapshot data per peer, default 512 KiB"
+    )
+    unfinished_bytes_max: int = setting(
+        128 * 1024 * 1024,
+        "bytes",
+        "total buffer for clients' partial frames, default 128 MiB",
+        omit_default=True,
+    )
+    frame_timeout_s: float = setting(
+        30.0,
+        "seconds",
+        "seconds allowed per client frame before disconnecting, default 30",
+        omit_default=True,
+    )
+    origins: tuple[str, ...] = setting(
+        (),
+        "origins",
+        'browser origins allowed over ws://, like ["https://a.example"]; default none',
+        omit_default=True,
+    )
+    http: str = setting(
+        "",
+        "address",
+        '"host:port" for /metrics, /healthz, /readyz, like "127.0.0.1:9101"; default none',
+        omit_default=True,
+    )
+    forwarded_by: tuple[str, ...] = setting(
+        (),
+        "networks",
+        'proxies trusted to set X-Forwarded-For, like ["10.0.0.5"]; default none',
+        omit_default=True,
+    )
+    connect_proxy: str = setting(
+        "",
+        "proxy",
+        'outbound proxy, like "http://user:password@host:port"; default none',
+        omit_default=True,
+        secret=True,
+    )
+    http_values: HttpValues = setting(
+        "auto",
+        get_args(HttpValues),
+        '"show" or "hide" stored values on the dashboard; "auto" hides them with TLS',
+        omit_default=True,
+    )

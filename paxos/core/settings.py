@@ -1,0 +1,32 @@
+"""The declaration of a setting, from which ``paxos.cluster`` derives how to read and write it."""
+
+from __future__ import annotations
+
+from dataclasses import field
+from typing import Literal, TypeVar
+
+T = TypeVar("T")
+
+SettingKind = Literal["count", "bytes", "seconds", "address", "networks", "origins", "proxy"]
+
+
+def setting(
+    default: T,
+    kind: SettingKind | tuple[str, ...],
+    comment: str,
+    *,
+    omit_default: bool = False,
+    secret: bool = False,
+) -> T:
+    """Return a dataclass field that is also a key of ``cluster.toml``.
+
+    Args:
+        default: The value if the key is absent.
+        kind: The kind of value, or the strings that are allowed.
+        comment: The text above the key in the file.
+        omit_default: Whether the default is written as a comment. Every new setting needs this, so
+            that earlier releases can still read the file.
+        secret: Whether the value is kept out of ``repr`` and of error messages.
+    """
+    metadata = {"kind": kind, "comment": comment, "omit_default": omit_default, "secret": secret}
+    return field(default=default, repr=not secret, metadata=metadata)
