@@ -178,6 +178,7 @@ def simulate_command(
     Sufficient coverage means, on average per seed, at least 3,000 message deliveries, 200 completed
     commands, one leader change and three fault types that had an effect. With 2,000 seeds or more,
     every fault type must also have an effect, and every coverage point (mark) must be reached.
+    A single seed has no coverage target.
     """
     settings = Settings(factory_name, as_json, 0 if no_shrink else shrink_runs, page, save, profile)
     if profile in MODELS and (page or save or case_file or factory_name != PRODUCTION):

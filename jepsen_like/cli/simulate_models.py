@@ -38,7 +38,8 @@ def simulate_model(
         if outcome.name:
             violations += 1
             _print_violation(profile, outcome, as_json)
-    gaps = [f"never reached: {event}" for event in simulator.EXPECTED if not hits[event]]
+    expected = simulator.EXPECTED if len(seeds) > 1 else ()
+    gaps = [f"never reached: {event}" for event in expected if not hits[event]]
     status = Exit.NO if violations else Exit.UNKNOWN if gaps else Exit.YES
     seconds = round(time.perf_counter() - started_at, 1)
     if as_json:

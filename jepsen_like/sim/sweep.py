@@ -89,6 +89,8 @@ class Summary:
 
     def coverage_gaps(self) -> list[str]:
         """Return one line for each coverage target that the sweep missed."""
+        if self.seeds == 1:
+            return []  # the targets are averages, and a single seed is run to reproduce it
         targets = (
             ("deliveries", self.deliveries, DELIVERIES_MIN),
             ("completed commands", self.commands, COMMANDS_MIN),

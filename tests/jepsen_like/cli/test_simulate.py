@@ -121,9 +121,18 @@ def test_simulate_violation_as_json_names_seed_invariant_and_replay() -> None:
     assert violations[0]["shrunk"]["story"]
 
 
-def test_insufficient_coverage_exits_2() -> None:
+@pytest.mark.parametrize("profile", ["swarm", "edges", "formation"])
+def test_one_clean_seed_exits_0(profile: str) -> None:
     alone = next(seed for seed in range(1000) if generate_plan(seed).nodes == 1)
-    done = run_simulate("--seeds", f"{alone}:{alone + 1}")
+    done = run_simulate("--seeds", f"{alone}:{alone + 1}", "--profile", profile)
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_insufficient_coverage_exits_2() -> None:
+    alone = next(
+        n for n in range(10_000) if generate_plan(n).nodes == generate_plan(n + 1).nodes == 1
+    )
+    done = run_simulate("--seeds", f"{alone}:{alone + 2}")
     assert done.returncode == 2, done.stdout + done.stderr
     assert "insufficient coverage: " in done.stdout
 
