@@ -1,5 +1,11 @@
 """Sphinx settings for ``make docs``. The source directory is the repository's root."""
 
+import inspect
+import re
+from pathlib import Path
+
+OLD_NAMES = set(re.findall(r"\w+", Path(__file__).with_name("compatibility.md").read_text("utf-8")))
+
 project = "multipaxos"
 root_doc = "docs/index"
 include_patterns = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "docs/**"]
@@ -21,8 +27,16 @@ def drop_generated_docstring(app, what, name, member, options, lines):
         lines.clear()
 
 
+def skip_old_name(app, what, name, member, skip, options):
+    """Omit the aliases that keep the names of earlier releases working."""
+    is_definition = inspect.isclass(member) or inspect.isfunction(member)
+    is_alias = is_definition and member.__module__ != "builtins" and member.__name__ != name
+    return True if is_alias and name in OLD_NAMES else None
+
+
 def setup(app):
     from pygments.lexers.special import TextLexer
 
     app.add_lexer("mermaid", TextLexer)  # as text, so that pages load no scripts from the network
+    app.connect("autodoc-skip-member", skip_old_name)
     app.connect("autodoc-process-docstring", drop_generated_docstring)

@@ -10,9 +10,8 @@ from pathlib import Path
 import trio
 
 import paxos
-from paxos import cluster
+from paxos import cluster, open_edge
 from paxos.cluster.credentials import transports_of
-from paxos.edge.site import open_edge
 from paxos.testing.processes import free_base_port
 
 
@@ -38,11 +37,11 @@ class Link:
         self.is_cut = True
         for channel, poller in self.channels:
             channel.close()
-            poller.ring(channel)
+            poller.wake(channel)
 
 
 async def main(directory: Path) -> None:
-    file = cluster.found(
+    file = cluster.bootstrap_cluster(
         directory / "cloud",
         replicas=3,
         machines={"config": "statemachines.edge_config:EdgeConfig"},

@@ -3,7 +3,7 @@
 import trio
 
 import paxos
-from statemachines.task_log import TaskLog
+from paxos import TaskLog
 from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.requests import micro, node_spec
 from statemachines.worker.handlers import Handler, Work

@@ -19,11 +19,13 @@ from paxos import _compat  # noqa: F401 - makes the import paths of earlier rele
 
 if TYPE_CHECKING:
     from paxos import blocking, tasks, typed
+    from paxos.client.access import Access
     from paxos.client.admin.requests import AdminRefused
     from paxos.client.client import Answer, Client
     from paxos.cluster import ClusterFile, ClusterFileInvalid
     from paxos.cluster.machines import MachineInvalid
     from paxos.connect import node_status, open_client
+    from paxos.core.acl import Grant
     from paxos.core.client.events import Done, Failed, Outcome, Refused, Unknown
     from paxos.core.errors import (
         ConfigurationInvalid,
@@ -45,6 +47,8 @@ if TYPE_CHECKING:
         Versioned,
         Watchable,
     )
+    from paxos.edge.conflicts import Conflict
+    from paxos.edge.site import open_edge
     from paxos.embedding import open_node
 
     # Type checkers see only what nodes have in both trio and asyncio. At run time, ``Node`` is the
@@ -62,14 +66,19 @@ if TYPE_CHECKING:
         RequestRefused,
         ResultTooLarge,
     )
+    from paxos.fleet.validating_store import ValueRefused
     from paxos.security.options import TlsOptions
     from paxos.service import memory_cluster, open_local, serve
     from paxos.storage.base import StorageError
     from paxos.transport import TransportError
     from statemachines.common.errors import LeaseLost
     from statemachines.common.requests import RequestInvalid
+    from statemachines.edge_config.client import RevisionCompacted
+    from statemachines.edge_config.machine import EdgeConfig
+    from statemachines.task_log.machine import TaskLog
 
 _SOURCE_MODULES = {
+    "Access": "paxos.client.access",
     "AdminRefused": "paxos.client.admin.requests",
     "Answer": "paxos.client.client",
     "Batched": "paxos.core.state_machine",
@@ -79,9 +88,12 @@ _SOURCE_MODULES = {
     "CommandCrashed": "paxos.errors",
     "CommandFailed": "paxos.core.state_machine",
     "ConfigurationInvalid": "paxos.core.errors",
+    "Conflict": "paxos.edge.conflicts",
     "ConnectionDenied": "paxos.errors",
     "Done": "paxos.core.client.events",
+    "EdgeConfig": "statemachines.edge_config.machine",
     "Failed": "paxos.core.client.events",
+    "Grant": "paxos.core.acl",
     "Guarded": "paxos.core.state_machine",
     "InvariantBroken": "paxos.core.errors",
     "LeaseLost": "statemachines.common.errors",
@@ -104,18 +116,22 @@ _SOURCE_MODULES = {
     "RequestRefused": "paxos.errors",
     "RequiredPermission": "paxos.core.state_machine",
     "ResultTooLarge": "paxos.errors",
+    "RevisionCompacted": "statemachines.edge_config.client",
     "Stamp": "paxos.core.state_machine",
-    "TlsOptions": "paxos.security.options",
     "StateMachine": "paxos.core.state_machine",
     "StorageError": "paxos.storage.base",
+    "TaskLog": "statemachines.task_log.machine",
     "Timed": "paxos.core.state_machine",
+    "TlsOptions": "paxos.security.options",
     "TransportError": "paxos.transport",
     "Unknown": "paxos.core.client.events",
+    "ValueRefused": "paxos.fleet.validating_store",
     "Versioned": "paxos.core.state_machine",
     "Watchable": "paxos.core.state_machine",
     "memory_cluster": "paxos.service",
     "node_status": "paxos.service",
     "open_client": "paxos.service",
+    "open_edge": "paxos.edge.site",
     "open_local": "paxos.service",
     "open_node": "paxos.embedding",
     "serve": "paxos.service",
@@ -126,6 +142,7 @@ _MODULES = {"blocking": "paxos.blocking", "tasks": "paxos.tasks", "typed": "paxo
 """Public names that are modules."""
 
 __all__ = [
+    "Access",
     "AdminRefused",
     "Answer",
     "Batched",
@@ -135,9 +152,12 @@ __all__ = [
     "CommandCrashed",
     "CommandFailed",
     "ConfigurationInvalid",
+    "Conflict",
     "ConnectionDenied",
     "Done",
+    "EdgeConfig",
     "Failed",
+    "Grant",
     "Guarded",
     "InvariantBroken",
     "LeaseLost",
@@ -159,19 +179,23 @@ __all__ = [
     "RequestRefused",
     "RequiredPermission",
     "ResultTooLarge",
+    "RevisionCompacted",
     "Stamp",
     "StateMachine",
     "StorageError",
+    "TaskLog",
     "Timed",
     "TlsOptions",
     "TransportError",
     "Unknown",
+    "ValueRefused",
     "Versioned",
     "Watchable",
     "blocking",
     "memory_cluster",
     "node_status",
     "open_client",
+    "open_edge",
     "open_local",
     "open_node",
     "serve",

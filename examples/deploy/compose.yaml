@@ -7,7 +7,7 @@ name: paxos
 
 x-settings: &settings
   PAXOS_PEERS: tcp://node-1:7001,tcp://node-2:7001,tcp://node-3:7001
-  # For mutual TLS, mount the bundle from `paxos cert found --shared` in each replica, and set:
+  # For mutual TLS, mount the bundle from `paxos cert init --shared` in each replica, and set:
   # PAXOS_TLS_CERT: /tls/node-any.pem
 
 x-replica: &replica

@@ -7,12 +7,11 @@ from collections.abc import Sequence
 import trio
 
 import paxos
-from paxos import codec
+from paxos import EdgeConfig, codec
 from paxos.core.consensus.records import Record
 from paxos.core.messages import SnapshotName
 from paxos.storage import base
-from paxos.storage.batch_body import summarised
-from statemachines.edge_config import EdgeConfig
+from paxos.storage.batch_body import retained_records
 
 
 class Store:
@@ -93,7 +92,7 @@ class StoreLog:
         self._check()
         records, replaced = self._staged, []
         if self._compact_to > self._compacted:
-            records = summarised([*self._read_log(), *records], self._compact_to)
+            records = retained_records([*self._read_log(), *records], self._compact_to)
             replaced, self._compacted = self._store.keys("log/"), self._compact_to
         elif not records:
             return

@@ -47,7 +47,7 @@ class StreamChannel:
         if self.closed and not frames:
             raise self._error
         if self.closed:
-            self._poller.ring(self)  # the next call reports the error
+            self._poller.wake(self)  # the next call reports the error
         return frames
 
     def close(self) -> None:
@@ -64,7 +64,7 @@ class StreamChannel:
             except* trio.BrokenResourceError:
                 self._error = ChannelClosed(f"{self.remote}: the connection broke")
             self.closed, self.unsent_bytes = True, 0
-            self._poller.ring(self)
+            self._poller.wake(self)
 
     async def _write(self) -> None:
         while True:
@@ -88,7 +88,7 @@ class StreamChannel:
                 del data[: 4 + size]
             if self._inbox:
                 self._was_read = trio.Event()
-                self._poller.ring(self)
+                self._poller.wake(self)
                 await self._was_read.wait()  # backpressure: read no more than the node takes
 
 
@@ -137,7 +137,7 @@ def host_and_port(url: str) -> tuple[str, int]:
 async def main(directory: str) -> None:
     transports.register(StreamTransport, "stream")
     machines = {"config": "statemachines.edge_config:EdgeConfig"}
-    file = cluster.found(
+    file = cluster.bootstrap_cluster(
         directory, replicas=3, machines=machines, transport="stream", base_port=free_base_port(3)
     )
     async with AsyncExitStack() as stack:

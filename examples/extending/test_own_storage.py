@@ -9,10 +9,10 @@ from own_storage import Store, StoreLog, key_of
 from paxos.core.messages import SnapshotName
 from paxos.storage.base import Identity, StorageFailed
 from paxos.testing import storage_suite
-from paxos.testing.storage_suite import Act, Bench
+from paxos.testing.storage_suite import StorageFixture, StorageOperation
 
 
-class StoreBench(Store):
+class StoreFixture(Store):
     """A store with fault injection. Its writes are atomic, so a crash falls between two of them."""
 
     def __init__(self, writes_left: int = 2**62) -> None:
@@ -41,9 +41,9 @@ class StoreBench(Store):
     def power_cut(self) -> None:
         self.kill()
 
-    def crashes(self, acts: Sequence[Act]) -> Iterator[tuple[Bench, int]]:
+    def crashes(self, acts: Sequence[StorageOperation]) -> Iterator[tuple[StorageFixture, int]]:
         for writes in itertools.count():
-            bench, done = StoreBench(writes), 0
+            bench, done = StoreFixture(writes), 0
             with contextlib.suppress(StorageFailed):
                 storage = bench.open()
                 storage.load()
@@ -65,13 +65,13 @@ class StoreBench(Store):
     def fill(self, full: bool) -> None:
         self.free_bytes = 0 if full else 2**40
 
-    def flips(self) -> Iterator[tuple[str, Bench]]:
+    def flips(self) -> Iterator[tuple[str, StorageFixture]]:
         for key, value in self.values.items():
-            bench = StoreBench()
+            bench = StoreFixture()
             bench.values = self.values | {key: bytes([value[0] ^ 1]) + value[1:]}
             yield key, bench
 
 
 @pytest.mark.parametrize("check", storage_suite.CHECKS, ids=lambda check: check.__name__)
 def test_store_log_keeps_the_contract(check: storage_suite.Check) -> None:
-    check(StoreBench)
+    check(StoreFixture)

@@ -193,8 +193,8 @@ COMMAND_GROUPS = {
             "paxos.cli.cluster.explain:explain",
             "Explain what a stalled write is waiting for.",
         ),
-        "replay": (
-            "paxos.cli.cluster.replay:replay",
+        "incident": (
+            "paxos.cli.cluster.incident:incident_command",
             "Reproduce an incident's elections in the simulator.",
         ),
         "bench": (
@@ -258,6 +258,7 @@ def _print_version(ctx: click.Context, _param: click.Parameter, value: bool) -> 
 @click.group(
     cls=Program,
     sections=COMMAND_GROUPS,
+    aliases={"replay": "incident"},
     examples=EXAMPLES,
     epilog=EXIT_STATUSES,
     context_settings={"help_option_names": ["-h", "--help"]},

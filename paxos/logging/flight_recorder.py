@@ -1,8 +1,8 @@
 """The flight recorder: a node's recent log events, in two rotating files in its data directory.
 
-Events are written as JSON Lines, whether or not the regular log is kept. ``paxos replay`` uses the
-files of all nodes to reproduce an incident. Recording is best effort: it does not fsync, and losing
-the files does not affect the node.
+Events are written as JSON Lines, whether or not the regular log is kept. ``paxos incident`` uses
+the files of all nodes to reproduce an incident. Recording is best effort: it does not fsync, and
+losing the files does not affect the node.
 """
 
 from __future__ import annotations

@@ -62,7 +62,7 @@ class LiveCluster:
         self._transport_for = connect.transports_for(self._endpoints, transport_for)
 
     @in_any_loop
-    async def survey(self) -> DiscoveryResult:
+    async def discover_members(self) -> DiscoveryResult:
         """Request the status of all members.
 
         Raises:
@@ -77,6 +77,8 @@ class LiveCluster:
         self._endpoints = tuple(urls)
         self._cluster = next(iter(discovery.documents.values()))["cluster_id"]
         return discovery
+
+    survey = discover_members  # the name in earlier releases, and in the ``Cluster`` protocols
 
     @in_any_loop
     async def ask_members(self) -> dict[str, StatusResult]:

@@ -133,7 +133,7 @@ def test_certificates_can_be_added_to_a_utf_16_cluster_file(tmp_path: Path) -> N
     assert paxos("init", str(tmp_path), "--replicas", "1").exit_code == 0
     config = tmp_path / "cluster.toml"
     config.write_text(config.read_text(), encoding="utf-16")
-    assert paxos("cert", "found", "--config", str(config)).exit_code == 0
+    assert paxos("cert", "init", "--config", str(config)).exit_code == 0
     assert credentials_of(cluster.load(config))().own.name == "admin"
 
 

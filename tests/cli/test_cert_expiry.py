@@ -70,7 +70,7 @@ def test_expired_ca_is_reported_and_cannot_issue_certificates(
 
 def test_renewal_keeps_other_cas_and_refuses_their_key(env: dict[str, str], tmp_path: Path) -> None:
     tls, other = tmp_path / "c/tls", tmp_path / "other/tls"
-    assert paxos("cert", "found", "--shared", str(other.parent)).exit_code == 0
+    assert paxos("cert", "init", "--shared", str(other.parent)).exit_code == 0
     expire(tls, 10)
     foreign, key = (other / "authority.pem").read_bytes(), (tls / "authority.key").read_bytes()
     (tls / "authority.pem").write_bytes((tls / "authority.pem").read_bytes() + foreign)
@@ -118,7 +118,7 @@ def test_shared_ca_is_renewed_in_its_bundles(days: int, tmp_path: Path) -> None:
     shared, tls = ("--shared", str(tmp_path / "ca")), tmp_path / "ca/tls"
     url, admin = f"tls://127.0.0.1:{free_base_port(1)}", tls / "administrator-admin.pem"
     options = {"url": url, "tls_cert": tls / "node-any.pem"}
-    assert paxos("cert", "found", *shared).exit_code == 0
+    assert paxos("cert", "init", *shared).exit_code == 0
     with (
         library.blocking.open_node(data=tmp_path / "node", **options),
         library.blocking.open_client(url, tls_cert=admin) as client,

@@ -140,7 +140,7 @@ def test_help_example_runs(line: str, home: Path, task_cluster: Replicas) -> Non
         config = stopped_cluster(home)
         line += " --timeout 0.3"
     if words[1] in NEEDS_CERTIFICATES:
-        is_first = words[2] == "found"  # it makes the certificates of a plain cluster
+        is_first = words[2] == "init"  # it makes the certificates of a plain cluster
         config = stopped_cluster(home) if is_first else cluster_of_alice(home)
         line = line.replace(" issue client alice ./alice", " issue client alice ./alice-2")
         line += " --timeout 0.3" if words[1] == "access" else ""

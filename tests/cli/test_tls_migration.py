@@ -33,7 +33,7 @@ def test_plaintext_cluster_migrates_to_tls_under_writes(transport: str, tmp_path
         cluster.leader()
         plain = load(cluster.config)
         with writing(plain) as writer:
-            found = cluster("cert", "found")
+            found = cluster("cert", "init")
             assert found.exit_code == 0, found.output
             restart_each(cluster, writer)
             for node in cluster.nodes:
@@ -60,8 +60,8 @@ def test_plaintext_cluster_migrates_to_tls_under_writes(transport: str, tmp_path
 def test_creating_a_second_ca_for_a_cluster_exits_2(tmp_path: Path) -> None:
     assert paxos("init", str(tmp_path), "--replicas", "1").exit_code == 0
     config = ("--config", str(tmp_path / "cluster.toml"))
-    assert paxos("cert", "found", *config).exit_code == 0
-    again = paxos("cert", "found", *config)
+    assert paxos("cert", "init", *config).exit_code == 0
+    again = paxos("cert", "init", *config)
     assert again.exit_code == 2
     assert "already has a [tls] table" in again.output
     assert load(tmp_path / "cluster.toml").tls is not None

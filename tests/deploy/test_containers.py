@@ -128,7 +128,7 @@ def pod(number, tls=""):
 
 
 def test_pods_form_with_late_dns_grow_to_five_and_replace_a_lost_volume(containers, tmp_path):
-    assert paxos("cert", "found", "--shared", str(tmp_path / "ca")).exit_code == 0
+    assert paxos("cert", "init", "--shared", str(tmp_path / "ca")).exit_code == 0
     hosts = [f"paxos-{number}.paxos" for number in range(5)]
     urls = [f"tcp://{host}:7001" for host in hosts]
     for number in range(3):
@@ -191,7 +191,7 @@ SECURE = {
 
 @pytest.mark.parametrize("deployment", SECURE.values(), ids=SECURE)
 def test_replica_with_the_tls_variables_requires_a_certificate(containers, tmp_path, deployment):
-    assert paxos("cert", "found", "--shared", str(tmp_path / "ca")).exit_code == 0
+    assert paxos("cert", "init", "--shared", str(tmp_path / "ca")).exit_code == 0
     root = issue("cluster issuer", ca=True)
     (tmp_path / "ca/tls/ca.crt").write_bytes(root.pem)
     shutil.copy(

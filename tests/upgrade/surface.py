@@ -70,8 +70,8 @@ def words(name, command):
                 yield f"{option.envvar}= {name}"
     if isinstance(command, click.Group):
         context = click.Context(command)
-        for below in command.list_commands(context):
-            yield from words(f"{name} {below}", command.get_command(context, below))
+        for below in [*command.list_commands(context), *getattr(command, "aliases", ())]:
+            yield from words(f"{name} {below}", command.resolve_command(context, [below])[1])
 
 
 def commands():

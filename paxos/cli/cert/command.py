@@ -48,12 +48,12 @@ EXAMPLES = [
 ]
 
 
-@click.group(cls=GroupWithExamples, examples=EXAMPLES)
+@click.group(cls=GroupWithExamples, examples=EXAMPLES, aliases={"found": "init"})
 def cert() -> None:
     """Issue, renew and revoke mutual TLS (mTLS) certificates.
 
     These commands use the private certificate authority (CA) that `paxos init --secure` or `paxos
-    cert found` created. Run them on the machine that has the CA key: tls/authority.key, next to
+    cert init` created. Run them on the machine that has the CA key: tls/authority.key, next to
     cluster.toml or in the --shared directory. A certificate identifies a node, a client, a worker,
     an administrator, a proxy in front of nodes, or an etcd gateway.
     """
@@ -95,12 +95,12 @@ def authority_options(command: Callable[..., Any]) -> Callable[..., Any]:
 @cert.command(
     cls=CommandWithExamples,
     examples=[
-        ("create one bundle for all nodes of a peer list", "paxos cert found --shared ca"),
-        ("add certificates to an unencrypted cluster", "paxos cert found"),
+        ("create one bundle for all nodes of a peer list", "paxos cert init --shared ca"),
+        ("add certificates to an unencrypted cluster", "paxos cert init"),
     ],
 )
 @authority_options
-def found(*, ca: _Ca) -> None:
+def init(*, ca: _Ca) -> None:
     """Create a certificate authority (CA).
 
     With --shared DIR, it creates a CA for nodes that start from a peer list, and two bundles:

@@ -42,7 +42,7 @@ EXAMPLES = [
     (
         "act as a relay for edges in other buildings",
         "paxos edge --upstream cluster.toml --scope site-7/ --data ./edge"
-        " --pass-on tcp://0.0.0.0:7102",
+        " --relay-listen tcp://0.0.0.0:7102",
     ),
     (
         "connect through that relay",
@@ -98,6 +98,7 @@ EXAMPLES = [
     help="Serve /metrics, /healthz and /readyz at this address.",
 )
 @click.option(
+    "--relay-listen",
     "--pass-on",
     default="",
     metavar="URL",
@@ -108,7 +109,7 @@ EXAMPLES = [
     "--via",
     default="",
     metavar="URL",
-    help="Use another edge as a relay. URL is that edge's --pass-on address.",
+    help="Use another edge as a relay. URL is that edge's --relay-listen address.",
 )
 @click.option(
     "--rate",
@@ -136,7 +137,7 @@ def edge(
     data: Path,
     listen: str,
     http: str,
-    pass_on: str,
+    relay_listen: str,
     via: str,
     rate: int,
     rules: tuple[str, ...],
@@ -178,12 +179,12 @@ def edge(
             site=site_name,
             listen=listen,
             http=http,
-            pass_on=pass_on,
+            pass_on=relay_listen,
             via=via,
             rate=rate,
             rules=_parse_rules(rules),
         )
-        trio.run(_run_until_stopped, edge_factory, scopes, pass_on)
+        trio.run(_run_until_stopped, edge_factory, scopes, relay_listen)
 
 
 def _parse_rules(rules: tuple[str, ...]) -> dict[str, str]:

@@ -128,7 +128,7 @@ def log_options(command: F) -> F:
 @click.option(
     "--tls-cert",
     metavar="FILE",
-    help="The certificate for mutual TLS, or a bundle from `paxos cert found --shared`. Default: "
+    help="The certificate for mutual TLS, or a bundle from `paxos cert init --shared`. Default: "
     "$PAXOS_TLS_CERT.",
 )
 @click.option(
@@ -291,8 +291,8 @@ def warn_if_exposed(url: str) -> None:
             "NOT ENCRYPTED: whoever reaches this port can read and change everything, and join as"
             " a node",
             url=url,
-            advice="use `paxos cert found --shared` or `paxos init --secure` for a new cluster, or "
-            "`paxos cert found` to add certificates to this one; see docs/security.md",
+            advice="use `paxos cert init --shared` or `paxos init --secure` for a new cluster, or "
+            "`paxos cert init` to add certificates to this one; see docs/security.md",
         )
 
 

@@ -138,12 +138,12 @@ def test_replay_command_describes_the_incident_and_saves_the_run(tmp_path: Path)
         text = "".join(f"{json.dumps(event)}\n" for event in each)
         (tmp_path / f"node-{number}" / "events.jsonl").write_text(text)
     directories = [str(tmp_path / f"node-{number}") for number in range(3)]
-    told = paxos("replay", *directories, "--save", str(tmp_path / "case.json"))
+    told = paxos("incident", *directories, "--save", str(tmp_path / "case.json"))
     assert told.exit_code == 0, told.output
     assert "leaders: node 6, then 1" in told.stdout
     assert re.search(r"(?m)^\d{4}-\S+T\S+Z node 6 was paused for 4.0 s$", told.stdout)
     assert replay.load(tmp_path / "case.json").schedule.spells
-    (document,) = json_lines(paxos("replay", *directories, "--json"))
+    (document,) = json_lines(paxos("incident", *directories, "--json"))
     assert f"{document['fault_times'][0]} {document['faults'][0]}" in told.stdout
     assert (document["leaders"], document["found"], document["needed"]) == ([6, 1], True, 1)
 
@@ -151,14 +151,14 @@ def test_replay_command_describes_the_incident_and_saves_the_run(tmp_path: Path)
 def test_replay_command_fails_without_enough_events_or_a_matching_seed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    assert "no events" in paxos("replay", str(tmp_path)).stderr
+    assert "no events" in paxos("incident", str(tmp_path)).stderr
     text = "".join(f"{json.dumps(event)}\n" for each in PAUSED_LEADER[:1] for event in each)
     (tmp_path / "events.jsonl").write_text(text)
-    refused = paxos("replay", str(tmp_path))
+    refused = paxos("incident", str(tmp_path))
     assert (refused.exit_code, "most nodes are missing" in refused.stderr) == (2, True)
     monkeypatch.setattr(incident, "reproduce", lambda *_: None)
     monkeypatch.setattr(incident, "reconstruct", lambda *_: reconstruct(PAUSED_LEADER, 600))
-    assert paxos("replay", str(tmp_path)).exit_code == 1
+    assert paxos("incident", str(tmp_path)).exit_code == 1
 
 
 def test_events_can_be_analyzed_after_file_rotation(tmp_path: Path) -> None:

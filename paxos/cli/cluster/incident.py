@@ -1,4 +1,4 @@
-"""``paxos replay``: reproduction of a real cluster's incident in the simulator.
+"""``paxos incident``: reproduction of a real cluster's incident in the simulator.
 
 ``jepsen_like.sim.incident`` interprets the events and searches for a run with the same elections.
 """
@@ -20,11 +20,11 @@ from paxos.logging.flight_recorder import read_events
 EXAMPLES = [
     (
         "read the data directories (or copies) to analyze a leader change",
-        "paxos replay ./cluster/node-1 ./cluster/node-2 ./cluster/node-3",
+        "paxos incident ./cluster/node-1 ./cluster/node-2 ./cluster/node-3",
     ),
     (
         "replay the last hour, and save the run for the simulator",
-        "paxos replay ./cluster/node-1 ./cluster/node-2 --last 1h --save incident.json",
+        "paxos incident ./cluster/node-1 ./cluster/node-2 --last 1h --save incident.json",
     ),
 ]
 
@@ -37,7 +37,7 @@ def _utc(timestamp: float) -> str:
     )
 
 
-@click.command(cls=CommandWithExamples, examples=EXAMPLES)
+@click.command("incident", cls=CommandWithExamples, examples=EXAMPLES)
 @click.argument(
     "directories",
     metavar="DATA_DIR...",
@@ -60,7 +60,9 @@ def _utc(timestamp: float) -> str:
     help="Save the run. Repeat it with `python -m jepsen_like simulate --replay FILE`.",
 )
 @json_option
-def replay(directories: tuple[Path, ...], last_s: float, save: Path | None, as_json: bool) -> None:
+def incident_command(
+    directories: tuple[Path, ...], last_s: float, save: Path | None, as_json: bool
+) -> None:
     """Reproduce an incident's elections in the simulator.
 
     Each node records its recent events in events.jsonl in its data directory. This command reads
