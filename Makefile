@@ -6,7 +6,7 @@
 VENV := .venv
 PY := $(VENV)/bin/python
 # The first of these that is 3.11 or newer.
-CANDIDATES := python3 python3.14 python3.13 python3.12 python3.11
+CANDIDATES := python3 python3.15 python3.14 python3.13 python3.12 python3.11
 NEW_ENOUGH := import sys; sys.exit(sys.version_info < (3, 11))
 PYTHON ?= $(shell for each in $(CANDIDATES); do \
 	$$each -c '$(NEW_ENOUGH)' >/dev/null 2>&1 && { echo $$each; break; }; done)
@@ -115,6 +115,10 @@ docs: $(VENV)/.docs  ## Build the manual and the API reference into build/docs; 
 .PHONY: wheel
 wheel: $(VENV)/.dev  ## Build the wheel into dist/.
 	$(PIP) wheel --no-deps --wheel-dir dist .
+
+.PHONY: release
+release: $(VENV)/.dev  ## Build the source distribution and the wheel into dist/, and verify them.
+	.ci/release
 
 .PHONY: clean
 clean:  ## Remove all build output and the virtual environment.
