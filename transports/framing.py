@@ -1,7 +1,7 @@
 """Framing for byte streams: each frame is one msgpack ``bin`` object.
 
 The stream is passed to ``FrameDecoder`` in *pieces* of any size, such as the data of one socket
-read. For any input, the cutter either returns complete frames or sets ``fault``. It buffers at most
+read. For any input, the cutter either returns complete frames or sets ``error``. It buffers at most
 one maximum-size frame plus one read, whatever length a header declares. A large frame enlarges the
 buffer. The cutter reports that memory in ``held_bytes``, and frees it once shorter frames follow.
 

@@ -43,16 +43,16 @@ class StoreFixture(Store):
 
     def crashes(self, acts: Sequence[StorageOperation]) -> Iterator[tuple[StorageFixture, int]]:
         for writes in itertools.count():
-            bench, done = StoreFixture(writes), 0
+            fixture, done = StoreFixture(writes), 0
             with contextlib.suppress(StorageFailed):
-                storage = bench.open()
+                storage = fixture.open()
                 storage.load()
                 for act in acts:
                     act(storage)
                     done += 1
-            bench.writes_left = 2**62
-            bench.kill()
-            yield bench, done
+            fixture.writes_left = 2**62
+            fixture.kill()
+            yield fixture, done
             if done == len(acts):
                 return
 
@@ -67,9 +67,9 @@ class StoreFixture(Store):
 
     def flips(self) -> Iterator[tuple[str, StorageFixture]]:
         for key, value in self.values.items():
-            bench = StoreFixture()
-            bench.values = self.values | {key: bytes([value[0] ^ 1]) + value[1:]}
-            yield key, bench
+            fixture = StoreFixture()
+            fixture.values = self.values | {key: bytes([value[0] ^ 1]) + value[1:]}
+            yield key, fixture
 
 
 @pytest.mark.parametrize("check", storage_suite.CHECKS, ids=lambda check: check.__name__)

@@ -5,7 +5,7 @@ The search advances from response to response in real-time order. At each respon
 *frame*. An operation is open at its own response. No frame is built if no other operation is open,
 which is the common case in a history with many keys.
 
-The search tracks the open operations in a bit mask, called ``marks`` in the code. Each open
+The search tracks the open operations in a bit mask, called ``mask`` in the code. Each open
 operation has two bits:
 
 - *taken*: the operation has been linearized.

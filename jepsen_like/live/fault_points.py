@@ -200,7 +200,7 @@ class FaultyClock(trio.abc.Clock):
 class FaultPoints:
     """The control interface for one process's faults.
 
-    A request (``wish``) may contain these fields:
+    A request may contain these fields:
 
     - ``disk_full`` (boolean), ``sync_delay_s``, ``sync_fails`` (boolean)
     - ``clock_rate`` (1 is normal), ``wall_jump_s`` (applied once)

@@ -49,8 +49,9 @@ def pack(keys: Sequence[Key], timed: bool = True) -> str:
         {"texts": [...], "keys": [row, ...], "left_out": n, "timed": true}
         row = [name, operations, ok, fail, info, slowest, bad, skipped, columns]
 
-    ``slowest`` is in microseconds, or -1. ``bad`` is the index of the impossible operation, or -1.
-    ``skipped`` is the number of operations omitted before the first included one. The columns are:
+    ``slowest`` is in microseconds, or -1. ``violation`` is the index of the impossible operation,
+    or -1. ``skipped`` is the number of operations omitted before the first included one. The
+    columns are:
 
     - the start time, in microseconds since the previous operation's start
     - the duration, or -1

@@ -1,6 +1,6 @@
 """View models: the plain-text contents of each table and drawing of a report.
 
-Every string from a run is truncated here by ``escape.visible``, and later HTML-escaped by the
+Every string from a run is truncated here by ``escape.escape_text``, and later HTML-escaped by the
 templates. All lists are truncated too, which limits the size of the page.
 """
 

@@ -94,7 +94,7 @@ class ClientDriver:
         """The minimum slot that this client's session reads reflect."""
         return self._client.seen_through
 
-    # --- requests, buffered until the next call of ``leave`` ---
+    # --- requests, buffered until the next call of ``flush`` ---
 
     def submit(
         self,

@@ -181,7 +181,7 @@ class Follower:
         self._format = FORMAT  # in which the current connection replicates
         self._seen_revision = 0  # the last revision seen, which may be ahead of the stored one
         self._stored_at = trio.current_time()  # when the copy was last updated
-        self._advanced = trio.Event()  # set when ``_through`` changes
+        self._advanced = trio.Event()  # set when ``_seen_revision`` changes
         self._changed = trio.Event()  # set when the copy changes
         self._needs_repair = False  # a relay failed verification, so the copy must be replaced
         self._bypass_until = 0.0  # when the relay may be used again
@@ -377,7 +377,8 @@ class Follower:
                 if not (is_too_large or isinstance(reason, RevisionCompacted | RevisionInFuture)):
                     raise
                 if is_relayed and isinstance(reason, RevisionInFuture):
-                    # The relay is lagging, or sent forged revisions. ``_check`` detects which.
+                    # The relay is lagging, or sent forged revisions. ``_verify_relay`` detects
+                    # which.
                     poll_at = self._next_poll_time()
                     continue
                 # A replica has every real revision, so a future revision must have been forged.

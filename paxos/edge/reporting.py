@@ -84,9 +84,9 @@ class Reporter:
         self._last_report: EdgeReport | None = None  # the last report that the cluster has stored
         self._reported_at = _now()
         self._heartbeat_at = -math.inf  # when the next report is due even without a change
-        self._status = SyncStatus()  # the last observed status; ``_held_since`` is when it began
+        self._status = SyncStatus()  # the last observed status; ``_status_since`` is when it began
         self._status_since = _now()
-        self._covers_all_keys = True  # whether ``_held`` covers the keys that are not paths
+        self._covers_all_keys = True  # whether ``_status`` covers the keys that are not paths
         self._previous: tuple[SyncStatus, float] | None = None  # as of the last run, and since when
 
     async def run(self, upstream: MachineClient, next_change: Callable[[], trio.Event]) -> None:

@@ -1,7 +1,7 @@
 """The rules by which nodes form a cluster, join it, and replace their former selves.
 
 This module does no I/O. A driver probes the URLs in ``Formation.targets``, reports the answers to
-``hear``, and carries out the step that ``decide`` returns.
+``record_answer``, and carries out the step that ``decide`` returns.
 
 Two clusters never share a disk, because a disk stores one record for good, and a cluster starts
 only after the disks at all its URLs have stored its record. Silence never counts as an answer. A

@@ -1,14 +1,14 @@
 """The connection manager of a node: one connection per peer, and all client connections.
 
 It dials and reconnects to peers, limits send buffers, and carries frames over any transport without
-decoding them. It upholds invariant 8: the ``Voter`` that ``take`` reports is the (node,
+decoding them. It upholds invariant 8: the ``Voter`` that ``receive`` reports is the (node,
 incarnation) established by the handshake, and at most one process per node ID is connected.
-``follow`` sets which nodes may connect; the core decides whose votes count. The handshake and
-the connection limits are in ``paxos.runtime.admission``.
+``update_members`` sets which nodes may connect; the core decides whose votes count. The handshake
+and the connection limits are in ``paxos.runtime.admission``.
 
-The node's main task calls ``take`` with the ready channels, then ``take_events``. There is no task
-per connection. There is one background task per dialed peer, and one for timeouts. These tasks only
-open and close connections, and wake the poller.
+The node's main task calls ``receive`` with the ready channels, then ``take_events``. There is no
+task per connection. There is one background task per dialed peer, and one for timeouts. These tasks
+only open and close connections, and wake the poller.
 """
 
 from __future__ import annotations

@@ -41,7 +41,8 @@ class LogContents:
         self._node = node
         self._keep = keep
         self._partial_record = b""  # start of a record that continues in the next batch
-        # For each loss: the length of _after at that point, and the lowest and highest lost slot.
+        # For each loss: the length of _slots_after_loss at that point, and the lowest and highest
+        # lost slot.
         self._losses: list[tuple[int, Slot, Slot]] = []
         self._slots_after_loss: list[Slot] = []  # slots accepted or decided after the first loss
 

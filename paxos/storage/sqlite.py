@@ -223,7 +223,7 @@ class SqliteStorage(SnapshotFilesMixin):
         self._removed = _Row(0, 0, BALLOT_ZERO, BALLOT_ZERO, 0)  # the last deleted batch
         self._compacted: Slot = 0  # the requested compaction point
         self._compacted_durably: Slot = 0
-        self._format = FORMAT  # FORMAT_ENDED also represents FORMAT_RUNNING here
+        self._format = FORMAT  # FORMAT_CLOSED also represents FORMAT_RUNNING here
         self._required_format = FORMAT  # the format that the staged records need
         self._marked_running = False  # whether user_version is FORMAT_RUNNING
         self._disk = RealDisk() if disk is None else disk

@@ -239,7 +239,7 @@ class ReplicaProcesses:
         """
         process = self._running[node].process
         process.send_signal(signal.SIGSTOP)
-        # Also return on exit. WNOWAIT leaves the process for wait_end to reap.
+        # Also return on exit. WNOWAIT leaves the process for wait_exit to reap.
         flags = os.WSTOPPED | os.WEXITED | os.WNOWAIT
         try:
             result = await trio.to_thread.run_sync(os.waitid, os.P_PID, process.pid, flags)

@@ -7,8 +7,8 @@ dictionary lookup.
 
 The index is a node-local cache, not replicated state. Dropping an entry only costs time.
 
-Invariant: if a pending watch's ``touched_at`` is 0, the watch matches no change after its own
-revision and up to ``WatchIndex.through``. Otherwise ``touched_at`` is the revision of the first
+Invariant: if a pending watch's ``matched_at`` is 0, the watch matches no change after its own
+revision and up to ``WatchIndex.through``. Otherwise ``matched_at`` is the revision of the first
 matching change.
 """
 

@@ -126,7 +126,7 @@ class ConfigCopy(EdgeConfig):
         self._store.compacted_deletions = Deletions(0)
         self._cluster_id = ""  # the cluster ID; empty until the first synchronization
         self._scope: tuple[str, ...] = ()
-        self._parts: list[Fields] = []  # items staged by PART
+        self._parts: list[Fields] = []  # items staged by STAGE_PART
         self._parts_count = 0
         self._forged_through = 0  # the highest forged revision that clients may have seen
         self._complete_from: int | None = None  # the first revision at which the copy is complete

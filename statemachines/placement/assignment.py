@@ -243,7 +243,8 @@ class _Search:
             other_row = self._costs[other]
             if row[target] + other_row[source] >= row[source] + other_row[target]:
                 continue
-            delta = demand - self._demands[other]  # the net demand moved from ``here`` to ``there``
+            # The net demand moved from ``source`` to ``target``.
+            delta = demand - self._demands[other]
             if -self._free_capacity[source] <= delta <= self._free_capacity[target]:
                 self._free_capacity[source] += delta
                 self._free_capacity[target] -= delta

@@ -16,7 +16,7 @@ follows::
     PROGRESS, id, token, progress             -> revision
     COMPLETE, id, token, result               -> revision
     FAIL, id, token, reason, retry            -> revision, state
-    GIVE_BACK, id, token, reason              -> revision, state
+    RELEASE, id, token, reason                -> revision, state
     CANCEL, id                                -> revision
     RETRY, id                                 -> revision
     REPLAN, after, limit                      -> revision, looked at, moved, next after or nil

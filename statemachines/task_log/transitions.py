@@ -11,8 +11,8 @@ Invariants:
 * A claim's fencing token is valid only until its lease, its node's registration or its task's
   deadline expires.
 * Each attempt has exactly one outcome.
-* Expiry takes effect immediately (see ``overdue``), so a claim's validity does not depend on how
-  far the follow-ups have progressed.
+* Expiry takes effect immediately (see ``expiry_reason``), so a claim's validity does not depend on
+  how far the follow-ups have progressed.
 * One command runs a limited number of follow-ups (see ``steps_max``), and stops placing tasks after
   evaluating ``evaluations_max`` nodes.
 """

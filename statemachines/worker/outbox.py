@@ -279,7 +279,7 @@ def _fields(report: Report) -> tuple[object, ...]:
 
 
 def _replay(pending: dict[int, Report], record: Any) -> None:
-    # Literals for _DONE, _FAILED and _SETTLED, because bare names would be capture patterns.
+    # Literals for _DONE, _FAILED and _ACKNOWLEDGED, because bare names would be capture patterns.
     match record:
         case (1, str(task), int(token), bytes(result)):
             pending[token] = Done(task, token, result)

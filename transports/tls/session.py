@@ -1,6 +1,6 @@
 """A sans-I/O TLS session, with readable messages for handshake errors.
 
-The transport writes received bytes to ``arrived`` and sends the bytes from ``outgoing``. TLS 1.3
+The transport writes received bytes to ``incoming`` and sends the bytes from ``outgoing``. TLS 1.3
 has no renegotiation. The response to a key update is queued in ``outgoing`` like any other output.
 """
 

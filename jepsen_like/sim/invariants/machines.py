@@ -69,7 +69,7 @@ class StateMachines:
 
     def __init__(self, ledger: Ledger, models: Mapping[str, StateMachine]) -> None:
         self.executed: list[AppliedCommand] = []
-        self.index_by_command: dict[bytes, int] = {}  # index in ``ran``; commands are unique
+        self.index_by_command: dict[bytes, int] = {}  # index in ``executed``; commands are unique
         self.lists: dict[bytes, list[bytes]] = {}  # appended elements, by key
         self.models = models
         self.canonical: Callable[[bytes], bytes] | None = None
@@ -78,7 +78,7 @@ class StateMachines:
             str, Slot
         ] = {}  # the last slot at which each machine's timers fired
         self._ledger = ledger
-        self._slots: list[Slot] = []  # the slot of each entry in ``ran``
+        self._slots: list[Slot] = []  # the slot of each entry in ``executed``
         self._versions: dict[bytes, tuple[list[Slot], list[bytes]]] = {}  # by query
 
     def on_apply(

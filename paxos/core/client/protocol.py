@@ -231,7 +231,7 @@ class _ConnectionState(Enum):
     """The state of the client's connection."""
 
     DISCONNECTED = "disconnected"
-    """The client connects to ``_here`` at ``_dial_at`` if it has work by then."""
+    """The client connects to ``_endpoint`` at ``_dial_at`` if it has work by then."""
     CONNECTING = "connecting"
     UP = "up"
 
@@ -567,7 +567,7 @@ class Client:
         if self._state is _ConnectionState.DISCONNECTED:
             return min(due, self._dial_at) if self._open else due
         if self._state is _ConnectionState.UP:
-            # _settle() has already reset any expired pause to -inf.
+            # _run_due_work() has already reset any expired pause to -inf.
             for pause in (self._submit_after, self._query_after):
                 if pause != -math.inf:
                     due = min(due, pause)

@@ -87,7 +87,7 @@ class PeerResponse:
 
 
 _NO_RANK = (0, 0)
-"""The ``turn`` of a voter that is disconnected or has answered no broadcast. It sorts last."""
+"""The ``rank`` of a voter that is disconnected or has answered no broadcast. It sorts last."""
 
 
 class Elector:
@@ -622,5 +622,5 @@ class Elector:
         self.is_campaign_due = False
 
     def _random_timeout(self, minimum: float) -> float:
-        """Return a random duration between ``minimum`` and ``least + 1`` election timeouts."""
+        """Return a random duration between ``minimum`` and ``minimum + 1`` election timeouts."""
         return self._timing.election_timeout_s * (minimum + self._rng.random())

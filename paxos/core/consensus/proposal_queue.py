@@ -82,7 +82,7 @@ class ProposalQueue:
         self._share = SHARE_BYTES  # the current size limit of the shared slot
         self._baseline_latency_s = math.inf  # the latency of a small slot
         self._group_commit = GroupCommit()
-        self._decided: list[Batch] = []  # not yet reported to ``_gather``
+        self._decided: list[Batch] = []  # not yet reported to ``_group_commit``
 
     def __bool__(self) -> bool:
         return bool(self._waiting)

@@ -35,7 +35,7 @@ CORRECTION_MIN = 100_000
 """The calendar is corrected when it is off by more than this many microseconds."""
 
 FIRST_STEP_MAX = 1_000
-"""The most that a leader adds to its first timestamp, in microseconds; see ``lead``."""
+"""The most that a leader adds to its first timestamp, in microseconds; see ``start_leading``."""
 
 CHECKPOINT_US, TIMER_CHECKPOINT_US = 60_000_000, 5_000_000
 """The longest time without a batch: in general, and while a timer is pending.

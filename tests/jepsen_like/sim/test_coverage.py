@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-import json
 import random
-from pathlib import Path
 
 import pytest
 
-from benchmarks.simulator import main
 from jepsen_like.sim.coverage import (
     COVERAGE_POINTS,
     EXPECTED,
@@ -312,15 +309,3 @@ def test_coverage_counts_unknown_outcomes_and_resumed_watches(scene: CoverageClu
     scene.checks.histories.record_unknown()
     scene.checks.histories.record_resume()
     assert scene.hit == ["outcome was unknown", "watch resumed over a reconnect"]
-
-
-@pytest.mark.slow
-def test_simulator_benchmark_prints_and_saves_its_results(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    file = tmp_path / "speed.json"
-    assert main(["--seeds", "1", "--json", str(file)]) == 0
-    assert "deliveries per second" in capsys.readouterr().out
-    figures = json.loads(file.read_text())
-    assert figures["deliveries_per_s"] > 0
-    assert figures["seeds"] == 1

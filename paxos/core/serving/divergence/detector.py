@@ -48,7 +48,7 @@ class Divergence:
             set()
         )  # peers with a different snapshot at the same slot
         # ``_agreed`` holds each peer's last slot known to match. ``_differing`` holds its first
-        # slot known to differ, and its digest at that slot. ``_compared`` counts the comparisons
+        # slot known to differ, and its digest at that slot. ``_comparisons`` counts the comparisons
         # made while results differ.
         self._agreed: dict[Voter, Slot] = {}
         self._differing: dict[Voter, StateDigest] = {}
