@@ -1,1 +1,1 @@
-"""Measurements of this project and of what it is measured against. Not in the wheel."""
+"""Benchmarks of multipaxos and of comparable systems. Not included in the wheel."""

@@ -21,8 +21,8 @@ from typing import Any
 import trio
 
 import paxos
-from benchmarks.cluster import founded, load_average
-from benchmarks.peers.children import ClusterFailed, free_ports
+from benchmarks.children import ClusterFailed, free_ports
+from benchmarks.cluster import load_average, temporary_cluster
 from benchmarks.peers.ours import PAXOS
 
 LEASE_S = 2
@@ -190,13 +190,13 @@ def main() -> None:
     parser.add_argument("--writes", type=int, default=128, help="per burst")
     parser.add_argument("--watches", type=int, default=1000, help="of idle keys")
     options = parser.parse_args()
-    with founded("bulk", 3, None) as cluster:
+    with temporary_cluster("bulk", 3, None) as cluster:
         cluster.serve_all()
         port, edge_port = free_ports(2)
         config, edge_url = str(cluster.config), f"tcp://127.0.0.1:{edge_port}"
         data = cluster.owned.directory / "edge"
         pids = {f"replica {node}": pid for node, pid in enumerate(cluster.pids, 1)}
-        for name, *words in (
+        for name, *argv in (
             ("gateway", f"--config={config}", f"--listen=127.0.0.1:{port}"),
             (
                 "edge",
@@ -206,7 +206,7 @@ def main() -> None:
                 f"--listen={edge_url}",
             ),
         ):
-            pids[name] = cluster.owned.serve(name, [*PAXOS, name, *words]).pid
+            pids[name] = cluster.owned.serve(name, [*PAXOS, name, *argv]).pid
 
         async def connect_and_run() -> None:
             async with (

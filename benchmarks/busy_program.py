@@ -1,6 +1,6 @@
-"""How late a node's own work runs, in a thread beside an asyncio loop that something blocks.
+"""Scheduling delay of an embedded node while the program blocks its asyncio loop.
 
-A node that is not late by an election timeout (0.5 s by default) keeps its leadership.
+A node keeps its leadership if the delay is below the election timeout (0.5 s by default).
 
     python -m benchmarks.busy_program
 """
@@ -41,7 +41,7 @@ WORK: dict[str, Callable[[float], object]] = {
 
 
 async def _late(seconds: float) -> list[float]:
-    """Return by how much each of many short waits in the node's trio run was late."""
+    """Return the delay of each of many short sleeps in the node's trio loop."""
     late, end = [], trio.current_time() + seconds
     while (now := trio.current_time()) < end:
         await trio.sleep(TICK_S)
@@ -77,7 +77,7 @@ async def measure(seconds: float) -> None:
 def main(arguments: Sequence[str] | None = None) -> None:
     """Run the measurement."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--seconds", type=float, default=5.0, help="of each kind of work")
+    parser.add_argument("--seconds", type=float, default=5.0, help="duration of each workload")
     asyncio.run(measure(parser.parse_args(arguments).seconds))
 
 

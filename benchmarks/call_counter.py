@@ -1,4 +1,4 @@
-"""What something costs, counted in calls: equal on every machine, and on every run."""
+"""Measures cost in function calls, which do not vary between machines or runs."""
 
 from __future__ import annotations
 
@@ -8,15 +8,14 @@ from types import FrameType
 
 
 class CallCounter:
-    """Counts calls of Python and C functions, but not those that a garbage collection makes.
+    """Counts Python and C function calls, except during garbage collection.
 
     Args:
-        drivers: Files whose code only drives what is measured: their functions do not count, nor
-            what these call of C.
+        drivers: Files to exclude, together with the C calls that they make.
 
     Attributes:
-        python: Calls of functions written in Python; each time a generator goes on is one.
-        c: Calls of functions written in C, as far as the interpreter tells them to profilers.
+        python: Python calls. Each resumption of a generator counts as one.
+        c: The C calls that the interpreter reports to profilers.
     """
 
     def __init__(self, *drivers: str) -> None:
@@ -26,7 +25,7 @@ class CallCounter:
 
     @property
     def calls(self) -> int:
-        """Both."""
+        """The sum of Python and C calls."""
         return self.python + self.c
 
     def __enter__(self) -> CallCounter:

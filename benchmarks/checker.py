@@ -1,15 +1,13 @@
-"""How fast the linearizability checker is: ``python -m benchmarks.checker``.
+"""Speed of the linearizability checker: ``python -m benchmarks.checker``.
 
-Prints a table and, as its last line, the same as JSON. Everything runs on one core; a figure is the
-best of several runs, from entries in memory to the verdict, so the pairing of answers to their
-invokes is counted and the reading of files is not. Histories are generated from fixed seeds, or
-read from the folder that ``PAXOS_HISTORIES`` names (known histories with the seconds that
-porcupine, a checker written in Go, took for them).
+Prints a table, then the same data as one line of JSON. Each time is the best of several runs on one
+core. It includes pairing invocations with responses, but not reading files. Histories are generated
+from fixed seeds, or read from the directory in ``PAXOS_HISTORIES``, which also holds the times of
+porcupine, a checker written in Go.
 
-Another machine measured porcupine. How fast it was is not known, so the limit for those histories
-is scaled by a small loop of plain Python: by how much longer it takes here, at this moment, than it
-took on an idle machine of the kind that both were measured on (``CALIBRATION_REFERENCE_S``). That
-this ratio is the same for Go is an assumption.
+Porcupine was measured on another machine. The limit for those histories is therefore scaled by the
+time of a Python calibration loop, relative to its time on an idle reference machine
+(``CALIBRATION_REFERENCE_S``). This assumes that Go slows down by the same factor.
 """
 
 from __future__ import annotations
@@ -48,26 +46,24 @@ class Row:
 
     @property
     def within(self) -> bool:
-        """Whether it is as fast as it should be."""
+        """Whether the time is within the limit."""
         return self.seconds <= self.limit_s
 
 
 def random_register_history(
     operations: int, clients: int, keys: int, seed: int, *, together: bool = False
 ) -> list[Entry]:
-    """Return a linearizable history of registers: read 4, write 3, cas 3, five values.
+    """Return a linearizable register history: reads, writes and CAS at 4:3:3, with five values.
 
-    Every client is always busy. Each step of one client is as likely as of any other: it invokes;
-    then its operation takes effect; then it is answered. So operations overlap as much as clients
-    allow, and they take effect in an order of which the history tells nothing.
+    At each step, a random client invokes, executes or completes an operation. Operations therefore
+    overlap as much as possible, and the history does not reveal their order.
 
     Args:
-        operations: How many.
-        clients: How many ask at once.
-        keys: How many registers.
+        operations: The number of operations.
+        clients: The number of concurrent clients.
+        keys: The number of registers.
         seed: Equal seeds give equal histories.
-        together: Whether all clients work on one key, and then on the next; else each draws a key
-            for every operation.
+        together: Whether all clients use one key at a time, instead of a random key per operation.
     """
     rng = Random(seed)
     history: list[Entry] = []
@@ -82,7 +78,7 @@ def random_register_history(
             if begun == operations:
                 continue
             key = f"k{begun * keys // operations if together else rng.randrange(keys)}"
-            f, argument = _draw(rng)
+            f, argument = _random_operation(rng)
             waiting[client] = [f, key, argument, None]
             history.append(Entry(client, "invoke", f, key, argument, time))
             begun += 1
@@ -96,7 +92,7 @@ def random_register_history(
     return history
 
 
-def _draw(rng: Random) -> tuple[str, Any]:
+def _random_operation(rng: Random) -> tuple[str, Any]:
     choice = rng.random()
     if choice < 0.4:
         return "read", None

@@ -1,8 +1,4 @@
-"""Real replicas for one run: founded, run as processes, asked, and gone when it ends.
-
-What is measured is what anyone would run: ``paxos init``, ``paxos serve`` with real syncs, over TCP
-on loopback.
-"""
+"""A temporary cluster that runs ``paxos init`` and ``paxos serve``, with fsync and loopback TCP."""
 
 from __future__ import annotations
 
@@ -17,21 +13,18 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
-from benchmarks.peers.children import Children, ClusterFailed, children, free_ports
+from benchmarks.children import Children, ClusterFailed, children, free_ports
 from benchmarks.peers.ours import PAXOS, run_paxos
-
-NEVER = 2**40
-"""A threshold that no run reaches."""
 
 
 class Cluster:
-    """A cluster in a directory of its own.
+    """A cluster in its own directory.
 
     Args:
-        owned: Where its processes and files are.
-        nodes: How many founding nodes.
-        settings: Keys of ``cluster.toml`` with other values than ``paxos init`` gives them.
-        options: More options of ``paxos init``.
+        owned: The owner of its processes and files.
+        nodes: The number of initial members.
+        settings: Overrides for ``cluster.toml``.
+        options: Extra options for ``paxos init``.
     """
 
     def __init__(
@@ -61,19 +54,19 @@ class Cluster:
 
     def serve(self, node: int, config: Path | None = None) -> int:
         """Start a node; return its process id. Does not wait for it."""
-        words = ["--config", str(config or self.config), "--node", str(node)]
-        process = self.owned.serve(f"n{node}", [*PAXOS, "serve", *words])
+        argv = ["--config", str(config or self.config), "--node", str(node)]
+        process = self.owned.serve(f"n{node}", [*PAXOS, "serve", *argv])
         self._processes[node] = process
         return process.pid
 
     def serve_all(self) -> dict[str, Any]:
-        """Start the founding nodes; return the status of their leader."""
+        """Start the initial members, and return the leader's status."""
         for node in range(1, len(self.ports)):
             self.serve(node)
         return self.wait_for_leader()
 
     def stop(self, node: int) -> None:
-        """End a node with SIGKILL."""
+        """Kill a node with SIGKILL."""
         self.owned.end(self._processes.pop(node))
 
     @property
@@ -82,13 +75,13 @@ class Cluster:
         return [process.pid for process in self._processes.values()]
 
     def statuses(self) -> list[dict[str, Any]]:
-        """Ask every member; those that did not answer are left out."""
-        words = ("status", "--config", str(self.config), "--timeout", "5", "--json")
-        nodes: list[dict[str, Any]] = json.loads(self.paxos(*words))["nodes"]
+        """Return the status of each reachable member."""
+        argv = ("status", "--config", str(self.config), "--timeout", "5", "--json")
+        nodes: list[dict[str, Any]] = json.loads(self.paxos(*argv))["nodes"]
         return [node for node in nodes if node["reachable"]]
 
     def wait_for_leader(self) -> dict[str, Any]:
-        """Return the status of the one leader, once all that run say who it is."""
+        """Wait until all running nodes agree on the leader, and return its status."""
 
         def find() -> dict[str, Any] | None:
             nodes = self.statuses()
@@ -100,34 +93,34 @@ class Cluster:
 
         return self.owned.wait_for(find, "leader")
 
-    def paxos(self, *words: str) -> str:
+    def paxos(self, *argv: str) -> str:
         """Run one command and return what it printed; see ``run_paxos``."""
-        return run_paxos(self.owned.directory, *words)
+        return run_paxos(self.owned.directory, *argv)
 
 
 @contextmanager
-def founded(
+def temporary_cluster(
     name: str,
     nodes: int,
     parent: Path | None,
     settings: dict[str, float] | None = None,
     options: Sequence[str] = (),
 ) -> Iterator[Cluster]:
-    """Own a cluster inside the context, its data below ``parent``. None of its nodes runs yet."""
+    """Bootstrap a temporary cluster under ``parent``, without starting its nodes."""
     with children(name, parent) as owned:
         yield Cluster(owned, nodes, settings or {}, options)
 
 
 def load_average() -> float:
-    """Return how many processes wanted to run, over the last minute: what disturbed a run."""
+    """Return the one-minute load average."""
     return round(os.getloadavg()[0], 1)
 
 
 def wait_until(deadline_s: float, done: Any, what: str) -> Any:
-    """Ask until the answer is true, and return it.
+    """Poll ``done`` until it returns a true value, and return that value.
 
     Raises:
-        ClusterFailed: Not within ``deadline_s`` seconds.
+        ClusterFailed: ``deadline_s`` seconds have passed.
     """
     deadline = time.monotonic() + deadline_s
     while time.monotonic() < deadline:
@@ -138,7 +131,7 @@ def wait_until(deadline_s: float, done: Any, what: str) -> Any:
     raise ClusterFailed(f"no {what} after {deadline_s:.0f} s")
 
 
-def write_figures(path: Path, machine: dict[str, Any], result: Any) -> None:
-    """Write what a benchmark found, a dataclass, and on which machine, as JSON."""
+def write_results(path: Path, machine: dict[str, Any], result: Any) -> None:
+    """Write a result dataclass and the machine's description as JSON."""
     document = {"machine": machine, **asdict(result)}
     path.write_text(json.dumps(document, indent=2) + "\n", encoding="utf-8")

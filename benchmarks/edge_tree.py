@@ -1,10 +1,9 @@
-"""10,000 edges that follow one replica, and the same in a tree, simulated.
+"""Simulates 10,000 edges that follow one replica, directly and through a tree of relays.
 
-``python -m benchmarks.edge_tree [--edges N] [--fan-out N]`` prints what the replica sends, and how
-soon the last edge has a change. Edges run the product's own code (``Follower`` and ``ConfigCopy``)
-on virtual time. Modelled are processes and links: a process does one thing at a time, which takes
-about as long as it did on a small machine; what it sends leaves one after another; and a link takes
-as long for everything. What edges report of themselves is left out.
+``python -m benchmarks.edge_tree [--edges N] [--fan-out N]`` prints the replica's traffic and the
+time until a change reaches the last edge. Edges run the real ``Follower`` and ``ConfigCopy`` on
+virtual time. Each simulated process works and sends sequentially, with CPU costs measured on a
+small machine. Network latency is constant. Status reports are omitted.
 """
 
 from __future__ import annotations
@@ -37,20 +36,20 @@ from statemachines.edge_config.client import put_command
 from statemachines.edge_config.machine import EdgeConfig
 
 SCOPE: Final = ("global/",)
-ANSWER_S: Final = 0.0002
-"""Processor time of who is followed, to answer one question."""
-TAKE_S: Final = 0.0012
-"""Processor time of an edge, from a change's arrival until it has it."""
+RESPONSE_CPU_S: Final = 0.0002
+"""The upstream's CPU time per request."""
+APPLY_CPU_S: Final = 0.0012
+"""An edge's CPU time to apply a change."""
 DELAY_S: Final = 0.02
-"""One way over a link."""
+"""One-way network latency."""
 BYTES_PER_S: Final = 12_500_000
-"""What a host sends at most: 100 megabits."""
+"""A host's outgoing bandwidth: 100 Mbit/s."""
 STARTS_S: Final = 5.0
-"""For so long edges begin; in a tree, those that follow others begin after that."""
+"""The period over which edges start. Edges behind relays start after it."""
 
 
 class Host:
-    """A process with a state machine, and who follow it."""
+    """A process with a state machine and followers."""
 
     def __init__(self, machine: EdgeConfig, cluster: str) -> None:
         self.machine = machine
@@ -63,7 +62,7 @@ class Host:
         self._sent_at = 0.0
 
     def apply(self, command: bytes) -> bytes:
-        """Run a command, and wake who waits for something new."""
+        """Apply a command, and wake the watchers."""
         self.slot += 1
         now = int(trio.current_time() * 1e6)
         answer = self.machine.apply(command, Stamp(self.slot, now, now))
@@ -72,12 +71,12 @@ class Host:
         return answer
 
     async def work(self, seconds: float) -> None:
-        """Take the processor for so long, once it is free."""
+        """Wait for the CPU, and occupy it for the given time."""
         self._free_at = max(self._free_at, trio.current_time()) + seconds
         await trio.sleep_until(self._free_at)
 
     async def send(self, data: bytes) -> Answer:
-        """Send an answer; return it when it has arrived."""
+        """Send a response, and return it on arrival."""
         frame = codec.encode(ReadAnswer(1, Status.DONE, self.slot, data))
         self.bytes_sent += len(frame) + 4
         start = max(self._sent_at, trio.current_time())
@@ -86,7 +85,7 @@ class Host:
         return Answer(self.slot, data)
 
 
-class Line:
+class RemoteClient:
     """A client of a host, as the follower needs one."""
 
     urls = ()
@@ -96,68 +95,68 @@ class Line:
         self.cluster = host.cluster
 
     async def read(self, _machine: str, query: bytes, **_: object) -> Answer:
-        """Ask over a link."""
+        """Run a query over the network."""
         await trio.sleep(DELAY_S)
-        await self._host.work(ANSWER_S)
+        await self._host.work(RESPONSE_CPU_S)
         return await self._host.send(self._host.machine.query(query))
 
     async def read_many(self, machine: str, queries: Sequence[bytes], **_: object) -> list[Done]:
-        """Ask several things."""
+        """Run several queries."""
         return [Done(*await self.read(machine, query)) for query in queries]
 
     def rest(self) -> None:
-        """Leave: that costs nothing here."""
+        """Do nothing: disconnecting is free in this model."""
 
     async def watch_once(self, _machine: str, query: bytes) -> Answer:
-        """Wait for news over a link."""
+        """Wait for changes over the network."""
         host = self._host
         await trio.sleep(DELAY_S)
         while (answer := host.machine.watch(query)) is None:
             await host.changed.wait()
-        await host.work(ANSWER_S)
+        await host.work(RESPONSE_CPU_S)
         return await host.send(answer)
 
 
-class Inside:
+class LocalClient:
     """A client of an edge's own replica."""
 
     def __init__(self, host: Host) -> None:
         self._host = host
 
     async def read(self, _machine: str, query: bytes, **_: object) -> Answer:
-        """Ask."""
+        """Run a local query."""
         await trio.lowlevel.checkpoint()
         return Answer(self._host.slot, self._host.machine.query(query))
 
     async def execute(self, _machine: str, command: bytes) -> Answer:
-        """Take something over."""
-        await self._host.work(TAKE_S)
+        """Apply a command to the copy."""
+        await self._host.work(APPLY_CPU_S)
         return Answer(self._host.slot, self._host.apply(command))
 
     async def watch_once(self, _machine: str, _query: bytes) -> None:
-        """Wait for a write of the site: there is none."""
+        """Wait for a local write, which never happens."""
         await trio.sleep_forever()
 
 
-class Silent:
-    """In place of who reports for an edge: reports come seconds later, and once a minute."""
+class NullReporter:
+    """A stub reporter. Real reports are sent seconds later, and once a minute."""
 
     def __init__(self, *_: object) -> None:
         pass
 
     async def run(self, *_: object) -> None:
-        """Say nothing."""
+        """Report nothing."""
         await trio.sleep_forever()
 
 
 def follower(edge: Host, cluster: Host, relay: Host | None, rng: random.Random) -> Follower:
-    """Return what keeps an edge's copy up to date."""
+    """Return the follower that updates an edge's copy."""
 
     @asynccontextmanager
     async def opening(host: Host) -> AsyncIterator[Any]:
-        yield Line(host)
+        yield RemoteClient(host)
 
-    local: Any = Inside(edge)
+    local: Any = LocalClient(edge)
     return Follower(
         lambda: opening(cluster),
         None if relay is None else lambda: opening(relay),
@@ -171,26 +170,26 @@ def follower(edge: Host, cluster: Host, relay: Host | None, rng: random.Random) 
         log=log_setup.logger(node="edge"),
         rng=rng,
         rules=Rules({}),
-        on_result=lambda judged: None,
+        on_result=lambda _: None,
     )
 
 
 @dataclass(frozen=True, slots=True)
 class Figures:
-    """What came out.
+    """The result of a simulation.
 
     Attributes:
-        last_s: From a change until the last edge had it.
-        sent_bytes: What the replica sent for it.
+        last_s: The time until a change reached the last edge.
+        sent_bytes: The bytes that the replica sent for that change.
     """
 
     last_s: float
     sent_bytes: int
 
 
-@mock.patch.object(edge_follower, "Reporter", Silent)
+@mock.patch.object(edge_follower, "Reporter", NullReporter)
 async def simulate(count: int, fan_out: int) -> Figures:
-    """Let edges follow a replica, all or (with a fan-out) so many, and the others those."""
+    """Simulate one change. With a fan-out, that many edges relay it to the others."""
     rng = random.Random(1)
     cluster = Host(EdgeConfig(), "c" * 32)
     cluster.apply(put_command("global/setting", b"0" * 100))

@@ -1,7 +1,7 @@
-"""Edges of one cluster in one process, for ``benchmarks.edges``: it is told what to do by lines.
+"""Runs many edges in one process for ``benchmarks.edges``, controlled through standard input.
 
-It says "ready" once all have their copy. After each line "watch" it says "watching", and then when
-each edge had the next change, as a list of moments on the monotonic clock.
+It prints "ready" once all edges are synchronized. After each "watch" line, it prints "watching",
+and then the monotonic time at which each edge received the next change.
 """
 
 from __future__ import annotations
@@ -31,29 +31,29 @@ CHANGED = b"global/setting"
 """The key that is changed."""
 
 STARTING_MAX = 8
-"""Edges that start at a time: each waits for its disk, and for the cluster."""
+"""The limit on concurrent starts. Each waits for its disk and for the cluster."""
 
 
-class NotingCopy(ConfigCopy):
-    """What an edge runs, and a note of when each has taken something over."""
+class RecordingCopy(ConfigCopy):
+    """An edge's state machine, which records when it applies a change."""
 
     moments: ClassVar[list[float]] = []
-    lacking = 0
+    expected = 0
     are_done = trio.Event()
 
     def apply(self, command: bytes, at: Stamp) -> bytes:
-        """Take what the cluster says."""
+        """Apply an update from the cluster."""
         answer = super().apply(command, at)
         if CHANGED in command:
             self.moments.append(time.monotonic())
-            if len(self.moments) == NotingCopy.lacking:
+            if len(self.moments) == RecordingCopy.expected:
                 self.are_done.set()
         return answer
 
 
 @asynccontextmanager
 async def edges(urls: list[str], data: Path, numbers: range) -> AsyncIterator[list[Node]]:
-    """Run edges inside the context, each of a site of its own and of what concerns all."""
+    """Run edges inside the context. Each follows its own site and the shared keys."""
     places = trio.CapacityLimiter(STARTING_MAX)
     running: list[Node] = []
 
@@ -89,7 +89,7 @@ async def main() -> None:
     log_setup.configure(level="warning")
     # A thousand on one disk would wait for it, and fill it: elsewhere each has its own.
     data_directory.open_log = lambda cluster: MemoryStorage(cluster.identity(1))
-    data_directory.COPY_MACHINE = f"{NotingCopy.__module__}:{NotingCopy.__name__}"
+    data_directory.COPY_MACHINE = f"{RecordingCopy.__module__}:{RecordingCopy.__name__}"
     numbers = range(options.first, options.first + options.count)
     gc.disable()  # it would look through all of them again and again
     async with edges(options.urls, options.data, numbers) as running:
@@ -98,11 +98,11 @@ async def main() -> None:
         gc.enable()
         print("ready", flush=True)
         while await trio.to_thread.run_sync(sys.stdin.readline):
-            NotingCopy.moments, NotingCopy.lacking = [], len(running)
-            NotingCopy.are_done = trio.Event()
+            RecordingCopy.moments, RecordingCopy.expected = [], len(running)
+            RecordingCopy.are_done = trio.Event()
             print("watching", flush=True)
-            await NotingCopy.are_done.wait()
-            print(json.dumps(NotingCopy.moments), flush=True)
+            await RecordingCopy.are_done.wait()
+            print(json.dumps(RecordingCopy.moments), flush=True)
 
 
 if __name__ == "__main__":

@@ -16,8 +16,8 @@ from pathlib import Path
 
 import trio
 
+from benchmarks.children import ClusterFailed
 from benchmarks.peers import page
-from benchmarks.peers.children import ClusterFailed
 from benchmarks.peers.figures import EMBEDDED_LEVELS, OURS, PYSYNCOBJ, embedded_rate
 from benchmarks.peers.rounds import Results, run_rounds
 from paxos import cluster
@@ -35,9 +35,9 @@ DURABILITY = (
 )
 
 
-async def _ask(processes: ReplicaProcesses, node: int, **question: float) -> dict[str, float]:
-    with trio.fail_after(TIMEOUT_S + question.get("seconds", 0)):
-        answer = await processes.enqueue(node, question)
+async def _ask(processes: ReplicaProcesses, node: int, **request: float) -> dict[str, float]:
+    with trio.fail_after(TIMEOUT_S + request.get("seconds", 0)):
+        answer = await processes.enqueue(node, request)
     if answer is None:
         raise ClusterFailed(f"node {node} exited: {processes.log_tail(node)}")
     return answer

@@ -1,8 +1,8 @@
-"""What encryption costs: the same loads on a plain and on a secure cluster, in turns.
+"""TLS overhead: the same loads alternate between a plaintext and a TLS cluster.
 
-``python -m benchmarks.encryption [--rounds 5] [--json FILE]``: durable writes over ``tcp://`` and
-``tls://``, one after the other from one connection, and with 64 outstanding from 8. Asked for is
-that a secure cluster does at least 0.8 of what a plain one does with 64 outstanding.
+``python -m benchmarks.encryption [--rounds 5] [--json FILE]`` measures durable writes with 1 in
+flight on one connection, and with 64 in flight on 8. The target is at least 0.8 of the plaintext
+throughput with 64 in flight.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from statistics import median
 
-from benchmarks.cluster import Cluster, founded, load_average, write_figures
-from benchmarks.peers.machine import description
+from benchmarks.cluster import Cluster, load_average, temporary_cluster, write_results
+from benchmarks.machine import description
 
 LOADS = {1: 1, 64: 8}
-"""Connections, by how many writes are outstanding."""
+"""The number of connections, by writes in flight."""
 
 TARGET = 0.8
 KINDS = ("plain", "secure")
@@ -29,14 +29,13 @@ KINDS = ("plain", "secure")
 
 @dataclass(frozen=True, slots=True)
 class Cost:
-    """What came out for one load; figures are medians of all rounds.
+    """The medians for one load. Each pair is for plaintext and TLS.
 
     Attributes:
-        outstanding: Writes under way at once.
-        writes_s: Per second: plain, secure.
-        p50_ms: Half of them took less: plain, secure.
-        p99_ms: One in a hundred took more: plain, secure.
-        ratios: Writes per second, secure by plain, by round.
+        outstanding: Writes in flight.
+        writes_s: Writes per second.
+        p50_ms, p99_ms: Latency percentiles.
+        ratios: TLS throughput divided by plaintext throughput, per round.
     """
 
     outstanding: int
@@ -53,33 +52,35 @@ class Cost:
 
 @dataclass(frozen=True, slots=True)
 class Encryption:
-    """What came out, and how many processes wanted to run at the end, on average."""
+    """The results, and the load average at the end."""
 
     costs: tuple[Cost, ...]
     load: float
 
 
 def loaded(cluster: Cluster, outstanding: int, duration_s: float) -> dict[str, float]:
-    """Load a cluster that runs; return what the load was told."""
+    """Load a running cluster, and return the load generator's report."""
     load = ("--connections", str(LOADS[outstanding]), "--outstanding", str(outstanding))
-    words = ("bench", "--config", str(cluster.config), *load, "--duration", str(duration_s))
-    told: dict[str, float] = json.loads(cluster.paxos(*words, "--json"))
-    return told
+    argv = ("bench", "--config", str(cluster.config), *load, "--duration", str(duration_s))
+    output: dict[str, float] = json.loads(cluster.paxos(*argv, "--json"))
+    return output
 
 
 def measure(rounds: int, duration_s: float, parent: Path | None) -> Encryption:
-    """Run both clusters side by side, and load one at a time: who is first changes each round."""
+    """Run both clusters, and load one at a time in alternating order."""
     found: dict[tuple[str, int], list[dict[str, float]]] = defaultdict(list)
     with ExitStack() as stack:
         clusters: dict[str, Cluster] = {}
         for name, options in zip(KINDS, ((), ("--secure",)), strict=True):
-            clusters[name] = stack.enter_context(founded(name, 3, parent, options=options))
+            clusters[name] = stack.enter_context(
+                temporary_cluster(name, 3, parent, options=options)
+            )
             clusters[name].serve_all()  # before the next one looks for free ports
         for number in range(rounds):
             for outstanding in LOADS:
                 for name in sorted(clusters, reverse=bool(number % 2)):
-                    told = loaded(clusters[name], outstanding, duration_s)
-                    found[name, outstanding].append(told)
+                    output = loaded(clusters[name], outstanding, duration_s)
+                    found[name, outstanding].append(output)
 
     def both(outstanding: int, key: str) -> tuple[float, float]:
         plain, secure = (median(each[key] for each in found[name, outstanding]) for name in KINDS)
@@ -102,12 +103,12 @@ def measure(rounds: int, duration_s: float, parent: Path | None) -> Encryption:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Measure and print; returns 1 if encryption costs more than it may."""
+    """Print the results. Return 1 if the target is missed."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--duration", type=float, default=3.0, help="of each load, in seconds")
-    parser.add_argument("--directory", type=Path, help="where data is written")
-    parser.add_argument("--json", type=Path, help="where to write the figures")
+    parser.add_argument("--duration", type=float, default=3.0, help="seconds per load")
+    parser.add_argument("--directory", type=Path, help="parent directory for data")
+    parser.add_argument("--json", type=Path, help="output file for the results")
     options = parser.parse_args(arguments)
     found = measure(options.rounds, options.duration, options.directory)
     for cost in found.costs:
@@ -117,9 +118,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
                 f" p50 {cost.p50_ms[place]:.2f} ms, p99 {cost.p99_ms[place]:.2f} ms"
             )
         print(f"    ratio {cost.ratio:.2f}, by round {cost.ratios}")
-    print(f"asked for: {TARGET} with 64 outstanding; load {found.load}")
+    print(f"target: {TARGET} with 64 outstanding; load {found.load}")
     if options.json:
-        write_figures(options.json, description(options.directory or Path.cwd()), found)
+        write_results(options.json, description(options.directory or Path.cwd()), found)
     return int(found.costs[-1].ratio < TARGET)
 
 

@@ -1,15 +1,15 @@
-"""What a write costs as everything grows: keys, the log, sessions, connections, replicas.
+"""How the cost of a write grows with keys, log length, sessions, connections and replicas.
 
-``python -m benchmarks.growth [--parts ...] [--counters] [--json FILE]``. Asked for is that a write
-costs the same at 1,000,000 keys as at 1,000, and at 10,000,000 entries of the log as at 1,000,000:
-within 10 % by a counter that is the same on every machine (calls of functions per write), within
-1.4 times by CPU per write. For keys, entries and sessions it is the leader's hot path in one
-process, without sockets, with a real log and its snapshots (``benchmarks.hot_path``): processes of
-different size take turns, so that what disturbs one disturbs all. Connections and replicas are
-measured on clusters as anyone would run them. ``--counters`` leaves out everything that is timed:
-what is left is exact on a busy machine too. The exit status is 1 if something is not flat.
-Instructions would be better than calls, but need a processor's counters, which most virtual
-machines hide. The part ``scaling`` is described in ``benchmarks.growth_scaling``.
+``python -m benchmarks.growth [--parts ...] [--counters] [--json FILE]``. A write must cost the same
+at 1,000,000 keys as at 1,000, and at 10,000,000 log entries as at 1,000,000: within 10 % in
+function calls, and within 1.4 times in CPU time. Otherwise the exit status is 1.
+
+Keys, entries and sessions are measured on ``benchmarks.hot_path``, with a real log and snapshots.
+The sizes alternate, so that noise affects all equally. Connections and replicas are measured on
+real clusters. ``benchmarks.growth_scaling`` describes the part ``scaling``.
+
+``--counters`` skips all timing, so its results are exact on a busy machine. It counts calls because
+most virtual machines hide the CPU's instruction counters.
 """
 
 from __future__ import annotations
@@ -25,13 +25,13 @@ from statistics import median
 from subprocess import Popen
 from typing import Any
 
-from benchmarks.cluster import Cluster, founded, load_average, write_figures
-from benchmarks.growth_costs import RATIO_MAX, Cost, Grown, grown
+from benchmarks.children import Children, ClusterFailed, children
+from benchmarks.cluster import Cluster, load_average, temporary_cluster, write_results
+from benchmarks.growth_costs import RATIO_MAX, Cost, GrowthFactor, grown
 from benchmarks.growth_scaling import GROWTH_MAX, Scaling, measure
 from benchmarks.hot_path import CONFIG, MINIMAL
-from benchmarks.peers.children import Children, ClusterFailed, children
-from benchmarks.peers.machine import description
-from benchmarks.peers.progress import say
+from benchmarks.machine import description
+from benchmarks.progress import log_progress
 from paxos.cli.output import print_table
 
 ROUNDS = 5
@@ -41,16 +41,15 @@ WARMUP_S, DURATION_S = 1, 2
 
 @dataclass(frozen=True, slots=True)
 class Shape:
-    """A leader in a process of its own, and what it is given.
+    """The workload of one leader process.
 
     Attributes:
-        part: What grows: keys, entries or sessions.
-        size: How much of it there is.
+        part, size: The dimension that grows (keys, entries or sessions), and its value.
         machine: The state machine.
-        keys, entries, sessions: How many there are of each.
-        submissions: In a slot.
-        commands: In a submission.
-        slots: In a round.
+        keys, entries, sessions: The number of each.
+        submissions: Submissions per slot.
+        commands: Commands per submission.
+        slots: Slots per round.
     """
 
     part: str
@@ -96,13 +95,13 @@ SERVED_PARTS = ("connections", "replicas")
 
 
 @dataclass(frozen=True, slots=True)
-class Served:
-    """What writes cost a cluster.
+class ClusterCost:
+    """The cost of writes on a cluster.
 
     Attributes:
-        part, size: What grows, and how much of it there is.
-        ops_s: Writes per second, each round.
-        us: CPU µs of a write on all servers together, each round.
+        part, size: The dimension that grows, and its value.
+        ops_s: Writes per second, by round.
+        us: CPU µs per write on all servers together, by round.
     """
 
     part: str
@@ -113,17 +112,17 @@ class Served:
 
 @dataclass(frozen=True, slots=True)
 class Growth:
-    """Everything.
+    """The results of a run.
 
     Attributes:
-        costs: In one process.
-        served: By clusters.
-        load: Processes that wanted to run, on average, at the end.
+        costs: Single-process results.
+        served: Cluster results.
+        load: The load average at the end.
         scaling: The workloads whose total cost must be linear.
     """
 
     costs: tuple[Cost, ...]
-    served: tuple[Served, ...]
+    served: tuple[ClusterCost, ...]
     load: float
     scaling: tuple[Scaling, ...] = ()
 
@@ -136,24 +135,26 @@ class WorkerProcess:
 
     def __init__(self, owned: Children, shape: Shape) -> None:
         self.shape = shape
-        words = [sys.executable, "-m", "benchmarks.growth_worker"]
+        argv = [sys.executable, "-m", "benchmarks.growth_worker"]
         names = ("machine", "keys", "entries", "sessions", "submissions", "commands", "slots")
         for name in names:
-            words += [f"--{name}", str(getattr(shape, name))]
+            argv += [f"--{name}", str(getattr(shape, name))]
         self._owned = owned
-        self._process: Popen[str] = owned.talk(words)
+        self._process: Popen[str] = owned.talk(argv)
 
     def filled(self) -> dict[str, Any]:
-        """Wait until its log is as long as was asked for."""
+        """Wait until the log has the requested length."""
         while True:
             answer = self._answer()
             if "written" not in answer:
                 return answer
             shape = self.shape
-            say(f"{shape.part} {shape.size:,}, {shape.machine}: {answer['written']:.0%} filled")
+            log_progress(
+                f"{shape.part} {shape.size:,}, {shape.machine}: {answer['written']:.0%} filled"
+            )
 
     def enqueue(self, what: str) -> dict[str, Any]:
-        """Let it do something, and wait for it."""
+        """Send a command, and wait for its result."""
         assert self._process.stdin is not None
         self._process.stdin.write(f"{what}\n")
         self._process.stdin.flush()
@@ -163,7 +164,7 @@ class WorkerProcess:
         assert self._process.stdout is not None
         line = self._process.stdout.readline()
         if not line:
-            raise ClusterFailed(f"a worker ended: {self._owned.last_words()}")
+            raise ClusterFailed(f"a worker ended: {self._owned.last_log_lines()}")
         answer: dict[str, Any] = json.loads(line)
         return answer
 
@@ -171,14 +172,14 @@ class WorkerProcess:
 def in_one_process(
     shapes: Sequence[Shape], rounds: int, parent: Path | None, *, counters: bool
 ) -> list[Cost]:
-    """Measure shapes side by side: all are filled, then they take turns."""
+    """Fill a leader for each shape, then measure them in interleaved rounds."""
     with children("growth", parent) as owned:
         workers = [WorkerProcess(owned, shape) for shape in shapes]
         filled = [worker.filled() for worker in workers]
         times: list[list[float]] = [[] for _ in workers]
         snapshots = [each["snapshots"] for each in filled]
         for number in range(0 if counters else rounds):
-            say(f"{shapes[0].part}, {shapes[0].machine}: round {number + 1} of {rounds}")
+            log_progress(f"{shapes[0].part}, {shapes[0].machine}: round {number + 1} of {rounds}")
             for at, worker in enumerate(workers):
                 answer = worker.enqueue("round")
                 times[at].append(round(answer["us"], 3))
@@ -202,12 +203,12 @@ def in_one_process(
         )
     ]
     for cost in costs:
-        say(str(cost))  # what is found so far, should the run be ended before its end
+        log_progress(str(cost))  # what is found so far, should the run be ended before its end
     return costs
 
 
 def scaled(shape: Shape, scale: float) -> Shape:
-    """Return a shape with fewer entries in its log, and enough of them to forget some."""
+    """Return a shape with a shorter log that is still long enough to be compacted."""
     entries = max(60_000, int(shape.entries * scale))
     return replace(shape, entries=entries, size=entries if shape.part == "entries" else shape.size)
 
@@ -217,48 +218,48 @@ def scaled(shape: Shape, scale: float) -> Shape:
 
 def put_load(cluster: Cluster, connections: int) -> tuple[float, float]:
     """Write for a while; return writes per second, and the servers' CPU µs for each."""
-    words = ["bench", "--config", str(cluster.config), "--connections", str(connections)]
-    words += ["--outstanding", str(OUTSTANDING), "--value-size", "64", "--json"]
-    words += ["--warmup", str(WARMUP_S), "--duration", str(DURATION_S)]
-    printed = json.loads(cluster.paxos(*words))
+    argv = ["bench", "--config", str(cluster.config), "--connections", str(connections)]
+    argv += ["--outstanding", str(OUTSTANDING), "--value-size", "64", "--json"]
+    argv += ["--warmup", str(WARMUP_S), "--duration", str(DURATION_S)]
+    printed = json.loads(cluster.paxos(*argv))
     return printed["ops"] / printed["seconds"], printed["srv_cpu_s_per_1000"] * 1000
 
 
 @contextmanager
 def serving(nodes: int, parent: Path | None) -> Iterator[Cluster]:
     """Run a cluster inside the context, with a leader."""
-    with founded("growth", nodes, parent) as cluster:
+    with temporary_cluster("growth", nodes, parent) as cluster:
         for node in range(1, nodes + 1):
             cluster.serve(node)
         cluster.wait_for_leader()
         yield cluster
 
 
-def by_connections(rounds: int, parent: Path | None) -> list[Served]:
+def by_connections(rounds: int, parent: Path | None) -> list[ClusterCost]:
     """Measure one cluster with different numbers of connections in turn."""
     found: dict[int, list[tuple[float, float]]] = {size: [] for size in CONNECTIONS}
     with serving(3, parent) as cluster:
         for number in range(rounds):
-            say(f"connections: round {number + 1} of {rounds}")
+            log_progress(f"connections: round {number + 1} of {rounds}")
             for size in CONNECTIONS:
                 found[size].append(put_load(cluster, size))
     return _served("connections", found)
 
 
-def by_replicas(rounds: int, parent: Path | None) -> list[Served]:
+def by_replicas(rounds: int, parent: Path | None) -> list[ClusterCost]:
     """Measure fresh clusters of different size in turn."""
     found: dict[int, list[tuple[float, float]]] = {size: [] for size in REPLICAS}
     for number in range(rounds):
-        say(f"replicas: round {number + 1} of {rounds}")
+        log_progress(f"replicas: round {number + 1} of {rounds}")
         for size in REPLICAS:
             with serving(size, parent) as cluster:
                 found[size].append(put_load(cluster, 8))
     return _served("replicas", found)
 
 
-def _served(part: str, found: dict[int, list[tuple[float, float]]]) -> list[Served]:
+def _served(part: str, found: dict[int, list[tuple[float, float]]]) -> list[ClusterCost]:
     return [
-        Served(
+        ClusterCost(
             part,
             size,
             tuple(round(ops_s, 1) for ops_s, _ in rounds),
@@ -268,7 +269,7 @@ def _served(part: str, found: dict[int, list[tuple[float, float]]]) -> list[Serv
     ]
 
 
-# --- telling -------------------------------------------------------------------------------------
+# --- output --------------------------------------------------------------------------------------
 
 
 def show(result: Growth) -> None:
@@ -285,10 +286,10 @@ def show(result: Growth) -> None:
         rows.append(row + [""] * (len(columns) - len(row)))
     if rows:
         print_table(columns, rows, "A write, at the leader")
-    verdicts = judge(result.costs)
+    verdicts = growth_factors(result.costs)
     if verdicts:
         print()
-        print_table(["what grows", "machine", "by", "times", "asked for", ""], verdicts)
+        print_table(["what grows", "machine", "by", "times", "target", ""], verdicts)
     if result.served:
         print()
         columns = ["what grows", "to", "writes/s", "CPU µs of a write, all servers"]
@@ -321,17 +322,17 @@ def show(result: Growth) -> None:
     print(f"\nload average at the end {result.load}")
 
 
-def judge(costs: Sequence[Cost]) -> list[list[str]]:
-    """Return, for what is to be flat, how many times the small cost the large is."""
+def growth_factors(costs: Sequence[Cost]) -> list[list[str]]:
+    """Return the growth factor of each cost that must stay constant."""
     return [_verdict(each) for each in grown(costs)]
 
 
-def is_flat(each: Grown) -> bool:
-    """Whether a cost has grown no more than may be."""
+def is_flat(each: GrowthFactor) -> bool:
+    """Return whether the growth is within the limit."""
     return each.times <= RATIO_MAX[each.by]
 
 
-def _verdict(each: Grown) -> list[str]:
+def _verdict(each: GrowthFactor) -> list[str]:
     found = "flat" if is_flat(each) else "NOT FLAT"
     most = f"up to {RATIO_MAX[each.by]}"
     return [each.part, each.machine, each.by, f"{each.times:.3f}", most, found]
@@ -341,15 +342,17 @@ def main(arguments: Sequence[str] | None = None) -> None:
     """Run the measurement."""
     parser = argparse.ArgumentParser(description=__doc__)
     every = [*PARTS, *SERVED_PARTS, "scaling"]
-    parser.add_argument("--parts", nargs="+", choices=every, default=every, help="what grows")
+    parser.add_argument(
+        "--parts", nargs="+", choices=every, default=every, help="dimensions to measure"
+    )
     parser.add_argument("--rounds", type=int, default=ROUNDS)
-    parser.add_argument("--counters", action="store_true", help="only what is exact anywhere")
-    parser.add_argument("--scale", type=float, default=1.0, help="of the log and of scaling")
-    parser.add_argument("--directory", type=Path, help="where data is kept")
-    parser.add_argument("--json", type=Path, help="write the figures to this file")
+    parser.add_argument("--counters", action="store_true", help="count calls, and skip timing")
+    parser.add_argument("--scale", type=float, default=1.0, help="factor for log and scaling sizes")
+    parser.add_argument("--directory", type=Path, help="parent directory for data")
+    parser.add_argument("--json", type=Path, help="output file for the results")
     options = parser.parse_args(arguments)
     costs: list[Cost] = []
-    served: list[Served] = []
+    served: list[ClusterCost] = []
     scaling: list[Scaling] = []
     for part in (each for each in PARTS if each in options.parts):
         for machine in (CONFIG, MINIMAL):
@@ -369,7 +372,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     result = Growth(tuple(costs), tuple(served), load_average(), tuple(scaling))
     show(result)
     if options.json is not None:
-        write_figures(options.json, description(options.directory or Path.cwd()), result)
+        write_results(options.json, description(options.directory or Path.cwd()), result)
     linear = all(max(each.growth) <= GROWTH_MAX for each in scaling)
     if not linear or not all(map(is_flat, grown(costs))):
         sys.exit(1)

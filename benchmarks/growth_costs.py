@@ -1,7 +1,4 @@
-"""What a write costs one leader as something grows, and how many times the small cost the large is.
-
-Pure, and apart from what measures it.
-"""
+"""The cost of a write on a leader, and its growth factors. This module does no I/O."""
 
 from __future__ import annotations
 
@@ -17,21 +14,20 @@ FLAT: dict[str, tuple[int, int]] = {
     "keys": (1_000, 1_000_000),
     "entries": (1_000_000, 10_000_000),
 }
-"""What may grow without a write becoming dearer: between which sizes that is asked for."""
+"""The sizes between which the cost must stay constant, by dimension."""
 
 
 @dataclass(frozen=True, slots=True)
 class Cost:
-    """What a write costs one leader, in one process.
+    """The cost of a write on one leader process.
 
     Attributes:
-        part, size, machine: What grows, how much of it there is, and the state machine.
-        python_calls, c_calls: Of functions, per write.
-        blocks: Of memory that a write leaves behind.
-        us: CPU µs of a write, each round; none with ``--counters``.
-        first_us, last_us: CPU µs of a write while the log was filled, in its first and last tenth,
-            snapshots included.
-        snapshots: How many were begun in all.
+        part, size, machine: The dimension that grows, its value, and the state machine.
+        python_calls, c_calls: Function calls per write.
+        blocks: Memory blocks retained per write.
+        us: CPU µs per write, by round. Empty with ``--counters``.
+        first_us, last_us: CPU µs per write in the first and last tenth of the fill, with snapshots.
+        snapshots: The number of snapshots started.
     """
 
     part: str
@@ -46,15 +42,15 @@ class Cost:
     snapshots: int
 
 
-class Grown(NamedTuple):
-    """How many times the cost at the smallest size that at the largest is.
+class GrowthFactor(NamedTuple):
+    """The cost at the largest size, relative to the smallest.
 
     Attributes:
-        part, machine: What grows, and the state machine.
-        by: What is counted as cost.
-        sizes: The smallest and the largest.
-        times: The large cost over the small.
-        rounds: Of which the costs are medians; calls are the same in each, and counted once.
+        part, machine: The dimension that grows, and the state machine.
+        by: The cost metric.
+        sizes: The smallest and the largest size.
+        times: The growth factor.
+        rounds: The number of rounds behind the medians. Calls are counted only once.
     """
 
     part: str
@@ -65,9 +61,9 @@ class Grown(NamedTuple):
     rounds: int
 
 
-def grown(costs: Sequence[Cost]) -> list[Grown]:
-    """Return, for what is to be flat, how the cost has grown."""
-    found: list[Grown] = []
+def grown(costs: Sequence[Cost]) -> list[GrowthFactor]:
+    """Return the growth of each cost that must stay constant."""
+    found: list[GrowthFactor] = []
     machines = dict.fromkeys(cost.machine for cost in costs)
     for part in FLAT:
         for machine in machines:
@@ -77,9 +73,9 @@ def grown(costs: Sequence[Cost]) -> list[Grown]:
             few, many = (pick(same, key=lambda cost: cost.size) for pick in (min, max))
             sizes = few.size, many.size
             calls = (many.python_calls + many.c_calls) / (few.python_calls + few.c_calls)
-            found.append(Grown(part, machine, "calls", sizes, calls, 1))
+            found.append(GrowthFactor(part, machine, "calls", sizes, calls, 1))
             if few.us and many.us:
                 times = median(many.us) / median(few.us)
                 rounds = min(len(few.us), len(many.us))
-                found.append(Grown(part, machine, "CPU", sizes, times, rounds))
+                found.append(GrowthFactor(part, machine, "CPU", sizes, times, rounds))
     return found

@@ -1,9 +1,8 @@
-"""A process with one leader that was given many writes, and takes more when it is told to.
+"""One leader process of ``benchmarks.growth``.
 
-For ``benchmarks.growth``, which keeps several of these and lets them take turns. It prints a JSON
-object per line: once its log is as long as was asked for, then for each line on standard input:
-``round`` times some writes, ``count`` counts calls over some. A leader has a process of its own,
-as elsewhere, because what lies about in a process is part of what a collection of garbage costs.
+It prints a JSON line once its log is filled, and one for each command on standard input: ``round``
+times writes, and ``count`` counts their calls. Each leader has its own process, because the cost of
+garbage collection depends on the whole heap.
 """
 
 from __future__ import annotations
@@ -19,22 +18,22 @@ from typing import Any
 
 from benchmarks import hot_path
 from benchmarks.call_counter import CallCounter
-from benchmarks.hot_path import LEADER, MACHINES, Leading, Load, identity
+from benchmarks.hot_path import LEADER, MACHINES, LeaderDriver, Load, identity
 from paxos.service import GC_THRESHOLDS
 from paxos.storage import segments
 
 PREPARED = 64
-"""Slots whose frames are made at once."""
+"""The number of slots to prepare per batch."""
 
-TOLD_EVERY_S = 5.0
+PROGRESS_INTERVAL_S = 5.0
 
 
 class Worker:
-    """A leader, and how its writes are measured.
+    """Measures the writes of a leader.
 
     Args:
-        load: What it is given.
-        directory: Where its log is.
+        load: The workload.
+        directory: The data directory.
     """
 
     def __init__(self, load: Load, directory: Path) -> None:
@@ -43,16 +42,16 @@ class Worker:
         segments.create(log, identity(LEADER))
         # As a serving process does.
         gc.collect()
-        self._leading = Leading(load, segments.open_segments(log, identity(LEADER)))
+        self._leading = LeaderDriver(load, segments.open_segments(log, identity(LEADER)))
         gc.freeze()
         gc.set_threshold(*GC_THRESHOLDS)
 
     def fill(self, entries: int) -> dict[str, Any]:
-        """Give it so many writes; return what the first and the last tenth cost, in µs each."""
+        """Fill the log, and return the µs per write of the first and the last tenth."""
         slots = max(1, entries // self._load.writes)
         tenth = max(1, slots // 10)
         first = last = 0.0
-        told = time.monotonic()
+        reported_at = time.monotonic()
         for start in range(0, slots, PREPARED):
             taken = min(PREPARED, slots - start)
             used = self._run(taken)
@@ -60,22 +59,22 @@ class Worker:
                 first += used / tenth * min(1.0, (tenth - start) / taken)
             if start + taken > slots - tenth:
                 last += used / tenth * min(1.0, (start + taken - slots + tenth) / taken)
-            if time.monotonic() > told + TOLD_EVERY_S:
-                told = time.monotonic()
+            if time.monotonic() > reported_at + PROGRESS_INTERVAL_S:
+                reported_at = time.monotonic()
                 print(json.dumps({"written": (start + taken) / slots}), flush=True)
         to_us = 1e6 / self._load.writes
         return {"first_us": first * to_us, "last_us": last * to_us, **self._state()}
 
     def time_writes(self, slots: int) -> dict[str, Any]:
-        """Return the CPU µs of a write, without what a snapshot under way costs if there is none.
+        """Return the CPU µs per write.
 
-        One that begins meanwhile counts in part; one that began before is made first.
+        A snapshot in progress is finished first. One that starts during the round counts in part.
         """
         self._finish_snapshot()
         return {"us": self._run(slots) * 1e6 / (slots * self._load.writes), **self._state()}
 
     def count(self, slots: int) -> dict[str, Any]:
-        """Return calls per write, and blocks of memory that a write leaves behind."""
+        """Return the calls and the retained memory blocks per write."""
         while True:
             self._finish_snapshot()
             prepared = self._leading.prepare(slots)
@@ -107,7 +106,7 @@ class Worker:
 
 
 def main() -> None:
-    """Fill, then do as told, until standard input ends."""
+    """Fill the log, then run commands until standard input is closed."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--machine", choices=MACHINES)
     for name in ("keys", "entries", "sessions", "submissions", "commands", "slots"):

@@ -1,10 +1,8 @@
-"""A node's passes for writes in one process, without sockets, tasks or clocks: its hot path.
+"""Drives a node's write path in one process, without sockets, tasks or clocks.
 
-Owns how a ``paxos.runtime.node`` makes its passes without the rest of its process; and frames as
-clients and the other nodes would send them, made beforehand, so that making them is no part of what
-is measured. Time stands still once a node leads: nothing here is a heartbeat or is sent again.
-Snapshots are made and the log is compacted as the replica wants it, a piece of a snapshot with
-every pass. It never measures anything.
+Client and peer frames are encoded in advance, so that callers can measure the node alone. The clock
+stops after the election, so there are no heartbeats or retransmissions. Snapshots and compaction
+run as usual, with one snapshot chunk per event loop iteration.
 """
 
 from __future__ import annotations
@@ -62,23 +60,23 @@ OPENINGS_MAX = 100
 
 
 def identity(node: NodeId) -> Identity:
-    """Return what the data directory of a node must say it is."""
+    """Return the identity of a node's data directory."""
     return Identity("00" * 16, node, VOTERS[node - 1].incarnation)
 
 
 class Slot(NamedTuple):
-    """What arrives at the leader for one slot: submissions, then the votes of the others."""
+    """The leader's input for one slot: submissions, then the followers' votes."""
 
     clients: Sequence[tuple[ClientId, bytes]]
     votes: Sequence[tuple[Voter, bytes]]
 
 
-_NOWHERE = cast("Channel", None)
-"""What arrives here came on no channel."""
+_NO_CHANNEL = cast("Channel", None)
+"""A placeholder, because frames arrive without a channel."""
 
 
-class _Wires(Connections):
-    """Links without sockets: what arrives is given to a pass, and what leaves is kept."""
+class _FakeConnections(Connections):
+    """Connections without sockets. The caller supplies the input, and the output is recorded."""
 
     def __init__(self, **settings: Any) -> None:
         super().__init__(**settings)
@@ -87,10 +85,10 @@ class _Wires(Connections):
         self.to_clients: dict[ClientId, list[bytes]] = {}
 
     def update_members(self, *_: object, **__: object) -> None:
-        """Whoever is to be talked to is there."""
+        """Do nothing: all peers are always connected."""
 
     def receive(self, channels: Iterable[Channel]) -> list[ReceivedFrames]:
-        """Take each for what has arrived, not for where."""
+        """Return the argument, which holds received frames in place of channels."""
         return list(cast("Iterable[ReceivedFrames]", channels))
 
     def take_events(self) -> list[ConnectionEvent]:
@@ -107,10 +105,10 @@ class _Wires(Connections):
 
 
 class _Snapshots(SnapshotTasks):
-    """Snapshots that are saved a piece at a time by whoever calls ``step``, not by a task."""
+    """Saves one snapshot chunk per call of ``step``, without a task."""
 
     def __init__(
-        self, setup: NodeSetup, links: Connections, tell: EmitEvent, ring: Callable[[], None]
+        self, setup: NodeSetup, connections: Connections, emit: EmitEvent, wake: Callable[[], None]
     ) -> None:
         node = setup.identity.node
         super().__init__(
@@ -118,18 +116,18 @@ class _Snapshots(SnapshotTasks):
             setup.options,
             setup.limits,
             node,
-            links,
-            tell,
-            ring,
+            connections,
+            emit,
+            wake,
             new_executor=lambda: None,
         )
         self._storage = setup.storage
-        self._tell = tell
+        self._emit = emit
         self._steps: Iterator[SnapshotSaved | None] | None = None
         self.begun = 0
 
     @property
-    def under_way(self) -> bool:
+    def in_flight(self) -> bool:
         return self._steps is not None
 
     def save(self, effect: SaveSnapshot) -> None:
@@ -141,7 +139,7 @@ class _Snapshots(SnapshotTasks):
             saved = next(self._steps)
             if saved is not None:
                 self._steps = None
-                self._tell(saved)
+                self._emit(saved)
 
     def _save(self, snapshot: Snapshot) -> Iterator[SnapshotSaved | None]:
         writer = self._storage.begin_snapshot(snapshot.head.through)
@@ -151,41 +149,41 @@ class _Snapshots(SnapshotTasks):
         yield SnapshotSaved(writer.finish())
 
 
-class _Silent(Poller):
-    """A doorbell that nobody waits on: passes are made by whoever drives the node."""
+class _NullPoller(Poller):
+    """A stub poller, because the caller drives the event loop."""
 
     def __init__(self) -> None:
         """Open nothing."""
 
     def wake(self, channel: Channel | None = None) -> None:
-        """Nobody listens."""
+        """Do nothing: there is no waiter."""
 
 
-class PassingNode(Node):
-    """The product's node, but for its tasks, sockets and clocks: stepped a pass at a time.
+class SteppedNode(Node):
+    """A real node without tasks, sockets or clocks, which runs one iteration at a time.
 
     Args:
-        node: Which of the three.
-        machine: The name of its state machine, one of ``MACHINES``.
-        storage: Its log, not loaded yet.
+        node: The node ID, from 1 to 3.
+        machine: A key of ``MACHINES``.
+        storage: Storage that has not been loaded yet.
         limits: See ``Limits``.
 
     Attributes:
-        now: What its clocks show.
+        now: The time on the node's clocks.
     """
 
-    _connections: _Wires
+    _connections: _FakeConnections
     _snapshots: _Snapshots
 
     def __init__(
         self, node: NodeId, machine: str, storage: Storage, limits: Limits = DEFAULT_LIMITS
     ) -> None:
         self.now = Instant(0.0, 1_700_000_000_000_000)
-        founding = Configuration(1, Quorums.majority(VOTERS))
+        initial = Configuration(1, Quorums.majority(VOTERS))
         setup = NodeSetup(
             identity(node),
             {voter.node: Member("", voter.incarnation) for voter in VOTERS},
-            Configurations(founding, ALPHA),
+            Configurations(initial, ALPHA),
             {machine: MACHINES[machine]()},
             storage,
             _no_transport,
@@ -193,14 +191,14 @@ class PassingNode(Node):
             limits,
             node_status=node_status,
         )
-        super().__init__(setup, recover(storage, setup.identity), _Silent())
+        super().__init__(setup, recover(storage, setup.identity), _NullPoller())
         self._connections.events += [PeerUp(each, FEATURE) for each in VOTERS if each != self._me]
         storage.reserve()
         self._reserved_at = 0
         self._known_clients: set[ClientId] = set()
 
-    def _make_connections(self, machines: Mapping[str, StateMachine]) -> _Wires:
-        return _Wires(
+    def _make_connections(self, machines: Mapping[str, StateMachine]) -> _FakeConnections:
+        return _FakeConnections(
             identity=self._setup.identity,
             boot=self._me.node,
             members=self._setup.members,
@@ -224,22 +222,22 @@ class PassingNode(Node):
 
     @property
     def to_peers(self) -> dict[NodeId, list[bytes]]:
-        """Frames of the last pass, by node."""
+        """The frames sent in the last iteration, by node."""
         return self._connections.to_peers
 
     @property
     def to_clients(self) -> dict[ClientId, list[bytes]]:
-        """Frames of the last pass, by client."""
+        """The frames sent in the last iteration, by client."""
         return self._connections.to_clients
 
     @property
     def saving(self) -> bool:
         """Whether a snapshot is being made."""
-        return self._snapshots.under_way
+        return self._snapshots.in_flight
 
     @property
     def snapshots(self) -> int:
-        """How many were begun so far."""
+        """The number of snapshots started."""
         return self._snapshots.begun
 
     def take(
@@ -247,15 +245,15 @@ class PassingNode(Node):
         clients: Iterable[tuple[ClientId, bytes]] = (),
         peers: Iterable[tuple[Voter, bytes]] = (),
     ) -> None:
-        """Make a pass with frames that arrived together, each on a connection of its own."""
-        links = self._connections
-        links.to_peers, links.to_clients = {}, {}
-        arrived = [ReceivedFrames(_NOWHERE, peer, [frame]) for peer, frame in peers]
+        """Run one iteration with frames that arrived together on separate connections."""
+        connections = self._connections
+        connections.to_peers, connections.to_clients = {}, {}
+        arrived = [ReceivedFrames(_NO_CHANNEL, peer, [frame]) for peer, frame in peers]
         for client, frame in clients:
-            arrived.append(ReceivedFrames(_NOWHERE, client, [frame]))
+            arrived.append(ReceivedFrames(_NO_CHANNEL, client, [frame]))
             if client not in self._known_clients:
                 self._known_clients.add(client)
-                links.events.append(ClientUp(client))
+                connections.events.append(ClientUp(client))
         self._due = self._replica.next_deadline()
         self._iterate(cast("list[Channel]", arrived))
         self._snapshots.step()
@@ -266,45 +264,45 @@ class PassingNode(Node):
             self._storage.reserve()
 
     def wake(self, now: Instant) -> None:
-        """Let the time have come that the replica waits for."""
+        """Advance the clock, and run one iteration."""
         self.now = now
         self.take()
 
 
 def _no_transport(url: str) -> NoReturn:
-    raise AssertionError(f"nobody connects to {url}")
+    raise AssertionError(f"unexpected connection to {url}")
 
 
-def elect(nodes: Sequence[PassingNode]) -> None:
-    """Let the first of three nodes lead: time goes on for it alone, and messages take none."""
+def elect(nodes: Sequence[SteppedNode]) -> None:
+    """Elect the first node. Only its clock advances, and messages arrive instantly."""
     leader = nodes[0]
     while not leader.replica.proposer.leading:
         leader.wake(Instant(leader.replica.next_deadline(), leader.now.wall))
-        under_way = deque(_frames(leader))
-        while under_way:
-            source, target, frame = under_way.popleft()
+        in_flight = deque(_frames(leader))
+        while in_flight:
+            source, target, frame = in_flight.popleft()
             node = nodes[target - 1]
             node.take(peers=[(VOTERS[source - 1], frame)])
-            under_way.extend(_frames(node))
+            in_flight.extend(_frames(node))
 
 
-def _frames(node: PassingNode) -> list[tuple[NodeId, NodeId, bytes]]:
+def _frames(node: SteppedNode) -> list[tuple[NodeId, NodeId, bytes]]:
     source = node.id
     return [(source, to, frame) for to, frames in node.to_peers.items() for frame in frames]
 
 
 class Load:
-    """Submissions of puts, as clients would send them: each key twice, then keys at random.
+    """Generates submissions of puts: each key twice, then random keys.
 
     Args:
-        machine: Which state machine they are for.
-        keys: How many keys there are.
-        sessions: How many sessions take turns, one connection each.
-        submissions: In each slot.
-        commands: In each submission.
+        machine: The state machine's name.
+        keys: The number of keys.
+        sessions: The number of sessions, used round-robin, with one connection each.
+        submissions: Submissions per slot.
+        commands: Commands per submission.
 
     Attributes:
-        commands: As given. Assign to it to change what comes.
+        commands: May be changed between slots.
     """
 
     def __init__(
@@ -319,7 +317,7 @@ class Load:
         self._made = count()
         self._padding = self._rng.randbytes(VALUE_BYTES - 8)
         self._session: SessionId = 0  # whose turn was last
-        self._following = [1] * (sessions + 1)  # by session, the next request number
+        self._next_request = [1] * (sessions + 1)  # by session, the next request number
 
     @property
     def writes(self) -> int:
@@ -327,7 +325,7 @@ class Load:
         return self._submissions * self.commands
 
     def openings(self) -> Iterator[list[tuple[ClientId, bytes]]]:
-        """Yield what opens the sessions, a slot at a time."""
+        """Yield the frames that open the sessions, one slot at a time."""
         for first in range(1, self.sessions + 1, OPENINGS_MAX):
             clients = range(first, min(first + OPENINGS_MAX, self.sessions + 1))
             yield [(each, codec.encode_submission(OpenSession(each))) for each in clients]
@@ -338,8 +336,8 @@ class Load:
         acked: dict[SessionId, int] = {}
         for _ in range(self._submissions):
             session = self._session = self._session % self.sessions + 1
-            first = self._following[session]
-            self._following[session] = first + self.commands
+            first = self._next_request[session]
+            self._next_request[session] = first + self.commands
             through = acked.setdefault(session, first - 1)
             commands = tuple(self._put() for _ in range(self.commands))
             submit = Submit(session, first, through, self.machine, commands)
@@ -356,22 +354,22 @@ class Load:
         return put_command(f"bench/{key:07}", value)
 
 
-class Leading:
-    """A node that leads, with its sessions open, and what it is given.
+class LeaderDriver:
+    """An elected leader with open sessions, and its workload.
 
     Args:
-        load: What it is given.
-        storage: Its log, not loaded yet; in memory if none is given.
+        load: The workload.
+        storage: Storage that has not been loaded yet. The default is in memory.
 
     Attributes:
         node: The leader.
-        follower: Another node, level with it until ``run`` is called; see there.
+        follower: A follower. Pass the results of ``run`` to ``follow`` to keep it up to date.
     """
 
     def __init__(self, load: Load, storage: Storage | None = None) -> None:
         storages = [storage or MemoryStorage(identity(LEADER))]
         storages += [MemoryStorage(identity(voter.node)) for voter in VOTERS[1:]]
-        nodes = [PassingNode(n, load.machine, each) for n, each in enumerate(storages, 1)]
+        nodes = [SteppedNode(n, load.machine, each) for n, each in enumerate(storages, 1)]
         elect(nodes)
         self._load = load
         self.node, self.follower = nodes[0], nodes[1]
@@ -381,7 +379,7 @@ class Leading:
             self.follow(accepts)
 
     def prepare(self, slots: int) -> list[Slot]:
-        """Make what arrives for the next slots. All of it must be run before more is made."""
+        """Encode the input for the next slots. Run all of it before preparing more."""
         return [self._slot_of(self._load.slot()) for _ in range(slots)]
 
     def run(self, slots: Sequence[Slot]) -> list[list[bytes]]:
@@ -394,7 +392,7 @@ class Leading:
         return accepts
 
     def follow(self, frames: Sequence[bytes]) -> None:
-        """Let the follower take what the leader sent for a slot: it applies the one before."""
+        """Deliver one slot's frames to the follower, which then applies the previous slot."""
         leader = VOTERS[LEADER - 1]
         self.follower.take(peers=[(leader, frame) for frame in frames])
 

@@ -1,4 +1,4 @@
-"""Memory, restart, catch-up and write pauses with a large state, beside etcd.
+"""Memory, restart, catch-up and write pauses with a large state, compared with etcd.
 
 ``python -m benchmarks.large_state [--entries N ...] [--systems NAME ...]``. The method is in
 ``docs/performance.md``.
@@ -23,14 +23,14 @@ from typing import Any
 import trio
 
 import paxos
+from benchmarks.children import HOST, Children, ClusterFailed, children, free_ports
 from benchmarks.cluster import Cluster, wait_until
+from benchmarks.machine import rss_mib
 from benchmarks.peers import rows
-from benchmarks.peers.children import HOST, Children, ClusterFailed, children, free_ports
 from benchmarks.peers.etcd import Etcd
-from benchmarks.peers.machine import rss_mib
 from benchmarks.peers.ours import PAXOS
-from benchmarks.peers.progress import say
 from benchmarks.peers.servers import Servers
+from benchmarks.progress import log_progress
 from paxos import service, typed
 from paxos.errors import NoReplicaReachable
 from paxos.operations.live import LiveCluster
@@ -89,8 +89,8 @@ class Ours:
     def join(self) -> float:
         """Add a learner, and return the seconds from its start until it has caught up."""
         config = self._cluster.owned.directory / "node-4" / "cluster.toml"
-        words = ("member", "add", *self._config, "--url", self._urls[3], "--as", "learner")
-        self._cluster.owned.talk([*PAXOS, *words, "--wait", "120", str(config.parent)])
+        argv = ("member", "add", *self._config, "--url", self._urls[3], "--as", "learner")
+        self._cluster.owned.talk([*PAXOS, *argv, "--wait", "120", str(config.parent)])
         wait_until(TIMEOUT_S, config.exists, "directory of the new node")
         return self._start(4, config)
 
@@ -126,7 +126,7 @@ class Ours:
             return {"applied_through": -1}
 
 
-class Theirs(Etcd):
+class EtcdCluster(Etcd):
     """Three etcd servers with default settings. The methods are those of ``Ours``."""
 
     batch = 128
@@ -185,7 +185,7 @@ def _base64(text: str) -> str:
 
 
 @contextmanager
-def steady_writer(system: Ours | Theirs) -> Iterator[list[float]]:
+def steady_writer(system: Ours | EtcdCluster) -> Iterator[list[float]]:
     """Write one entry at a time in a thread. Yield the list of the writes' seconds."""
     latencies: list[float] = []
     stop = threading.Event()
@@ -208,8 +208,8 @@ def steady_writer(system: Ours | Theirs) -> Iterator[list[float]]:
 def measure(name: str, entries: int) -> str:
     """Run one system, and return its row of the table."""
     with children("large-state", None) as owned, ExitStack() as stack:
-        system = Theirs(owned) if name == "etcd" else Ours(owned, stack, name)
-        say(f"{name}: writing {entries:,} entries")
+        system = EtcdCluster(owned) if name == "etcd" else Ours(owned, stack, name)
+        log_progress(f"{name}: writing {entries:,} entries")
         for first in range(0, entries, system.batch):
             system.write([f"k/{n:08}" for n in range(first, min(entries, first + system.batch))])
         memory_mib, restart_s, term = system.memory_mib(), system.restart(), system.term()

@@ -1,7 +1,7 @@
-"""A minimal key-value machine: what is measured with it is the log, and hardly a state machine.
+"""A minimal key-value state machine, for measuring the log alone.
 
-A command puts a value: one byte with the key's length, the key, the value. Its answer is empty. A
-query is a key, and its answer the value, empty if there is none.
+A command is a one-byte key length, the key and the value. Its result is empty. A query is a key,
+and returns the value, or empty bytes if the key is missing.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator
 from paxos.core.state_machine import Stamp
 
 MACHINE = "minimal"
-"""What clusters of the benchmarks call it."""
+"""The state machine's name in benchmark clusters."""
 
 CHUNK_BYTES = 64 * 1024
 _LENGTH_BYTES = 4
@@ -34,7 +34,7 @@ class MinimalStore:
         return self._values.get(query, b"")
 
     def snapshot(self) -> Iterator[bytes]:
-        """Return the commands that would make the state, each behind its length."""
+        """Return length-prefixed commands that rebuild the state."""
         return _chunks(dict(self._values))
 
     def restore(self, chunks: Iterable[bytes]) -> None:

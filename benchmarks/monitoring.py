@@ -1,9 +1,8 @@
-"""What it costs to be watched: writes at full load without and with somebody looking, in turns.
+"""Monitoring overhead: write throughput at full load, with and without scraping.
 
-``python -m benchmarks.monitoring``. Watched, each replica is asked for its metrics, health and
-readiness every 5 s, and one for the cluster's page every 2 s, as an open browser does. Turns are
-short and many, since the machine's own ups and downs are larger than what is looked for. The flight
-recorder cannot be switched off; how many events it wrote meanwhile is told.
+``python -m benchmarks.monitoring`` fetches each replica's metrics, health and readiness every 5 s,
+and one dashboard every 2 s, as a browser does. It alternates many short turns, because the noise is
+larger than the effect. The flight recorder is always on, so its event count is reported.
 """
 
 from __future__ import annotations
@@ -18,8 +17,8 @@ from statistics import mean, stdev
 
 import trio
 
-from benchmarks.cluster import founded, load_average
-from benchmarks.peers.children import ClusterFailed, free_ports
+from benchmarks.children import ClusterFailed, free_ports
+from benchmarks.cluster import load_average, temporary_cluster
 from benchmarks.writers import writing
 from paxos import cluster as cluster_file
 from paxos.cluster import ClusterFile
@@ -28,13 +27,13 @@ from statemachines.edge_config.client import put_command
 
 TURN_S = 0.5
 PAGE_TURNS, PROBE_TURNS = 4, 10
-"""Every so many watched turns the page is asked for, and each replica's other paths."""
+"""The intervals, in monitored turns, between dashboard requests and between probes."""
 
 CONNECTIONS, OUTSTANDING = 4, 64
 
 
-def look(file: ClusterFile, turn: int) -> None:
-    """Ask what is due in a watched turn."""
+def scrape(file: ClusterFile, turn: int) -> None:
+    """Send the requests that are due in a monitored turn."""
     asked = [(1, "/status.json")] if turn % PAGE_TURNS == 0 else []
     if (node := turn % PROBE_TURNS) in file.urls:
         asked += [(node, path) for path in ("/metrics", "/healthz", "/readyz")]
@@ -48,7 +47,7 @@ def look(file: ClusterFile, turn: int) -> None:
 
 
 async def in_turns(file: ClusterFile, pairs: int) -> tuple[list[float], list[float], int]:
-    """Return writes per second by turn, alone and watched, and how many events were recorded."""
+    """Return each turn's throughput without and with monitoring, and the event count."""
 
     def events() -> int:
         return sum(len(read_events(file.data_directory(node))) for node in file.urls)
@@ -63,7 +62,7 @@ async def in_turns(file: ClusterFile, pairs: int) -> tuple[list[float], list[flo
                 writers.done.clear()
                 began, until = time.monotonic(), trio.current_time() + TURN_S
                 if is_watched:
-                    await trio.to_thread.run_sync(look, file, turn)
+                    await trio.to_thread.run_sync(scrape, file, turn)
                 await trio.sleep_until(until)
                 rates[is_watched].append(len(writers.done) / (time.monotonic() - began))
     return rates[False], rates[True], events() - before
@@ -72,14 +71,14 @@ async def in_turns(file: ClusterFile, pairs: int) -> tuple[list[float], list[flo
 def main(arguments: Sequence[str] | None = None) -> None:
     """Measure, and print."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--pairs", type=int, default=180, help="of turns; one takes a second")
+    parser.add_argument("--pairs", type=int, default=180, help="pairs of one-second turns")
     pairs = parser.parse_args(arguments).pairs
     pages = ("--http", f"127.0.0.1:{free_ports(8)[4]}")  # behind what the replicas may take
-    with founded("monitoring", 3, None, options=pages) as cluster:
+    with temporary_cluster("monitoring", 3, None, options=pages) as cluster:
         cluster.serve_all()
-        alone, watched, events = trio.run(in_turns, cluster_file.load(cluster.config), pairs)
-    costs = [(a - w) / mean(alone) for a, w in zip(alone, watched, strict=True)]
-    print(f"writes per second: {mean(alone):,.0f} alone, {mean(watched):,.0f} watched")
+        baseline, watched, events = trio.run(in_turns, cluster_file.load(cluster.config), pairs)
+    costs = [(a - w) / mean(baseline) for a, w in zip(baseline, watched, strict=True)]
+    print(f"writes per second: {mean(baseline):,.0f} alone, {mean(watched):,.0f} watched")
     print(f"cost {mean(costs):.1%}, standard error {stdev(costs) / pairs**0.5:.1%}; asked 3%")
     print(f"events recorded meanwhile: {events}; load {load_average()}")
 

@@ -1,4 +1,4 @@
-"""The task queue beside RQ and Celery: ``python -m benchmarks.task_queues`` prints the table.
+"""The task queue compared with RQ and Celery: ``python -m benchmarks.task_queues``.
 
 Each system has four worker processes that run one task at a time, and stores every result. One
 blocking producer submits tasks one by one. Redis is a single server with an fsync per write.
@@ -20,10 +20,10 @@ from statistics import median
 from tempfile import NamedTemporaryFile
 from typing import Any
 
-from benchmarks.cluster import founded, load_average
+from benchmarks.children import HOST, children, free_ports
+from benchmarks.cluster import load_average, temporary_cluster
+from benchmarks.machine import cpu_s
 from benchmarks.peers import task_app
-from benchmarks.peers.children import HOST, children, free_ports
-from benchmarks.peers.machine import cpu_s
 from paxos import blocking
 
 WORKERS = 4
@@ -37,7 +37,7 @@ System = tuple[Submit, list[int]]
 
 @contextmanager
 def multipaxos(replicas: int, parent: Path | None) -> Iterator[System]:
-    with founded("tasks", replicas, parent) as cluster:
+    with temporary_cluster("tasks", replicas, parent) as cluster:
         for node in range(1, replicas + 1):
             cluster.serve(node)
         cluster.wait_for_leader()
@@ -130,7 +130,7 @@ def measure(submit: Submit, pids: list[int], scale: float) -> str:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--quick", action="store_true", help="run a fifth of the tasks")
-    parser.add_argument("--directory", type=Path, help="where data is kept")
+    parser.add_argument("--directory", type=Path, help="parent directory for data")
     options = parser.parse_args()
     if not (shutil.which("redis-server") and util.find_spec("rq") and util.find_spec("celery")):
         parser.error("install the other systems: apt install redis-server; pip install rq celery")

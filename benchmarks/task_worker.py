@@ -1,7 +1,6 @@
 """One worker process of the task benchmark: ``python -m benchmarks.task_worker NODE URL...``.
 
-It registers as a node and runs tasks that do nothing, until it is ended. What is measured is what
-the task log and its worker cost: claims, leases, fenced completions.
+It runs empty tasks until it is killed, to measure claims, leases and fenced completions alone.
 """
 
 from __future__ import annotations
@@ -17,11 +16,11 @@ from statemachines.worker.handlers import Work
 from statemachines.worker.worker import ANY_KIND, SLOTS, TaskWorker
 
 LEASE = 30_000_000
-"""Microseconds; longer than a busy machine keeps a worker from saying that it is there."""
+"""In microseconds. Long enough that a busy machine does not make a lease expire."""
 
 
 async def nothing(_work: Work) -> bytes:
-    """Be done at once."""
+    """Return immediately."""
     return b""
 
 

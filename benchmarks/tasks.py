@@ -1,9 +1,8 @@
-"""The task log in figures: tasks per second, what a claim costs, and placement.
+"""Task throughput, and the cost of claims and placement.
 
-``python -m benchmarks.tasks [--tasks N] [--queued N ...] [--json FILE]``. Tasks do nothing, so
-that what is measured is the log and its workers: three replicas with real syncs over TCP, four
-worker processes, submissions of 64. A claim is timed inside the state machine, without a cluster.
-``benchmarks.task_queues`` compares the task log with RQ and Celery.
+``python -m benchmarks.tasks [--tasks N] [--queued N ...] [--json FILE]`` runs empty tasks in
+batches of 64, on four worker processes and three replicas with fsync and TCP. Claims are timed in
+the state machine, without a cluster. ``benchmarks.task_queues`` compares with RQ and Celery.
 """
 
 from __future__ import annotations
@@ -21,8 +20,8 @@ from statistics import median
 
 import trio
 
-from benchmarks.cluster import Cluster, founded, load_average
-from benchmarks.peers.machine import description
+from benchmarks.cluster import Cluster, load_average, temporary_cluster
+from benchmarks.machine import description
 from paxos import service
 from paxos.core.config import FEATURE
 from paxos.core.state_machine import Stamp
@@ -52,13 +51,13 @@ HOUR = 3600 * 1_000_000
 
 @dataclass(frozen=True, slots=True)
 class Rate:
-    """What one system did.
+    """The throughput of one system.
 
     Attributes:
-        system: Which one, and how durable its answers are.
-        submitted_s: Until all tasks were submitted; the workers work meanwhile.
-        done_s: Until all were done.
-        tasks_per_s: Tasks over ``done_s``.
+        system: Its name and durability.
+        submitted_s: The time to submit all tasks, while the workers run.
+        done_s: The time until all were completed.
+        tasks_per_s: The number of tasks divided by ``done_s``.
     """
 
     system: str
@@ -71,13 +70,13 @@ class Rate:
 
 @dataclass(frozen=True, slots=True)
 class ClaimCost:
-    """What it costs to claim one of the ready tasks, which have 100 kinds.
+    """The cost of claiming one ready task, with 100 kinds.
 
     Attributes:
-        queued: Tasks in the queue.
-        submit_us: Per task, when they were submitted.
-        claim_us: Of one ``apply``, the median.
-        claim_p99_us: Of one ``apply``; what the collector of garbage does is in it.
+        queued: The queue length.
+        submit_us: Submission time per task.
+        claim_us: The median time of one ``apply``.
+        claim_p99_us: Its 99th percentile, including garbage collection.
     """
 
     queued: int
@@ -106,7 +105,7 @@ def _rate(system: str, tasks: int, workers: int, times: tuple[float, float]) -> 
 
 def ours(tasks: int, workers: int, parent: Path | None) -> Rate:
     """Measure the task log on a cluster of three."""
-    with founded("tasks", NODES, parent) as cluster:
+    with temporary_cluster("tasks", NODES, parent) as cluster:
         for node in range(1, NODES + 1):
             cluster.serve(node)
         cluster.wait_for_leader()
@@ -161,7 +160,7 @@ async def _finished(log: TaskLogClient) -> int:
 
 
 def claim_cost(queued: int) -> ClaimCost:
-    """Measure claims of one task each, from a queue of so many."""
+    """Measure single-task claims at the given queue length."""
     log = TaskLog()
     slot = 0
 
@@ -285,7 +284,7 @@ def report(
 def main(arguments: Sequence[str] | None = None) -> None:
     """Run the measurement."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--tasks", type=int, default=10_000, help="submitted and completed")
+    parser.add_argument("--tasks", type=int, default=10_000, help="number of tasks to run")
     parser.add_argument("--workers", type=int, default=4, help="processes that run them")
     parser.add_argument(
         "--queued",
@@ -294,8 +293,8 @@ def main(arguments: Sequence[str] | None = None) -> None:
         default=[1_000, 10_000, 100_000],
         help="lengths of the queue that claims are timed with; a million takes 2 GB",
     )
-    parser.add_argument("--directory", type=Path, help="where data is kept")
-    parser.add_argument("--json", type=Path, help="write the figures to this file")
+    parser.add_argument("--directory", type=Path, help="parent directory for data")
+    parser.add_argument("--json", type=Path, help="output file for the results")
     options = parser.parse_args(arguments)
     placement = placement_cost()
     claims = [claim_cost(queued) for queued in options.queued]

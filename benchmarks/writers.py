@@ -1,10 +1,10 @@
-"""Closed loops of writes: for pauses, which no average shows, and to fill a cluster."""
+"""A closed-loop write load."""
 
 from __future__ import annotations
 
 import gc
 import time
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from itertools import pairwise
@@ -13,7 +13,6 @@ from typing import NamedTuple
 
 import trio
 
-from benchmarks.peers.children import ClusterFailed
 from paxos import service
 from paxos.client.client import Client
 from paxos.core.client.events import Done, Outcome
@@ -22,7 +21,7 @@ MACHINE = "config"
 
 
 class Write(NamedTuple):
-    """One write that was done: when, on the monotonic clock, and how long it took."""
+    """A completed write: its monotonic end time and its latency."""
 
     ended: float
     seconds: float
@@ -30,13 +29,13 @@ class Write(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Phase:
-    """What writes did between two moments.
+    """Write statistics for an interval.
 
     Attributes:
-        seconds: Between them.
-        writes: Done.
+        seconds: The interval's length.
+        writes: The number of completed writes.
         p50_ms, p99_ms, max_ms: Latencies.
-        pause_ms: The longest time without a write that was done.
+        pause_ms: The longest gap between completed writes.
     """
 
     seconds: float
@@ -49,10 +48,10 @@ class Phase:
 
 
 class Writers:
-    """What a load has done so far.
+    """Runs writes and records their outcomes.
 
     Args:
-        commands: What is written, without end.
+        commands: An endless iterator of commands.
     """
 
     def __init__(self, commands: Iterator[bytes]) -> None:
@@ -62,16 +61,16 @@ class Writers:
         self._stopped = False
 
     def stop(self) -> None:
-        """Begin no more: what is under way now does not count."""
+        """Stop writing, and ignore the writes in flight."""
         self._stopped = True
 
     def start(self, client: Client, outstanding: int) -> None:
-        """Begin so many writes on one connection; each is followed by the next, for ever."""
+        """Keep ``outstanding`` writes in flight on one connection."""
         for _ in range(outstanding):
             self._write(client)
 
     def phase(self, begin: float, end: float) -> Phase:
-        """Return what ended between two moments."""
+        """Return statistics of the writes that completed in an interval."""
         writes = [write for write in self.done if begin <= write.ended < end]
         latencies = sorted(write.seconds for write in writes)
         ends = [begin, *(write.ended for write in writes), end]
@@ -112,13 +111,13 @@ class Writers:
 async def writing(
     urls: Sequence[str], commands: Iterator[bytes], connections: int, outstanding: int
 ) -> AsyncIterator[Writers]:
-    """Keep writes under way inside the context.
+    """Keep writes in flight inside the context.
 
     Args:
-        urls: Of the replicas.
-        commands: What is written.
-        connections: Clients, each with a session of its own.
-        outstanding: Writes under way at once, on each connection.
+        urls: The replicas' URLs.
+        commands: An endless iterator of commands.
+        connections: The number of clients, each with its own session.
+        outstanding: Writes in flight per connection.
     """
     writers = Writers(commands)
     gc.collect()
@@ -144,26 +143,3 @@ async def _write_on(
         writers.start(client, outstanding)
         task_status.started()
         await trio.sleep_forever()
-
-
-async def fill(
-    urls: Sequence[str],
-    commands: Iterator[bytes],
-    outstanding: int,
-    progress: Callable[[int], None] = lambda _: None,
-    machine: str = MACHINE,
-) -> int:
-    """Write all of ``commands`` through one client, so many at a time; return how many there were.
-
-    Raises:
-        ClusterFailed: A write was not done.
-    """
-    count = 0
-    async with service.open_client(urls, timeout=120) as client:
-        while batch := [command for _, command in zip(range(outstanding), commands, strict=False)]:
-            outcomes = await client.submit_many(machine, batch)
-            if not all(type(outcome) is Done for outcome in outcomes):
-                raise ClusterFailed(f"a write was not done: {outcomes[0]}")
-            count += len(batch)
-            progress(count)
-    return count

@@ -1,4 +1,4 @@
-"""etcd as it comes: it syncs every write, and answers reads linearizably."""
+"""etcd with its defaults: an fsync per write, and linearizable reads."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
+from benchmarks.children import HOST, free_ports
 from benchmarks.peers import go_load
-from benchmarks.peers.children import HOST, free_ports
 from benchmarks.peers.servers import CALL_TIMEOUT_S, NODES
 
 SERVER = os.environ.get("ETCD", "etcd")
@@ -30,7 +30,7 @@ class Etcd:
 
     @staticmethod
     def missing() -> list[str]:
-        """Return what is not installed, by Debian's names."""
+        """Return the missing Debian packages."""
         server = [] if shutil.which(SERVER) else ["etcd-server"]
         client = "golang-etcd-server-dev golang-google-grpc-dev"
         return server + go_load.missing("go.etcd.io/etcd/clientv3", client)
@@ -38,11 +38,11 @@ class Etcd:
     @staticmethod
     def version() -> str:
         """Return the server's version."""
-        said = subprocess.run([SERVER, "--version"], capture_output=True, text=True, check=True)
-        return said.stdout.splitlines()[0].rpartition(" ")[2]
+        response = subprocess.run([SERVER, "--version"], capture_output=True, text=True, check=True)
+        return response.stdout.splitlines()[0].rpartition(" ")[2]
 
     def serve(self, node: int) -> Sequence[str]:
-        """Return the command of a node; it goes by its data if it has any."""
+        """Return the command that starts or restarts a node."""
         client, peer = f"http://{self.endpoints[node]}", self._peers[node]
         members = ",".join(f"n{number}={url}" for number, url in enumerate(self._peers))
         return [

@@ -60,13 +60,13 @@ RATES = tuple(load.row for load in (*WRITES, *SHARED_WRITES, *DELAYED_WRITES, *R
 
 HIGHER_IS_BETTER = frozenset([*RATES, *map(embedded_rate, EMBEDDED_LEVELS)])
 
-ALONE = "one write at a time, p50 ms"
-CROWDED = "64 writes in flight, p99 ms"
+SEQUENTIAL_P50 = "one write at a time, p50 ms"
+CONCURRENT_P99 = "64 writes in flight, p99 ms"
 CPU = "CPU of all servers per write, 256 in flight, µs"
 PAUSE = "pause of writes after SIGKILL of the leader, s"
 MEMORY = "memory of the largest replica after 100,000 writes, MiB"
 RESTART = "restart of a replica with 100,000 entries, s"
-ROWS = (*RATES, ALONE, CROWDED, CPU, PAUSE, MEMORY, RESTART)
+ROWS = (*RATES, SEQUENTIAL_P50, CONCURRENT_P99, CPU, PAUSE, MEMORY, RESTART)
 
 Samples = dict[str, dict[str, list[float]]]
 """The result of each round, by system and row."""

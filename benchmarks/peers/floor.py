@@ -1,9 +1,9 @@
-"""The floor: what is left of a write in Python when all of Paxos is taken away. It is no store.
+"""The floor: the cost of a replicated write in Python without Paxos. It is not a usable store.
 
-Three processes pass batches on, sync them and apply them to the real configuration store; tasks of
-trio await the real ``config.put``. There are no ballots, sessions, checks, checksums, snapshots,
-timeouts or heartbeats, and the first process leads for ever. What the floor does not reach, no work
-on our protocol code will.
+Three processes forward batches, fsync them and apply them to the real configuration store. Trio
+tasks await the real ``config.put``. There are no ballots, sessions, validation, checksums,
+snapshots, timeouts or heartbeats, and the first process always leads. This bounds the gain from
+optimizing the protocol code.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from benchmarks.peers.children import HOST, free_ports
+from benchmarks.children import HOST, free_ports
 from benchmarks.peers.figures import FLOOR
 from benchmarks.peers.servers import NODES
 
@@ -29,13 +29,13 @@ class Floor:
 
     @staticmethod
     def missing() -> list[str]:
-        """Nothing can be: it runs from here."""
+        """Report no missing packages."""
         return []
 
     def serve(self, node: int) -> Sequence[str]:
         """Return the command of a process."""
-        words = map(str, (node, *self._ports))
-        return [sys.executable, "-m", "benchmarks.peers.floor_server", *words]
+        argv = map(str, (node, *self._ports))
+        return [sys.executable, "-m", "benchmarks.peers.floor_server", *argv]
 
     def load(self) -> Sequence[str]:
         """Return the program that loads them."""

@@ -17,7 +17,7 @@ from typing import Any
 
 from msgpack import Packer, Unpacker
 
-from benchmarks.peers.children import HOST
+from benchmarks.children import HOST
 from paxos.core.state_machine import Stamp
 from paxos.service import GC_THRESHOLDS
 from statemachines.edge_config.machine import EdgeConfig
@@ -28,14 +28,14 @@ RECEIVE_BYTES = 64 * 1024
 VOTE, CONFIRMATION = b"v", b"c"
 AT = Stamp(1, 0, 0)
 
-Asked = list[tuple[socket.socket, Any]]
+Requests = list[tuple[socket.socket, Any]]
 """Clients, each with commands or queries."""
 
 pack = Packer().pack
 
 
 class Log:
-    """A file that was written before, and is written round and round: the cheapest sync."""
+    """A preallocated circular file, which has the cheapest fsync."""
 
     def __init__(self, name: str) -> None:
         self._file = os.open(name, os.O_RDWR | os.O_CREAT)
@@ -52,13 +52,13 @@ class Log:
 
 
 def without_delay(sock: socket.socket) -> socket.socket:
-    """Return a socket that sends at once."""
+    """Disable Nagle's algorithm on a socket, and return it."""
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     return sock
 
 
 def follow(port: int, log: Log) -> None:
-    """Sync what comes, vote, and apply it."""
+    """Fsync, acknowledge and apply each batch."""
     machine, unpacker = EdgeConfig(), Unpacker(use_list=False)
     leader = without_delay(socket.create_server((HOST, port)).accept()[0])
     while data := leader.recv(RECEIVE_BYTES):
@@ -72,20 +72,20 @@ def follow(port: int, log: Log) -> None:
 
 
 class Leader:
-    """Answers what one follower has voted for, or confirmed."""
+    """Responds to requests once one follower has acknowledged them."""
 
     def __init__(self, followers: list[socket.socket], log: Log) -> None:
         self._log = log
         self._machine = EdgeConfig()
         self._votes = dict.fromkeys(followers, 0)
         self._decided = 0
-        self._proposed: deque[Asked] = deque()
-        self._confirming: Asked = []
-        self._writes: Asked = []
-        self._reads: Asked = []
+        self._proposed: deque[Requests] = deque()
+        self._confirming: Requests = []
+        self._writes: Requests = []
+        self._reads: Requests = []
 
     def serve(self, listener: socket.socket) -> None:
-        """Make passes for ever."""
+        """Run the event loop forever."""
         poll, unpackers = select.epoll(), {}
         sockets = {each.fileno(): each for each in (listener, *self._votes)}
         for number in sockets:
@@ -98,7 +98,7 @@ class Leader:
                     sockets[client.fileno()], unpackers[client] = client, Unpacker(use_list=False)
                     poll.register(client, select.EPOLLIN)
                 elif sock in self._votes:
-                    self._hear(sock, sock.recv(RECEIVE_BYTES))
+                    self._receive(sock, sock.recv(RECEIVE_BYTES))
                 elif not self._take(sock, unpackers[sock]):
                     poll.unregister(sock)  # it stays open for the answers that it will not read
             self._propose()
@@ -113,7 +113,7 @@ class Leader:
             (self._reads if is_read else self._writes).append((client, items))
         return bool(data)
 
-    def _hear(self, follower: socket.socket, data: bytes) -> None:
+    def _receive(self, follower: socket.socket, data: bytes) -> None:
         self._votes[follower] += data.count(VOTE)
         while self._decided < self._votes[follower]:
             self._decided += 1

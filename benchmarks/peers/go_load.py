@@ -7,7 +7,7 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from benchmarks.peers.children import ClusterFailed
+from benchmarks.children import ClusterFailed
 
 SOURCES = Path(__file__).with_name("load")
 BUILD = Path(__file__).with_name("build")
@@ -15,21 +15,21 @@ PACKAGED = "/usr/share/gocode"
 
 
 def missing(client: str, package: str) -> list[str]:
-    """Return what it takes to build a load and is not installed.
+    """Return the missing build dependencies of a load generator.
 
     Args:
-        client: The path that the client is imported by.
-        package: Debian's name for it.
+        client: The Go client's import path.
+        package: Its Debian package.
     """
     absent = [] if shutil.which("go") else ["golang-go"]
     return absent if Path(PACKAGED, "src", client).is_dir() else [*absent, package]
 
 
 def program(store: str) -> str:
-    """Return the program that loads a store, built anew if its sources have changed.
+    """Return a store's load generator, and rebuild it if its sources have changed.
 
     Raises:
-        ClusterFailed: It did not compile; the text has what the compiler said last.
+        ClusterFailed: Compilation failed. The message includes the compiler's last output.
     """
     built = BUILD / f"{store}-load"
     sources = [SOURCES / "loop.go", SOURCES / f"{store}.go"]
@@ -43,6 +43,6 @@ def program(store: str) -> str:
         check=False,
     )
     if ended.returncode != 0:
-        said = ended.stderr.strip().splitlines() or [f"exit status {ended.returncode}"]
-        raise ClusterFailed(f"go build: {said[-1]}")
+        response = ended.stderr.strip().splitlines() or [f"exit status {ended.returncode}"]
+        raise ClusterFailed(f"go build: {response[-1]}")
     return str(built)

@@ -11,8 +11,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
+from benchmarks.children import HOST, free_ports
 from benchmarks.peers import go_load
-from benchmarks.peers.children import HOST, free_ports
 from benchmarks.peers.servers import CALL_TIMEOUT_S, NODES
 
 SERVER = os.environ.get("NATS_SERVER", "nats-server")
@@ -40,7 +40,7 @@ class Nats:
 
     @staticmethod
     def missing() -> list[str]:
-        """Return what is not installed, by Debian's names but for a server that is new enough."""
+        """Return the missing Debian packages, and the server if it is missing or too old."""
         server = [] if _syncs() else [f"a nats-server that knows {SYNC}"]
         client = "golang-github-nats-io-go-nats-dev"
         return server + go_load.missing("github.com/nats-io/nats.go", client)
@@ -48,8 +48,8 @@ class Nats:
     @staticmethod
     def version() -> str:
         """Return the server's version."""
-        said = subprocess.run([SERVER, "--version"], capture_output=True, text=True, check=True)
-        return said.stdout.strip().rpartition(" v")[2]
+        response = subprocess.run([SERVER, "--version"], capture_output=True, text=True, check=True)
+        return response.stdout.strip().rpartition(" v")[2]
 
     def serve(self, node: int) -> Sequence[str]:
         """Return the command of a node."""
@@ -61,24 +61,24 @@ class Nats:
 
     def leads(self, node: int) -> bool | None:
         """Ask a node whether it leads the bucket, or the servers while there is no bucket."""
-        said = self._said(node)
-        group = _bucket(said).get("cluster") or said.get("meta_cluster", {})
+        response = self._status(node)
+        group = _bucket(response).get("cluster") or response.get("meta_cluster", {})
         return group["leader"] == f"n{node}" if group.get("leader") else None
 
     def applied(self, node: int) -> int | None:
         """Ask a node for the latest message that its copy of the bucket has."""
-        bucket = _bucket(self._said(node))
+        bucket = _bucket(self._status(node))
         return bucket["state"]["last_seq"] if bucket else 0
 
-    def _said(self, node: int) -> Any:
+    def _status(self, node: int) -> Any:
         url = f"{self._monitors[node]}/jsz?streams=true"
         with urllib.request.urlopen(url, timeout=CALL_TIMEOUT_S) as answer:
             return json.load(answer)
 
 
-def _bucket(said: Any) -> Any:
-    """Return what a server says of the bucket, nothing if it has none."""
-    accounts = said.get("account_details", [])
+def _bucket(response: Any) -> Any:
+    """Return a server's status of the bucket, which is empty if it has none."""
+    accounts = response.get("account_details", [])
     streams = [each for account in accounts for each in account.get("stream_detail", [])]
     return streams[0] if streams else {}
 

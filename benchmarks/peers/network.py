@@ -23,7 +23,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from benchmarks.peers.children import HOST, ClusterFailed
+from benchmarks.children import HOST, ClusterFailed
 from benchmarks.peers.figures import DELAY_MS
 
 DEVICE = "delay0"

@@ -1,4 +1,4 @@
-"""This project as anyone would run it: ``paxos init``, and three times ``paxos serve``."""
+"""multipaxos with its defaults: ``paxos init``, and three ``paxos serve`` processes."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from typing import Any
 import trio
 
 import paxos
-from benchmarks.peers.children import HOST, ClusterFailed, free_ports
+from benchmarks.children import HOST, ClusterFailed, free_ports
 from benchmarks.peers.servers import CALL_TIMEOUT_S, NODES
 
 PAXOS = (sys.executable, "-m", "paxos.cli")
@@ -27,12 +27,12 @@ class Ours:
     def __init__(self, directory: Path) -> None:
         ports = free_ports(NODES)
         self.endpoints = [f"tcp://{HOST}:{port}" for port in ports]
-        words = ("--replicas", str(NODES), "--transport", "tcp", "--base-port", str(ports[0]))
-        run_paxos(directory, "init", "cluster", *words)
+        argv = ("--replicas", str(NODES), "--transport", "tcp", "--base-port", str(ports[0]))
+        run_paxos(directory, "init", "cluster", *argv)
 
     @staticmethod
     def missing() -> list[str]:
-        """Nothing can be: we run from here."""
+        """Report no missing packages."""
         return []
 
     @staticmethod
@@ -66,20 +66,20 @@ class Ours:
             raise ConnectionError(str(error)) from error
 
 
-def run_paxos(directory: Path, *words: str) -> str:
-    """Run one command of ours in a directory and return what it printed.
+def run_paxos(directory: Path, *argv: str) -> str:
+    """Run a ``paxos`` command in a directory, and return its output.
 
     Raises:
-        ClusterFailed: It failed; status is not asked to succeed, its answer says more.
+        ClusterFailed: The command failed. The exit code of ``status`` is ignored.
     """
     ended = subprocess.run(
-        [*PAXOS, *words],
+        [*PAXOS, *argv],
         cwd=directory,
         stdin=subprocess.DEVNULL,
         capture_output=True,
         text=True,
         check=False,
     )
-    if ended.returncode != 0 and words[0] != "status":
-        raise ClusterFailed(f"paxos {words[0]}: {ended.stderr.strip()}")
+    if ended.returncode != 0 and argv[0] != "status":
+        raise ClusterFailed(f"paxos {argv[0]}: {ended.stderr.strip()}")
     return ended.stdout

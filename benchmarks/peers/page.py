@@ -11,7 +11,6 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 from benchmarks.peers.figures import (
-    ALONE,
     EMBEDDED_LEVELS,
     FLOOR,
     LEVELS,
@@ -22,6 +21,7 @@ from benchmarks.peers.figures import (
     PYSYNCOBJ,
     RATES,
     ROWS,
+    SEQUENTIAL_P50,
     TARGETS,
     Record,
     Samples,
@@ -45,7 +45,7 @@ END = "<!-- measured by benchmarks.{} up to here -->"
 
 HEADLINES = {
     rate("write", 64): "durable writes per second with 64 in flight",
-    ALONE: "ms for one write at a time",
+    SEQUENTIAL_P50: "ms for one write at a time",
     PAUSE: "s failover time after the leader is killed",
     MEMORY: "MiB of memory per replica after 100,000 writes",
 }
@@ -155,10 +155,10 @@ def table(heads: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
     return "\n".join(f"| {' | '.join(cells)} |" for cells in lines)
 
 
-def number(value: float | None, lacking: str = "not measured") -> str:
+def number(value: float | None, placeholder: str = "not measured") -> str:
     """Format a value with three significant digits, or as an integer from 100 upward."""
     if value is None:
-        return lacking
+        return placeholder
     return f"{value:,.0f}" if abs(value) >= 100 else f"{value:.3g}"
 
 

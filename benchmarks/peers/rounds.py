@@ -9,10 +9,10 @@ from contextlib import contextmanager
 from pathlib import Path
 from tempfile import gettempdir
 
-from benchmarks.peers.children import ClusterFailed
+from benchmarks.children import ClusterFailed
+from benchmarks.machine import busy_s, description, own_s
 from benchmarks.peers.figures import Record
-from benchmarks.peers.machine import busy_s, description, own_s
-from benchmarks.peers.progress import say
+from benchmarks.progress import log_progress
 
 Results = Mapping[str, float]
 """Measured values, by row."""
@@ -49,13 +49,15 @@ def run_rounds(
     for number in range(rounds):
         first = number % max(len(names), 1)
         for name in (*names[first:], *names[:first]):
-            say(f"round {number + 1} of {rounds}, {name}, at {time.monotonic() - began:.0f} s")
+            log_progress(
+                f"round {number + 1} of {rounds}, {name}, at {time.monotonic() - began:.0f} s"
+            )
             os.sync()  # the previous turn's unwritten data must not slow this one down
             with _recording_failure(record, name):
                 for results in turn(name):
                     for row, value in results.items():
                         record["samples"][name].setdefault(row, []).append(round(value, 4))
-                        say(f"  {row}: {value:,.5g}")
+                        log_progress(f"  {row}: {value:,.5g}")
     others_s = busy_s() - busy - (own_s() - own)
     record["other_cores"] = round(max(0.0, others_s) / (time.monotonic() - began), 2)
     return record
@@ -68,4 +70,4 @@ def _recording_failure(record: Record, name: str) -> Iterator[None]:
     except Exception as error:  # noqa: BLE001 - one system's failure must not end the whole run
         text = str(error) if isinstance(error, ClusterFailed) else repr(error)
         record["failures"].setdefault(name, []).append(text)
-        say(f"  failed: {text}")
+        log_progress(f"  failed: {text}")

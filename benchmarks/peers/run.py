@@ -7,18 +7,18 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from pathlib import Path
 
-from benchmarks.peers.children import ClusterFailed, children
+from benchmarks.children import ClusterFailed, children
 from benchmarks.peers.etcd import Etcd
 from benchmarks.peers.figures import (
-    ALONE,
+    CONCURRENT_P99,
     CONNECTIONS,
     CPU,
-    CROWDED,
     DELAYED_WRITES,
     MEMORY,
     PAUSE,
     READS,
     RESTART,
+    SEQUENTIAL_P50,
     SHARED_WRITES,
     WRITES,
     Load,
@@ -91,9 +91,9 @@ def put_load(servers: Servers, load: Load, window_s: float) -> Results:
         raise ClusterFailed(f"{load.row}: {window['failed']} failed, {window['done']} succeeded")
     results = {load.row: window["done"] / window["seconds"]}
     if load == Load("write", 1):
-        results[ALONE] = window["p50_ms"] or 0.0
+        results[SEQUENTIAL_P50] = window["p50_ms"] or 0.0
     elif load == Load("write", 64):
-        results[CROWDED] = window["p99_ms"] or 0.0
+        results[CONCURRENT_P99] = window["p99_ms"] or 0.0
     elif load == Load("write", 256):
         results[CPU] = used_s * 1e6 / window["done"]
     return results

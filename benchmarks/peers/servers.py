@@ -14,9 +14,9 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Protocol, TypedDict
 
-from benchmarks.peers.children import START_TIMEOUT_S, Children, ClusterFailed
+from benchmarks.children import START_TIMEOUT_S, Children, ClusterFailed
+from benchmarks.machine import cpu_s, rss_mib
 from benchmarks.peers.figures import CONNECTIONS
-from benchmarks.peers.machine import cpu_s, rss_mib
 
 NODES = 3
 CALL_TIMEOUT_S = 1.0
@@ -164,7 +164,7 @@ class Servers:
             answers, _, _ = select.select([process.stdout], [], [], START_TIMEOUT_S)
             line = process.stdout.readline() if answers else ""
             if not line:
-                raise ClusterFailed(f"no report from the load: {self._owned.last_words()}")
+                raise ClusterFailed(f"no report from the load: {self._owned.last_log_lines()}")
             parsed: Report = json.loads(line)
             return parsed
 

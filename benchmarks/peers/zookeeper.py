@@ -8,8 +8,8 @@ import socket
 from collections.abc import Sequence
 from pathlib import Path
 
+from benchmarks.children import HOST, free_ports
 from benchmarks.peers import go_load
-from benchmarks.peers.children import HOST, free_ports
 from benchmarks.peers.servers import CALL_TIMEOUT_S, NODES
 
 JAR = Path("/usr/share/java/zookeeper.jar")
@@ -41,7 +41,7 @@ class ZooKeeper:
 
     @staticmethod
     def missing() -> list[str]:
-        """Return what is not installed, by Debian's names."""
+        """Return the missing Debian packages."""
         java = [] if shutil.which("java") else ["default-jre-headless"]
         server = [] if JAR.exists() else ["libzookeeper-java"]
         client = "golang-github-samuel-go-zookeeper-dev"
@@ -66,15 +66,15 @@ class ZooKeeper:
 
     def leads(self, node: int) -> bool | None:
         """Ask a node whether it leads; None if it knows no leader."""
-        mode = self._said(node).get("Mode")
+        mode = self._status(node).get("Mode")
         return None if mode is None else mode == "leader"
 
     def applied(self, node: int) -> int | None:
         """Ask a node for the latest transaction that it has applied."""
-        said = self._said(node)
-        return int(said["Zxid"], 16) if "Mode" in said else None
+        response = self._status(node)
+        return int(response["Zxid"], 16) if "Mode" in response else None
 
-    def _said(self, node: int) -> dict[str, str]:
+    def _status(self, node: int) -> dict[str, str]:
         host, port = self.endpoints[node].split(":")
         with socket.create_connection((host, int(port)), timeout=CALL_TIMEOUT_S) as connection:
             connection.sendall(b"srvr")

@@ -15,7 +15,7 @@ import pytest
 
 from benchmarks import hot_path
 from benchmarks.call_counter import CallCounter
-from benchmarks.hot_path import CONFIG, MINIMAL, Leading, Load
+from benchmarks.hot_path import CONFIG, MINIMAL, LeaderDriver, Load
 from paxos import codec
 from paxos.core.client.events import Answered, Connected, Ended, Transmit
 from paxos.core.client.protocol import Client
@@ -60,13 +60,13 @@ def count_calls(run: Callable[[], object], slots: int = SLOTS) -> Calls:
 
 
 def leader_calls(machine: str, commands: int) -> Calls:
-    leading = Leading(Load(machine, KEYS, 1, 1, commands))
+    leading = LeaderDriver(Load(machine, KEYS, 1, 1, commands))
     leading.run(leading.prepare(WARM_UP))
     return count_calls(partial(leading.run, leading.prepare(SLOTS)))
 
 
 def follower_calls(machine: str, commands: int) -> Calls:
-    leading = Leading(Load(machine, KEYS, 1, 1, commands))
+    leading = LeaderDriver(Load(machine, KEYS, 1, 1, commands))
     for accepts in leading.run(leading.prepare(WARM_UP)):
         leading.follow(accepts)
     taken = leading.run(leading.prepare(SLOTS))
@@ -131,7 +131,7 @@ def test_function_calls_per_slot_stay_within_budget(path: str, machine: str, com
 
 
 def test_benchmarked_writes_succeed_and_are_applied_by_the_follower() -> None:
-    leading = Leading(Load(CONFIG, KEYS, 2, 3, 4))
+    leading = LeaderDriver(Load(CONFIG, KEYS, 2, 3, 4))
     for accepts in leading.run(leading.prepare(SLOTS)):
         leading.follow(accepts)
     answers = [
@@ -161,7 +161,7 @@ def test_write_costs_the_same_at_a_hundred_times_as_many_keys(machine: str) -> N
 
     def calls(keys: int) -> Calls:
         load = Load(machine, keys, 1, 1, 1_000)
-        leading = Leading(load)
+        leading = LeaderDriver(load)
         # Write equally often at both sizes, so that both have compacted as much history.
         for _ in range(many // 1_000):
             leading.run(leading.prepare(1))
@@ -178,7 +178,7 @@ def test_write_costs_the_same_at_a_hundred_times_as_many_keys(machine: str) -> N
 @pytest.mark.slow
 def test_write_costs_the_same_however_many_sessions_there_are() -> None:
     def calls(sessions: int) -> Calls:
-        leading = Leading(Load(MINIMAL, KEYS, sessions, 1, 8))
+        leading = LeaderDriver(Load(MINIMAL, KEYS, sessions, 1, 8))
         leading.run(leading.prepare(2 * sessions))  # a session's second write evicts its first
         return count_calls(partial(leading.run, leading.prepare(SLOTS)))
 
@@ -187,7 +187,7 @@ def test_write_costs_the_same_however_many_sessions_there_are() -> None:
 
 @pytest.mark.slow
 def test_write_costs_the_same_however_long_the_log() -> None:
-    leading = Leading(Load(MINIMAL, KEYS, 1, 1, 8))
+    leading = LeaderDriver(Load(MINIMAL, KEYS, 1, 1, 8))
     leading.run(leading.prepare(WARM_UP))
     short = count_calls(partial(leading.run, leading.prepare(SLOTS)))
     leading.run(leading.prepare(2_000))

@@ -28,6 +28,6 @@ def test_edge_benchmark_with_real_processes_finishes_and_prints_its_report(
     monkeypatch.setattr(edges, "WRITES_S", 0.5)
     monkeypatch.setattr(edges, "CHANGES", 2)
     edges.main(["--edges", "4", "--processes", "2"])
-    told = capsys.readouterr().out
-    assert told.startswith("4 edges, which started in ")
-    assert len(told.splitlines()) == 6
+    output = capsys.readouterr().out
+    assert output.startswith("4 edges, which started in ")
+    assert len(output.splitlines()) == 6

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.growth import Shape, in_one_process, judge, main
+from benchmarks.growth import Shape, growth_factors, in_one_process, main
 from benchmarks.growth_costs import Cost
 from benchmarks.hot_path import CONFIG, MINIMAL
 
@@ -33,18 +33,21 @@ def test_leader_subprocess_reports_equal_call_counts_for_both_sizes(tmp_path: Pa
 
 def test_cost_is_flat_by_calls_and_by_the_median_of_cpu_times() -> None:
     large = replace(SMALL, size=1_000_000, c_calls=4.9, us=(3.0, 3.4, 50.0))
-    calls, cpu = judge([SMALL, large])
+    calls, cpu = growth_factors([SMALL, large])
     assert calls == ["keys", MINIMAL, "calls", "1.090", "up to 1.1", "flat"]
     assert cpu == ["keys", MINIMAL, "CPU", "1.360", "up to 1.4", "flat"]
 
 
 def test_cost_that_grows_is_not_flat() -> None:
     large = replace(SMALL, size=1_000_000, c_calls=5.1, us=(3.0, 3.6, 50.0))
-    assert [row[-1] for row in judge([SMALL, large])] == ["NOT FLAT", "NOT FLAT"]
+    assert [row[-1] for row in growth_factors([SMALL, large])] == ["NOT FLAT", "NOT FLAT"]
 
 
 def test_costs_of_different_parts_or_machines_are_not_compared() -> None:
-    assert judge([SMALL, replace(SMALL, part="sessions"), replace(SMALL, machine=CONFIG)]) == []
+    assert (
+        growth_factors([SMALL, replace(SMALL, part="sessions"), replace(SMALL, machine=CONFIG)])
+        == []
+    )
 
 
 @pytest.mark.parametrize(("c_calls", "status"), [(4.9, None), (5.1, 1)])

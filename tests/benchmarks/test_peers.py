@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
+from benchmarks.children import ClusterFailed, children
 from benchmarks.peers import network, run
-from benchmarks.peers.children import ClusterFailed, children
 from benchmarks.peers.figures import PAUSE, RESTART, Load
 from benchmarks.peers.floor import Floor
 from benchmarks.peers.our_load import Tally

@@ -1,4 +1,4 @@
-"""What the machine is, and who uses its processors. Linux only: it reads ``/proc``."""
+"""Hardware description, CPU time and memory use. Linux only: it reads ``/proc``."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import resource
 import sys
 from pathlib import Path
 
-from benchmarks.peers.children import ClusterFailed
+from benchmarks.children import ClusterFailed
 
 TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 
@@ -20,7 +20,7 @@ def cpu_s(pid: int) -> float:
 
 
 def rss_mib(pid: int) -> float:
-    """Return the memory that a process has resident now, what it shares with others included."""
+    """Return a process's resident memory, including shared pages."""
     for line in Path(f"/proc/{pid}/status").read_text().splitlines():
         if line.startswith("VmRSS:"):
             return int(line.split()[1]) / 1024
@@ -28,10 +28,7 @@ def rss_mib(pid: int) -> float:
 
 
 def busy_s() -> float:
-    """Return the CPU seconds all processors together have been busy since boot.
-
-    What the host of a virtual machine took of them counts: it is not there for us either.
-    """
+    """Return the busy seconds of all CPUs since boot, including steal time."""
     fields = Path("/proc/stat").read_text().splitlines()[0].split()[1:9]
     user, nice, system, _idle, _iowait, irq, softirq, steal = map(int, fields)
     return (user + nice + system + irq + softirq + steal) / TICKS_PER_S

@@ -1,10 +1,10 @@
-"""Says on standard error what a run does: standard output is for the figures."""
+"""Reports progress on standard error, because standard output is for results."""
 
 from __future__ import annotations
 
 import sys
 
 
-def say(text: str) -> None:
+def log_progress(text: str) -> None:
     """Print a line to standard error."""
     print(text, file=sys.stderr, flush=True)

@@ -1,6 +1,6 @@
-"""Processes, ports and directories of one run: owned here, gone when it ends.
+"""Manages the child processes, ports and temporary directories of a run.
 
-Only processes started through a ``Children`` are ever signalled.
+Only processes started through a ``Children`` are ever signaled.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ T = TypeVar("T")
 
 
 class ClusterFailed(Exception):
-    """A system did not start, or its load did not run; the text has what it said last."""
+    """A system or its load failed. The message includes its last output."""
 
 
 class Children:
@@ -37,7 +37,7 @@ class Children:
         return [process.pid for process in self._running]
 
     def serve(self, name: str, command: Sequence[str]) -> subprocess.Popen[str]:
-        """Start a server; what it prints goes to ``NAME.log`` in the directory."""
+        """Start a server, with its output in ``NAME.log``."""
         with (self.directory / f"{name}.log").open("ab") as log:
             process = subprocess.Popen(
                 command,
@@ -51,7 +51,7 @@ class Children:
         return process
 
     def talk(self, command: Sequence[str]) -> subprocess.Popen[str]:
-        """Start a process that is talked to by pipes; its errors go to ``talk.log``."""
+        """Start a process with piped input and output, and its errors in ``talk.log``."""
         pipe = subprocess.PIPE
         with (self.directory / "talk.log").open("ab") as log:
             process = subprocess.Popen(
@@ -61,7 +61,7 @@ class Children:
         return process
 
     def end(self, process: subprocess.Popen[str]) -> None:
-        """End one process with SIGKILL; what it wrote stays as long as the directory does."""
+        """Kill a process with SIGKILL, and keep its files."""
         process.kill()
         process.wait()
         for stream in (process.stdin, process.stdout):
@@ -71,20 +71,20 @@ class Children:
         self._running.remove(process)
 
     def end_all(self) -> None:
-        """End every process, the last one first."""
+        """Kill all processes, in reverse order."""
         for process in reversed(tuple(self._running)):
             self.end(process)
 
     def wait_for(self, ask: Callable[[], T | None], what: str, step_s: float = 0.05) -> T:
-        """Ask until there is an answer; a server that does not connect yet has none.
+        """Poll until there is a result, retrying after connection errors.
 
         Args:
-            ask: Returns the answer, or None.
-            what: What is waited for, if it does not come.
-            step_s: Between two times it is asked.
+            ask: Returns the result, or None.
+            what: A description for the error message.
+            step_s: The polling interval.
 
         Raises:
-            ClusterFailed: A process ended meanwhile, or there was no answer in time.
+            ClusterFailed: A process exited, or the wait timed out.
         """
         deadline = time.monotonic() + START_TIMEOUT_S
         while time.monotonic() < deadline:
@@ -95,11 +95,11 @@ class Children:
             if answer is not None:
                 return answer
             if any(process.poll() is not None for process in self._running):
-                raise ClusterFailed(f"no {what}, a process ended: {self.last_words()}")
+                raise ClusterFailed(f"no {what}, a process ended: {self.last_log_lines()}")
             time.sleep(step_s)
-        raise ClusterFailed(f"no {what} after {START_TIMEOUT_S:.0f} s: {self.last_words()}")
+        raise ClusterFailed(f"no {what} after {START_TIMEOUT_S:.0f} s: {self.last_log_lines()}")
 
-    def last_words(self) -> str:
+    def last_log_lines(self) -> str:
         """Return the last line of each log."""
         texts = [path.read_text(errors="replace") for path in sorted(self.directory.glob("*.log"))]
         return "; ".join(text.strip().splitlines()[-1] for text in texts if text.strip())
@@ -118,10 +118,9 @@ def children(prefix: str, parent: Path | None) -> Iterator[Children]:
 
 
 def free_ports(count: int) -> list[int]:
-    """Return ports in a row that nobody listens on.
+    """Return consecutive free ports.
 
-    They lie below those that the system gives to clients: so that none takes one of a server that
-    was killed and will be back.
+    They are below the ephemeral range, so that no client takes the port of a restarting server.
     """
     for base in range(21_000, 30_000, count):
         row = list(range(base, base + count))
