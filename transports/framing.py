@@ -1,9 +1,10 @@
 """Framing for byte streams: each frame is one msgpack ``bin`` object.
 
 The stream is passed to ``FrameDecoder`` in *pieces* of any size, such as the data of one socket
-read. For any input, the cutter either returns complete frames or sets ``error``. It buffers at most
-one maximum-size frame plus one read, whatever length a header declares. A large frame enlarges the
-buffer. The cutter reports that memory in ``held_bytes``, and frees it once shorter frames follow.
+read. For any input, the decoder either returns complete frames or sets ``error``. It buffers at
+most one maximum-size frame plus one read, whatever length a header declares. A large frame enlarges
+the buffer. The decoder reports that memory in ``held_bytes``, and frees it once shorter frames
+follow.
 
 The parsing is done by msgpack's ``Unpacker`` with all other types disabled, because its C code is
 faster than slicing by a length prefix in Python.

@@ -3,14 +3,14 @@
 The copy serves queries and watches like the store itself, with the same revisions, but only for
 keys under the prefixes that the edge replicates (its *scope*). The copy never exposes a partial
 transaction, a gap or a duplicate change. For a given cluster ID, its revision decreases only to
-discard data that was forged by a relay (another edge that this edge follows). The code calls the
-cluster ID ``life``; a cluster that is restored from a backup has a new ID.
+discard data that was forged by a relay (another edge that this edge follows). A cluster that
+is restored from a backup has a new ID.
 
 The follower (``paxos.edge``) updates the copy in two ways. ``APPLY_CHANGES`` applies all changes in
 a range of revisions. ``STAGE_PART`` stages changed keys, and ``SWITCH`` installs all staged parts
 atomically. The follower uses ``STAGE_PART`` and ``SWITCH`` if the copy is new, or if the cluster
-has compacted the changes that the copy lacks. ``APPLY_PARTS`` is a ``APPLY_CHANGES`` of the staged
-parts, for a revision that is too large for one command.
+has compacted the changes that the copy lacks. ``APPLY_PARTS`` does ``APPLY_CHANGES`` with the
+staged parts, for a revision that is too large for one command.
 
 A copy is *complete* if it has keys of any form, and their leases. Otherwise it was last updated by
 or through release 0.5.0 or earlier. It then acts like an edge of that release, so that it never
@@ -26,14 +26,14 @@ key that identifies the site's last upload.
 
 Requests and responses::
 
-    TAKE, life, scope, after, through, items -> revision
-    TAKE_PARTS, life, scope, after, through, parts -> revision
-    CONFIRM, life, scope, revision           -> revision
-    PART, number, items                      -> number of staged parts
-    SWITCH, life, scope, through, parts, how -> revision
-    JUDGE, number, revision or nil, mark     -> number of pending writes
-    ABOUT (a query)  -> life, scope, revision, number of pending writes
-    HEAD (a watch)   -> number, mark, time, changes, is_plain, bases, previous mark
+    APPLY_CHANGES, cluster ID, scope, after, through, items -> revision
+    APPLY_PARTS, cluster ID, scope, after, through, parts   -> revision
+    CONFIRM, cluster ID, scope, revision                    -> revision
+    STAGE_PART, number, items                               -> number of staged parts
+    SWITCH, cluster ID, scope, through, parts, mode         -> revision
+    RECORD_OUTCOME, number, revision or nil, mark           -> number of pending writes
+    EDGE_STATUS (a query) -> cluster ID, scope, revision, number of pending writes
+    HEAD (a watch)        -> number, mark, time, changes, is_blind, bases, previous mark
 """
 
 from __future__ import annotations
