@@ -11,6 +11,7 @@ from pathlib import Path
 import click
 
 from paxos.cli.data.backup import show_progress
+from paxos.cli.data.data_directory import DataDirectory
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Seconds, json_option
@@ -43,7 +44,7 @@ def _utc(timestamp: float) -> str:
     metavar="DATA_DIR...",
     nargs=-1,
     required=True,
-    type=click.Path(exists=True, file_okay=False, path_type=Path),
+    type=DataDirectory(exists=True, file_okay=False),
 )
 @click.option(
     "--last",

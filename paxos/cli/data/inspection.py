@@ -11,6 +11,7 @@ from typing import Any
 
 import click
 
+from paxos.cli.data.data_directory import DataDirectory
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import json_option, machines_option
@@ -46,7 +47,7 @@ EXAMPLES = [
 
 
 @click.command(cls=CommandWithExamples, examples=EXAMPLES)
-@click.argument("directory", metavar="DATA_DIR", type=click.Path(path_type=Path))
+@click.argument("directory", metavar="DATA_DIR", type=DataDirectory())
 @click.option(
     "--replay",
     "cluster_file",

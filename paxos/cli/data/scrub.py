@@ -13,6 +13,7 @@ from typing import Any
 import click
 
 from paxos.cli.data.backup import show_progress
+from paxos.cli.data.data_directory import DataDirectory
 from paxos.cli.data.inspection import name_fields, replace_hint
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
@@ -34,7 +35,7 @@ EXAMPLES = [
 
 
 @click.command(cls=CommandWithExamples, examples=EXAMPLES)
-@click.argument("directory", metavar="[DATA_DIR]", required=False, type=click.Path(path_type=Path))
+@click.argument("directory", metavar="[DATA_DIR]", required=False, type=DataDirectory())
 @click.option(
     "--node",
     type=click.IntRange(min=1),

@@ -6,7 +6,6 @@ client fails or closes, so no caller hangs. ``paxos.client.aio.client`` and
 
 Running trio as a guest of the asyncio loop was slower than a thread, and would not help blocking
 callers. Writing the client and transports for anyio would add that layer to every trio program.
-``python -m benchmarks.ways_of_calling`` compares the trio, asyncio and blocking clients.
 """
 
 from __future__ import annotations
