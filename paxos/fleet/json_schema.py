@@ -159,6 +159,9 @@ class _Decimal(Fraction):
 
     __str__ = __repr__
 
+    def __format__(self, spec: str) -> str:
+        return format(self.text, spec)
+
 
 def _parse_exact(text: str, *, whole_as_int: bool) -> Fraction | int:
     if abs(int(text.lower().partition("e")[2] or 0)) > _EXPONENT_MAX:

@@ -17,6 +17,7 @@ from collections.abc import (
     MutableSequence,
     ValuesView,
 )
+from copy import deepcopy
 from itertools import chain, filterfalse, islice
 from operator import index as as_index
 from operator import setitem
@@ -80,6 +81,15 @@ class Container:
 
     def __reduce__(self) -> tuple[Any, ...]:
         return self._builtin_type, (self.copy(),)
+
+    def __deepcopy__(self, memo: dict[int, Any]) -> Any:
+        # In newer Pythons, ``asdict`` and ``astuple`` ignore ``__class__``, and would copy the
+        # items without converting them. A command must get the same result in every version.
+        caller = sys._getframe(1).f_back
+        if caller and caller.f_code.co_name in ("_asdict_inner", "_astuple_inner"):
+            factory = caller.f_locals[caller.f_code.co_varnames[1]]
+            return caller.f_globals[caller.f_code.co_name](self.copy(), factory)
+        return deepcopy(self.copy(), memo)
 
     def copy(self) -> Any:
         """Return the items in a plain container."""

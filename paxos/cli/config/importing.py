@@ -158,9 +158,9 @@ def _add_prefix(prefix: str, key: str) -> str:
 def _show_changes(target: Target, machine: str, entries: Sequence[Put]) -> None:
     async def execute() -> tuple[dict[str, KeyValue], int]:
         keys = {entry.key for entry in entries}
-        common = os.path.commonprefix(  # noqa: RUF071 - a prefix may end within a segment
-            [min(keys), max(keys)]
-        )
+        common, last = min(keys), max(keys)
+        while not last.startswith(common):
+            common = common[:-1]
         async with open_store(target, machine) as store:
             items = store.items(common)
             existing = {item.key: item async for item in items if item.key in keys}

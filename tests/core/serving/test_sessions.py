@@ -207,7 +207,8 @@ def test_recursion_depth_limit_matches_earlier_releases() -> None:
     commands = [b"%d" % deep for deep in range(890, 905)]
     log = ExecutorDriver(Nested(), window=100)
     results = log.apply(submit(log.open(), 1, *commands))
-    assert [r.data for r in results if r.status == Status.DONE] == commands[:8]
+    succeeding = 8 if sys.version_info < (3, 12) else 7  # as in 0.3.0 and 0.6.0
+    assert [r.data for r in results if r.status == Status.DONE] == commands[:succeeding]
 
 
 @pytest.mark.parametrize("above", [0, 40, 200])

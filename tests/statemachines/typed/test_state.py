@@ -172,6 +172,7 @@ def test_copies_of_the_state_are_ordinary_dataclasses():
     change_everything(mine)
     assert type(mine.money) is dict
     assert dataclasses.asdict(machine.state)["entries"] == [{"amount": 1, "when": None}]
+    assert [(1, None)] in dataclasses.astuple(machine.state)
     assert dataclasses.replace(machine.state, count=5).count == 5
 
 
