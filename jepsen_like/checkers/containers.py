@@ -67,7 +67,7 @@ class AppendList:
         seen = self.initial
         for each in result:
             seen = seen.with_element(key_of(each))
-        return Action(read_action(seen).step, Kind.READ, lambda state: state.begins(seen))
+        return Action(read_action(seen).step, Kind.READ, lambda state: state.is_prefix_of(seen))
 
 
 class GrowOnlySet:

@@ -258,14 +258,14 @@ class SearchSpace:
         return found
 
     def enter(self, response: int, frame: Frame, state: int, mask: int) -> tuple[int, int]:
-        """Advance to a response. Return the state (``NOWHERE`` if pruned) and the marks."""
+        """Advance to a response. Return the state (``NO_STATE`` if pruned) and the marks."""
         noop_bits = frame.noop_cache.get(state)
         if noop_bits is None:
             noop_bits = self.noop_bits(frame, state)
         return self._prune(response, frame, state, (mask | frame.new_bits) & ~noop_bits)
 
     def _prune(self, response: int, frame: Frame, state: int, mask: int) -> tuple[int, int]:
-        """Apply lookahead pruning. Return the state (``NOWHERE`` if pruned) and the marks."""
+        """Apply lookahead pruning. Return the state (``NO_STATE`` if pruned) and the marks."""
         if not self._has_lookahead:
             return state, mask
         next_state = self._lookahead.prune(

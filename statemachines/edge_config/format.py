@@ -28,7 +28,7 @@ follows::
     DIGEST, prefix, start, stop, revision                         -> revision, digest, next key
     POSITION, key, prefix or nil               -> revision, keys ahead, predecessor, length
 
-``statemachines.common_schema.quota`` defines one more command and query, QUOTA.
+``statemachines.common.quota`` defines one more command and query, QUOTA.
 
 SINCE returns all changes in ``(after, through]`` to keys that match one of the prefixes. As a query
 it returns immediately; as a watch it waits for a change. NAMES returns (key, revision, size) for

@@ -528,7 +528,7 @@ class Capture:
     Attributes:
         revision: The store's ``revision`` at the time of the capture.
         oldest: The store's ``oldest`` at that time.
-        keep_revisions: The store's ``preserve`` at that time.
+        keep_revisions: The store's ``keep_revisions`` at that time.
         restore_revision: The store's ``restore_revision`` at that time.
     """
 

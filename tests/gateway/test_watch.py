@@ -131,7 +131,9 @@ async def service_of(store):
     with unwrap_groups(), trio.fail_after(3600):
         async with trio.open_nursery() as nursery:
             (handler,) = watch.handlers(
-                SimpleNamespace(of=caller_of, lacks_credentials=lambda _: False), header, nursery
+                SimpleNamespace(authenticate=caller_of, lacks_credentials=lambda _: False),
+                header,
+                nursery,
             ).values()
             yield partial(Stream, handler, nursery)
             nursery.cancel_scope.cancel()
@@ -414,7 +416,7 @@ def test_range_index_and_parent_ranges_match_a_linear_scan(ranges, key):
         index.remove(keys, "watch")
     matching = [keys for keys in ranges if keys.contains(key)]
     assert sorted(index.ranges_containing(key)) == sorted(set(matching) - set(ranges[::3]))
-    assert all(parent.has(key) for keys in matching for parent in keys.parents())
+    assert all(parent.contains(key) for keys in matching for parent in keys.parents())
 
 
 @with_virtual_time

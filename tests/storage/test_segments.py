@@ -465,7 +465,7 @@ def test_kernel_without_rwf_dsync_falls_back_to_write_and_sync(
     disk = RealDisk()
     disk.flags = 2
     monkeypatch.setattr(os, "pwritev", old_kernel)
-    monkeypatch.setattr("paxos.storage.disk._full_sync", synced.append)
+    monkeypatch.setattr("paxos.storage.disk._data_sync", synced.append)
     create(tmp_path / "node", IDENTITY, disk=disk)
     storage = open_segments(tmp_path / "node", segment_bytes=4 * BLOCK, disk=disk)
     storage.load()

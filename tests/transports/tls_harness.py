@@ -33,7 +33,7 @@ class RecordedRejections:
         self._changed.set()
         self._changed = trio.Event()
 
-    def tell(self, _now: float) -> None:
+    def flush(self, _now: float) -> None:
         pass
 
     async def heard(self, text: str) -> bool:

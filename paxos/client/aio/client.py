@@ -149,7 +149,8 @@ class AsyncioClient(ClientFacade, RecipesMixin):
     status = _in_thread(Client.status)
     members_status = _in_thread(Client.members_status)
     explain = _in_thread(Client.explain)
-    governing = _in_thread(Client.latest_configuration)
+    latest_configuration = _in_thread(Client.latest_configuration)
+    governing = latest_configuration  # the name in earlier releases
     reconfigure = _in_thread(Client.reconfigure)
     transfer_leader = _in_thread(Client.transfer_leader)
     take_snapshot = _in_thread(Client.take_snapshot)
@@ -242,7 +243,7 @@ class AsyncioClient(ClientFacade, RecipesMixin):
     ) -> Any:
         """Queue a request and await its result.
 
-        The request is the command or query ``item``. If the ``factory`` factory is given, the
+        The request is the command or query ``item``. If ``factory`` is given, the
         request that it builds is queued in place of ``item``.
         """
         future: asyncio.Future[Any] = self._loop.create_future()

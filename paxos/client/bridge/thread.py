@@ -125,7 +125,7 @@ class ClientThread:
     ) -> Any:
         """Queue a request and block until its result arrives.
 
-        The request is the command or query ``item``. If the ``factory`` factory is given, the
+        The request is the command or query ``item``. If ``factory`` is given, the
         request that it builds is queued in place of ``item``.
 
         Raises:

@@ -243,7 +243,8 @@ class Client(ClientFacade):
     status = _in_thread(TrioClient.status)
     members_status = _in_thread(TrioClient.members_status)
     explain = _in_thread(TrioClient.explain)
-    governing = _in_thread(TrioClient.latest_configuration)
+    latest_configuration = _in_thread(TrioClient.latest_configuration)
+    governing = latest_configuration  # the name in earlier releases
     reconfigure = _in_thread(TrioClient.reconfigure)
     transfer_leader = _in_thread(TrioClient.transfer_leader)
     take_snapshot = _in_thread(TrioClient.take_snapshot)

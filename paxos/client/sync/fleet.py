@@ -81,8 +81,10 @@ class Schemas(_FleetWrapper[schemas.Schemas]):
     _async_class = schemas.Schemas
 
     set = sync_method(schemas.Schemas.set)
-    try_out = sync_method(schemas.Schemas.dry_run)
-    misfits = sync_method(schemas.Schemas.violations)
+    dry_run = sync_method(schemas.Schemas.dry_run)
+    try_out = dry_run  # the name in earlier releases
+    violations = sync_method(schemas.Schemas.violations)
+    misfits = violations  # the name in earlier releases
     get = sync_method(schemas.Schemas.get)
     list = sync_method(schemas.Schemas.list)
     remove = sync_method(schemas.Schemas.remove)

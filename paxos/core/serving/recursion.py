@@ -39,7 +39,7 @@ def set_recursion_budget() -> tuple[ctypes.c_int, int]:
     """Give the caller ``RECURSION_BUDGET`` frames, on this thread only.
 
     Returns:
-        The thread's counter and the amount taken from it. Undo with ``counter.value += taken``.
+        The thread's counter and the amount taken from it. Add that amount back to undo this.
 
     Raises:
         ConfigurationInvalid: The interpreter has no such counter.

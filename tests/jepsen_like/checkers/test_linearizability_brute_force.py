@@ -64,7 +64,7 @@ def search_violation(history: list[Entry], model: str) -> int | None:
                 next(steps)
         except StopIteration as stop:
             if not stop.value.linearizable:
-                refuted.append(each.completed[stop.value.answer])
+                refuted.append(each.completed[stop.value.response])
     return min(refuted, default=None)
 
 

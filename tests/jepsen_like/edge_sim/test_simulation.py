@@ -62,7 +62,10 @@ BUGS = {
         [(uploader.PendingWrite, "idempotency_key", property(lambda head: head.digest))],
     ),
     "an oversized upload is retried": ("progress", [(failures, "_TOO_LONG", lambda _: None)]),
-    "later pages lack pending writes": ("read-your-writes", [(OverlayCache, "at", lambda *_: {})]),
+    "later pages lack pending writes": (
+        "read-your-writes",
+        [(OverlayCache, "at_revision", lambda *_: {})],
+    ),
     "a download relies on the history": (
         "progress",
         [

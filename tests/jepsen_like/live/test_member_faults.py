@@ -53,7 +53,7 @@ class NeverReadyCluster:
     def processes(self) -> NeverReadyCluster:
         return self
 
-    def adopt(self, new: NewNode) -> None:
+    def add_node(self, new: NewNode) -> None:
         self.nodes += (new.entry.id,)
 
 

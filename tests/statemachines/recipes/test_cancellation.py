@@ -363,8 +363,8 @@ def test_ctrl_c_just_after_the_coroutine_returned_undoes_the_call(
         client.queue("q").put("it")
         before = [entry.key for entry in client.config.list()]
         recipe = client.queue("q") if call == "get" else client.lock("it")
-        monkeypatch.setattr("paxos.client.sync.wrappers.finished", interrupted)
-        monkeypatch.setattr("paxos.client.sync.recipes.finished", interrupted)
+        monkeypatch.setattr("paxos.client.sync.wrappers.run_sync", interrupted)
+        monkeypatch.setattr("paxos.client.sync.recipes.run_sync", interrupted)
         with pytest.raises(KeyboardInterrupt):
             getattr(recipe, call)()
         assert [entry.key for entry in client.config.list()] == before
